@@ -1,7 +1,7 @@
-"""How often `bisect` names the right one of thirty commits, for a failure that shows in about three of ten runs.
+"""Measures how often `bisect` finds the first bad commit among 30, for a failure that occurs in about 30 % of runs.
 
-Each search has commits of its own, which are in no branch: all change the node a little, one introduces the bug, and some do not start. The runs are real ones, of
-each revision's node in the simulator of this revision.
+Each trial creates its own commits, which belong to no branch. Every commit changes the node slightly, one introduces
+the bug, and some do not start. Each commit's node runs in the simulator of the current revision.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from random import Random
 
-from benchmarks.figures import ROOT, Figure, heading, scratch, table
+from benchmarks.figures import ROOT, Figure, format_heading, format_table, scratch_folder
 from splitbrain.harness.adapters.builtin.builds import list_node_commits
 from splitbrain.harness.campaigns.bisect import BisectResult, bisect_commits, make_commit_replayer
 from splitbrain.harness.config.plan import Plan
@@ -25,106 +25,110 @@ from splitbrain.harness.failures.shrink_sim import reproduces_per_salt
 from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.util.progress import SilentProgress
 
-TRIALS, COMMITS, DEAD = 40, 30, 3
-SHARE, WORLDS = (0.25, 0.35), 60
-RIGHT, WRONG = (
-    b"    return entry_term == own_term\n",
-    b"    return True\n",
-)  # in raftnode/rules.py: figure 8 of the paper
-BUG = "bug:commits-older-term"  # the same mistake
-NO_START = b"\nimport nothing_of_this_name\n"
+TRIALS = 40
+COMMITS = 30
+UNSTARTABLE_COMMITS = 3
+FAILURE_RATE_RANGE = (0.25, 0.35)
+VARIANTS = 60  # A scenario's failure rate is measured over this many simulations with different timing.
+# Replacing this line of raftnode/rules.py introduces the mistake in figure 8 of the Raft paper, as `BUG` does.
+CORRECT_LINE = b"    return entry_term == own_term\n"
+BUGGY_LINE = b"    return True\n"
+BUG = "bug:commits-older-term"
+FAILING_IMPORT = b"\nimport nothing_of_this_name\n"
 
 
 def main() -> None:
-    """Makes searches, and says how they went."""
-    options = argparse.ArgumentParser(description=__doc__)
-    options.add_argument("--trials", type=int, default=TRIALS)
-    chosen = options.parse_args()
-    print(heading("Finding the first bad commit"))
-    found = []
-    with scratch() as folder:
-        original, share = failing(folder)
-        replays = make_commit_replayer(original, "sim", folder, SilentProgress())
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--trials", type=int, default=TRIALS)
+    options = parser.parse_args()
+    print(format_heading("Finding the first bad commit"))
+    results = []
+    with scratch_folder() as folder:
+        source, failure_rate = find_flaky_scenario(folder)
+        replayer = make_commit_replayer(source, "sim", folder, SilentProgress())
 
-        def search(number: int) -> tuple[BisectResult, str]:
-            commits, first = history(Random(number))
-            return bisect_commits(
-                commits[0], list_node_commits(commits[0], commits[-1]), "sim", replays, 0.01, SilentProgress()
-            ), commits[first]
+        def run_trial(number: int) -> tuple[BisectResult, str]:
+            commits, first_bad = create_commit_history(Random(number))
+            candidates = list_node_commits(commits[0], commits[-1])
+            return bisect_commits(commits[0], candidates, "sim", replayer, 0.01, SilentProgress()), commits[first_bad]
 
-        with ThreadPoolExecutor(len(os.sched_getaffinity(0))) as pool:  # the runs are made by other processes
-            for number, (result, commit) in enumerate(pool.map(search, range(1, chosen.trials + 1)), 1):
-                found.append((result, commit))
-                print(
-                    f"{number}: {'right' if named(result, commit) else 'WRONG'}, {result.runs} runs: {result.message}",
-                    flush=True,
-                )
+        with ThreadPoolExecutor(len(os.sched_getaffinity(0))) as pool:  # Threads suffice: the runs are subprocesses.
+            for number, (result, commit) in enumerate(pool.map(run_trial, range(1, options.trials + 1)), 1):
+                results.append((result, commit))
+                verdict = "right" if has_named_commit(result, commit) else "WRONG"
+                print(f"{number}: {verdict}, {result.runs} runs: {result.message}", flush=True)
     rows = [
         Figure(
             f"the right one of {COMMITS} commits is named",
-            sum(named(*each) for each in found) / len(found),
+            sum(has_named_commit(*trial) for trial in results) / len(results),
             "of searches",
         ),
-        Figure("how often the failure shows", share, "of runs"),
-        Figure("runs that a search takes", statistics.median(result.runs for result, _ in found), "runs"),
+        Figure("how often the failure shows", failure_rate, "of runs"),
+        Figure("runs that a search takes", statistics.median(result.runs for result, _ in results), "runs"),
     ]
-    print(f"\n{table(rows)}")
+    print(f"\n{format_table(rows)}")
 
 
-def named(result: BisectResult, commit: str) -> bool:
+def has_named_commit(result: BisectResult, commit: str) -> bool:
     return result.suspects[0].commit == commit
 
 
-def failing(folder: Path) -> tuple[ReplaySource, float]:
-    """A scenario that fails in some three of ten worlds, and how often it did."""
+def find_flaky_scenario(folder: Path) -> tuple[ReplaySource, float]:
+    """Returns a scenario whose failure rate is within `FAILURE_RATE_RANGE`, and that rate."""
     for seed in range(1, 1000):
         scenario = generate_scenario(Plan(cluster="sim", faults=("chaos",), build=BUG, seed=seed))
-        done = simulate(scenario)
-        if done.failure is None:
+        run = simulate(scenario)
+        if run.failure is None:
             continue
-        whole = scenario_as_run(scenario, done.log, done.failure)
-        share = sum(reproduces_per_salt(whole, done.failure, range(1, WORLDS + 1))) / WORLDS
-        if SHARE[0] <= share <= SHARE[1]:
-            return _kept(folder, whole), share
+        recorded = scenario_as_run(scenario, run.log, run.failure)
+        failure_rate = sum(reproduces_per_salt(recorded, run.failure, range(1, VARIANTS + 1))) / VARIANTS
+        if FAILURE_RATE_RANGE[0] <= failure_rate <= FAILURE_RATE_RANGE[1]:
+            return _save_as_replay_source(folder, recorded), failure_rate
     raise AssertionError("no seed fails so often")
 
 
-def _kept(folder: Path, scenario: Scenario) -> ReplaySource:
-    place = folder / "failing.json"
-    place.write_bytes(encode_scenario(scenario))
-    return load_replay_source(folder, str(place))
+def _save_as_replay_source(folder: Path, scenario: Scenario) -> ReplaySource:
+    path = folder / "failing.json"
+    path.write_bytes(encode_scenario(scenario))
+    return load_replay_source(folder, str(path))
 
 
-def history(draw: Random) -> tuple[list[str], int]:
-    """A good revision and thirty commits after it; and the place of the first bad one."""
-    first = draw.randrange(1, COMMITS + 1)
-    dead = draw.sample([place for place in range(1, COMMITS) if place != first], DEAD)
-    commits = [_git("rev-parse", "HEAD")]
+def create_commit_history(rng: Random) -> tuple[list[str], int]:
+    """Returns a good commit followed by `COMMITS` new ones, and the index of the first bad commit."""
+    first_bad = rng.randrange(1, COMMITS + 1)
+    unstartable = rng.sample([index for index in range(1, COMMITS) if index != first_bad], UNSTARTABLE_COMMITS)
+    commits = [_run_git("rev-parse", "HEAD")]
     text = subprocess.run(
         ["git", "-C", str(ROOT), "show", "HEAD:raftnode/rules.py"], capture_output=True, check=True
     ).stdout
-    if RIGHT not in text:
-        raise RuntimeError("the rule has been written anew: adapt this benchmark")
-    for place in range(1, COMMITS + 1):
-        text += f"# {draw.random()}\n".encode()
-        changed = text.replace(RIGHT, WRONG) if place >= first else text
-        commits.append(_commit(commits[-1], changed + (NO_START if place in dead else b""), f"Change {place}"))
-    return commits, first
+    if CORRECT_LINE not in text:
+        raise RuntimeError("the rule in raftnode/rules.py has changed: adapt this benchmark")
+    for index in range(1, COMMITS + 1):
+        text += f"# {rng.random()}\n".encode()  # Every commit has to change the node.
+        changed = text.replace(CORRECT_LINE, BUGGY_LINE) if index >= first_bad else text
+        commits.append(
+            _commit_rules_file(
+                commits[-1], changed + (FAILING_IMPORT if index in unstartable else b""), f"Change {index}"
+            )
+        )
+    return commits, first_bad
 
 
-def _commit(parent: str, rules: bytes, title: str) -> str:
+def _commit_rules_file(parent: str, rules: bytes, title: str) -> str:
     with tempfile.TemporaryDirectory() as folder:
         index = {"GIT_INDEX_FILE": f"{folder}/index"}
-        file = _git("hash-object", "-w", "--stdin", given=rules)
-        _git("read-tree", parent, environment=index)
-        _git("update-index", "--cacheinfo", f"100644,{file},raftnode/rules.py", environment=index)
-        return _git("commit-tree", _git("write-tree", environment=index), "-p", parent, "-m", title)
+        file = _run_git("hash-object", "-w", "--stdin", stdin=rules)
+        _run_git("read-tree", parent, environment=index)
+        _run_git("update-index", "--cacheinfo", f"100644,{file},raftnode/rules.py", environment=index)
+        return _run_git("commit-tree", _run_git("write-tree", environment=index), "-p", parent, "-m", title)
 
 
-def _git(*words: str, given: bytes = b"", environment: dict[str, str] | None = None) -> str:
-    whole = {**os.environ, **(environment or {})}
-    done = subprocess.run(["git", "-C", str(ROOT), *words], env=whole, input=given, capture_output=True, check=True)
-    return done.stdout.decode().strip()
+def _run_git(*arguments: str, stdin: bytes = b"", environment: dict[str, str] | None = None) -> str:
+    full_environment = {**os.environ, **(environment or {})}
+    process = subprocess.run(
+        ["git", "-C", str(ROOT), *arguments], env=full_environment, input=stdin, capture_output=True, check=True
+    )
+    return process.stdout.decode().strip()
 
 
 if __name__ == "__main__":

@@ -1,8 +1,8 @@
-"""The detection table: random schedules of the simulator search for every planted bug several times, until they find it.
+"""Measures how soon the simulator's random schedules find each planted bug.
 
-Each search has seeds of its own and one core, and ends with the first failure or after so many seconds of processor time.
-The table is kept in `harness/campaigns/measured.json`; docs/planted-bugs.md sums it up. `--strategies` writes nothing, and prints what each
-strategy needs for the bugs that are named. No directed scenario and no recorded seed takes part.
+Each search has its own seeds and one core, and ends at the first failure or at its limit of CPU time. It uses no
+hand-written scenario and no recorded seed. The results go into `harness/campaigns/measured.json`, which
+docs/planted-bugs.md summarizes. `--strategies` writes nothing, and prints how long each strategy takes.
 """
 
 from __future__ import annotations
@@ -19,29 +19,30 @@ from multiprocessing import get_context
 
 import msgspec
 
-from benchmarks.figures import revision
+from benchmarks.figures import describe_revision
 from splitbrain.harness.analysis.findings import Failure
 from splitbrain.harness.campaigns.detection_table import MEASUREMENTS_FILE, Detection, read_detections
-from splitbrain.harness.cluster import NANOSECONDS
 from splitbrain.harness.config.chaos_strategies import STRATEGIES
 from splitbrain.harness.config.plan import CHAOS, Plan
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.sim.run import simulate
+from splitbrain.harness.util.units import SECOND
 from splitbrain.raftnode.bugs import BUGS
 
-SECONDS, TRIES = 600.0, 5
-APART = 1_000_000  # seeds between the first ones of two hunts
+CPU_SECONDS_PER_SEARCH = 600.0
+SEARCHES_PER_BUG = 5
+SEEDS_BETWEEN_SEARCHES = 1_000_000
 PROCESSES = 2
-PORTFOLIO = "portfolio"  # the strategies together, by their shares
-REVISION = revision()  # that of the code that was loaded, whatever is checked out while it hunts
+PORTFOLIO = "portfolio"  # This name stands for the default mix of all strategies.
+REVISION = describe_revision()  # This is read at once, since the checkout may change during the long run.
 
 
-class Hunted(msgspec.Struct):
-    """What one hunt came to; `failure` None: nothing within the limit."""
+class SearchResult(msgspec.Struct):
+    """The result of one seed search. `failure` is None if it found nothing within its time limit."""
 
     seeds: int
-    simulated: float
-    cpu: float
+    simulated_seconds: float
+    cpu_seconds: float
     failure: Failure | None = None
     seed: int = 0
     events: int = 0
@@ -49,33 +50,35 @@ class Hunted(msgspec.Struct):
 
 
 def main() -> None:
-    """Hunts, prints a row as soon as a bug's hunts are over, and writes the table."""
-    options = argparse.ArgumentParser(description=__doc__)
-    options.add_argument("--seconds", type=float, default=SECONDS, help="of processor time, for each search")
-    options.add_argument("--tries", type=int, default=TRIES, help="searches for each bug")
-    options.add_argument("--bug", action="append", choices=list(BUGS), help="this one only; the other rows stay")
-    options.add_argument("--mend", action="store_true", help="only bugs whose recorded seed does not fail any more")
-    options.add_argument(
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument(
+        "--seconds", type=float, default=CPU_SECONDS_PER_SEARCH, help="of processor time, for each search"
+    )
+    parser.add_argument("--tries", type=int, default=SEARCHES_PER_BUG, help="searches for each bug")
+    parser.add_argument("--bug", action="append", choices=list(BUGS), help="this one only; the other rows stay")
+    parser.add_argument("--outdated", action="store_true", help="only bugs whose recorded seed no longer fails")
+    parser.add_argument(
         "--strategies", nargs="+", choices=[PORTFOLIO, *STRATEGIES], help="compare these; write nothing"
     )
-    chosen = options.parse_args()
-    names = [name for name in BUGS if not chosen.bug or name in chosen.bug]
-    if chosen.strategies:
-        compare(names, chosen.strategies, chosen.tries, chosen.seconds)
+    options = parser.parse_args()
+    names = [name for name in BUGS if not options.bug or name in options.bug]
+    if options.strategies:
+        compare_strategies(names, options.strategies, options.tries, options.seconds)
         return
-    if chosen.mend:
-        kept = {row.bug for row in read_detections() if still_fails(row)}
-        names = [name for name in names if name not in kept]
-    new = {row.bug: row for row in measure(names, chosen.tries, chosen.seconds)}
+    if options.outdated:
+        up_to_date = {row.bug for row in read_detections() if has_reproducible_seed(row)}
+        names = [name for name in names if name not in up_to_date]
+    new = {row.bug: row for row in measure_bugs(names, options.tries, options.seconds)}
     old = {row.bug: row for row in read_detections()}
-    for name, row in new.items():  # a story tells of another seed, but says itself at which revision it was made
+    # The figures of shrinking stay. They come from another seed, but they record their own revision.
+    for name, row in new.items():
         new[name] = msgspec.structs.replace(row, shrunk=old[name].shrunk if name in old else None)
     rows = [(old | new)[name] for name in BUGS if name in old | new]
     write_detections(rows)
 
 
 def plan_of(bug: str, seed: int, strategy: str = "") -> Plan:
-    """One seed of a hunt: chaos, and nothing that the seed does not draw. `bug` "": the right node."""
+    """Returns the plan for one seed of simulated chaos. An empty `bug` selects the correct build."""
     build = f"bug:{bug}" if bug else "current"
     return Plan(cluster="sim", faults=(CHAOS,), seed=seed, build=build, strategy=strategy)
 
@@ -84,53 +87,58 @@ def write_detections(rows: list[Detection]) -> None:
     MEASUREMENTS_FILE.write_bytes(msgspec.json.format(msgspec.json.encode(rows), indent=1) + b"\n")
 
 
-def measure(names: list[str], tries: int, seconds: float, strategy: str = "") -> list[Detection]:
-    """A row for each bug, told as soon as it is there."""
+def measure_bugs(names: list[str], tries: int, seconds: float, strategy: str = "") -> list[Detection]:
+    """Searches for each bug, and prints its row of the table as soon as its searches have ended."""
     rows = []
-    # Forked: they inherit what is imported, and no hunt shares anything with another.
+    # Forked workers inherit the imported modules. The searches share no state.
     with ProcessPoolExecutor(PROCESSES, mp_context=get_context("fork")) as pool:
-        jobs = {name: pool.map(hunt, repeat(name), range(tries), repeat(seconds), repeat(strategy)) for name in names}
-        for name, hunts in jobs.items():
-            rows.append(row_of(name, list(hunts), seconds))
-            each = rows[-1]
+        jobs = {
+            name: pool.map(search_seeds, repeat(name), range(tries), repeat(seconds), repeat(strategy))
+            for name in names
+        }
+        for name, searches in jobs.items():
+            row = summarize_searches(name, list(searches), seconds)
+            rows.append(row)
             print(
-                f"{name:28} {each.found} of {each.searches}, median {each.seeds:g} {'seed' if each.seeds == 1 else 'seeds'}, {each.simulated_seconds:.4g} simulated"
-                f" seconds, {each.cpu_seconds:.3g} s CPU; {each.failures} {each.strategies}",
+                f"{name:28} {row.found} of {row.searches}; medians: {row.seeds:g} seeds, {row.simulated_seconds:.4g}"
+                f" simulated seconds, {row.cpu_seconds:.3g} s CPU; {row.failures} {row.strategies}",
                 flush=True,
             )
     return rows
 
 
-def hunt(bug: str, number: int, seconds: float, strategy: str) -> Hunted:
-    """One hunt: its seeds in order, until one fails or the processor time is over."""
-    begun = time.process_time()
+def search_seeds(bug: str, number: int, seconds: float, strategy: str) -> SearchResult:
+    """Simulates consecutive seeds until one fails or `seconds` of CPU time are spent."""
+    started = time.process_time()
     simulated = 0.0
-    first = number * APART + 1
+    first = number * SEEDS_BETWEEN_SEARCHES + 1
     for seed in count(first):
         scenario = generate_scenario(plan_of(bug, seed, strategy))
-        done = simulate(scenario)
-        simulated += done.log.simulated_ns / NANOSECONDS
-        spent = time.process_time() - begun
-        if done.failure is not None:
-            return Hunted(seed - first + 1, simulated, spent, done.failure, seed, done.event_count, scenario.strategy)
+        run = simulate(scenario)
+        simulated += run.log.simulated_ns / SECOND
+        spent = time.process_time() - started
+        if run.failure is not None:
+            return SearchResult(
+                seed - first + 1, simulated, spent, run.failure, seed, run.event_count, scenario.strategy
+            )
         if spent >= seconds:
-            return Hunted(seed - first + 1, simulated, spent)
+            return SearchResult(seed - first + 1, simulated, spent)
     raise AssertionError("seeds do not end")
 
 
-def row_of(bug: str, hunts: list[Hunted], limit: float) -> Detection:
-    found = [each for each in hunts if each.failure is not None]
-    shortest = min(found, key=lambda each: each.events, default=None)
+def summarize_searches(bug: str, searches: list[SearchResult], limit: float) -> Detection:
+    successes = [search for search in searches if search.failure is not None]
+    shortest = min(successes, key=lambda search: search.events, default=None)
     return Detection(
         bug=bug,
-        searches=len(hunts),
-        found=len(found),
+        searches=len(searches),
+        found=len(successes),
         limit_seconds=limit,
-        seeds=statistics.median(each.seeds for each in hunts),
-        simulated_seconds=round(statistics.median(each.simulated for each in hunts), 2),
-        cpu_seconds=round(statistics.median(each.cpu for each in hunts), 3),
-        failures=dict(Counter(str(each.failure) for each in found)),
-        strategies=dict(Counter(each.strategy for each in found)),
+        seeds=statistics.median(search.seeds for search in searches),
+        simulated_seconds=round(statistics.median(search.simulated_seconds for search in searches), 2),
+        cpu_seconds=round(statistics.median(search.cpu_seconds for search in searches), 3),
+        failures=dict(Counter(str(search.failure) for search in successes)),
+        strategies=dict(Counter(search.strategy for search in successes)),
         seed=shortest.seed if shortest else None,
         failure=shortest.failure if shortest else None,
         revision=REVISION,
@@ -139,20 +147,20 @@ def row_of(bug: str, hunts: list[Hunted], limit: float) -> Detection:
     )
 
 
-def still_fails(row: Detection) -> bool:
-    """Whether the seed that is kept still comes to the same failure; whoever changes what a seed draws loses it."""
+def has_reproducible_seed(row: Detection) -> bool:
+    """Returns whether the recorded seed still has the same failure. Any change to the random draws can end that."""
     return row.seed is not None and simulate(generate_scenario(plan_of(row.bug, row.seed))).failure == row.failure
 
 
-def compare(names: list[str], strategies: list[str], tries: int, seconds: float) -> None:
-    """Median processor seconds of each strategy for each bug; what was not found counts with the limit."""
+def compare_strategies(names: list[str], strategies: list[str], tries: int, seconds: float) -> None:
+    """Prints each strategy's median CPU time for each bug. A search that finds nothing counts with its limit."""
     lines = [f"| bug | {' | '.join(strategies)} |", "|---" * (len(strategies) + 1) + "|"]
     medians: dict[str, dict[str, str]] = {name: {} for name in names}
     for strategy in strategies:
         print(f"# {strategy}", flush=True)
-        for row in measure(names, tries, seconds, "" if strategy == PORTFOLIO else strategy):
+        for row in measure_bugs(names, tries, seconds, "" if strategy == PORTFOLIO else strategy):
             medians[row.bug][strategy] = f"{row.cpu_seconds:.3g} s ({row.found} of {row.searches})"
-    lines += [f"| `{name}` | {' | '.join(medians[name][each] for each in strategies)} |" for name in names]
+    lines += [f"| `{name}` | {' | '.join(medians[name][strategy] for strategy in strategies)} |" for name in names]
     print("\n".join(lines))
 
 

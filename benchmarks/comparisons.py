@@ -1,7 +1,8 @@
-"""What `compare` can see: how often it reports a difference between equal builds, and how often it finds a slower one, within four minutes.
+"""Measures how often `compare` reports a difference between equal builds, and how often it detects a slower build.
 
-It draws comparisons from the pairs of runs in `comparisons.json`. `--make COUNT` records those anew, by real comparisons of equal builds and with one that
-answers later, each on a quiet machine and beside a process that keeps one core busy.
+The script samples comparisons of at most four minutes from the recorded pairs of runs in `comparisons.json`. `--make
+COUNT` records new pairs with real comparisons: of equal builds and with a slowed build, each on a quiet machine and
+next to a process that keeps one core busy.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from statistics import median
 
 import msgspec
 
-from benchmarks.figures import ROOT, Figure, heading, scratch, table
+from benchmarks.figures import ROOT, Figure, format_heading, format_table, scratch_folder
 from splitbrain.harness.campaigns.compare.intervals import ALPHA, POWER, Ratio, estimate_paired_ratio
 from splitbrain.harness.campaigns.compare.metrics import RunMetrics, measure_run
 from splitbrain.harness.campaigns.compare.result import (
@@ -41,158 +42,171 @@ from splitbrain.harness.config.plan import COMPARISON_SIDES, Plan
 from splitbrain.harness.runner.run_result import make_run_result
 from splitbrain.harness.util.progress import SilentProgress
 
-RECORDED = Path(__file__).with_suffix(".json")
+RECORDINGS_FILE = Path(__file__).with_suffix(".json")
 DRAWS = 200
-SECONDS = 240.0  # that a comparison may take
-SLOWER = {"quiet": 0.05, "busy": 0.1}  # so much longer the slower build takes, on a quiet machine and beside other work
-OWN_SHARE = 1.5  # an operation spends a third of its time outside of the node, so the node has to take so much more
-# Behind the server's module: the node works on for a share of the time that it took, before each answer leaves.
-SLOWNESS = """
+MAX_COMPARISON_SECONDS = 240.0
+# The slower build has this much more latency, on a quiet machine and on one with a busy core.
+SLOWER = {"quiet": 0.05, "busy": 0.1}
+# An operation spends a third of its time outside the node, so the node's own slowdown must be larger by this factor.
+NODE_SLOWDOWN_FACTOR = 1.5
+# This code is appended to raftnode/server.py. Before each response, it spins for a share of the request's duration.
+SLOWDOWN_PATCH = """
 
-_ask, _reply, _came = submit_request, reply_to_client, {}
+_submit, _reply, _arrivals = submit_request, reply_to_client, {}
 
 
-def submit_request(node, asked, connection):
-    token = _ask(node, asked, connection)
-    _came[token] = time.monotonic()
+def submit_request(node, request, connection):
+    token = _submit(node, request, connection)
+    _arrivals[token] = time.monotonic()
     return token
 
 
 def reply_to_client(node, token, outcome):
     now = time.monotonic()
-    until = now + SHARE * min(now - _came.pop(token, now), 0.01)
+    until = now + SHARE * min(now - _arrivals.pop(token, now), 0.01)
     while time.monotonic() < until:
         pass
     _reply(node, token, outcome)
 """
 
-Figures = dict[str, float | None]
+Metrics = dict[str, float | None]
 
 
-class Recorded(msgspec.Struct, frozen=True):
-    """A real comparison: what it said, how long it took, and the figures of both sides in each pair of runs."""
+class RecordedComparison(msgspec.Struct, frozen=True):
+    """A real comparison, with the metrics of both builds for each pair of runs."""
 
-    machine: str  # quiet or busy
-    slower: bool  # whether B is the slower build
-    sentence: str
+    machine: str  # This is "quiet" or "busy".
+    slower: bool  # If this is false, both builds are equal.
+    message: str = msgspec.field(name="sentence")
     seconds: float
-    pairs: list[tuple[Figures, Figures]]
+    pairs: list[tuple[Metrics, Metrics]]
 
 
-class Record(msgspec.Struct, frozen=True):
-    """The comparisons, and where they were made."""
+class ComparisonRecordings(msgspec.Struct, frozen=True):
+    """All recorded comparisons. `heading` describes the machine that made them."""
 
     heading: str
-    comparisons: list[Recorded]
+    comparisons: list[RecordedComparison]
 
 
 def main() -> None:
-    """Prints the figures of what is recorded, after recording it anew if that is asked for."""
-    options = argparse.ArgumentParser(description=__doc__)
-    options.add_argument("--make", type=int, metavar="COUNT", help="so many real comparisons of each of four kinds")
-    if count := options.parse_args().make:
-        make(count)
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--make", type=int, metavar="COUNT", help="record COUNT real comparisons of each of four kinds")
+    if count := parser.parse_args().make:
+        record_comparisons(count)
     record = read_record()
     print(record.heading)
-    for each in record.comparisons:
-        print(f"- {_kind(each.machine, slower=each.slower)}, {each.seconds:.0f} s: {each.sentence}")
-    print(f"\n{table([each for machine in SLOWER for each in figures(record, machine)])}")
+    for item in record.comparisons:
+        print(f"- {_describe_conditions(item.machine, slower=item.slower)}, {item.seconds:.0f} s: {item.message}")
+    print(f"\n{format_table([item for machine in SLOWER for item in detection_figures(record, machine)])}")
 
 
-def read_record() -> Record:
-    return msgspec.json.decode(RECORDED.read_bytes(), type=Record)
+def read_record() -> ComparisonRecordings:
+    return msgspec.json.decode(RECORDINGS_FILE.read_bytes(), type=ComparisonRecordings)
 
 
-def _kind(machine: str, *, slower: bool) -> str:
-    return f"{machine} machine, {f'{SLOWER[machine]:.0%} slower' if slower else 'equal builds'}"
+def _describe_conditions(machine: str, *, slower: bool) -> str:
+    builds = f"{SLOWER[machine]:.0%} slower" if slower else "equal builds"
+    return f"{machine} machine, {builds}"
 
 
-def figures(record: Record, machine: str) -> Iterator[Figure]:
-    """How often comparisons on such a machine report something."""
+def detection_figures(record: ComparisonRecordings, machine: str) -> Iterator[Figure]:
+    """Yields the rates of false alarms and of detected slowdowns for a quiet or a busy machine."""
     for slower in (False, True):
-        name, real = _kind(machine, slower=slower), of_kind(record, machine, slower=slower)
-        whole = of_all_pairs(real)
-        yield Figure(f"{name}: median latency of B over that of A, {whole.pairs} pairs", whole.value or math.nan, "")
-        yield Figure(f"{name}: a real comparison takes", median(each.seconds for each in real), "s")
+        name, comparisons = _describe_conditions(machine, slower=slower), of_kind(record, machine, slower=slower)
+        ratio = of_all_pairs(comparisons)
+        yield Figure(f"{name}: median latency of B over that of A, {ratio.pairs} pairs", ratio.value or math.nan, "")
+        yield Figure(f"{name}: a real comparison takes", median(comparison.seconds for comparison in comparisons), "s")
         limit = (POWER * DRAWS, "expected") if slower else (ALPHA * DRAWS, "allowed")
-        yield Figure(f"{name}: {'found' if slower else 'false alarms'}", reported(real), f"of {DRAWS}", *limit)
+        yield Figure(f"{name}: {'found' if slower else 'false alarms'}", reported(comparisons), f"of {DRAWS}", *limit)
 
 
-def of_kind(record: Record, machine: str, *, slower: bool) -> list[Recorded]:
-    return [each for each in record.comparisons if (each.machine, each.slower) == (machine, slower)]
+def of_kind(record: ComparisonRecordings, machine: str, *, slower: bool) -> list[RecordedComparison]:
+    return [
+        comparison for comparison in record.comparisons if (comparison.machine, comparison.slower) == (machine, slower)
+    ]
 
 
-def of_all_pairs(real: list[Recorded]) -> Ratio:
-    """How much slower B really is, as far as all pairs together tell."""
+def of_all_pairs(comparisons: list[RecordedComparison]) -> Ratio:
+    """Estimates the real slowdown of build B from all recorded pairs together."""
     first, second = (
-        [pair[side][PRIMARY_METRIC] or math.nan for each in real for pair in each.pairs] for side in (0, 1)
+        [pair[side][PRIMARY_METRIC] or math.nan for comparison in comparisons for pair in comparison.pairs]
+        for side in (0, 1)
     )
     return estimate_paired_ratio(first, second)
 
 
-def reported(real: list[Recorded]) -> int:
-    """How many comparisons out of these pairs report a difference: of equal builds in any figure, of a slower one in the median latency."""
-    pool, draw = [pair for each in real for pair in each.pairs], Random(1)
-    most = min(len(DEFAULT_SEEDS), int(SECONDS * len(pool) / sum(each.seconds for each in real)))
+def reported(comparisons: list[RecordedComparison]) -> int:
+    """Counts the sampled comparisons that report a difference.
+
+    For equal builds, a difference in any metric counts. For a slower build, only a higher median latency does.
+    """
+    pool, rng = [pair for item in comparisons for pair in item.pairs], Random(1)
+    max_pairs = min(
+        len(DEFAULT_SEEDS), int(MAX_COMPARISON_SECONDS * len(pool) / sum(item.seconds for item in comparisons))
+    )
     count = 0
     for _ in range(DRAWS):
-        chosen = draw.sample(pool, most)
-        if real[0].slower:
-            main = estimate_ratios(_until_decided(chosen))[PRIMARY_METRIC]
-            count += main.low is not None and main.low > 1
-        else:  # equal builds can change their places
-            turned = [(b, a) if draw.random() < 0.5 else (a, b) for a, b in chosen]
-            count += any(each.differs for each in estimate_ratios(_until_decided(turned)).values())
+        sample = rng.sample(pool, max_pairs)
+        if comparisons[0].slower:
+            ratio = estimate_ratios(_take_pairs_until_decided(sample))[PRIMARY_METRIC]
+            count += ratio.low is not None and ratio.low > 1
+        else:  # Equal builds are interchangeable, so each pair may be swapped.
+            shuffled = [(b, a) if rng.random() < 0.5 else (a, b) for a, b in sample]
+            count += any(item.differs for item in estimate_ratios(_take_pairs_until_decided(shuffled)).values())
     return count
 
 
-def _until_decided(chosen: list[tuple[Figures, Figures]]) -> PairedRuns:
-    """As many of them as `compare` would make."""
+def _take_pairs_until_decided(sample: list[tuple[Metrics, Metrics]]) -> PairedRuns:
+    """Returns the first pairs, up to the one after which `compare` would stop."""
     runs: list[tuple[str, RunMetrics]] = []
     pairs = PairedRuns("A", "B", runs)
-    for seed, pair in enumerate(chosen):
-        for side, kept in zip(COMPARISON_SIDES, pair, strict=True):
-            known = {name: math.nan if value is None else value for name, value in kept.items()}
-            runs.append((side, RunMetrics(make_run_result(Plan(seed=seed), "pass", [""]), known)))
+    for seed, pair in enumerate(sample):
+        for side, recorded in zip(COMPARISON_SIDES, pair, strict=True):
+            metrics = {name: math.nan if value is None else value for name, value in recorded.items()}
+            runs.append((side, RunMetrics(make_run_result(Plan(seed=seed), "pass", [""]), metrics)))
         if is_comparison_decided(pairs, {}, DEFAULT_TARGET_DIFFERENCE):
             break
     return pairs
 
 
-def make(count: int) -> None:
-    """Records so many comparisons of each kind, in turns."""
-    record = Record(heading("comparisons"), [])
-    slow = {machine: slowed(share) for machine, share in SLOWER.items()}
+def record_comparisons(count: int) -> None:
+    """Records `count` comparisons of each kind. The kinds alternate, so that drift affects them equally."""
+    record = ComparisonRecordings(format_heading("comparisons"), [])
+    slow = {machine: commit_slower_node(share) for machine, share in SLOWER.items()}
     for number in range(count):
         seeds = range(1 + number * len(DEFAULT_SEEDS), 1 + (number + 1) * len(DEFAULT_SEEDS))
         for machine in SLOWER:
             for slower in (True, False):
-                with _beside(machine), scratch() as out:
+                with _background_load(machine), scratch_folder() as out:
                     builds = f"git:{slow[machine]}~1", f"git:{slow[machine]}{'' if slower else '~1'}"
                     plan = Plan(seconds=0.0, rate=0.0, nodes=3, out=str(out))
-                    made = _compared(ComparisonSpec(plan, *builds, seeds), machine, slower=slower)
-                print(f"{_kind(machine, slower=slower)}, {made.seconds:.0f} s: {made.sentence}", file=sys.stderr)
-                record.comparisons.append(made)
-                RECORDED.write_bytes(msgspec.json.encode(record) + b"\n")
+                    comparison = _run_comparison(ComparisonSpec(plan, *builds, seeds), machine, slower=slower)
+                print(
+                    f"{_describe_conditions(machine, slower=slower)}, {comparison.seconds:.0f} s: {comparison.message}",
+                    file=sys.stderr,
+                )
+                record.comparisons.append(comparison)
+                RECORDINGS_FILE.write_bytes(msgspec.json.encode(record) + b"\n")
 
 
-def _compared(question: ComparisonSpec, machine: str, *, slower: bool) -> Recorded:
-    began = time.monotonic()
-    found = compare_builds(question, SilentProgress())
-    seconds, plan = (
-        time.monotonic() - began,
-        msgspec.structs.replace(prepare_comparison_plan(question, SilentProgress()), side=COMPARISON_SIDES[0]),
-    )
-    kept: list[Figures] = [
-        {name: float(f"{value:.5g}") if math.isfinite(value) else None for name, value in each.metrics.items()}
-        for each in (measure_run(run, plan) for run in found.runs)
+def _run_comparison(spec: ComparisonSpec, machine: str, *, slower: bool) -> RecordedComparison:
+    started = time.monotonic()
+    comparison = compare_builds(spec, SilentProgress())
+    seconds = time.monotonic() - started
+    plan = msgspec.structs.replace(prepare_comparison_plan(spec, SilentProgress()), side=COMPARISON_SIDES[0])
+    metrics: list[Metrics] = [
+        {name: float(f"{value:.5g}") if math.isfinite(value) else None for name, value in measured.metrics.items()}
+        for measured in (measure_run(run, plan) for run in comparison.runs)
     ]
-    return Recorded(machine, slower, found.message, round(seconds), list(zip(kept[::2], kept[1::2], strict=True)))
+    return RecordedComparison(
+        machine, slower, comparison.message, round(seconds), list(zip(metrics[::2], metrics[1::2], strict=True))
+    )
 
 
 @contextmanager
-def _beside(machine: str) -> Iterator[None]:
-    """Keeps one core busy meanwhile, if the machine is to be a busy one."""
+def _background_load(machine: str) -> Iterator[None]:
+    """Keeps one core busy during the block, if `machine` is "busy"."""
     with subprocess.Popen([sys.executable, "-c", "while True: pass" if machine == "busy" else ""]) as other:
         try:
             yield
@@ -200,19 +214,21 @@ def _beside(machine: str) -> Iterator[None]:
             other.kill()
 
 
-def slowed(share: float) -> str:
-    """A commit of this revision whose node takes so much longer to answer; it is in no branch."""
+def commit_slower_node(share: float) -> str:
+    """Creates a commit, on no branch, whose node has `share` more latency than that of HEAD. Returns its id."""
     with tempfile.TemporaryDirectory() as folder:
         index = {**os.environ, "GIT_INDEX_FILE": f"{folder}/index"}
 
-        def git(*words: str, given: str = "") -> str:
-            done = subprocess.run(
-                ["git", "-C", str(ROOT), *words], env=index, input=given, capture_output=True, text=True, check=True
+        def git(*arguments: str, stdin: str = "") -> str:
+            process = subprocess.run(
+                ["git", "-C", str(ROOT), *arguments], env=index, input=stdin, capture_output=True, text=True, check=True
             )
-            return done.stdout.strip()
+            return process.stdout.strip()
 
-        server = git("show", "HEAD:raftnode/server.py") + SLOWNESS.replace("SHARE", str(share * OWN_SHARE))
-        changed = git("hash-object", "-w", "--stdin", given=server)
+        server = git("show", "HEAD:raftnode/server.py") + SLOWDOWN_PATCH.replace(
+            "SHARE", str(share * NODE_SLOWDOWN_FACTOR)
+        )
+        changed = git("hash-object", "-w", "--stdin", stdin=server)
         git("read-tree", "HEAD")
         git("update-index", "--cacheinfo", f"100644,{changed},raftnode/server.py")
         return git("commit-tree", git("write-tree"), "-p", "HEAD", "-m", "Answer later")

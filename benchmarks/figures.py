@@ -1,7 +1,7 @@
-"""Figures as rows of a table: what was measured, what it is compared with, and the ratio of the two.
+"""Formats benchmark results as a table of measured values, reference values and their ratios.
 
-Nothing is judged here: a benchmark prints, and a reader decides. Each table begins with the machine, the revision
-and the time of the measurement, because a figure means nothing without them.
+A benchmark only prints its figures, and never decides whether they are good enough. Each table starts with the machine,
+the revision and the time of the measurement, because figures cannot be compared without them.
 """
 
 from __future__ import annotations
@@ -23,60 +23,60 @@ GIBIBYTE = 2**30
 
 
 class Figure(msgspec.Struct, frozen=True):
-    """One row. `against` is None if the figure is compared with nothing."""
+    """One row of a benchmark's table."""
 
     name: str
     value: float
     unit: str
-    against: float | None = None
-    what: str = ""  # what it is compared with: another store, or a limit of the machine, measured in the same run
+    reference: float | None = None
+    reference_name: str = ""  # The reference is another store or a limit of the machine, measured in the same run.
 
 
-def table(figures: Sequence[Figure]) -> str:
-    """The figures in Markdown."""
+def format_table(figures: Sequence[Figure]) -> str:
+    """Returns the figures as a Markdown table."""
     lines = ["| figure | measured | compared with | ratio |", "|---|---|---|---|"]
-    for each in figures:
-        against, ratio = "", ""
-        if each.against is not None:
-            against = f"{_number(each.against)} {each.unit} ({each.what})"
-            ratio = _number(each.value / each.against)
-        lines.append(f"| {each.name} | {_number(each.value)} {each.unit} | {against} | {ratio} |")
+    for figure in figures:
+        reference, ratio = "", ""
+        if figure.reference is not None:
+            reference = f"{_format_number(figure.reference)} {figure.unit} ({figure.reference_name})"
+            ratio = _format_number(figure.value / figure.reference)
+        lines.append(f"| {figure.name} | {_format_number(figure.value)} {figure.unit} | {reference} | {ratio} |")
     return "\n".join(lines)
 
 
-def _number(value: float) -> str:
-    """Three digits: one run is no more precise."""
+def _format_number(value: float) -> str:
+    """Rounds to three significant digits, because a single measurement is not more precise."""
     if abs(value) >= 100:
         return f"{value:.0f}"
     return f"{value:.3g}"
 
 
 @contextmanager
-def scratch() -> Iterator[Path]:
-    """A folder on the disk that runs write to, removed at the end."""
+def scratch_folder() -> Iterator[Path]:
+    """Creates a temporary folder on the disk that runs write to, and removes it afterwards."""
     results = ROOT / "results"
     results.mkdir(exist_ok=True)
     with tempfile.TemporaryDirectory(prefix="benchmark-", dir=results) as name:
         yield Path(name)
 
 
-def heading(name: str) -> str:
-    """The benchmark's name and the facts that its figures depend on; call it before the work begins."""
+def format_heading(name: str) -> str:
+    """Returns a heading that describes the machine. Call it first, since it includes the load average."""
     now = dt.datetime.now(dt.UTC).strftime("%Y-%m-%d %H:%M")
     cpu = re.search(r"(?m)^model name\s*: (.*)$", Path("/proc/cpuinfo").read_text(encoding="utf-8"))
     memory = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES") / GIBIBYTE
-    facts = [
+    details = [
         f"{os.cpu_count()} cores ({cpu[1] if cpu else platform.machine()})",
         f"{memory:.0f} GiB",
         f"Linux {platform.release()}",
         f"Python {platform.python_version()}",
         f"load average before {os.getloadavg()[0]:.1f}",
     ]
-    return f"### {name}\n\n{now} UTC, revision {revision()}; {', '.join(facts)}.\n"
+    return f"### {name}\n\n{now} UTC, revision {describe_revision()}; {', '.join(details)}.\n"
 
 
-def revision() -> str:
-    """The commit that is checked out, and whether files differ from it."""
+def describe_revision() -> str:
+    """Returns the short id of the current commit, and notes uncommitted changes."""
     git = ["git", "-C", str(ROOT)]
     revision = subprocess.run([*git, "rev-parse", "--short", "HEAD"], capture_output=True, text=True, check=False)
     changes = subprocess.run([*git, "status", "--porcelain"], capture_output=True, text=True, check=False)

@@ -1,8 +1,8 @@
 """Measures which bugs `run --faults chaos --budget` finds on real nodes, from outside.
 
-There are two groups of cases: `planted`, the built-in store's planted bugs behind a black-box adapter, and `known`, bugs
-in released versions of etcd, ZooKeeper and NATS. Each has correct builds as controls. Every finished try is appended to
-a journal, so the same command continues an interrupted measurement.
+There are two groups of cases: `planted`, the built-in store's planted bugs behind a black-box adapter, and `known`,
+bugs in released versions of etcd, ZooKeeper and NATS. Each has correct builds as controls. Every finished try is
+appended to a journal, so the same command continues an interrupted measurement.
 
 Exit status: 0 done, 1 a control showed a bug, 2 wrong usage, 3 interrupted, or cases were skipped.
 """
@@ -24,7 +24,7 @@ from pathlib import Path
 
 import msgspec
 
-from benchmarks.figures import ROOT, heading, revision
+from benchmarks.figures import ROOT, describe_revision, format_heading
 from benchmarks.finding_cases import CASES, Case, Group, select_cases
 from benchmarks.finding_search import Launcher, Search, SearchError, run_search, warm_up
 from benchmarks.releases import DEBIAN_MIRROR, InstallError, install
@@ -279,7 +279,10 @@ def main(arguments: Sequence[str]) -> int:
     options.cache = options.cache.absolute()
     try:
         cases = select_cases(options.names)
-        label, checkout = check_out(options.revision, options.cache) if options.revision else (revision(), ROOT)
+        if options.revision:
+            label, checkout = check_out(options.revision, options.cache)
+        else:
+            label, checkout = describe_revision(), ROOT
     except ValueError as error:
         parser.error(str(error))
     if options.list:
@@ -287,7 +290,7 @@ def main(arguments: Sequence[str]) -> int:
             store = case.release.name if case.release else "built-in"
             print(f"{case.name:30} {case.group:8} {store:16} {'control' if case.is_control else 'bug'}")
         return 0
-    title = heading(f"Finding power of revision {label}")
+    title = format_heading(f"Finding power of revision {label}")
     folder = options.out.absolute() / folder_name(label)
     folder.mkdir(parents=True, exist_ok=True)
     journal = folder / "tries.jsonl"

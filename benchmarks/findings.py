@@ -1,4 +1,4 @@
-"""The figures of docs/findings.md, from a finished campaign: `python -m benchmarks.findings results/stores`."""
+"""Prints the figures of docs/findings.md from a finished campaign: `python -m benchmarks.findings results/stores`."""
 
 from __future__ import annotations
 
@@ -8,32 +8,35 @@ from statistics import median
 
 from splitbrain.harness.campaigns.journal import read_campaign_metadata, read_journal
 from splitbrain.harness.config.plan import format_standalone_command
+from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.counterexample import violating_operation
 from splitbrain.harness.reports.run_loader import read_run
 
 
 def main() -> None:
-    """Prints a row for each configuration: how many of its runs broke the store's promise, how, and how soon."""
+    """Prints a row for each configuration: the violated rules, the number of violations, and how soon they occur."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("folder", type=Path, help="the campaign's folder")
     folder = parser.parse_args().folder
-    facts, done = read_campaign_metadata(folder), list(read_journal(folder))
+    metadata, entries = read_campaign_metadata(folder), list(read_journal(folder))
     print("| command | broken | in | first after |\n|---|---|---|---|")
-    for place, cell in enumerate(facts.cells if facts else ()):
-        runs = [each.record for each in done if each.cell == place and each.record.outcome in {"pass", "violation"}]
-        bad = [run for run in runs if run.outcome == "violation"]
-        broken = sorted({finding.rule for run in bad for finding in run.findings if finding.outcome == "violation"})
-        seconds = f"{median(first_after(Path(run.run)) for run in bad):.1f} s" if bad else ""
-        print(
-            f"| `{format_standalone_command(cell.plan)}` | {', '.join(broken)} | {len(bad)} of {len(runs)} | {seconds} |"
+    for index, cell in enumerate(metadata.cells if metadata else ()):
+        runs = [entry.record for entry in entries if entry.cell == index]
+        runs = [run for run in runs if run.outcome in {Outcome.PASS, Outcome.VIOLATION}]
+        failed = [run for run in runs if run.outcome == Outcome.VIOLATION]
+        rules = sorted(
+            {finding.rule for run in failed for finding in run.findings if finding.outcome == Outcome.VIOLATION}
         )
+        seconds = f"{median(seconds_until_violation(Path(run.run)) for run in failed):.1f} s" if failed else ""
+        command = format_standalone_command(cell.plan)
+        print(f"| `{command}` | {', '.join(rules)} | {len(failed)} of {len(runs)} | {seconds} |")
 
 
-def first_after(folder: Path) -> float:
-    """Seconds from the first operation of a run to the first impossible one."""
+def seconds_until_violation(folder: Path) -> float:
+    """Returns the time from a run's first operation to its first impossible one."""
     run = read_run(folder)
-    wrong = violating_operation(run)
-    return ((wrong.start_ns if wrong else run.end_ns) - run.operations[0].start_ns) / 1e9
+    impossible = violating_operation(run)
+    return ((impossible.start_ns if impossible else run.end_ns) - run.operations[0].start_ns) / 1e9
 
 
 if __name__ == "__main__":

@@ -22,11 +22,11 @@ from dataclasses import dataclass
 from enum import StrEnum
 from pathlib import Path
 
-from benchmarks.figures import ROOT, Figure, heading, scratch, table
+from benchmarks.figures import ROOT, Figure, format_heading, format_table, scratch_folder
+from splitbrain.harness.util.units import SECOND
 
 SAMPLE_INTERVAL_SECONDS = 0.1
 WARM_UP_SECONDS = 10  # the shortest run that all releases accept
-NANOSECONDS = 1e9
 CPUCLOCK_SCHED = 2  # as in linux/posix-timers.h
 
 
@@ -154,7 +154,7 @@ def measure_search(checkout: Path, options: list[str], out: Path) -> Measurement
         runs=len(histories),
         operations=sum(event["type"] == "invoke" for events in histories for event in events),
         wall_seconds=wall_seconds,
-        tested_seconds=sum(events[-1]["t"] for events in histories) / NANOSECONDS,
+        tested_seconds=sum(events[-1]["t"] for events in histories) / SECOND,
         cpu_seconds=cpu_seconds,
     )
 
@@ -196,15 +196,15 @@ def main() -> None:
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # otherwise every process would compile the changed modules again
     common = ["--system", arguments.system, "--nodes", "3", "--rate", "100"]
     search = [*common, "--faults", "chaos", "--seed", str(arguments.seed), "--budget", str(arguments.budget)]
-    print(heading("overhead"), flush=True)
-    with scratch() as folder:
+    print(format_heading("overhead"), flush=True)
+    with scratch_folder() as folder:
         measurements = []
         for name, checkout in (("current", ROOT), ("earlier", check_out(arguments.against, folder / "clone"))):
             # The first run of a checkout installs its environment, fills its caches and checks the adapter.
             warm_up = [*common, "--faults", "none", "--time", str(WARM_UP_SECONDS), "--out", str(folder / "warm-up")]
             subprocess.run([checkout / "splitbrain", "run", *warm_up], capture_output=True, check=False)
             measurements.append(measure_search(checkout, [*search, *arguments.run_options], folder / name))
-    print(table(compare(measurements[0], measurements[1], arguments.against)))
+    print(format_table(compare(measurements[0], measurements[1], arguments.against)))
 
 
 if __name__ == "__main__":

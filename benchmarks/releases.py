@@ -114,7 +114,7 @@ def _link_program(release: Release, folder: Path) -> None:
     java = shutil.which("java")
     if java is None or not all(jar.exists() for jar in SYSTEM_JARS):
         raise InstallError(
-            "ZooKeeper needs Java and some libraries: apt-get install default-jre-headless libzookeeper-java libslf4j-java"
+            "ZooKeeper needs Java and libraries: apt-get install default-jre-headless libzookeeper-java libslf4j-java"
         )
     jars = ":".join(str(folder / "usr/share/java" / jar) for jar in ("zookeeper-jute.jar", "zookeeper.jar"))
     wrapper = programs / "java"

@@ -165,7 +165,7 @@ def test_imports_use_the_installed_name() -> None:
                     )
                 if not relative and first in PACKAGES:
                     problems.append(
-                        f"{module.relative_path}:{node.lineno} imports {first} by a name under which it is not installed"
+                        f"{module.relative_path}:{node.lineno} imports {first} without the prefix splitbrain"
                     )
     assert problems == []
 
@@ -226,9 +226,7 @@ def test_functions_are_not_too_long() -> None:
             if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
                 size = (node.end_lineno or node.lineno) - node.lineno + 1
                 if size > MAX_FUNCTION_LINES:
-                    problems.append(
-                        f"{module.relative_path}:{node.lineno} {node.name} has {size} lines, {MAX_FUNCTION_LINES} are the most"
-                    )
+                    problems.append(f"{module.relative_path}:{node.lineno} {node.name} has {size} lines")
     assert problems == []
 
 

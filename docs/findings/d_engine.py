@@ -1,4 +1,7 @@
-"""d-engine, a Raft store to embed in Rust programs: registers with compare-and-set, and lists that grow by it. Needs cargo and protoc."""
+"""Adapter for d-engine, an embedded Raft store for Rust: registers, and lists built on compare-and-set.
+
+Building the node needs cargo and protoc.
+"""
 
 from __future__ import annotations
 
@@ -7,19 +10,19 @@ from typing import Any
 
 from splitbrain.systems import Node, NotDone, System, ask
 
-TRIES = 100  # of an append that another one came before
+MAX_CAS_ATTEMPTS = 100
 RAFT_PORT = 9081
 
 
 class DEngine(System):
-    """One small program, which answers over HTTP, is one node."""
+    """Each node is a small program that embeds d-engine and serves HTTP."""
 
     repository = "d_engine"
     make = ("cargo", "build", "--release", "--locked")
 
     def command(self, node: Node, nodes: Sequence[Node]) -> Sequence[object]:
         members = [
-            f'{{id = {each.number}, address = "{each.host}:{RAFT_PORT}", role = 1, status = 3}}' for each in nodes
+            f'{{id = {peer.number}, address = "{peer.host}:{RAFT_PORT}", role = 1, status = 3}}' for peer in nodes
         ]
         file = node.data / "d-engine.toml"
         file.write_text(
@@ -33,8 +36,8 @@ class DEngine(System):
         return int(ask(node, "GET", "/").json)
 
     def read(self, node: Node, key: str) -> str | None:
-        found: str | None = self.call(node, "GET", key)
-        return found
+        current: str | None = self.call(node, "GET", key)
+        return current
 
     def write(self, node: Node, key: str, value: str) -> None:
         self.call(node, "PUT", key, {"value": value})
@@ -43,21 +46,21 @@ class DEngine(System):
         return bool(self.call(node, "POST", key, {"expected": expected, "value": value}))
 
     def append(self, node: Node, key: str, element: str) -> None:
-        """Reads the list and writes the longer one, unless somebody else has written it meanwhile."""
-        for _ in range(TRIES):
-            found = self.read(node, key)
-            if self.cas(node, key, found, f"{found or ''}{element} "):
+        """Appends by reading the list and replacing it with a compare-and-set."""
+        for _ in range(MAX_CAS_ATTEMPTS):
+            current = self.read(node, key)
+            if self.cas(node, key, current, f"{current or ''}{element} "):
                 return
-        raise NotDone("others were quicker each time", final=True)
+        raise NotDone("every compare-and-set met a concurrent update", final=True)
 
     def elements(self, node: Node, key: str) -> list[str]:
         return (self.read(node, key) or "").split()
 
     def call(self, node: Node, method: str, key: str, body: Any = None) -> Any:
-        """What the node answers. Only 421 means that nothing happened."""
-        answer = ask(node, method, f"/{key}", body)
-        if answer.status == 421:
-            raise NotDone("not the leader", leader=answer.content.decode())
-        if answer.status != 200:
-            raise OSError(answer.content.decode())
-        return answer.json
+        """Sends a request and returns the decoded response. Only the status 421 means that nothing happened."""
+        response = ask(node, method, f"/{key}", body)
+        if response.status == 421:
+            raise NotDone("not the leader", leader=response.content.decode())
+        if response.status != 200:
+            raise OSError(response.content.decode())
+        return response.json

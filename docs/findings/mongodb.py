@@ -3,7 +3,7 @@
 # ///
 """A replica set of MongoDB: registers, lists and transactions.
 
-To install it: micromamba create -p DIR -c conda-forge mongodb, then put DIR/bin into PATH.
+To install it: micromamba create -p DIR -c conda-forge mongodb, then put DIR/bin in PATH.
 """
 
 from __future__ import annotations
@@ -21,12 +21,12 @@ from pymongo.read_concern import ReadConcern
 from splitbrain.systems import Node, NotDone, RolledBack, System
 
 NOT_PRIMARY = {10107, 13435}
-CONFLICT = 112  # another transaction came first
+CONFLICT = 112  # The transaction conflicted with a concurrent one.
 
 
 @contextmanager
-def refusals() -> Iterator[None]:
-    """Says which errors mean that nothing was done."""
+def translate_definite_errors() -> Iterator[None]:
+    """Raises `NotDone` or `RolledBack` for the errors which mean that the operation had no effect."""
     try:
         yield
     except WriteConcernError:
@@ -59,10 +59,10 @@ class MongoDB(System):
         return ["mongod", "--version"]
 
     def begin(self, nodes: Sequence[Node]) -> None:
-        """Creates the replica set, which replaces its primary after 2 seconds instead of 10, so that runs can be short."""
+        """Creates the replica set. Its election timeout is 2 seconds instead of 10, so that runs can be short."""
         config = {
             "_id": "splitbrain",
-            "members": [{"_id": each.number, "host": each.address} for each in nodes],
+            "members": [{"_id": peer.number, "host": peer.address} for peer in nodes],
             "settings": {"electionTimeoutMillis": 2000, "heartbeatIntervalMillis": 500},
             "writeConcernMajorityJournalDefault": self.settings["journal"] == "true",
         }
@@ -97,28 +97,28 @@ class MongoDB(System):
         return self.read(client, key) or []
 
     def transact(self, client: MongoClient[Any], steps: Sequence[Any], lists: object) -> list[Any]:
-        done, concerns = [], (ReadConcern("snapshot"), WriteConcern("majority"))
+        results, concerns = [], (ReadConcern("snapshot"), WriteConcern("majority"))
         with client.start_session() as session, session.start_transaction(*concerns):
-            for what, key, value in steps:
-                if what == "r":
-                    done.append((what, key, self.find(client, key, session) or ([] if lists else None)))
+            for function, key, value in steps:
+                if function == "r":
+                    results.append((function, key, self.find(client, key, session) or ([] if lists else None)))
                     continue
                 change = {"$push" if lists else "$set": {"value": value}}
                 self.update(client, {"_id": key}, change, session=session, upsert=True)
-                done.append((what, key, value))
-        return done
+                results.append((function, key, value))
+        return results
 
     def find(self, client: MongoClient[Any], key: str, session: Any = None, **options: Any) -> Any:
-        """Asks this node as the primary, as the library does if it looks for the primary itself."""
+        """Reads with the read preference `primary`, as the driver does when it discovers the primary itself."""
         command = {"find": "kv", "filter": {"_id": key}, "$readPreference": {"mode": "primary"}, **options}
-        with refusals():
-            found = client.test.command(command, session=session)["cursor"]["firstBatch"]
-        return found[0]["value"] if found else None
+        with translate_definite_errors():
+            current = client.test.command(command, session=session)["cursor"]["firstBatch"]
+        return current[0]["value"] if current else None
 
     def update(self, client: MongoClient[Any], which: Any, change: Any, **options: Any) -> int:
         writes = self.settings["writes"]
         concern = WriteConcern(int(writes) if writes.isdigit() else writes)
-        with refusals():
+        with translate_definite_errors():
             return (
                 client.test.get_collection("kv", write_concern=concern)
                 .update_one(which, change, **options)

@@ -3,7 +3,7 @@
 # ///
 """MySQL's Group Replication with several primaries: registers and lists.
 
-To install it: micromamba create -p DIR -c conda-forge mysql-server mysql-client, then put DIR/bin first into PATH.
+To install it: micromamba create -p DIR -c conda-forge mysql-server mysql-client, then put DIR/bin first in PATH.
 """
 
 from __future__ import annotations
@@ -17,15 +17,16 @@ from pymysql.connections import Connection
 from splitbrain.harness.adapters.stores.mariadb import MariaDB
 from splitbrain.systems import Node, NotDone, RolledBack
 
-READ_ONLY = 1290  # the node is outside of the group
-CONFLICT = 3101  # another transaction came first
-# A node takes no updates before it has joined the group, which then lets it.
+READ_ONLY = 1290  # The node is not a member of the group.
+CONFLICT = 3101  # The transaction conflicted with a concurrent one.
+# A node starts read-only. Group Replication makes it writable once it has joined the group.
 START = """
 server="mysqld --defaults-file=$PWD/my.cnf"
 join="start group_replication user='root'"
 if [ ! -e started ]; then
   rm -rf db && $server --initialize-insecure --init-file=$PWD/init.sql && touch started
-  [ {number} = 1 ] && join="set global group_replication_bootstrap_group=on; $join; set global group_replication_bootstrap_group=off"
+  bootstrap="set global group_replication_bootstrap_group"
+  [ {number} = 1 ] && join="$bootstrap=on; $join; $bootstrap=off"
 fi
 $server --super-read-only &
 until mysql --no-defaults -u root -h {host} -e "$join"; do kill -0 $! || exit 1; sleep 0.5; done
@@ -49,11 +50,11 @@ class MySQL(MariaDB):
 
     def command(self, node: Node, nodes: Sequence[Node]) -> Sequence[object]:
         settings: Mapping[str, Any] = {
-            "user": "root",  # which it refuses to be otherwise
+            "user": "root",  # Without this setting, mysqld refuses to run as root.
             "datadir": node.data / "db",
             "socket": "s.sock",
             "bind-address": node.host,
-            "report_host": node.host,  # where a node that has been away gets what it missed
+            "report_host": node.host,  # A recovering node fetches missed transactions from this address.
             "mysqlx": 0,
             "server_id": node.number,
             "max_connections": 300,
@@ -66,7 +67,7 @@ class MySQL(MariaDB):
             "loose-group_replication_group_name": "5b6c1d1e-0000-11ee-8000-000000000001",
             "loose-group_replication_start_on_boot": "OFF",
             "loose-group_replication_local_address": f"{node.host}:33061",
-            "loose-group_replication_group_seeds": ",".join(f"{each.host}:33061" for each in nodes),
+            "loose-group_replication_group_seeds": ",".join(f"{peer.host}:33061" for peer in nodes),
             "loose-group_replication_single_primary_mode": "OFF",
             "loose-group_replication_enforce_update_everywhere_checks": "ON",
             "loose-group_replication_recovery_get_public_key": "ON",

@@ -1,6 +1,6 @@
 """Vault's secrets in its own Raft storage: registers and lists, with check-and-set.
 
-To install it: micromamba create -p DIR -c conda-forge vault, then put DIR/bin into PATH.
+To install it: micromamba create -p DIR -c conda-forge vault, then put DIR/bin in PATH.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import Any
 
 from splitbrain.systems import Node, NotDone, System, ask
 
-TRIES = 100  # of an update that another one came before
+MAX_CAS_ATTEMPTS = 100
 START = """
 vault server -config=vault.json &
 until vault operator unseal "$(cat key)"; do kill -0 $! || exit 1; sleep 0.3; done >unseal.log 2>&1
@@ -23,15 +23,15 @@ wait $!
 
 class Vault(System):
     port = 8200
-    tempo = 5.0  # a new leader takes a few seconds
-    patience = 3.0  # a write of a secret is several entries of the log, each of them synced
+    tempo = 5.0  # An election takes a few seconds.
+    patience = 3.0  # Writing a secret takes several log entries, and each is synced.
 
     def command(self, node: Node, nodes: Sequence[Node]) -> Sequence[object]:
         storage = {
             "path": str(node.data / "raft"),
             "node_id": node.name,
             "performance_multiplier": "1",
-            "retry_join": [{"leader_api_addr": f"http://{each.address}"} for each in nodes],
+            "retry_join": [{"leader_api_addr": f"http://{peer.address}"} for peer in nodes],
         }
         settings = {
             "storage": {"raft": storage},
@@ -52,24 +52,24 @@ class Vault(System):
 
     def begin(self, nodes: Sequence[Node]) -> None:
         """Creates the cluster at the first node, and gives all nodes the key that unseals them at each start."""
-        made = ask(
+        credentials = ask(
             replace(nodes[0], seconds=30), "PUT", "/v1/sys/init", {"secret_shares": 1, "secret_threshold": 1}
         ).json
         for node in nodes:
-            (node.data / "token").write_text(made["root_token"])
-            (node.data / "key").write_text(made["keys"][0])
-        self.repeat(nodes[0], "sys/mounts/kv", {"type": "kv", "options": {"version": "2"}})
+            (node.data / "token").write_text(credentials["root_token"])
+            (node.data / "key").write_text(credentials["keys"][0])
+        self.post_until_success(nodes[0], "sys/mounts/kv", {"type": "kv", "options": {"version": "2"}})
         for node in nodes:
-            self.repeat(node, "kv/data/begin", {"data": {}})
-        while not self.all_vote(nodes[0]):
+            self.post_until_success(node, "kv/data/begin", {"data": {}})
+        while not self.are_all_nodes_voters(nodes[0]):
             time.sleep(0.3)
 
-    def all_vote(self, node: Node) -> bool:
-        """Whether another node could lead: for ten seconds or more after they have joined, nodes have no vote."""
+    def are_all_nodes_voters(self, node: Node) -> bool:
+        """Returns whether all nodes are voters. A node that has joined has no vote for ten seconds or more."""
         members = self.call(replace(node, seconds=30), "GET", "sys/storage/raft/configuration").json
-        return all(each["voter"] for each in members["data"]["config"]["servers"])
+        return all(peer["voter"] for peer in members["data"]["config"]["servers"])
 
-    def repeat(self, node: Node, path: str, body: Any) -> None:
+    def post_until_success(self, node: Node, path: str, body: Any) -> None:
         while self.call(replace(node, seconds=30), "POST", path, body).status >= 300:
             time.sleep(0.3)
 
@@ -77,42 +77,42 @@ class Vault(System):
         return bool(ask(node, "GET", "/v1/sys/leader").json.get("is_self"))
 
     def read(self, node: Node, key: str) -> str | None:
-        return self.found(node, key)[0]
+        return self.read_with_version(node, key)[0]
 
     def write(self, node: Node, key: str, value: str) -> None:
         self.put(node, key, value)
 
     def cas(self, node: Node, key: str, expected: str, value: str) -> bool:
-        found, version = self.found(node, key)
-        return found == expected and self.put(node, key, value, cas=version)
+        current, version = self.read_with_version(node, key)
+        return current == expected and self.put(node, key, value, cas=version)
 
     def append(self, node: Node, key: str, element: str) -> None:
-        for _ in range(TRIES):
-            found, version = self.found(node, key)
-            if self.put(node, key, f"{found or ''}{element} ", cas=version):
+        for _ in range(MAX_CAS_ATTEMPTS):
+            current, version = self.read_with_version(node, key)
+            if self.put(node, key, f"{current or ''}{element} ", cas=version):
                 return
-        raise NotDone("others were quicker each time", final=True)
+        raise NotDone("every compare-and-set met a concurrent update", final=True)
 
     def elements(self, node: Node, key: str) -> list[str]:
         return (self.read(node, key) or "").split()
 
-    def found(self, node: Node, key: str) -> tuple[str | None, int]:
-        """The value and its version: 0 if there is none."""
-        answer = self.call(node, "GET", f"kv/data/{key}")
-        if answer.status == 404 and not answer.json["errors"]:
+    def read_with_version(self, node: Node, key: str) -> tuple[str | None, int]:
+        """Returns the value and its version. The version of a missing key is 0."""
+        response = self.call(node, "GET", f"kv/data/{key}")
+        if response.status == 404 and not response.json["errors"]:
             return None, 0
-        if answer.status != 200:
-            raise OSError(answer.content.decode())
-        data = answer.json["data"]
+        if response.status != 200:
+            raise OSError(response.content.decode())
+        data = response.json["data"]
         return data["data"]["value"], data["metadata"]["version"]
 
     def put(self, node: Node, key: str, value: str, **options: int) -> bool:
-        """Whether the value was written; False if another version is there than `cas` says."""
-        answer = self.call(node, "POST", f"kv/data/{key}", {"data": {"value": value}, "options": options})
-        if answer.status == 400 and "check-and-set" in answer.content.decode():
+        """Writes the value. Returns False if the option `cas` names a version other than the current one."""
+        response = self.call(node, "POST", f"kv/data/{key}", {"data": {"value": value}, "options": options})
+        if response.status == 400 and "check-and-set" in response.content.decode():
             return False
-        if answer.status != 200:
-            raise OSError(answer.content.decode())
+        if response.status != 200:
+            raise OSError(response.content.decode())
         return True
 
     def call(self, node: Node, method: str, path: str, body: Any = None) -> Any:

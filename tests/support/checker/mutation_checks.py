@@ -9,8 +9,6 @@ import itertools
 from collections.abc import Callable, Iterable, Iterator
 from random import Random
 
-from transactions import test_serial_orders
-
 from splitbrain.checker import History, Op, check
 from splitbrain.checker.budget import Budget, BudgetMeter
 from splitbrain.checker.fast import zones
@@ -25,6 +23,7 @@ from splitbrain.checker.search.problem import Problem
 from splitbrain.checker.search.sweep import Sweep
 from splitbrain.checker.verdict import GaveUp, Valid
 from tests.checker import test_agreement, test_history, test_models, test_traps, test_verdicts
+from tests.checker.transactions import test_serial_orders
 from tests.support.checker import atomic_histories as atomic
 from tests.support.checker import brute_force as referee
 from tests.support.checker import compiled_path as forced
