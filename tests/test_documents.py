@@ -141,9 +141,10 @@ def test_every_page_is_linked_from_the_readme_or_the_findings() -> None:
 
 @pytest.mark.parametrize("page", PAGES)
 def test_prose_is_wrapped(page: str) -> None:
-    """Code blocks, table rows, images and lines with a single long link cannot be wrapped."""
-    prose_lines = [line for line in CODE_BLOCK.sub("", PAGES[page]).splitlines() if not line.startswith(("|", "!["))]
-    assert [line for line in prose_lines if len(line) > MAX_COLUMNS and " " in line.lstrip(" >-")] == []
+    """Code blocks, table rows and lines with a link cannot always be wrapped."""
+    lines = CODE_BLOCK.sub("", PAGES[page]).splitlines()
+    prose_lines = [line for line in lines if not line.startswith("|") and "https://" not in line]
+    assert [line for line in prose_lines if len(line) > MAX_COLUMNS] == []
 
 
 def test_measured_figure_appears_on_one_page_only() -> None:
