@@ -1,14 +1,14 @@
 # The image of a Splitbrain node; docker/README.md says how it is built and used.
 #
-# The build context is this repository, or a small one that harness/containers/node_image.py makes: raftnode/, the lock of the
-# libraries, and libraries/ with those already installed, for a base without pip.
+# The build context is this repository, or a smaller one from harness/containers/node_image.py. That one has raftnode/,
+# the lock file, and the installed libraries in libraries/, so it also works for a base image without pip.
 
 ARG BASE=python:3.11-slim-bookworm
 FROM ${BASE}
 
 ENV LANG=C.UTF-8 PYTHONPATH=/splitbrain/libraries:/splitbrain
 
-# A pattern that matches nothing is no error: the same line serves with and without libraries/.
+# A pattern that matches nothing is not an error, so this line works with and without libraries/.
 COPY requirements/run.lock librarie[s] /splitbrain/libraries/
 RUN test -d /splitbrain/libraries/msgspec || { \
         awk '/^[a-z]/ { wanted = /^(crc32c|httptools|msgspec|uvloop)==/ } wanted' /splitbrain/libraries/run.lock > /tmp/node.lock \
@@ -16,10 +16,10 @@ RUN test -d /splitbrain/libraries/msgspec || { \
 
 COPY raftnode /splitbrain/raftnode
 
-# One start proves that every library loads on this base, and leaves compiled modules behind: nodes start faster.
+# Starting the node once checks that every library loads, and caches bytecode so that nodes start faster.
 RUN python3 -m raftnode --formats
 
-# A node needs no rights, and writes nowhere but here; the root may be read-only. A new volume takes this owner over.
+# A node needs no privileges and writes only here, so the root may be read-only. A new volume inherits this owner.
 RUN mkdir /data && chown 10001:10001 /data
 USER 10001:10001
 VOLUME /data

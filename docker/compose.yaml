@@ -1,4 +1,4 @@
-# Three nodes by hand: docker/README.md says how. Clients find them at 127.0.0.1:8001, :8002 and :8003.
+# Starts three nodes; see docker/README.md. Clients reach them at 127.0.0.1:8001, :8002 and :8003.
 # docker-compose 1.29 and `docker compose` both read this file.
 
 x-node: &node

@@ -9,6 +9,7 @@ import signal
 import sys
 
 import docker
+import hypothesis
 import pytest
 from docker.errors import DockerException
 
@@ -21,6 +22,10 @@ BROWSERS = ("chromium", "chromium-browser", "google-chrome", "google-chrome-stab
 # Tests start about a thousand processes. Without cached bytecode, each of them would compile all modules again.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 sys.dont_write_bytecode = False
+
+# By default, Hypothesis fails a test whose examples take long, which only shows that the machine is busy.
+hypothesis.settings.register_profile("untimed", deadline=None, suppress_health_check=[hypothesis.HealthCheck.too_slow])
+hypothesis.settings.load_profile("untimed")
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

@@ -45,14 +45,16 @@ class AliasImporter:
     It does not derive from the classes of `importlib.abc`: importing them would slow down the start of every process.
     """
 
-    def __init__(self, current_name: Callable[[str], str | None]) -> None:
+    def __init__(self, current_name: Callable[[str], str | None], removed_packages: Sequence[str] = ()) -> None:
+        """`removed_packages` become empty packages, because Python imports the parent of an alias first."""
         self._current_name = current_name
+        self._removed_packages = removed_packages
 
     def find_spec(
         self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
-        if fullname in REMOVED_PACKAGES:
-            return ModuleSpec(fullname, None, is_package=True)  # an empty parent for the aliases
+        if fullname in self._removed_packages:
+            return ModuleSpec(fullname, None, is_package=True)
         name = self._current_name(fullname)
         if name is None or (spec := importlib.util.find_spec(name)) is None:
             return None
@@ -75,7 +77,7 @@ class AliasImporter:
 
 def alias_moved_harness_modules() -> None:
     current_names = {HARNESS + earlier: HARNESS + current for earlier, current in MOVED_HARNESS_MODULES.items()}
-    sys.meta_path.insert(0, AliasImporter(current_names.get))
+    sys.meta_path.insert(0, AliasImporter(current_names.get, REMOVED_PACKAGES))
 
 
 def alias_top_level_package(package: str) -> None:

@@ -214,7 +214,7 @@ VALUES = (
     | st.booleans()
     | st.integers(-(2**63), 2**63 - 1)
     | st.text(max_size=5)
-    | st.keys_hold_lists(st.integers(0, 9), max_size=3)
+    | st.lists(st.integers(0, 9), max_size=3)
 )
 DATA = st.dictionaries(st.text(max_size=5), VALUES, max_size=8)
 SESSIONS = st.dictionaries(
