@@ -43,11 +43,11 @@ def leaders(bench: CheckFixture, findings: AdapterFindings) -> None:
         bench.wait(LOOK_SECONDS)
     if leading:
         says = f"keeps saying that several nodes lead: {' and '.join(leading)}"
-        findings.add("leads", says, ASK_IT, "these nodes all take themselves for the leader")
+        findings.add("is_leader", says, ASK_IT, "these nodes all take themselves for the leader")
     else:
         why = f": {next(iter(errors.values()))}" if errors else ""
         advice = "Leave it out if the store has no leaders"
-        findings.add("leads", f"never says that a node leads{why}", advice, "the store elects none")
+        findings.add("is_leader", f"never says that a node leads{why}", advice, "the store elects none")
 
 
 def _replace(bench: CheckFixture, findings: AdapterFindings, leader: str) -> None:
@@ -79,7 +79,7 @@ def _offices(bench: CheckFixture) -> tuple[dict[str, Any], dict[str, str]]:
     errors: dict[str, str] = {}
     for node in bench.nodes:
         try:
-            said[node] = bench.ask(node, "leads")
+            said[node] = bench.ask(node, "is_leader")
         except AdapterError as error:
             errors[node] = str(error)
     return said, errors
@@ -141,10 +141,10 @@ def kill_all(bench: CheckFixture, findings: AdapterFindings) -> None:
         node.kill()
     for node in nodes:
         node.await_exit()
-    if bench.can("leads"):
+    if bench.can("is_leader"):
         said, _ = _offices(bench)
         if dead := [node for node, term in said.items() if term]:
-            findings.add("leads", f"says that {' and '.join(dead)} leads, although all nodes were killed", ASK_IT)
+            findings.add("is_leader", f"says that {' and '.join(dead)} leads, although all nodes were killed", ASK_IT)
     for node in nodes:
         node.start()
     if _await_restart(bench, findings):

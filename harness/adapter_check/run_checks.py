@@ -88,9 +88,9 @@ STEPS = (
     CheckStep("cutting clients off", cut_off, cuts=True, on=opening),
     CheckStep("losing answers", partial(lost_answers, breaks=False), cuts=True, on=opening),
     CheckStep("breaking connections before they answer", partial(lost_answers, breaks=True), cuts=True, on=opening),
-    CheckStep("reading the local state of each node", check_local_state, on=attrgetter("offer.local_state")),
+    CheckStep("reading the local state of each node", check_local_state, on=attrgetter("offer.has_local_state")),
     CheckStep("calling the maintenance actions", check_maintenance, on=attrgetter("offer.maintenance")),
-    CheckStep("asking who leads", leaders, ("leads",), apart=True),
+    CheckStep("asking who leads", leaders, ("is_leader",), apart=True),
     CheckStep("cutting nodes off from each other", late_effects, cuts=True, on=opening, apart=True, min_nodes=2),
     CheckStep("killing all nodes", kill_all, apart=True),
 )

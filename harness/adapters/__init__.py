@@ -1,1 +1,1 @@
-"""The adapter API, the loader of adapters, and the client processes that run them."""
+"""The adapter API, the adapter loader, and the client processes that run adapters."""

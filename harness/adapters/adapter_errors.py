@@ -1,4 +1,4 @@
-"""Tells programming errors in an adapter from the errors that a store or a network causes.
+"""Distinguishes programming errors in an adapter from the errors that a store or a network causes.
 
 Adapters let every exception pass, and any exception means "outcome unknown". But a `TypeError` or a `KeyError` says
 nothing about the store: if it keeps an operation from ever working, the store must not be blamed for that.
@@ -26,7 +26,7 @@ PROGRAMMING_ERRORS = (
     ZeroDivisionError,
 )
 PERSISTENT_COUNT = 5
-MAX_SUCCESSES_BETWEEN = 10  # errors that are further apart are glitches, not one persistent error
+MAX_SUCCESSES_BETWEEN = 10  # Errors with more successes between them count as separate glitches.
 PROGRAMMING_ERROR_ADVICE = (
     "Fix the adapter; if an error response of the store causes this, raise OSError for that response"
 )
@@ -57,13 +57,14 @@ class PersistentErrorDetector:
     def __init__(self, duration_ns: int) -> None:
         """Errors persist once there are `PERSISTENT_COUNT` of them and they span `duration_ns`."""
         self._duration_ns = duration_ns
-        self._errors: dict[Hashable, tuple[int, int]] = {}  # call -> time of its first error, number of errors
-        self._successes: dict[Hashable, int] = {}  # call -> successes since its last error, if it has ever worked
+        self._first_ns_and_error_count: dict[Hashable, tuple[int, int]] = {}
+        # A call that has never succeeded has no entry in this dict.
+        self._successes_since_error: dict[Hashable, int] = {}
 
     def record_success(self, call: Hashable) -> None:
-        self._successes[call] = self._successes.get(call, 0) + 1
-        if self._successes[call] > MAX_SUCCESSES_BETWEEN:
-            self._errors.pop(call, None)
+        self._successes_since_error[call] = self._successes_since_error.get(call, 0) + 1
+        if self._successes_since_error[call] > MAX_SUCCESSES_BETWEEN:
+            self._first_ns_and_error_count.pop(call, None)
 
     def record_error(self, call: Hashable, now_ns: int, *, healthy: bool = False) -> bool:
         """Records a programming error and returns whether the errors of this call persist.
@@ -71,10 +72,10 @@ class PersistentErrorDetector:
         If the call has worked before, its errors count only while the cluster is `healthy`: under faults, a broken
         response is the more probable cause.
         """
-        if call in self._successes:
+        if call in self._successes_since_error:
             if not healthy:
                 return False
-            self._successes[call] = 0
-        first_ns, count = self._errors.get(call, (now_ns, 0))
-        self._errors[call] = first_ns, count + 1
+            self._successes_since_error[call] = 0
+        first_ns, count = self._first_ns_and_error_count.get(call, (now_ns, 0))
+        self._first_ns_and_error_count[call] = first_ns, count + 1
         return count + 1 >= PERSISTENT_COUNT and now_ns - first_ns >= self._duration_ns

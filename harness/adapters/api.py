@@ -1,6 +1,7 @@
-"""What an adapter says about a store: how a node starts, who leads, and what a client does. The whole of it: docs/systems.md.
+"""The adapter API: how a store's nodes start, which node is the leader, and how clients send operations.
 
-Standard library and msgspec alone: this module is imported in the environment of each adapter.
+docs/systems.md is the reference. This module is imported in each adapter's environment, so it uses only the standard
+library and msgspec.
 """
 
 from __future__ import annotations
@@ -13,47 +14,54 @@ from dataclasses import dataclass, field
 from email.message import Message
 from functools import cached_property
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from splitbrain.harness.adapters.aliases import add_aliases, copy_to_alias
 from splitbrain.harness.adapters.http_connection import HttpConnection, ensure_parsed_headers
 
-LINEARIZABLE, SEQUENTIAL, SESSIONS, STALE_READS = "linearizable", "sequential", "sessions", "stale reads"
+LINEARIZABLE = "linearizable"
+SEQUENTIAL = "sequential"
+SESSIONS = "sessions"
+STALE_READS = "stale reads"
 CONSISTENCY_MODELS = (LINEARIZABLE, SEQUENTIAL, SESSIONS, STALE_READS)
-"""What a store may promise its clients, the strongest first."""
+"""The consistency models that a store can declare besides isolation levels, from the strongest to the weakest."""
 
 
 class NotDone(Exception):
-    """Raised by an operation that certainly did not happen and never will. Another node is asked then."""
+    """The operation certainly did not take effect and never will. The client then tries another node."""
 
     def __init__(self, reason: object = "", *, leader: str = "", final: bool = False) -> None:
-        """`leader`: who can do it, if the store said so: its name, or its address as the store writes it (a URL, HOST:PORT or HOST).
+        """Creates the error.
 
-        `final`: no other node would answer otherwise.
+        Args:
+            reason: the error message for the history.
+            leader: the node to which the store redirects, as a node name, a URL, HOST:PORT or HOST.
+            final: True if every other node would respond in the same way, so that the client need not try them.
         """
         super().__init__(str(reason))
         self.leader = str(leader or "")
         self.final = final
 
 
-class Doubt(Exception):
-    """Raised where nobody knows whether it happened, and where trying again would not tell (see `System.repeats`)."""
+class OutcomeUnknown(Exception):
+    """The operation may have taken effect, and a retry would not clarify that. See `System.deduplicates_retries`."""
 
 
 class RolledBack(NotDone):
-    """Raised by `transact` if the store has rolled the transaction back, as after a deadlock: none of its steps took effect."""
+    """The store has rolled a transaction back, for example after a deadlock. None of its steps took effect."""
 
     def __init__(self, reason: object = "rolled back") -> None:
         super().__init__(reason, final=True)
 
 
 class Unreachable(NotDone):
-    """Nobody answered there at all."""
+    """The client could not connect to the node, so no request was sent."""
 
 
-class Differs(NotDone):
-    """Raised by `cas` instead of returning False, where the store says which value it met."""
+class CasMismatch(NotDone):
+    """`cas` raises this instead of returning False if the store reports the value that it found."""
 
     def __init__(self, found: object) -> None:
         super().__init__("cas-mismatch", final=True)
@@ -62,97 +70,115 @@ class Differs(NotDone):
 
 @dataclass(frozen=True)
 class Node:
-    """One node, as everybody reaches it: other nodes, clients and itself."""
+    """The address and folder of one node, and the context of the current call to the adapter."""
 
-    name: str  # n1, n2, ...
-    number: int  # 1, 2, ...
-    host: str  # an IP address that is its own: all ports are free
-    port: int  # that of its clients: `System.port`
-    data: Path  # a folder of its own, empty at the first start
-    seconds: float = field(default=1.0, compare=False)  # how long this call may take
-    client: str = field(default="", compare=False)  # who asks: c0, c1, ...; "": no client
-    operation: int = field(default=0, compare=False)  # its number, which is the same each time that it is tried
-    first_start: bool = field(default=True, compare=False)  # for `command`, asked before each start if it looks at this
+    name: str
+    """The node's name: n1, n2, ..."""
+    number: int
+    """The number in the node's name: 1, 2, ..."""
+    host: str
+    """An IP address that only this node uses, so all of its ports are free."""
+    port: int
+    """The port for clients, which is `System.port`."""
+    data: Path
+    """The node's data directory. It is empty at the first start."""
+    seconds: float = field(default=1.0, compare=False)
+    """The timeout of the current call."""
+    client: str = field(default="", compare=False)
+    """The client that makes the call (c0, c1, ...), or "" if the harness itself makes it."""
+    operation: int = field(default=0, compare=False)
+    """The number of the client's operation. All attempts of an operation have the same number."""
+    first_start: bool = field(default=True, compare=False)
+    """Whether the node has never run. If an adapter reads this field, its `command` is called before each start."""
 
     @property
     def address(self) -> str:
-        """HOST:PORT for its clients."""
+        """The HOST:PORT at which the node serves clients."""
         return f"{self.host}:{self.port}"
 
 
 @dataclass(frozen=True)
 class Members:
-    """Who is in the cluster, as a node has it. `index` grows with each configuration; `settled`: no change goes on."""
+    """The cluster's membership, as one node knows it."""
 
     index: int
+    """A number that grows with each new configuration."""
     settled: bool
+    """Whether the configuration is committed, and no membership change is in progress."""
     voters: Sequence[str]
     learners: Sequence[str] = ()
 
 
 @dataclass(frozen=True)
 class Position:
-    """How far a node is: the last entry that it has applied, the one up to which its snapshot reaches, the first of its log."""
+    """The log indexes that describe a node's progress."""
 
     applied: int
+    """The last entry that the node has applied."""
     snapshot: int
+    """The last entry that the node's snapshot includes."""
     first: int
+    """The first entry that is still in the node's log."""
 
 
 class System:
-    """A store under test: subclass it in a file of your own. docs/systems.md has an example, and all methods; what is not there is not asked.
+    """The base class of adapters. docs/systems.md has an example, and lists the optional methods.
 
-    What clients do gets what `connect` returned, and may be `async`. Whatever it raises means that nobody knows whether it happened;
-    only a failed `connect`, or NotDone, means that it did not. None of it repeats anything, nor do the libraries that it calls.
+    The methods for operations get the result of `connect` as their first argument, and may be `async`. Any exception
+    means that the outcome is unknown. Only `NotDone` or a failed `connect` means that the operation did not take
+    effect. Neither these methods nor the libraries that they call may retry a request.
+
+    Some methods and attributes also have an earlier name: see `aliases.py`.
     """
 
     port: int = 8000
-    """Where a node listens for its clients."""
-    promises: str = LINEARIZABLE
-    """What the store promises: one of PROMISES, or an isolation level such as "snapshot isolation". It is judged by that."""
-    tempo: float = 1.0
-    """How much longer than usual faults last, for a store that takes long to notice one: 1 means a new leader in a second.
+    """The port at which a node listens for clients."""
+    consistency_model: str = LINEARIZABLE
+    """The store's guarantee: one of CONSISTENCY_MODELS, or an isolation level such as "snapshot isolation"."""
+    time_scale: float = 1.0
+    """The factor by which faults last longer than usual. 1 fits a store that elects a new leader within a second.
 
-    Where it is 1, it is measured in each run: as long as the store takes to replace a leader."""
+    If the factor is 1, each run measures how long the store takes to replace a leader, and uses that time."""
     packages: Sequence[str] = ()
-    """Debian packages that bring its programs: to tell what to install, and for containers if no image is named below."""
+    """The Debian packages with the store's programs. Error messages name them, and the default image installs them."""
     image: str = ""
-    """The container image with its programs, by name; `prepare` may set it."""
+    """The name of a container image with the store's programs. `prepare` may set it."""
     dockerfile: str = ""
-    """The same, to be built: the path of a Dockerfile, seen from the adapter's file. It may copy what lies in its own folder."""
+    """The path of a Dockerfile for that image, relative to the adapter's file. Its folder is the build context."""
     environment: Mapping[str, str] = {}
-    """Variables of the nodes' environment, on top of that of the harness. If they differ, it may be a method: environment(node)."""
+    """Additional environment variables of the nodes. If they differ by node, define a method `environment(node)`."""
     workloads: Sequence[str] = ()
-    """What clients do in a run that does not say it. Where this is empty, the methods of the adapter decide."""
+    """The default workloads. If this is empty, they follow from the methods that the adapter has."""
     run_as: str = ""
-    """The user as which nodes run if Splitbrain runs as root, for stores that refuse that. What is in `node.data` belongs to it."""
-    patience: float = 1.0
-    """For how many seconds clients wait for an answer, on average."""
+    """The user that runs the nodes and owns `node.data` if Splitbrain runs as root, which some stores refuse."""
+    client_timeout_seconds: float = 1.0
+    """The average time for which a client waits for a response."""
     durable: bool = True
-    """Whether a node that was killed still has what it had; if not, nodes are killed only where that is asked for."""
+    """Whether a node keeps its data when it is killed. If not, nodes are killed only if `--faults` says so."""
     survives_power_cuts: bool = True
-    """Whether the store promises to keep acknowledged updates through a power cut. If not, chaos makes no power cuts."""
+    """Whether the store keeps acknowledged updates through a power cut. If not, chaos makes no power cuts."""
     fails_fast: bool = False
-    """Whether a node may end by itself when it cannot go on safely, and counts on being started again. Else that is a violation."""
+    """Whether a node may exit when it cannot continue safely, and expects a restart. If not, an exit is a violation."""
     events: bool = False
-    """Whether nodes write protocol events to their standard output, as docs/node.md has them."""
-    repeats: bool = False
-    """Whether an operation may be tried again although nobody knows what came of it: the store knows it by `node.operation`."""
-    moves: bool = True
-    """Whether a client asks another node if its own cannot do an operation. False: it stays, as in a session with that node."""
+    """Whether nodes write protocol events to their standard output, in the format of docs/node.md."""
+    deduplicates_retries: bool = False
+    """Whether the store recognizes a retry by `node.operation`, so that an indeterminate update may be sent again."""
+    tries_other_nodes: bool = True
+    """Whether a client may try another node if its own node fails. False fits a session that belongs to one node."""
     build: str = ""
-    """What `--build` names; "" where it was not given."""
+    """The value of `--build`, or "" if the option was not given."""
     repository: str = ""
-    """The folder with the store's sources, as seen from the adapter's file, in a git repository: `--build git:REVISION` tests any revision of it."""
+    """The store's source folder in a git clone, relative to the adapter's file. It enables `--build git:REVISION`."""
     make: Sequence[object] = ()
     """The command that builds the store in that folder, such as ("cargo", "build", "--release")."""
     source: Path = Path()
-    """The folder with the sources under test, which `make` has built: `repository`, or the same folder of another revision."""
+    """The folder with the built sources under test: `repository`, or the same folder in another revision."""
     settings: Mapping[str, Any] = {}
-    """What `--set NAME=VALUE` can change: {"flush": 1, "level": ("weak", "strong")}. A tuple has all values that are allowed, the default first.
+    """The settings that `--set NAME=VALUE` can change, such as {"flush": 1, "level": ("weak", "strong")}.
 
-    An adapter that runs finds the chosen values here. It also finds what is known of the run, `cluster` (local or docker), `run` (a word
-    of its own), `seed` and `node_count` (not while a campaign only inspects the adapter), and what `prepare` returned."""
+    A tuple lists all allowed values, with the default first. During a run, this attribute holds the chosen values, the
+    result of `prepare`, and metadata of the run: `cluster` (local or docker), `run` (a unique id), `seed` and
+    `node_count`. `node_count` is missing while a campaign only inspects the adapter."""
 
     # These declarations have no defaults here, which would hide an older adapter's attributes of the same names.
     varied: Mapping[str, Sequence[Any]]
@@ -164,134 +190,164 @@ class System:
     log_ignore: Sequence[str]
     """Regular expressions for lines in a node's log that are never findings."""
 
+    def __init_subclass__(cls, **kwargs: Any) -> None:
+        super().__init_subclass__(**kwargs)
+        add_aliases(cls)
+
+    # mypy would accept an assignment to any misspelled attribute if it saw `__setattr__`.
+    if not TYPE_CHECKING:
+
+        def __setattr__(self, name: str, value: object) -> None:
+            super().__setattr__(name, value)
+            copy_to_alias(self, name, value)
+
     def command(self, node: Node, nodes: Sequence[Node]) -> Sequence[object]:
-        """The command line that starts a node; it is also used after a kill. Files of settings go into `node.data`."""
+        """Returns the command line that starts or restarts a node. Configuration files belong in `node.data`."""
         raise NotImplementedError(f"{type(self).__name__} has no method command(node, nodes), which starts a node")
 
     def prepare(self) -> Mapping[str, Any]:
-        """Called once before a run: makes the build ready that `self.build` names. What it returns is added to `settings`.
+        """Prepares the build that `self.build` names, once before a run. The result is added to `settings`.
 
-        Under `facts` may stand what is to be kept with the run: `digest`, `revision`, and so on.
+        The key `facts` may hold metadata that is stored with the run, such as `digest` and `revision`.
         """
         return {}
 
     def version(self) -> Sequence[object]:
-        """A command that says which version of the store this is, such as ["etcd", "--version"]; for the report."""
+        """Returns a command that prints the store's version for the report, such as ["etcd", "--version"]."""
         return []
 
     def begin(self, nodes: Sequence[Node]) -> None:
-        """Called once, when all nodes serve: creates a table, or waits until a failover would work."""
+        """Initializes the cluster once all nodes listen: creates a table, or waits until a failover would work."""
 
     def connect(self, node: Node, nodes: Sequence[Node]) -> Any:
-        """A client's connection to a node, for the operations. What fails here certainly changed nothing."""
+        """Returns a client's connection to a node. If this method raises, the operation did not take effect."""
         return node
 
     def disconnect(self, client: Any) -> Any:
-        """Ends a connection that `connect` has made, after an operation that failed. Operations do not wait for it."""
+        """Closes a connection from `connect` after a failed operation. The next operation does not wait for that."""
         return getattr(client, "close", lambda: None)()
 
-    def one_by_one(self: Any, client: Any, steps: Sequence[Any], lists: object) -> list[Any]:
-        """For `transact`: does each step by the method that does it alone, and returns them all."""
-        done = []
-        for what, key, value in steps:
-            if what == "r":
-                done.append((what, key, (self.elements if lists else self.read)(client, key)))
+    def execute_steps(self: Any, client: Any, steps: Sequence[Any], lists: object) -> list[Any]:
+        """Runs each step of a transaction through the method for a single key, and returns the completed steps."""
+        completed_steps = []
+        for kind, key, value in steps:
+            if kind == "r":
+                read = self.elements if lists else self.read
+                completed_steps.append((kind, key, read(client, key)))
             else:
-                (self.append if what == "append" else self.write)(client, key, value)
-                done.append((what, key, value))
-        return done
+                update = self.append if kind == "append" else self.write
+                update(client, key, value)
+                completed_steps.append((kind, key, value))
+        return completed_steps
 
 
-class _Sent:
-    """What was sent for one operation, in whichever thread: `async` methods run in another one than their client."""
-
-    def __init__(self, address: str) -> None:
-        self.address = address  # of whoever was asked last, or was connected to: HOST:PORT
-        self.anything = False
-        self.status = 0  # of the last answer
-        self.last: Answer | None = None
+add_aliases(System)
 
 
-_mine = threading.local()  # of each client: its connections
-_operation: ContextVar[_Sent | None] = ContextVar("operation", default=None)
+class HttpResponse:
+    """A node's response to `http_request`.
 
-
-def begin_operation(address: str = "") -> None:
-    """An operation of this thread begins: nothing has been sent for it. `address`: where its connection leads."""
-    _operation.set(_Sent(address))
-
-
-def record_connect_event(event: str, arguments: tuple[Any, ...]) -> None:
-    """An audit hook, which hears where libraries connect to for an operation."""
-    if event == "socket.connect" and (sent := _operation.get()) and isinstance(arguments[1], tuple):
-        sent.address = "{}:{}".format(*arguments[1])
-
-
-def last_contacted_address() -> str:
-    """The address to which this client's operation went last; "" if it is not known."""
-    sent = _operation.get()
-    return sent.address if sent else ""
-
-
-class Answer:
-    """What a node answered."""
+    The response records which of its parts the adapter reads, so that the harness notices an ignored error status.
+    """
 
     def __init__(self, status: int, headers: Message | bytes, content: bytes) -> None:
+        self._status = status
         self._headers = headers
-        self._status, self._content = status, content
-        self.refuses = status >= 300  # until somebody has looked: see `overlooked`
-        self.asked = False  # whether somebody has looked at the status itself
+        self._content = content
+        self.is_ignored_error = status >= 300
+        self.was_status_read = False
 
     @cached_property
     def headers(self) -> Message:
-        """The HTTP headers: `headers["Content-Type"]`, however the node spells the name."""
+        """The HTTP headers. Their names are case-insensitive."""
         return ensure_parsed_headers(self._headers)
 
     @property
     def status(self) -> int:
-        """The HTTP status."""
-        self.refuses, self.asked = False, True
+        """The HTTP status code."""
+        self.is_ignored_error = False
+        self.was_status_read = True
         return self._status
 
     @property
     def content(self) -> bytes:
-        """What it says, as it came."""
-        self.refuses = False
+        """The raw body."""
+        self.is_ignored_error = False
         return self._content
 
     @property
     def json(self) -> Any:
-        """The content, read as JSON."""
+        """The body, decoded as JSON."""
         try:
             return msgspec.json.decode(self.content)
         except (ValueError, msgspec.DecodeError):
-            pass  # `json` is slower, but accepts more (NaN, UTF-16), and raises the errors that adapters expect
+            pass  # The `json` module is slower, but accepts more (NaN, UTF-16) and raises the errors that adapters expect.
         return json.loads(self.content)
 
 
-def ignored_error_status() -> int:
-    """The status of the last answer to this client's operation, if it is an error at which the adapter has not looked; else 0.
+class _OperationTrace:
+    """Records the requests of one operation.
 
-    Such an operation must not count as done: that would accuse a store that has said the opposite.
+    A context variable holds the trace, because `async` methods run in another thread than their client.
     """
-    sent = _operation.get()
-    last = sent.last if sent else None
-    return last.status if last and last.refuses else 0
+
+    def __init__(self, address: str) -> None:
+        self.last_address = address
+        self.has_sent_request = False
+        self.last_status = 0
+        self.last_response: HttpResponse | None = None
+
+
+_thread_state = threading.local()
+_current_trace: ContextVar[_OperationTrace | None] = ContextVar("operation", default=None)
+
+
+def begin_operation(address: str = "") -> None:
+    """Starts tracing a new operation of this thread. `address` is the HOST:PORT that its open connection leads to."""
+    _current_trace.set(_OperationTrace(address))
+
+
+def record_connect_event(event: str, arguments: tuple[Any, ...]) -> None:
+    """Records the address to which a client library connects during an operation. This is a hook for `sys.audit`."""
+    if event == "socket.connect" and (trace := _current_trace.get()) and isinstance(arguments[1], tuple):
+        trace.last_address = "{}:{}".format(*arguments[1])
+
+
+def last_contacted_address() -> str:
+    """Returns the HOST:PORT that the current operation contacted last, or "" if that is not known."""
+    trace = _current_trace.get()
+    return trace.last_address if trace else ""
 
 
 def last_response_status() -> int:
-    """The status of the last answer to this client's operation; 0 if there was none."""
-    sent = _operation.get()
-    return sent.status if sent else 0
+    """Returns the HTTP status of the response to the current operation's last request, or 0 if there was none."""
+    trace = _current_trace.get()
+    return trace.last_status if trace else 0
+
+
+def ignored_error_status() -> int:
+    """Returns the status of the operation's last response if it is an error that the adapter never read, or else 0.
+
+    Such an operation must not count as successful: the checker would blame a store that had reported a failure.
+    """
+    trace = _current_trace.get()
+    if trace and trace.last_response and trace.last_response.is_ignored_error:
+        return trace.last_response.status
+    return 0
 
 
 def unchecked_error_status() -> int:
-    """The status of that answer, if it is an error and the adapter has looked at its content alone; else 0."""
-    sent = _operation.get()
-    return sent.status if sent and sent.last and not sent.last.asked and sent.status >= 300 else 0
+    """Returns the status of the operation's last response if it is an error status that the adapter never read.
+
+    The adapter may have read the body. In all other cases, the result is 0.
+    """
+    trace = _current_trace.get()
+    if trace and trace.last_response and not trace.last_response.was_status_read and trace.last_status >= 300:
+        return trace.last_status
+    return 0
 
 
-def ask(
+def http_request(
     node: Node,
     method: str,
     path: str,
@@ -299,38 +355,50 @@ def ask(
     headers: Mapping[str, str] | None = None,
     *,
     port: int = 0,
-) -> Answer:
-    """One HTTP request with a JSON body, over a connection that is kept, and never repeated. Any status is an answer.
+) -> HttpResponse:
+    """Sends one HTTP request over a keep-alive connection, without retries, and returns the response of any status.
 
-    `port`: another one than that of the node's clients.
+    `body` is sent as JSON unless it is bytes. `port` replaces the node's client port.
 
-    Raises Unreachable, which is NotDone, if nobody listens there and nothing of this operation had been sent before; else
-    OSError or HTTPException. In threads that the adapter starts itself it is always one of these.
+    Raises:
+        Unreachable: the connection failed, and the operation has sent no request before. This is a `NotDone`. It is
+            never raised in a thread that the adapter has started itself.
+        OSError, HTTPException: any other failure, after which the outcome is unknown.
     """
-    operation = _operation.get()
-    sent = operation or _Sent("")
-    kept: dict[tuple[str, int], HttpConnection] = _mine.__dict__.setdefault("connections", {})
-    where = (node.host, port or node.port)
+    trace = _current_trace.get()
+    idle_connections: dict[tuple[str, int], HttpConnection] = _thread_state.__dict__.setdefault("connections", {})
+    address = (node.host, port or node.port)
     try:
-        connection = kept.pop(where, None) or HttpConnection(*where, node.seconds)
+        connection = idle_connections.pop(address, None) or HttpConnection(*address, node.seconds)
     except OSError as error:
-        # An earlier request of the same operation has left, or may have: this thread is the adapter's own.
-        if operation is None or sent.anything:
+        # A thread without a trace was started by the adapter, whose other threads may have sent requests already.
+        if trace is None or trace.has_sent_request:
             raise
         raise Unreachable("connect-failed") from error
-    sent.anything, sent.status, sent.address = True, 0, "{}:{}".format(*where)
+    trace = trace or _OperationTrace("")
+    trace.has_sent_request = True
+    trace.last_status = 0
+    trace.last_address = "{}:{}".format(*address)
     try:
-        typed = {}
+        default_headers = {}
         if body is not None and not isinstance(body, bytes):
-            body, typed = json.dumps(body).encode(), {"Content-Type": "application/json"}
-        response = connection.exchange(method, path, body, {**typed, **(headers or {})}, node.seconds)
+            body = json.dumps(body).encode()
+            default_headers = {"Content-Type": "application/json"}
+        response = connection.exchange(method, path, body, {**default_headers, **(headers or {})}, node.seconds)
     except BaseException:
         connection.close()
         raise
     if response.will_close:
         connection.close()
     else:
-        kept[where] = connection
-    sent.status = response.status
-    told = sent.last = Answer(response.status, response.headers, response.content)
-    return told
+        idle_connections[address] = connection
+    trace.last_status = response.status
+    trace.last_response = HttpResponse(response.status, response.headers, response.content)
+    return trace.last_response
+
+
+# Adapters that were written for earlier releases import these names.
+Answer = HttpResponse
+Differs = CasMismatch
+Doubt = OutcomeUnknown
+ask = http_request

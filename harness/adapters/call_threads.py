@@ -7,69 +7,73 @@ import threading
 from collections.abc import Callable
 from dataclasses import dataclass
 
-# A thread keeps its HTTP connections. It ends this soon, so that a call hardly ever finds one that a restart of the
-# node has broken.
+# Each thread keeps its HTTP connections open. An idle thread exits after this short time, so that a call hardly ever
+# reuses a connection that a restart of the node has broken.
 IDLE_SECONDS = 0.1
 
 
 @dataclass(frozen=True)
 class PendingCall:
+    """A call of an adapter method, and its deadline."""
+
     run: Callable[[], None]
-    overdue_at: float  # by time.monotonic()
-    report_hang: Callable[[int], None]  # gets the id of the thread
+    overdue_at: float
+    """The value of time.monotonic() at which the call counts as hung."""
+    report_hang: Callable[[int], None]
+    """The callback for a hung call. It gets the id of the call's thread."""
 
 
 class CallThreads:
-    """No call ever waits for another one. Methods may be called from any thread."""
+    """A thread pool that grows on demand, so that no call waits for another. Methods may be called from any thread."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._idle: list[queue.SimpleQueue[PendingCall]] = []  # the inbox of each idle thread
-        self._running: dict[int, PendingCall] = {}  # by thread id
+        self._idle_inboxes: list[queue.SimpleQueue[PendingCall]] = []
+        self._calls_by_thread_id: dict[int, PendingCall] = {}
 
     def run_in_new_thread(self, call: PendingCall) -> None:
-        threading.Thread(target=self._run, args=(call,), daemon=True).start()
+        threading.Thread(target=self._run_and_track_call, args=(call,), daemon=True).start()
 
     def run_in_reused_thread(self, call: PendingCall) -> None:
-        """Saves a thread and a connection for calls that come in quick succession."""
+        """Runs a call in an idle thread if there is one, which also reuses that thread's HTTP connections."""
         with self._lock:
-            if self._idle:
-                self._idle.pop().put(call)
+            if self._idle_inboxes:
+                self._idle_inboxes.pop().put(call)
                 return
-        threading.Thread(target=self._serve, args=(call,), daemon=True).start()
+        threading.Thread(target=self._serve_calls_until_idle, args=(call,), daemon=True).start()
 
     def report_overdue(self, now: float) -> list[float]:
         """Reports each overdue call once. Returns the times at which the other calls become overdue."""
         with self._lock:
-            overdue = {thread: call for thread, call in self._running.items() if call.overdue_at <= now}
+            overdue = {thread: call for thread, call in self._calls_by_thread_id.items() if call.overdue_at <= now}
             for thread in overdue:
-                del self._running[thread]
-            deadlines = [call.overdue_at for call in self._running.values()]
+                del self._calls_by_thread_id[thread]
+            deadlines = [call.overdue_at for call in self._calls_by_thread_id.values()]
         for thread, call in overdue.items():
             call.report_hang(thread)
         return deadlines
 
-    def _run(self, call: PendingCall) -> None:
+    def _run_and_track_call(self, call: PendingCall) -> None:
         thread = threading.get_ident()
         with self._lock:
-            self._running[thread] = call
+            self._calls_by_thread_id[thread] = call
         try:
             call.run()
         finally:
             with self._lock:
-                self._running.pop(thread, None)
+                self._calls_by_thread_id.pop(thread, None)
 
-    def _serve(self, call: PendingCall) -> None:
+    def _serve_calls_until_idle(self, call: PendingCall) -> None:
         inbox: queue.SimpleQueue[PendingCall] = queue.SimpleQueue()
         while True:
-            self._run(call)
+            self._run_and_track_call(call)
             with self._lock:
-                self._idle.append(inbox)
+                self._idle_inboxes.append(inbox)
             try:
                 call = inbox.get(timeout=IDLE_SECONDS)
             except queue.Empty:
                 with self._lock:
-                    if inbox in self._idle:
-                        self._idle.remove(inbox)
+                    if inbox in self._idle_inboxes:
+                        self._idle_inboxes.remove(inbox)
                         return
-                call = inbox.get()  # it arrived just after the timeout
+                call = inbox.get()  # Another thread has claimed this inbox just after the timeout.

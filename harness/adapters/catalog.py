@@ -1,4 +1,4 @@
-"""The stores that can be tested: those that ship, by name, and whatever a user's own file has an adapter for."""
+"""Finds the adapter that `--system` names, among the shipped adapters or in a user's file, and prepares it for a run."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ from typing import Any
 import msgspec
 
 from splitbrain.harness.adapters.builtin.builds import list_node_commits, resolve_build
+from splitbrain.harness.adapters.builtin.hooks import BUILTIN_HOOKS
 from splitbrain.harness.adapters.consistency_levels import parse_consistency_model
 from splitbrain.harness.adapters.container_image import (
     ensure_system_image,
@@ -24,7 +25,14 @@ from splitbrain.harness.adapters.container_image import (
 )
 from splitbrain.harness.adapters.dependencies import LogMessage, install_adapter_libraries
 from splitbrain.harness.adapters.git_builds import Repository, build_sources
-from splitbrain.harness.adapters.loader import MISUSED, AdapterCapabilities, AdapterChoice, LoadResult, load_and_prepare
+from splitbrain.harness.adapters.hooks import StoreHooks
+from splitbrain.harness.adapters.loader import (
+    EXIT_USAGE_ERROR,
+    AdapterCapabilities,
+    AdapterChoice,
+    LoadResult,
+    load_and_prepare,
+)
 from splitbrain.harness.adapters.node_programs import find_node_programs
 from splitbrain.harness.adapters.sbin_path import add_sbin_to_path
 from splitbrain.harness.cluster import ClusterError
@@ -33,294 +41,349 @@ from splitbrain.harness.util.errors import UsageError, require_known_name
 
 ADAPTERS_FOLDER = Path(__file__).resolve().parent
 BUILTIN = "splitbrain"
-DEFAULT_BUILD = "current"  # the build that is meant where none is named
-VERSION_SECONDS = 10.0
+DEFAULT_BUILD = "current"
+VERSION_TIMEOUT_SECONDS = 10.0
+STORE_HOOKS = {BUILTIN: BUILTIN_HOOKS}
+
+# Maps each adapter file to the programs and files that its nodes need, and each of those to its Debian package.
+REQUIRED_PACKAGES = {
+    "stores/etcd.py": {"etcd": "etcd-server"},
+    "stores/mariadb.py": {
+        "mariadbd": "mariadb-server",
+        "mariabackup": "mariadb-backup",
+        "socat": "socat",
+        "/usr/lib/galera/libgalera_smm.so": "galera-4",
+    },
+    "stores/nats_jetstream.py": {"nats-server": "nats-server"},
+    "stores/ovsdb.py": {"ovsdb-server": "openvswitch-common"},
+    "stores/patroni.py": {"patroni": "patroni", "/usr/lib/postgresql": "postgresql", "etcd": "etcd-server"},
+    "stores/rabbitmq.py": {"rabbitmq-server": "rabbitmq-server"},
+    "stores/redis_sentinel.py": {"redis-server": "redis-server", "redis-sentinel": "redis-sentinel"},
+    "stores/zookeeper.py": {
+        "java": "default-jre-headless",
+        "/usr/share/java/zookeeper.jar": "libzookeeper-java",
+        "/usr/share/java/slf4j-simple.jar": "libslf4j-java",
+    },
+}
 
 
 class ShippedAdapter(msgspec.Struct, frozen=True):
-    """An adapter of ours."""
+    """An adapter that comes with Splitbrain."""
 
     file: str
-    class_name: str  # the class
+    class_name: str
     description: str
-    required_packages: Mapping[
-        str, str
-    ] = {}  # programs and files that it starts nodes with -> the Debian package that brings each
-    argument_name: str = (
-        ""  # what stands behind its name and a colon; the adapter finds its words in `settings` as `arguments`
-    )
+    argument_name: str = ""
+    """Set if the adapter is used as `--system NAME:ARGUMENT`. The adapter gets the words as the setting `arguments`."""
 
-
-NEEDS = {  # of the adapters in each file: programs and files that nodes start with, and the Debian packages that bring them
-    "stores/etcd.py": "etcd etcd-server",
-    "stores/mariadb.py": """mariadbd mariadb-server  mariabackup mariadb-backup  socat socat
-        /usr/lib/galera/libgalera_smm.so galera-4""",
-    "stores/nats_jetstream.py": "nats-server nats-server",
-    "stores/ovsdb.py": "ovsdb-server openvswitch-common",
-    "stores/patroni.py": "patroni patroni  /usr/lib/postgresql postgresql  etcd etcd-server",
-    "stores/rabbitmq.py": "rabbitmq-server rabbitmq-server",
-    "stores/redis_sentinel.py": "redis-server redis-server  redis-sentinel redis-sentinel",
-    "stores/zookeeper.py": """java default-jre-headless  /usr/share/java/zookeeper.jar libzookeeper-java
-        /usr/share/java/slf4j-simple.jar libslf4j-java""",
-}
-TABLE = """
-splitbrain           builtin/adapter.py         Splitbrain         the built-in Raft store: registers, lists and pairs, and planted bugs
-etcd                 stores/etcd.py             Etcd               registers and lists
-etcd-serializable    stores/etcd.py             EtcdSerializable   as etcd, with serializable reads: each node answers from its own state
-etcd-lock            stores/etcd.py             EtcdLock           lists written under etcd's lock, without fencing
-mariadb              stores/mariadb.py          MariaDB            registers, lists and transactions, with Galera
-nats-kv              stores/nats_jetstream.py   NatsKv             registers in a bucket of JetStream
-nats-stream          stores/nats_jetstream.py   NatsStream         lists in a stream of JetStream
-ovsdb                stores/ovsdb.py            Ovsdb              the database of Open vSwitch, clustered: registers, lists, sets and counters
-patroni              stores/patroni.py          Patroni            PostgreSQL with failover: registers, lists and transactions
-rabbitmq             stores/rabbitmq.py         RabbitMQ           quorum queues
-redis                stores/redis_sentinel.py   RedisSentinel      registers and lists, with failover by Sentinel
-redis-min-replicas   stores/redis_sentinel.py   RedisMinReplicas   as redis, but a primary refuses updates while no replica answers
-zookeeper            stores/zookeeper.py        ZooKeeper          registers and lists; clients read from one server
-zookeeper-unsynced   stores/zookeeper.py        ZooKeeperUnsynced  as zookeeper, but reads have to be linearizable
-zookeeper-lazy-disk  stores/zookeeper.py        ZooKeeperLazyDisk  as zookeeper, but servers answer before they sync to disk
-zookeeper-sync       stores/zookeeper.py        ZooKeeperSync      registers and lists, with a sync before each read
-pysyncobj            stores/pysyncobj_store.py  PySyncObj          registers and lists in a Python object; each node reads its own copy
-pysyncobj-logged     stores/pysyncobj_store.py  PySyncObjLogged    as pysyncobj, with reads through the log
-maelstrom            maelstrom/adapter.py       Maelstrom          any program that speaks Maelstrom's protocol: maelstrom:./node
-"""
-
-
-def _shipped(file: str, adapter: str, says: str) -> ShippedAdapter:
-    words = NEEDS.get(file, "").split()
-    needs = dict(zip(words[::2], words[1::2], strict=True))
-    return ShippedAdapter(file, adapter, says, needs, "COMMAND" if adapter == "Maelstrom" else "")
+    @property
+    def required_packages(self) -> Mapping[str, str]:
+        """The Debian package of each program or file that the nodes need."""
+        return REQUIRED_PACKAGES.get(self.file, {})
 
 
 SHIPPED_ADAPTERS = {
-    name: _shipped(*row) for name, *row in (line.split(maxsplit=3) for line in TABLE.strip().splitlines())
+    BUILTIN: ShippedAdapter(
+        "builtin/adapter.py", "Splitbrain", "the built-in Raft store: registers, lists and pairs, and planted bugs"
+    ),
+    "etcd": ShippedAdapter("stores/etcd.py", "Etcd", "registers and lists"),
+    "etcd-serializable": ShippedAdapter(
+        "stores/etcd.py", "EtcdSerializable", "as etcd, with serializable reads: each node answers from its own state"
+    ),
+    "etcd-lock": ShippedAdapter("stores/etcd.py", "EtcdLock", "lists written under etcd's lock, without fencing"),
+    "mariadb": ShippedAdapter("stores/mariadb.py", "MariaDB", "registers, lists and transactions, with Galera"),
+    "nats-kv": ShippedAdapter("stores/nats_jetstream.py", "NatsKv", "registers in a bucket of JetStream"),
+    "nats-stream": ShippedAdapter("stores/nats_jetstream.py", "NatsStream", "lists in a stream of JetStream"),
+    "ovsdb": ShippedAdapter(
+        "stores/ovsdb.py", "Ovsdb", "the database of Open vSwitch, clustered: registers, lists, sets and counters"
+    ),
+    "patroni": ShippedAdapter(
+        "stores/patroni.py", "Patroni", "PostgreSQL with failover: registers, lists and transactions"
+    ),
+    "rabbitmq": ShippedAdapter("stores/rabbitmq.py", "RabbitMQ", "quorum queues"),
+    "redis": ShippedAdapter(
+        "stores/redis_sentinel.py", "RedisSentinel", "registers and lists, with failover by Sentinel"
+    ),
+    "redis-min-replicas": ShippedAdapter(
+        "stores/redis_sentinel.py",
+        "RedisMinReplicas",
+        "as redis, but a primary refuses updates while no replica answers",
+    ),
+    "zookeeper": ShippedAdapter(
+        "stores/zookeeper.py", "ZooKeeper", "registers and lists; clients read from one server"
+    ),
+    "zookeeper-unsynced": ShippedAdapter(
+        "stores/zookeeper.py", "ZooKeeperUnsynced", "as zookeeper, but reads have to be linearizable"
+    ),
+    "zookeeper-lazy-disk": ShippedAdapter(
+        "stores/zookeeper.py", "ZooKeeperLazyDisk", "as zookeeper, but servers answer before they sync to disk"
+    ),
+    "zookeeper-sync": ShippedAdapter(
+        "stores/zookeeper.py", "ZooKeeperSync", "registers and lists, with a sync before each read"
+    ),
+    "pysyncobj": ShippedAdapter(
+        "stores/pysyncobj_store.py", "PySyncObj", "registers and lists in a Python object; each node reads its own copy"
+    ),
+    "pysyncobj-logged": ShippedAdapter(
+        "stores/pysyncobj_store.py", "PySyncObjLogged", "as pysyncobj, with reads through the log"
+    ),
+    "maelstrom": ShippedAdapter(
+        "maelstrom/adapter.py",
+        "Maelstrom",
+        "any program that speaks Maelstrom's protocol: maelstrom:./node",
+        argument_name="COMMAND",
+    ),
 }
 
 
 class PreparedAdapter(msgspec.Struct, frozen=True):
-    """An adapter that is ready for a run."""
+    """An adapter whose libraries are installed and whose build is ready for a run."""
 
-    name: str  # as the user named it
+    name: str
+    """The value of `--system`."""
     choice: AdapterChoice
     capabilities: AdapterCapabilities
-    version_command: list[str]  # the command that says which version of the store this is
-    digest: str  # of its file, and of what that imports from the same folder
-    image: Image | None = None  # what its nodes run in, if they are containers
-    other_build: PreparedAdapter | None = None  # with another build, to which nodes may change
+    version_command: list[str]
+    digest: str
+    """A hash of the adapter's file and of the modules that it imports from the same folder."""
+    image: Image | None = None
+    """The container image of the nodes, if they run in containers."""
+    other_build: PreparedAdapter | None = None
+    """The same adapter with a second build, to which an upgrade fault switches nodes."""
 
     @property
     def metadata(self) -> dict[str, Any]:
-        """What is kept with the run: its settings, and what `prepare` wants to be kept."""
-        settings = {"settings": self.capabilities.settings} if self.capabilities.settings else {}
-        return {**settings, **self.choice.settings.get("facts", {})}
+        """The adapter's settings and the metadata that its `prepare` returned, as they are stored with the run."""
+        metadata = {}
+        if self.capabilities.settings:
+            metadata["settings"] = self.capabilities.settings
+        return {**metadata, **self.choice.settings.get("facts", {})}
 
     def with_settings(self, **settings: Any) -> PreparedAdapter:
-        """The same, whose companions know more of the run."""
-        chosen = msgspec.structs.replace(self.choice, settings={**self.choice.settings, **settings})
-        other = self.other_build.with_settings(**settings) if self.other_build else None
-        return msgspec.structs.replace(self, choice=chosen, other_build=other)
+        """Returns a copy whose client processes get these additional settings, for both builds."""
+        choice = msgspec.structs.replace(self.choice, settings={**self.choice.settings, **settings})
+        other_build = self.other_build.with_settings(**settings) if self.other_build else None
+        return msgspec.structs.replace(self, choice=choice, other_build=other_build)
 
     def describe_system(self) -> dict[str, Any]:
-        """What is kept with a run."""
-        return {
+        """Returns the description of the adapter and the store that run.json keeps."""
+        description = {
             "name": self.name,
             "adapter": self.capabilities.name,
             "digest": self.digest,
             "promises": self.capabilities.consistency_model,
-            "version": self._said_version(),
-            **({"image": self.image.id} if self.image else {}),
+            "version": next(iter(self._run_version_command().strip().splitlines()), ""),
         }
+        if self.image:
+            description["image"] = self.image.id
+        return description
 
-    def _said_version(self) -> str:
-        """What the store's own program says, if it is there and answers in time."""
-        if self.version_command and self.image and not self.image.folders:
-            return next(
-                iter(
-                    run_in_system_image(self.image.id, tuple(self.version_command), VERSION_SECONDS)
-                    .strip()
-                    .splitlines()
-                ),
-                "",
-            )
-        if not self.version_command or shutil.which(self.version_command[0]) is None:
+    def _run_version_command(self) -> str:
+        """Returns the output of the store's version command, or "" if the command is missing or takes too long."""
+        if not self.version_command:
             return ""
-        environment = {**os.environ, **self.capabilities.environment}
+        if self.image and not self.image.folders:
+            return run_in_system_image(self.image.id, tuple(self.version_command), VERSION_TIMEOUT_SECONDS)
+        if shutil.which(self.version_command[0]) is None:
+            return ""
         try:
-            done = subprocess.run(
+            process = subprocess.run(
                 self.version_command,
                 capture_output=True,
                 text=True,
                 errors="replace",
-                timeout=VERSION_SECONDS,
-                env=environment,
+                timeout=VERSION_TIMEOUT_SECONDS,
+                env={**os.environ, **self.capabilities.environment},
                 check=False,
             )
         except (OSError, subprocess.TimeoutExpired):
             return ""
-        return next(iter((done.stdout or done.stderr).strip().splitlines()), "")
+        return process.stdout or process.stderr
+
+
+def store_hooks(system: str) -> StoreHooks:
+    """Returns the hooks of a store. A store that has registered none gets the defaults."""
+    return STORE_HOOKS.get(system, StoreHooks())
 
 
 def find_missing_programs(name: str) -> dict[str, str]:
     """Maps each program or file that a shipped adapter needs and this machine lacks to its Debian package."""
     add_sbin_to_path()
-    return {
-        what: package
-        for what, package in SHIPPED_ADAPTERS[name].required_packages.items()
-        if not (Path(what).exists() if Path(what).is_absolute() else shutil.which(what))
-    }
+    required_packages = SHIPPED_ADAPTERS[name].required_packages
+    return {program: package for program, package in required_packages.items() if not _is_installed(program)}
 
 
-def find_adapter(text: str) -> AdapterChoice:
-    """The adapter that a user named: one of ours, perhaps with what it takes, or FILE.py, or FILE.py:Class. Raises `UsageError`."""
-    word, _, argument = text.partition(":")
-    shipped = SHIPPED_ADAPTERS.get(word)
+def _is_installed(program_or_path: str) -> bool:
+    if Path(program_or_path).is_absolute():
+        return Path(program_or_path).exists()
+    return shutil.which(program_or_path) is not None
+
+
+def find_adapter(system: str) -> AdapterChoice:
+    """Parses the value of `--system`: NAME, NAME:ARGUMENT, FILE.py or FILE.py:Class. Raises `UsageError`."""
+    name, _, argument = system.partition(":")
+    shipped = SHIPPED_ADAPTERS.get(name)
     if shipped and bool(shipped.argument_name) == bool(argument):
-        return AdapterChoice(
-            str(ADAPTERS_FOLDER / shipped.file), shipped.class_name, settings={"arguments": _words(argument)}
-        )
+        settings = {"arguments": _split_command(argument)}
+        return AdapterChoice(str(ADAPTERS_FOLDER / shipped.file), shipped.class_name, settings=settings)
     if shipped and shipped.argument_name:
-        raise UsageError(f"--system {word} needs the command that starts a node: {word}:{shipped.argument_name}")
-    file, _, name = text.partition(":") if ".py:" in text else (text, "", "")
+        raise UsageError(f"--system {name} needs the command that starts a node: {name}:{shipped.argument_name}")
+    file, class_name = system, ""
+    if ".py:" in system:
+        file, _, class_name = system.partition(":")
     if not file.endswith(".py"):
         if Path(f"{file}.py").is_file():
-            raise UsageError(f"unknown system {text!r}; did you mean {file}.py?")
-        require_known_name("system", text, [*SHIPPED_ADAPTERS, "the path of an adapter, which ends in .py"])
-    path = Path(file)
-    if not path.is_file():
+            raise UsageError(f"unknown system {system!r}; did you mean {file}.py?")
+        require_known_name("system", system, [*SHIPPED_ADAPTERS, "the path of an adapter, which ends in .py"])
+    if not Path(file).is_file():
         raise UsageError(
             f"there is no adapter {file}: a Python file is expected, or one of {', '.join(SHIPPED_ADAPTERS)}"
         )
-    return AdapterChoice(str(path.resolve()), name)
+    return AdapterChoice(str(Path(file).resolve()), class_name)
 
 
-def _words(command: str) -> list[str]:
-    """Raises `UsageError` for a command with a quotation mark too few."""
+def _split_command(command: str) -> list[str]:
+    """Splits a command line as a shell would. Raises `UsageError` if a quotation mark is not closed."""
     try:
         return shlex.split(command)
     except ValueError as error:
         raise UsageError(f"{command!r} is not a command: {error}") from error
 
 
-def compute_store_digest(text: str, build: str, cluster: str, say: LogMessage, options: tuple[str, ...] = ()) -> str:
-    """Names the code that a campaign tests: of our own node its modules, else the adapter, what it imports, and the store's programs.
+def compute_store_digest(system: str, build: str, cluster: str, say: LogMessage, options: tuple[str, ...] = ()) -> str:
+    """Returns a hash of the code that a campaign tests. Raises the same errors as `prepare_adapter`.
 
-    Raises what finding it raises.
+    For the built-in store, the hash covers the node's modules. For other stores, it covers the adapter, the modules
+    that the adapter imports, and the store's programs or image.
     """
-    if text == BUILTIN:
+    if system == BUILTIN:
         return str(resolve_build(build, cluster).facts["digest"])
-    image = system_image_id(named) if (named := image_name_in_build(build, cluster)) else ""
-    chosen, found = _loaded(text, build, {"cluster": cluster, "seed": 1}, image, say, options)
-    chosen = msgspec.structs.replace(chosen, settings={"run": "digest", "workloads": [], **found.settings})
-    if not image:  # what git does not track may be a log that this campaign writes
-        image = str(found.settings.get("facts", {}).get("digest", "")).partition("+")[0]
-        found.sources.extend(find_node_programs(chosen, found.capabilities.port))
-    return _digest(found.sources, image)
+    image_name = image_name_in_build(build, cluster)
+    image_id = system_image_id(image_name) if image_name else ""
+    choice = _choose_adapter(system, build, {"cluster": cluster, "seed": 1}, options, varied_options=())
+    choice, loaded = _load_and_build(system, choice, say, is_image_build=bool(image_id))
+    if image_id:
+        return _hash_files(loaded.sources, image_id)
+    # The part of the digest after "+" covers untracked files. It is left out, because this campaign may write its log
+    # into such a file.
+    tracked_digest = str(loaded.settings.get("facts", {}).get("digest", "")).partition("+")[0]
+    choice = msgspec.structs.replace(choice, settings={"run": "digest", "workloads": [], **loaded.settings})
+    return _hash_files([*loaded.sources, *find_node_programs(choice, loaded.capabilities.port)], tracked_digest)
 
 
 def prepare_adapter(
-    text: str,
+    system: str,
     build: str,
     settings: dict[str, Any],
     say: LogMessage,
     options: tuple[str, ...] = (),
     varied_options: tuple[str, ...] | None = (),
 ) -> PreparedAdapter:
-    """Finds an adapter, installs its libraries, and lets it prepare the build. `options`: NAME=VALUE for each of its settings that changes.
+    """Finds an adapter, installs its libraries, and lets it prepare the build.
 
-    `varied_options` has the values of varied settings in the same form. With None, they are chosen by the seed.
+    `options` has NAME=VALUE for each setting that `--set` changes. `varied_options` has the values of the varied
+    settings in the same form. If it is None, the seed chooses those values.
 
-    Raises `ClusterError` with the adapter's words where it fails, or, of our own node, whatever its builds raise.
+    Raises `UsageError` for an unknown adapter, build or setting, and `ClusterError` if the adapter fails.
     """
-    named = "" if text == BUILTIN else image_name_in_build(build, settings["cluster"])
-    chosen, found = _loaded(text, build, settings, named, say, options, varied_options)
-    for note in found.capabilities.notes:
+    image_name = None if system == BUILTIN else image_name_in_build(build, settings["cluster"])
+    choice = _choose_adapter(system, build, settings, options, varied_options)
+    choice, loaded = _load_and_build(system, choice, say, is_image_build=bool(image_name))
+    for note in loaded.capabilities.notes:
         say(note)
-    chosen = msgspec.structs.replace(chosen, settings=found.settings)
-    offer = msgspec.structs.replace(
-        found.capabilities, consistency_model=parse_consistency_model(found.capabilities.consistency_model)
-    )
-    image = ensure_system_image(chosen, offer, named, say) if settings["cluster"] == "docker" else None
-    return PreparedAdapter(text, chosen, offer, found.version_command, _digest(found.sources), image)
+    choice = msgspec.structs.replace(choice, settings=loaded.settings)
+    consistency_model = parse_consistency_model(loaded.capabilities.consistency_model)
+    capabilities = msgspec.structs.replace(loaded.capabilities, consistency_model=consistency_model)
+    image = None
+    if settings["cluster"] == "docker":
+        image = ensure_system_image(choice, capabilities, image_name, say)
+    return PreparedAdapter(system, choice, capabilities, loaded.version_command, _hash_files(loaded.sources), image)
 
 
-def _digest(files: Iterable[str], image: str = "") -> str:
+def _hash_files(files: Iterable[str], extra_text: str = "") -> str:
     digest = hashlib.sha256()
     for file in files:
-        with Path(file).open("rb") as opened:
-            while piece := opened.read(1 << 20):
-                digest.update(piece)
-    digest.update(image.encode())
+        with Path(file).open("rb") as stream:
+            while chunk := stream.read(1 << 20):
+                digest.update(chunk)
+    digest.update(extra_text.encode())
     return digest.hexdigest()[:12]
 
 
-def _loaded(
-    text: str,
-    build: str,
-    settings: dict[str, Any],
-    image: str,
-    say: LogMessage,
-    options: tuple[str, ...],
-    varied_options: tuple[str, ...] | None = (),
-) -> tuple[AdapterChoice, LoadResult]:
-    """An adapter, and what it says of itself once it has prepared its build; `image`: the build is one."""
-    chosen = find_adapter(text)
-    settings = {**chosen.settings, **settings}
-    chosen = msgspec.structs.replace(
-        chosen, build=build, settings=settings, options=options, varied_options=varied_options
+def _choose_adapter(
+    system: str, build: str, settings: dict[str, Any], options: tuple[str, ...], varied_options: tuple[str, ...] | None
+) -> AdapterChoice:
+    choice = find_adapter(system)
+    return msgspec.structs.replace(
+        choice, build=build, settings={**choice.settings, **settings}, options=options, varied_options=varied_options
     )
-    if text == BUILTIN:
-        return chosen, load_and_prepare(chosen)  # here and now: it is ours
+
+
+def _load_and_build(
+    system: str, choice: AdapterChoice, say: LogMessage, *, is_image_build: bool
+) -> tuple[AdapterChoice, LoadResult]:
+    """Loads an adapter and builds its store. Returns the choice, completed by the libraries and the source folder."""
+    if system == BUILTIN:
+        return choice, load_and_prepare(choice)  # The built-in adapter is trusted, so it may run in this process.
     add_sbin_to_path()
-    its_own = "" if image or build == DEFAULT_BUILD else build
-    chosen = msgspec.structs.replace(chosen, build=its_own, libraries=install_adapter_libraries(Path(chosen.file), say))
-    found = _asked(chosen)
-    looked_at = "self.source" if found.capabilities.repository and its_own.startswith("git:") else "self.build"
-    if its_own and not any(looked_at[4:].encode() in Path(source).read_bytes() for source in found.sources):
-        raise UsageError(f"the adapter {text} has no build {its_own!r}: it never looks at {looked_at}")
-    if found.capabilities.repository:
-        sources = build_sources(
-            _sources_of(found.capabilities, text), its_own, () if image else found.capabilities.make, say
-        )
-        chosen = msgspec.structs.replace(chosen, source=str(sources.folder))
-        found = _asked(chosen)
-        found.settings["facts"] = {**sources.metadata, **found.settings.get("facts", {})}
-    return chosen, found
+    # The harness itself handles an image and the default build. The adapter sees only other values of `--build`.
+    build = "" if is_image_build or choice.build == DEFAULT_BUILD else choice.build
+    choice = msgspec.structs.replace(choice, build=build, libraries=install_adapter_libraries(Path(choice.file), say))
+    loaded = _load_in_subprocess(choice)
+    if build:
+        _require_build_support(system, build, loaded)
+    if loaded.capabilities.repository:
+        make = () if is_image_build else loaded.capabilities.make
+        sources = build_sources(_open_repository(loaded.capabilities, system), build, make, say)
+        choice = msgspec.structs.replace(choice, source=str(sources.folder))
+        loaded = _load_in_subprocess(choice)
+        loaded.settings["facts"] = {**sources.metadata, **loaded.settings.get("facts", {})}
+    return choice, loaded
 
 
-def _sources_of(offer: AdapterCapabilities, text: str) -> Repository:
-    """The repository that an adapter names. Raises `UsageError` if there is no such folder."""
-    if not Path(offer.repository).is_dir():
-        raise UsageError(f"`repository` of the adapter {text} is {offer.repository}, and there is no such folder")
-    return Repository(Path(offer.repository), f"the store of {text}")
+def _require_build_support(system: str, build: str, loaded: LoadResult) -> None:
+    """Raises `UsageError` if the adapter's code ignores `--build`, because the run would test another build."""
+    attribute = ".source" if loaded.capabilities.repository and build.startswith("git:") else ".build"
+    if not any(attribute.encode() in Path(source).read_bytes() for source in loaded.sources):
+        raise UsageError(f"the adapter {system} has no build {build!r}: it never reads self{attribute}")
 
 
-def list_store_commits(text: str, good: str, bad: str, say: LogMessage) -> list[tuple[str, str]]:
-    """See `Repository.commits`. Raises `UsageError` also if the adapter names no repository."""
-    if text == BUILTIN:
+def _open_repository(capabilities: AdapterCapabilities, system: str) -> Repository:
+    """Returns the repository that an adapter declares. Raises `UsageError` if the folder does not exist."""
+    folder = capabilities.repository
+    if not Path(folder).is_dir():
+        raise UsageError(f"`repository` of the adapter {system} is {folder}, and there is no such folder")
+    return Repository(Path(folder), f"the store of {system}")
+
+
+def list_store_commits(system: str, good: str, bad: str, say: LogMessage) -> list[tuple[str, str]]:
+    """Returns the store's commits as `Repository.list_commits` does. Raises `UsageError` if it has no repository."""
+    if system == BUILTIN:
         return list_node_commits(good, bad)
-    chosen = find_adapter(text)
-    offer = _asked(
-        msgspec.structs.replace(chosen, libraries=install_adapter_libraries(Path(chosen.file), say))
-    ).capabilities
-    if not offer.repository:
+    choice = find_adapter(system)
+    choice = msgspec.structs.replace(choice, libraries=install_adapter_libraries(Path(choice.file), say))
+    capabilities = _load_in_subprocess(choice).capabilities
+    if not capabilities.repository:
         raise UsageError(
-            f"the adapter {text} does not say where the sources of its store are: give it `repository`, and `make` if"
+            f"the adapter {system} does not say where the sources of its store are: give it `repository`, and `make` if"
             " they have to be built (docs/systems.md)"
         )
-    return _sources_of(offer, text).list_commits(good, bad)
+    return _open_repository(capabilities, system).list_commits(good, bad)
 
 
-def _asked(chosen: AdapterChoice) -> LoadResult:
-    """What a process of its own answers: nobody else's code runs in this one."""
-    done = subprocess.run(
+def _load_in_subprocess(choice: AdapterChoice) -> LoadResult:
+    """Loads and prepares an adapter in a subprocess, so that its code and libraries never run in the harness."""
+    process = subprocess.run(
         [sys.executable, "-P", "-m", "splitbrain.harness.adapters.loader"],
-        input=msgspec.json.encode(chosen),
+        input=msgspec.json.encode(choice),
         stdout=subprocess.PIPE,
         check=False,
     )
-    if done.returncode not in {0, MISUSED} or not done.stdout:
-        raise ClusterError(f"the adapter {chosen.file} ended the process that loads it (exit {done.returncode})")
-    found = msgspec.json.decode(done.stdout, type=LoadResult | str)
-    if isinstance(found, str):
-        raise (UsageError if done.returncode == MISUSED else ClusterError)(found)
-    return found
+    if process.returncode not in {0, EXIT_USAGE_ERROR} or not process.stdout:
+        raise ClusterError(f"the adapter {choice.file} ended the process that loads it (exit {process.returncode})")
+    result = msgspec.json.decode(process.stdout, type=LoadResult | str)
+    if isinstance(result, LoadResult):
+        return result
+    if process.returncode == EXIT_USAGE_ERROR:
+        raise UsageError(result)
+    raise ClusterError(result)

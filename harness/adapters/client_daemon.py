@@ -1,15 +1,15 @@
-"""The process beside a node that runs the adapter's code: the clients of that place, and whatever else is asked of the adapter.
+"""The client process of one node. It runs that node's clients and all other calls of the adapter about that node.
 
 Waking a thread costs more CPU time than most operations, so operations bypass the threads that handle everything else:
 
 | channel | carries |
 |---|---|
-| standard input, a socket | the start, calls of the adapter and their replies, and changes of the node's role |
+| standard input, a socket | the start message, calls of the adapter and their replies, and the node's state changes |
 | one pipe for each worker | requests, which the worker's own thread reads |
 | standard output | completions, which the run loop itself reads |
 
-What the adapter prints goes to standard error. The process ends when the harness closes the socket. Standard library and
-msgspec alone, as `loader.py`.
+Anything that the adapter prints goes to standard error. The process exits when the harness closes the socket. This
+module runs in the adapter's environment, so it uses only the standard library and msgspec.
 """
 
 from __future__ import annotations
@@ -29,30 +29,32 @@ from typing import Any
 
 import msgspec
 
+from splitbrain.harness.adapters.aliases import get_member
 from splitbrain.harness.adapters.api import Node, System, record_connect_event
 from splitbrain.harness.adapters.call_threads import CallThreads, PendingCall
 from splitbrain.harness.adapters.client_group import GRACE_SECONDS, ClientGroup, copy_node, enforce_deadlines
-from splitbrain.harness.adapters.loader import (
-    AdapterChoice,
-    AdapterError,
-    load_adapter,
-    locate_thread,
-    of_build,
-    place_of,
-    where,
+from splitbrain.harness.adapters.loader import AdapterChoice, AdapterError, instantiate_for_build, load_adapter
+from splitbrain.harness.adapters.message_framing import (
+    READ_BYTES,
+    FrameDecoder,
+    encode_frame,
+    read_frames,
+    write_frame,
 )
-from splitbrain.harness.adapters.message_framing import READ_BYTES, FrameDecoder, encode_frame, read_frames, write_frame
 from splitbrain.harness.adapters.return_values import format_value
+from splitbrain.harness.adapters.source_locations import format_error_with_location, locate_method, locate_thread
 from splitbrain.harness.cluster import Completion, OperationRequest
 
-LOOK_SECONDS = 0.2  # between two questions who leads
-LOOK_PATIENCE = 0.5
-POLLED_METHODS = frozenset({"leads"})  # faults call these many times a second, and again if a call fails
-COMMANDS = frozenset({"command", "join"})  # methods that return a command line
+LEADER_POLL_INTERVAL_SECONDS = 0.2
+LEADER_POLL_TIMEOUT_SECONDS = 0.5
+START_CALL_ID = 0
+# Faults call these methods many times a second, and they repeat a call that fails.
+POLLED_METHODS = frozenset({"is_leader"})
+COMMAND_LINE_METHODS = frozenset({"command", "join"})
 
 
 class NodeLocation(msgspec.Struct, frozen=True):
-    """A node as adapters are told of it."""
+    """The address and data directory of a node, from which the client process makes the adapter's `Node`."""
 
     name: str
     host: str
@@ -61,74 +63,77 @@ class NodeLocation(msgspec.Struct, frozen=True):
 
 
 class WorkerPipe(msgspec.Struct, tag="pipe"):
-    """Comes with the file descriptor from which a worker reads its requests."""
+    """The message that carries the file descriptor from which a worker reads its requests."""
 
     worker: int
 
 
 class ClientStart(msgspec.Struct, tag="start"):
-    """Follows the pipes of all workers of this process."""
+    """The message that makes the process load the adapter. It is sent after the pipes of all workers."""
 
-    chosen: AdapterChoice
+    choice: AdapterChoice
     nodes: tuple[NodeLocation, ...]
-    home: str  # the node beside which this process stands
-    other: AdapterChoice | None = None  # the same adapter with another build, to which nodes may change
-    prefix: str = ""  # for keys and client names, where earlier runs have used the same store
+    home: str
+    """The node to which this process belongs."""
+    other_build: AdapterChoice | None = None
+    """The same adapter with a second build, to which an upgrade fault switches nodes."""
+    prefix: str = ""
+    """A prefix for keys and client names, which separates this run from earlier runs on the same store."""
 
 
 class AdapterCall(msgspec.Struct, tag="call"):
-    """A question to the adapter, or to that of the `other` build, about the node beside it: a method with its last arguments."""
+    """A request to call an adapter method for the home node. `arguments` are passed after the node."""
 
-    number: int
+    call_id: int
     method: str
-    seconds: float
+    timeout_seconds: float
     arguments: tuple[Any, ...] = ()
     other: bool = False
-    first_start: bool = True  # whether the node has never run
+    """Whether the call goes to the adapter of the second build."""
+    first_start: bool = True
+    """Whether the node has never run."""
 
 
-class WatchNode(msgspec.Struct, tag="watch"):
-    """From now on tell whether the node beside it serves and leads."""
+class StartPolling(msgspec.Struct, tag="poll"):
+    """A request to poll `is_leader` from now on, and to report each change as a `NodeState`."""
 
 
-class AdapterReply(msgspec.Struct, tag="said"):
-    """What the adapter answered, or how it failed. Number 0: the start."""
+class AdapterReply(msgspec.Struct, tag="reply"):
+    """The result or the error of an `AdapterCall`, or of loading the adapter if the id is START_CALL_ID."""
 
-    number: int
+    call_id: int
     result: Any = None
-    failure: str = ""
-    programming_error: bool = False  # whether the failure is one
+    error: str | None = None
+    is_programming_error: bool = False
 
 
 class OperationDone(msgspec.Struct, tag="done"):
     completion: Completion
 
 
-class NodeState(msgspec.Struct, tag="seen"):
-    """What the node says of itself, at each change. `term` 0: it does not lead."""
+class NodeState(msgspec.Struct, tag="state"):
+    """The result of polling a node's `is_leader`. It is sent whenever the result changes."""
 
     is_serving: bool
     term: int
-    at_ns: int  # ns of the machine's monotonic clock
-    error: str = ""  # why it does not serve
+    """The term in which the node is the leader, or 0 if it is not the leader."""
+    at_ns: int
+    """The time of the poll on the machine's monotonic clock."""
+    error: str = ""
+    """The error of the poll, if the node is not serving."""
 
 
-class ContractViolation(msgspec.Struct, tag="broken"):
-    """The adapter did what no adapter may: what clients hear through it says nothing about the store."""
+class ContractViolation(msgspec.Struct, tag="violation"):
+    """A report that the adapter broke its contract, so that its results say nothing about the store."""
 
-    says: str
-
-
-ControlMessage = WorkerPipe | ClientStart | AdapterCall | WatchNode
+    message: str
 
 
-def _sorted_if_set(value: Any) -> Any:
-    """Sets cross the pipe as lists, and each process would order them by its own hashes."""
-    return sorted(value, key=repr) if isinstance(value, set | frozenset) else value
+ControlMessage = WorkerPipe | ClientStart | AdapterCall | StartPolling
 
 
 class ClientDaemon:
-    """One such process."""
+    """Runs the clients of one node, and serves the harness's calls of the adapter."""
 
     def __init__(
         self,
@@ -138,107 +143,133 @@ class ClientDaemon:
         request_pipes: Mapping[int, FileIO],
         output: FileIO,
     ) -> None:
-        self._system, self._file = system, Path(start.chosen.file)
-        self._control, self._output = control, output
-        self._other = of_build(system, start.other) if start.other else system
-        self._control_lock, self._output_lock = threading.Lock(), threading.Lock()
-        self._home = ClientGroup(
+        self._system = system
+        self._other_system = instantiate_for_build(system, start.other_build) if start.other_build else system
+        self._adapter_file = Path(start.choice.file)
+        self._control = control
+        self._control_lock = threading.Lock()
+        self._output = output
+        self._output_lock = threading.Lock()
+        nodes = [
+            Node(location.name, number, location.host, location.port, Path(location.data))
+            for number, location in enumerate(start.nodes, start=1)
+        ]
+        self._group = ClientGroup(
             system,
-            [Node(at.name, number, at.host, at.port, Path(at.data)) for number, at in enumerate(start.nodes, start=1)],
+            nodes,
             start.home,
-            on_completion=lambda completion: self._report(OperationDone(completion)),
-            on_contract_violation=lambda says: self._report(ContractViolation(says)),
+            on_completion=lambda completion: self._write_output(OperationDone(completion)),
+            on_contract_violation=lambda message: self._write_output(ContractViolation(message)),
             prefix=start.prefix,
         )
-        self._beside = self._home.nodes_by_name[start.home]
-        self._clients = {
-            worker: self._home.start_client(read_frames(pipe, OperationRequest))
+        self._home_node = self._group.nodes_by_name[start.home]
+        self._call_threads = CallThreads()
+        clients = {
+            worker: self._group.start_client(read_frames(pipe, OperationRequest))
             for worker, pipe in request_pipes.items()
         }
-        self._calls = CallThreads()
-        threading.Thread(target=enforce_deadlines, args=(self._clients, self._home, self._calls), daemon=True).start()
+        threading.Thread(target=enforce_deadlines, args=(clients, self._group, self._call_threads), daemon=True).start()
 
-    def tell(self, message: AdapterReply | NodeState) -> None:
+    def send_to_harness(self, message: AdapterReply | NodeState) -> None:
         with self._control_lock:
             self._control.sendall(encode_frame(message))
 
-    def _report(self, message: OperationDone | ContractViolation) -> None:
-        with self._output_lock, suppress(BrokenPipeError):  # the harness has ended the run
+    def _write_output(self, message: OperationDone | ContractViolation) -> None:
+        with self._output_lock, suppress(BrokenPipeError):  # The harness closes the pipe when the run has ended.
             write_frame(self._output, message)
 
-    def take(self, message: AdapterCall | WatchNode) -> None:
-        """Begins what is asked; never blocks."""
-        match message:
+    def dispatch_request(self, request: AdapterCall | StartPolling) -> None:
+        """Starts to serve a request in another thread, and returns at once."""
+        match request:
             case AdapterCall():
-                self._start_call(message)
-            case WatchNode():
-                threading.Thread(target=self._watch, daemon=True).start()
+                self._start_call(request)
+            case StartPolling():
+                threading.Thread(target=self._poll_leadership, daemon=True).start()
 
-    def _start_call(self, message: AdapterCall) -> None:
-        overdue_at = time.monotonic() + message.seconds + GRACE_SECONDS
-        call = PendingCall(partial(self._answer, message), overdue_at, partial(self._hangs, message))
-        if message.method in POLLED_METHODS:
-            self._calls.run_in_reused_thread(call)
+    def _start_call(self, call: AdapterCall) -> None:
+        overdue_at = time.monotonic() + call.timeout_seconds + GRACE_SECONDS
+        pending = PendingCall(partial(self._call_and_reply, call), overdue_at, partial(self._report_hung_call, call))
+        if call.method in POLLED_METHODS:
+            self._call_threads.run_in_reused_thread(pending)
         else:
-            self._calls.run_in_new_thread(call)
+            self._call_threads.run_in_new_thread(pending)
 
-    def _answer(self, call: AdapterCall) -> None:
-        beside = copy_node(self._beside, seconds=call.seconds, first_start=call.first_start)
-        first: list[Any] = [] if call.method == "begin" else [beside]
-        if call.method in {"begin", *COMMANDS}:
-            first.append([copy_node(each, seconds=call.seconds) for each in self._home.nodes])
+    def _call_and_reply(self, call: AdapterCall) -> None:
         try:
-            method = getattr(self._other if call.other else self._system, call.method)
-            result = self._home.wait(method(*first, *call.arguments), call.seconds)
-            if call.method in COMMANDS:
-                result = _words(result, call.method, place_of(method))
-            if call.method == "environment":
-                if not isinstance(result, Mapping):
-                    raise AdapterError(
-                        f"environment() ({place_of(method)}) returned {format_value(result)}; it must return a dict"
-                    )
-                result = {str(name): str(value) for name, value in result.items()}
-            if call.method == "local_state" and isinstance(result, Mapping):
-                result = {key: _sorted_if_set(value) for key, value in result.items()}
-            self.tell(AdapterReply(call.number, result))
+            self.send_to_harness(AdapterReply(call.call_id, self._call_adapter_method(call)))
         except AdapterError as error:
-            self.tell(AdapterReply(call.number, failure=str(error)))
-        except Exception as error:  # noqa: BLE001 - whatever an adapter raises is told
-            bug = self._home.log_adapter_error(error, call.method)
-            failure = bug or where(error, self._file)
-            self.tell(AdapterReply(call.number, failure=failure, programming_error=bug is not None))
+            self.send_to_harness(AdapterReply(call.call_id, error=str(error)))
+        except Exception as error:  # noqa: BLE001 - Any exception of the adapter is reported to the harness.
+            programming_error = self._group.log_programming_error(error, call.method)
+            message = programming_error or format_error_with_location(error, self._adapter_file)
+            reply = AdapterReply(call.call_id, error=message, is_programming_error=programming_error is not None)
+            self.send_to_harness(reply)
 
-    def _hangs(self, call: AdapterCall, thread: int) -> None:
-        """The first answer counts: one that comes after this is not heard."""
-        at = locate_thread(thread, self._file)
-        self.tell(AdapterReply(call.number, failure=f"{call.method}() did not return in {call.seconds:g} s ({at})"))
+    def _call_adapter_method(self, call: AdapterCall) -> Any:
+        node_arguments: list[Any] = []
+        if call.method != "begin":
+            node_arguments.append(
+                copy_node(self._home_node, seconds=call.timeout_seconds, first_start=call.first_start)
+            )
+        if call.method == "begin" or call.method in COMMAND_LINE_METHODS:
+            node_arguments.append([copy_node(node, seconds=call.timeout_seconds) for node in self._group.nodes])
+        method = get_member(self._other_system if call.other else self._system, call.method)
+        result = self._group.await_result(method(*node_arguments, *call.arguments), call.timeout_seconds)
+        if call.method in COMMAND_LINE_METHODS:
+            return _validate_command_line(result, call.method, locate_method(method))
+        if call.method == "environment":
+            return _validate_environment(result, locate_method(method))
+        if call.method == "local_state" and isinstance(result, Mapping):
+            return {key: _sort_if_set(value) for key, value in result.items()}
+        return result
 
-    def _watch(self) -> None:
-        node = copy_node(self._beside, seconds=LOOK_PATIENCE)
-        before = None
+    def _report_hung_call(self, call: AdapterCall, thread_id: int) -> None:
+        """Sends a timeout as the call's reply. If the method still returns, the harness ignores that second reply."""
+        location = locate_thread(thread_id, self._adapter_file)
+        error = f"{call.method}() did not return in {call.timeout_seconds:g} s ({location})"
+        self.send_to_harness(AdapterReply(call.call_id, error=error))
+
+    def _poll_leadership(self) -> None:
+        node = copy_node(self._home_node, seconds=LEADER_POLL_TIMEOUT_SECONDS)
+        reported_state = None
         while True:
             try:
-                told = self._home.wait(self._system.leads(node), LOOK_PATIENCE)  # type: ignore[attr-defined]
-                now = (True, int(told or 0), "")
-            except Exception as error:  # noqa: BLE001 - as above
-                now = (False, 0, self._home.log_adapter_error(error, "leads") or where(error, self._file))
-            if now != before:
-                before = now
-                self.tell(NodeState(now[0], now[1], time.monotonic_ns(), now[2]))
-            time.sleep(LOOK_SECONDS)
+                result = get_member(self._system, "is_leader")(node)
+                term = int(self._group.await_result(result, LEADER_POLL_TIMEOUT_SECONDS) or 0)
+                is_serving, message = True, ""
+            except Exception as error:  # noqa: BLE001 - Any exception means that the node is not serving.
+                is_serving, term = False, 0
+                programming_error = self._group.log_programming_error(error, "is_leader")
+                message = programming_error or format_error_with_location(error, self._adapter_file)
+            if (is_serving, term, message) != reported_state:
+                reported_state = (is_serving, term, message)
+                self.send_to_harness(NodeState(is_serving, term, time.monotonic_ns(), message))
+            time.sleep(LEADER_POLL_INTERVAL_SECONDS)
 
 
-def _words(command: Any, method: str, place: str) -> list[str]:
-    """A command line as it can be started. Raises `AdapterError`."""
+def _validate_command_line(command: Any, method: str, location: str) -> list[str]:
+    """Returns a method's result as an argv. Raises `AdapterError` if the result is not a non-empty list."""
     if isinstance(command, str | bytes) or not isinstance(command, Sequence) or not command:
-        raise AdapterError(f"{method}() ({place}) returned {format_value(command)}; it must return a list of words")
+        raise AdapterError(f"{method}() ({location}) returned {format_value(command)}; it must return a list of words")
     return [os.fspath(word) if isinstance(word, os.PathLike) else str(word) for word in command]
 
 
-def _receive(control: socket.socket, fds: list[int]) -> Iterator[ControlMessage]:
+def _validate_environment(environment: Any, location: str) -> dict[str, str]:
+    """Returns the result of `environment(node)` as a dict of strings. Raises `AdapterError` if it is not a dict."""
+    if not isinstance(environment, Mapping):
+        raise AdapterError(f"environment() ({location}) returned {format_value(environment)}; it must return a dict")
+    return {str(name): str(value) for name, value in environment.items()}
+
+
+def _sort_if_set(value: Any) -> Any:
+    """Sorts a set before it is sent as a list. Otherwise, each process would order the elements by its own hashes."""
+    return sorted(value, key=repr) if isinstance(value, set | frozenset) else value
+
+
+def _receive_control_messages(control: socket.socket, fds: list[int]) -> Iterator[ControlMessage]:
     """Yields the harness's messages, and appends the file descriptors that come with them to `fds`."""
     decoder = FrameDecoder(ControlMessage)
-    with suppress(ConnectionResetError):  # the harness has died
+    with suppress(ConnectionResetError):  # The connection is reset if the harness dies.
         while True:
             data, received_fds, _, _ = socket.recv_fds(control, READ_BYTES, 1)
             if not data:
@@ -252,26 +283,28 @@ def _receive(control: socket.socket, fds: list[int]) -> Iterator[ControlMessage]
 def main() -> int:
     """Serves until the harness closes the socket."""
     sys.addaudithook(record_connect_event)
-    faulthandler.enable()  # a library that crashes leaves at least the stacks, in adapter.log
-    control, output = socket.socket(fileno=os.dup(0)), FileIO(os.dup(1), "w")
+    faulthandler.enable()  # If a native library crashes, adapter.log then has the stacks of all threads.
+    control = socket.socket(fileno=os.dup(0))
+    output = FileIO(os.dup(1), "w")
+    # The standard streams are redirected, so that neither the adapter nor its subprocesses can disturb the protocol.
     os.dup2(2, 1)
-    os.dup2(os.open(os.devnull, os.O_RDONLY), 0)  # else a program that the adapter starts reads what is meant for us
+    os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
     fds: list[int] = []
     request_pipes: dict[int, FileIO] = {}
-    server: ClientDaemon | None = None
-    for message in _receive(control, fds):
+    daemon: ClientDaemon | None = None
+    for message in _receive_control_messages(control, fds):
         if isinstance(message, WorkerPipe):
             request_pipes[message.worker] = FileIO(fds.pop(0))
         elif isinstance(message, ClientStart):
             try:
-                server = ClientDaemon(message, load_adapter(message.chosen), control, request_pipes, output)
+                daemon = ClientDaemon(message, load_adapter(message.choice), control, request_pipes, output)
             except AdapterError as error:
-                control.sendall(encode_frame(AdapterReply(0, failure=str(error))))
+                control.sendall(encode_frame(AdapterReply(START_CALL_ID, error=str(error))))
                 return 1
-            server.tell(AdapterReply(0))
-        elif server is not None:
-            server.take(message)
-    os._exit(0)  # whatever its clients are doing
+            daemon.send_to_harness(AdapterReply(START_CALL_ID))
+        elif daemon is not None:
+            daemon.dispatch_request(message)
+    os._exit(0)  # A normal exit could block on client threads that hang in the adapter.
 
 
 if __name__ == "__main__":

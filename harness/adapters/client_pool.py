@@ -1,6 +1,6 @@
-"""The harness's end of the client processes: one beside each node, in which the adapter's code runs.
+"""Starts one client process for each node, and exchanges messages with those processes from the harness.
 
-Where such a process stands, and how it is started there, is for the cluster. The other end is `client_daemon.py`.
+The adapter's code runs only in the client processes (`client_daemon.py`). The cluster decides where and how they start.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from io import FileIO
 from typing import Any, Protocol
 
 from splitbrain.harness.adapters.client_daemon import (
+    START_CALL_ID,
     AdapterCall,
     AdapterReply,
     ClientStart,
@@ -26,146 +27,150 @@ from splitbrain.harness.adapters.client_daemon import (
     NodeLocation,
     NodeState,
     OperationDone,
-    WatchNode,
+    StartPolling,
     WorkerPipe,
 )
 from splitbrain.harness.adapters.loader import AdapterChoice, AdapterError, AdapterProgrammingError
 from splitbrain.harness.adapters.message_framing import READ_BYTES, FrameDecoder, encode_frame, write_frame
 from splitbrain.harness.cluster import ClusterError, Completion, OperationRequest
 
-START_SECONDS = 20.0
-END_SECONDS = 1.0
-LATE_SECONDS = 1.0  # beyond what the adapter was given, for its answer to arrive
-MODULE = "splitbrain.harness.adapters.client_daemon"
+START_TIMEOUT_SECONDS = 20.0
+EXIT_TIMEOUT_SECONDS = 1.0
+REPLY_MARGIN_SECONDS = 1.0  # The harness waits this much longer than a call's timeout, so that the reply can arrive.
+DAEMON_MODULE = "splitbrain.harness.adapters.client_daemon"
 
 
 class SpawnedProcess(Protocol):
-    """As a cluster starts it."""
+    """The handle that a cluster returns for a client process."""
 
-    def wait(self, seconds: float) -> int | None: ...
+    def wait(self, seconds: float, /) -> int | None: ...
 
 
-Begin = Callable[[str, Sequence[str], tuple[int, int]], SpawnedProcess]
-"""Starts a program beside a node: (node, words behind `python`, its standard input and output)."""
+SpawnClientProcess = Callable[[str, Sequence[str], tuple[int, int]], SpawnedProcess]
+"""Starts a node's client process. Takes the node, the arguments of `python`, and the fds for stdin and stdout."""
 
 
 class ClientProcess:
-    """One process. Methods may be called from any thread."""
+    """The harness's connection to one client process. Methods may be called from any thread."""
 
     def __init__(
         self,
         start: ClientStart,
-        begin: Begin,
+        spawn: SpawnClientProcess,
         workers: Sequence[int],
-        seen: Callable[[NodeState], None],
-        broken: Callable[[BaseException], None],
+        on_node_state: Callable[[NodeState], None],
+        on_error: Callable[[BaseException], None],
     ) -> None:
-        """`broken` hears if it ends before it was closed: what its clients were doing is never completed then."""
+        """Starts the process. `on_error` is called if it dies before `close`, since its operations never complete."""
         self.home = start.home
-        self.ended = threading.Event()
-        self._seen, self._broken = seen, broken
-        self._closed = False
-        self._numbers = itertools.count(1)
-        self._waiting: dict[int, queue.SimpleQueue[AdapterReply]] = {0: queue.SimpleQueue()}
-        self._writing = threading.Lock()
-        self._request_pipes: dict[int, FileIO] = {}  # by worker
+        self._on_node_state = on_node_state
+        self._on_error = on_error
+        self._has_exited = threading.Event()
+        self._is_closed = False
+        self._call_ids = itertools.count(START_CALL_ID + 1)
+        self._reply_queues: dict[int, queue.SimpleQueue[AdapterReply]] = {START_CALL_ID: queue.SimpleQueue()}
+        self._send_lock = threading.Lock()
+        self._request_pipe_by_worker: dict[int, FileIO] = {}
         self._output_decoder = FrameDecoder(OperationDone | ContractViolation)
-        self._control, their_control = socket.socketpair()
-        self.output, their_output = _open_pipe()
+        self._control, child_control = socket.socketpair()
+        self.output, child_output = _open_pipe()
         try:
-            with their_control, their_output:
-                self.process = begin(start.home, ("-P", "-m", MODULE), (their_control.fileno(), their_output.fileno()))
+            with child_control, child_output:
+                child_fds = (child_control.fileno(), child_output.fileno())
+                self.process = spawn(start.home, ("-P", "-m", DAEMON_MODULE), child_fds)
             for worker in workers:
-                their_end, self._request_pipes[worker] = _open_pipe()
-                with their_end:
-                    self.send(WorkerPipe(worker), [their_end.fileno()])
+                child_pipe, self._request_pipe_by_worker[worker] = _open_pipe()
+                with child_pipe:
+                    self.send_control_message(WorkerPipe(worker), [child_pipe.fileno()])
         except BaseException:
             self.close()
             self._control.close()
             raise
-        self.send(start)
-        threading.Thread(target=self._read_control, name=f"clients-{start.home}", daemon=True).start()
+        self.send_control_message(start)
+        threading.Thread(target=self._read_control_socket, name=f"clients-{start.home}", daemon=True).start()
 
-    def send(self, message: ControlMessage, fds: Sequence[int] = ()) -> None:
-        """Sends a control message. If the process has ended, the thread that reads from it reports that."""
+    def send_control_message(self, message: ControlMessage, fds: Sequence[int] = ()) -> None:
+        """Sends a message. Errors are ignored, because the reading thread reports the death of the process."""
         data = encode_frame(message)
-        with self._writing, suppress(ConnectionError):
+        with self._send_lock, suppress(ConnectionError):
             if self._control.fileno() < 0:
                 return
-            sent = socket.send_fds(self._control, [data], fds) if fds else 0
-            self._control.sendall(data[sent:])
+            sent_bytes = socket.send_fds(self._control, [data], fds) if fds else 0
+            self._control.sendall(data[sent_bytes:])
 
     def submit(self, request: OperationRequest) -> None:
-        """Starts an operation. Raises `ClusterError` if the process is known to be gone."""
-        if self.ended.is_set():
-            raise self.why_ended()
+        """Starts an operation. Raises `ClusterError` if the process is known to have exited."""
+        if self._has_exited.is_set():
+            raise self._make_exit_error()
         try:
-            write_frame(self._request_pipes[request.worker], request)
-        except (BrokenPipeError, ValueError):  # ValueError: the pipe was closed here
-            self.ended.set()
+            write_frame(self._request_pipe_by_worker[request.worker], request)
+        except (BrokenPipeError, ValueError):  # A ValueError means that `close` has closed the pipe.
+            self._has_exited.set()
 
-    def read_output(self, deliver: Callable[[Completion], None]) -> bool:
+    def read_completions(self, on_completion: Callable[[Completion], None]) -> bool:
         """Delivers the completions that have arrived, or waits for some. Returns False at the end of the output."""
         data = self.output.read(READ_BYTES)
         for message in self._output_decoder.feed(data):
             if isinstance(message, OperationDone):
-                deliver(message.completion)
+                on_completion(message.completion)
             else:
-                self._broken(ClusterError(f"the adapter is wrong: {message.says}"))
+                self._on_error(ClusterError(f"the adapter is wrong: {message.message}"))
         return bool(data)
 
-    def _read_control(self) -> None:
+    def _read_control_socket(self) -> None:
         decoder = FrameDecoder(AdapterReply | NodeState)
-        with suppress(ConnectionResetError):  # the process has ended with unread messages
+        with suppress(ConnectionResetError):  # The socket is reset if the process exits with unread messages.
             while data := self._control.recv(READ_BYTES):
                 for message in decoder.feed(data):
                     if isinstance(message, NodeState):
-                        self._seen(message)
-                    elif waiting := self._waiting.get(message.number):
-                        waiting.put(message)
-        with self._writing:
+                        self._on_node_state(message)
+                    elif replies := self._reply_queues.get(message.call_id):
+                        replies.put(message)
+        with self._send_lock:
             self._control.close()
-        self.ended.set()
-        if not self._closed:
-            self._broken(self.why_ended())
-        for waiting in list(self._waiting.values()):
-            waiting.put(AdapterReply(0, failure=str(self.why_ended())))
+        self._has_exited.set()
+        if not self._is_closed:
+            self._on_error(self._make_exit_error())
+        for call_id, replies in list(self._reply_queues.items()):
+            replies.put(AdapterReply(call_id, error=str(self._make_exit_error())))
 
-    def why_ended(self) -> ClusterError:
-        """What is known of its end."""
-        died = f"the process that runs the clients of {self.home} died ({describe_exit_status(self.process.wait(END_SECONDS))})"
-        return ClusterError(f"{died}; adapter.log in the run's folder has its last words")
+    def _make_exit_error(self) -> ClusterError:
+        status = describe_exit_status(self.process.wait(EXIT_TIMEOUT_SECONDS))
+        return ClusterError(
+            f"the process that runs the clients of {self.home} died ({status}); adapter.log in the run's folder has its"
+            " last output"
+        )
 
-    def started(self) -> None:
+    def await_started(self) -> None:
         """Waits until the adapter is loaded. Raises `AdapterError`."""
-        self._await(0, START_SECONDS, "loading the adapter")
+        self._await_reply(START_CALL_ID, START_TIMEOUT_SECONDS, "loading the adapter")
 
-    def ask(self, method: str, arguments: tuple[Any, ...], seconds: float, **more: bool) -> Any:
-        """What the adapter's method returned. Raises `AdapterError`, with its words and where in the file they come from."""
-        number = next(self._numbers)
-        self._waiting[number] = queue.SimpleQueue()
-        self.send(AdapterCall(number, method, seconds, arguments, **more))
-        return self._await(number, seconds + LATE_SECONDS, f"{method}()")
+    def call_adapter(self, method: str, arguments: tuple[Any, ...], timeout_seconds: float, **flags: bool) -> Any:
+        """Returns the result of an adapter method. Raises `AdapterError` with the method's error and its location."""
+        call_id = next(self._call_ids)
+        self._reply_queues[call_id] = queue.SimpleQueue()
+        self.send_control_message(AdapterCall(call_id, method, timeout_seconds, arguments, **flags))
+        return self._await_reply(call_id, timeout_seconds + REPLY_MARGIN_SECONDS, f"{method}()")
 
-    def _await(self, number: int, seconds: float, what: str) -> Any:
+    def _await_reply(self, call_id: int, timeout_seconds: float, description: str) -> Any:
         try:
-            said = self._waiting[number].get(timeout=seconds)
+            reply = self._reply_queues[call_id].get(timeout=timeout_seconds)
         except queue.Empty:
-            raise AdapterError(f"{what} did not return in {seconds:g} s") from None
+            raise AdapterError(f"{description} did not return in {timeout_seconds:g} s") from None
         finally:
-            self._waiting.pop(number, None)
-        if said.programming_error:
-            raise AdapterProgrammingError(said.failure)
-        if said.failure:
-            raise AdapterError(said.failure)
-        return said.result
+            self._reply_queues.pop(call_id, None)
+        if reply.is_programming_error:
+            raise AdapterProgrammingError(reply.error)
+        if reply.error:
+            raise AdapterError(reply.error)
+        return reply.result
 
     def close(self) -> None:
-        """Ends it; what its clients are doing is not completed."""
-        self._closed = True
-        with self._writing, suppress(OSError):  # the socket is closed already if the process has ended
+        """Makes the process exit. Its open operations are never completed."""
+        self._is_closed = True
+        with self._send_lock, suppress(OSError):  # The socket is closed already if the process has exited.
             self._control.shutdown(socket.SHUT_WR)
-        for pipe in self._request_pipes.values():
+        for pipe in self._request_pipe_by_worker.values():
             pipe.close()
         self.output.close()
 
@@ -177,20 +182,22 @@ def _open_pipe() -> tuple[FileIO, FileIO]:
 
 
 def describe_exit_status(status: int | None) -> str:
-    """An exit status in words: "SIGSEGV", "exit 1". A process that has waited for another one hands its signal 11 on as exit 245."""
-    number = -(status or 0) % 256
-    return signal.Signals(number).name if signal.SIGHUP < number <= signal.SIGSYS else f"exit {status}"
+    """Returns a text such as "SIGSEGV" or "exit 1". A wrapper process passes its child's status -11 on as 245."""
+    signal_number = -(status or 0) % 256
+    if signal.SIGHUP < signal_number <= signal.SIGSYS:
+        return signal.Signals(signal_number).name
+    return f"exit {status}"
 
 
 class ClientProcesses:
-    """Those of one run, by the node beside which they stand."""
+    """The client processes of one run. Worker w runs in the process of node w mod n."""
 
     def __init__(
         self,
         choice: AdapterChoice,
         nodes: Sequence[NodeLocation],
         worker_count: int,
-        spawn: Begin,
+        spawn: SpawnClientProcess,
         *,
         other_build: AdapterChoice | None = None,
         prefix: str = "",
@@ -199,44 +206,48 @@ class ClientProcesses:
         on_error: Callable[[BaseException], None],
         watch_fd: Callable[[int, Callable[[], bool]], Callable[[], object]],
     ) -> None:
-        """Starts them; `broken` hears of one that ends before `close`, and of an adapter that does what none may.
+        """Starts the processes.
 
-        `watch` is `Reports.watch`: completions are delivered in the thread that polls.
+        `on_error` is called if a process dies before `close`, or if the adapter breaks its contract. `watch_fd` is
+        `ReportQueue.watch_fd`, so `on_completion` is called in the thread that polls the cluster.
         """
-        self._processes = {}
-        self._unwatchers = []
-        for number, place in enumerate(nodes):
-            start = ClientStart(choice, tuple(nodes), place.name, other_build, prefix)
-            its_workers = range(number, worker_count, len(nodes))
-            process = self._processes[place.name] = ClientProcess(
-                start, spawn, its_workers, partial(on_node_state, place.name), on_error
-            )
-            self._unwatchers.append(watch_fd(process.output.fileno(), partial(process.read_output, on_completion)))
-        self._in_order = list(self._processes.values())
+        self._processes: dict[str, ClientProcess] = {}
+        self._unwatch_callbacks = []
+        for index, node in enumerate(nodes):
+            start = ClientStart(choice, tuple(nodes), node.name, other_build, prefix)
+            workers = range(index, worker_count, len(nodes))
+            process = ClientProcess(start, spawn, workers, partial(on_node_state, node.name), on_error)
+            self._processes[node.name] = process
+            unwatch = watch_fd(process.output.fileno(), partial(process.read_completions, on_completion))
+            self._unwatch_callbacks.append(unwatch)
+        self._processes_in_order = list(self._processes.values())
 
     def await_started(self) -> None:
-        """Waits until the adapter is loaded everywhere. Raises `AdapterError`."""
-        for each in self._processes.values():
-            each.started()
+        """Waits until every process has loaded the adapter. Raises `AdapterError`."""
+        for process in self._processes.values():
+            process.await_started()
 
     def submit(self, request: OperationRequest) -> None:
-        """Starts an operation; its completion is delivered later. Raises `ClusterError` if the process is gone."""
-        self._in_order[request.worker % len(self._in_order)].submit(request)
+        """Starts an operation, whose completion is delivered later. Raises `ClusterError` if its process has exited."""
+        self._processes_in_order[request.worker % len(self._processes_in_order)].submit(request)
 
-    def call_adapter(self, node: str, method: str, *arguments: Any, seconds: float, **more: bool) -> Any:
-        """Calls a method of the adapter beside a node, about that node; `more`: see `AdapterCall`. Raises `AdapterError`."""
-        return self._processes[node].ask(method, arguments, seconds, **more)
+    def call_adapter(self, node: str, method: str, *arguments: Any, seconds: float, **flags: bool) -> Any:
+        """Calls an adapter method for a node, in that node's client process. Raises `AdapterError`.
+
+        `flags` are the boolean fields of `AdapterCall`.
+        """
+        return self._processes[node].call_adapter(method, arguments, seconds, **flags)
 
     def start_polling_nodes(self) -> None:
-        """From now on `seen` hears whether nodes serve and lead."""
-        for each in self._processes.values():
-            each.send(WatchNode())
+        """Makes each process poll its node's `is_leader`, and report changes to `on_node_state`."""
+        for process in self._processes.values():
+            process.send_control_message(StartPolling())
 
     def close(self) -> None:
-        """Ends them all."""
-        for unwatch in self._unwatchers:
+        """Makes all processes exit, and waits briefly for them."""
+        for unwatch in self._unwatch_callbacks:
             unwatch()
-        for each in self._processes.values():
-            each.close()
-        for each in self._processes.values():
-            each.process.wait(END_SECONDS)
+        for process in self._processes.values():
+            process.close()
+        for process in self._processes.values():
+            process.process.wait(EXIT_TIMEOUT_SECONDS)

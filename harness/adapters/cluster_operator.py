@@ -1,9 +1,9 @@
-"""What an operator asks of a running cluster: to change its members, to hand its leadership over, to take snapshots.
+"""Administers a running cluster through its adapter: changes the membership, transfers leadership, takes snapshots.
 
-Done through the adapter, which has a method for each of these where the store can do it (`api.py`). An operator asks every node
-directly, whatever links are cut, and again until it is done, since a leader may refuse or be gone. The evidence is what nodes report
-afterwards: another configuration is committed, another node leads in a later term, a newer snapshot is durable. A node that reports an
-older configuration than one already seen committed is ignored. Not here: the faults that this makes (`harness/faults/`).
+The operator reaches every node directly, regardless of partitions. Callers repeat a request until it has worked,
+because a leader may refuse it or be gone. The evidence of success is what the nodes report afterwards: a new committed
+configuration, another leader in a later term, or a newer durable snapshot. The faults that use the operator are in
+`harness/faults/`.
 """
 
 from __future__ import annotations
@@ -12,98 +12,127 @@ import threading
 import time
 from collections.abc import Callable, Collection, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from operator import itemgetter
 from typing import Any
 
 import msgspec
 
 from splitbrain.harness.adapters.return_values import normalize_value, to_storable_text
 
-OPERATOR_POLL_SECONDS = 0.05  # between two looks
-STATUS_SECONDS = 0.25
-ANSWER_SECONDS = 1.0  # for what is answered once it is done: a leader gives a transfer up after an election timeout
-# Until it is so: faults of other families may keep the cluster from it one after the other, and a busy machine takes seconds
-# for the restart of a node.
+OPERATOR_POLL_SECONDS = 0.05
+STATUS_TIMEOUT_SECONDS = 0.25
+# A leader responds to a transfer or a membership change only when it is complete. It abandons a transfer after an
+# election timeout.
+CHANGE_TIMEOUT_SECONDS = 1.0
+# This is the total time for a change to succeed. Other faults may block the change one after another, and a busy
+# machine takes seconds to restart a node.
 OPERATOR_TIMEOUT_SECONDS = 18.0
-MAINTENANCE_TIMEOUT_SECONDS = 20.0  # an action may start a program of its own, which takes long on a busy machine
-LOCAL_STATE_SECONDS = 5.0
+# A maintenance action may start a separate program, which takes long on a busy machine.
+MAINTENANCE_TIMEOUT_SECONDS = 20.0
+LOCAL_STATE_TIMEOUT_SECONDS = 5.0
 
-Ask = Callable[[str, str, Sequence[Any], float], Any]
-"""(node, method, arguments, seconds) -> what the adapter's method returns about that node; None if it fails or takes too long."""
+CallAdapter = Callable[[str, str, Sequence[Any], float], Any]
+"""Takes a node, a method name, arguments and a timeout in seconds. Returns the method's result, or None if it fails."""
 
 
 class Membership(msgspec.Struct, frozen=True):
-    """The configuration that the leader goes by."""
+    """The configuration that the leader currently uses."""
 
     leader: str
     index: int
-    settled: bool  # committed, and no change goes on
+    settled: bool
+    """Whether the configuration is committed, and no membership change is in progress."""
     voters: frozenset[str]
     learners: frozenset[str]
 
 
 class ClusterOperator:
-    """Whoever runs a cluster. Methods may be called from any thread."""
+    """Sends the requests of a cluster's administrator. Methods may be called from any thread."""
 
     def __init__(
         self,
         nodes: Sequence[str],
         methods: Collection[str],
-        call_adapter: Ask,
+        call_adapter: CallAdapter,
         recent_errors: Callable[[Collection[str]], list[str]] = lambda _methods: [],
         *,
         maintenance_actions: Sequence[str] = (),
         has_local_state: bool = False,
     ) -> None:
-        """`methods` are those that the adapter has. `recent_errors` says how calls of some methods have failed."""
+        """`methods` are the adapter's methods. `recent_errors` returns the latest errors of the given methods."""
+        self.nodes = tuple(nodes)
         self.maintenance_actions = tuple(maintenance_actions)
         self.has_local_state = has_local_state
         self.recent_errors = recent_errors
-        self.nodes = tuple(nodes)
-        self.membership_lock = threading.Lock()  # one change of the membership at a time, until everybody is home again
+        # A membership fault holds this lock until it has restored the original members, so such faults never overlap.
+        self.membership_lock = threading.Lock()
         self._methods = frozenset(methods)
-        self._ask = call_adapter
-        self._committed = 0  # the index of the last configuration that was seen committed
+        self._call_adapter = call_adapter
+        self._committed_config_index = 0
 
     def call_on_all_nodes(self, method: str) -> dict[str, Any]:
-        """The answers of all nodes that give one."""
+        """Calls an adapter method for all nodes in parallel, and returns the results of the nodes that respond."""
         with ThreadPoolExecutor(len(self.nodes)) as pool:
-            answers = pool.map(lambda node: self._ask(node, method, (), STATUS_SECONDS), self.nodes)
-            return {node: answer for node, answer in zip(self.nodes, answers, strict=True) if answer is not None}
+            results = pool.map(lambda node: self._call_adapter(node, method, (), STATUS_TIMEOUT_SECONDS), self.nodes)
+            return {node: result for node, result in zip(self.nodes, results, strict=True) if result is not None}
 
     def find_leader(self) -> tuple[str, int] | None:
-        """Who leads, and in which term; None where nobody is known to."""
-        terms = {node: int(term) for node, term in self.call_on_all_nodes("leads").items() if term}
-        return max(terms.items(), key=lambda each: each[1], default=None)
+        """Returns the leader with the highest term and that term, or None if no node claims to be the leader."""
+        terms = {node: int(term) for node, term in self.call_on_all_nodes("is_leader").items() if term}
+        return max(terms.items(), key=itemgetter(1), default=None)
 
     def fetch_leader_term(self, node: str) -> int:
-        """Returns the term in which one node claims to lead, or 0 if it does not lead or does not respond."""
-        return int(self._ask(node, "leads", (), STATUS_SECONDS) or 0)
+        """Returns the term in which a node claims to be the leader, or 0 if it does not claim that or is silent."""
+        return int(self._call_adapter(node, "is_leader", (), STATUS_TIMEOUT_SECONDS) or 0)
 
     def fetch_membership(self) -> Membership | None:
-        """Who is in the cluster, as its leader has it; None where nobody is known to lead."""
-        leader = self.find_leader()
-        told = leader and self._ask(leader[0], "cluster_members", (), STATUS_SECONDS)
-        if not leader or not told or told["index"] < self._committed:
-            return None  # what was committed stays: who goes by less has handed its office over unawares
-        if told["settled"]:
-            self._committed = told["index"]
+        """Returns the leader's configuration, or None if no current leader responds."""
+        leader_and_term = self.find_leader()
+        if leader_and_term is None:
+            return None
+        leader, _ = leader_and_term
+        members = self._call_adapter(leader, "cluster_members", (), STATUS_TIMEOUT_SECONDS)
+        # A committed configuration is never undone. So a node that reports an older one has lost its leadership and
+        # does not know that yet.
+        if not members or members["index"] < self._committed_config_index:
+            return None
+        if members["settled"]:
+            self._committed_config_index = members["index"]
         return Membership(
-            leader[0], told["index"], told["settled"], frozenset(told["voters"]), frozenset(told["learners"])
+            leader, members["index"], members["settled"], frozenset(members["voters"]), frozenset(members["learners"])
         )
 
     def request_membership_change(
-        self, present: Membership, voters: Collection[str], learners: Collection[str]
+        self, current: Membership, voters: Collection[str], learners: Collection[str]
     ) -> None:
-        """Asks the leader for these members, and waits a while for the end; it may refuse."""
-        self._ask(present.leader, "change_members", (sorted(voters), sorted(learners)), ANSWER_SECONDS)
+        """Requests these members from the leader, and waits briefly for the change. The leader may refuse it."""
+        arguments = (sorted(voters), sorted(learners))
+        self._call_adapter(current.leader, "change_members", arguments, CHANGE_TIMEOUT_SECONDS)
+
+    def reconcile_membership(
+        self, voters: Collection[str], learners: Collection[str], index: int
+    ) -> dict[str, Any] | None:
+        """Takes one step towards the given members. Callers poll this method until it returns evidence.
+
+        The result is None until a configuration after `index` is committed and has exactly these members.
+        """
+        current = self.fetch_membership()
+        if current is None or not current.settled:
+            return None
+        if (current.voters, current.learners) != (frozenset(voters), frozenset(learners)):
+            self.request_membership_change(current, voters, learners)
+            return None
+        if current.index <= index:
+            return None
+        return {"configured": current.index, "voters": sorted(voters)}
 
     def transfer_leadership(self, leader: str, transferee: str) -> str:
-        """Asks the leader to hand its office over; to whom it says that it did, "" if to nobody."""
-        return str(self._ask(leader, "hand_over", (transferee,), ANSWER_SECONDS) or "")
+        """Requests a leadership transfer. Returns the new leader that the old leader names, or "" if it names none."""
+        return str(self._call_adapter(leader, "transfer_leadership", (transferee,), CHANGE_TIMEOUT_SECONDS) or "")
 
     def take_snapshot(self, node: str) -> bool:
-        """Asks a node for a snapshot of what it has applied; whether it took that in."""
-        return bool(self._ask(node, "take_snapshot", (), STATUS_SECONDS))
+        """Requests a snapshot of a node's applied state, and returns whether the node accepted the request."""
+        return bool(self._call_adapter(node, "take_snapshot", (), STATUS_TIMEOUT_SECONDS))
 
     def run_maintenance_action(self, node: str, action: str, seconds: float = MAINTENANCE_TIMEOUT_SECONDS) -> bool:
         """Runs one of `maintenance_actions` on a node, and returns whether the action completed.
@@ -111,59 +140,48 @@ class ClusterOperator:
         The result is False if the action raised an exception, took too long, or returned False because it does not
         apply to this node.
         """
-        result = self._ask(node, action, (), seconds)
+        result = self._call_adapter(node, action, (), seconds)
         return result is not None and result is not False
 
-    def fetch_local_state(self, node: str, seconds: float = LOCAL_STATE_SECONDS) -> dict[str, Any] | None:
+    def fetch_local_state(self, node: str, seconds: float = LOCAL_STATE_TIMEOUT_SECONDS) -> dict[str, Any] | None:
         """Returns the node's own copy of the data, with values in the form that the history uses.
 
         Returns None if the adapter has no `local_state`, or if the call fails or does not return a dict.
         """
-        state = self._ask(node, "local_state", (), seconds) if self.has_local_state else None
+        if not self.has_local_state:
+            return None
+        state = self._call_adapter(node, "local_state", (), seconds)
         if not isinstance(state, dict):
             return None
         return {str(to_storable_text(key)): normalize_value(value) for key, value in state.items()}
 
     def arm_failpoint(self, node: str, point: str, act: str, nth: int) -> bool:
-        """Has a node crash, stall or fail at a point of its work; whether it took that in."""
-        return bool(self._ask(node, "arm", (point, act, nth), STATUS_SECONDS))
+        """Makes a node crash, stall or fail at its `nth` pass of a failpoint. Returns whether the node accepted that."""
+        return bool(self._call_adapter(node, "arm_failpoint", (point, act, nth), STATUS_TIMEOUT_SECONDS))
 
     def fetch_fired_failpoints(self, node: str) -> Sequence[str] | None:
-        """The points at which that has happened in the node's present life; None if it does not say."""
-        told: Sequence[str] | None = self._ask(node, "sprung", (), STATUS_SECONDS)
-        return told
+        """Returns the failpoints that have fired since the node last started, or None if the node does not respond."""
+        failpoints: Sequence[str] | None = self._call_adapter(node, "fired_failpoints", (), STATUS_TIMEOUT_SECONDS)
+        return failpoints
 
     def find_unsupported_reason(
         self, fault_type: str, methods: Collection[str], probe: Callable[[str], bool], contract: str
-    ) -> str:
-        """Returns why a fault family cannot be used, or "" if it can.
+    ) -> str | None:
+        """Returns why a fault type cannot be used with this store, or None if it can.
 
-        `works` sends the leader a request that changes nothing. `contract` says what the adapter must do for it.
+        `probe` sends the leader a request that changes nothing. `contract` says how the adapter must respond to it.
         """
         if missing := set(methods) - self._methods:
             return f"the adapter of this store has no method {' or '.join(sorted(missing))}"
-        end = time.monotonic() + OPERATOR_TIMEOUT_SECONDS
-        while (leader := self.find_leader()) is None:  # nodes that have just started elect one first
-            if time.monotonic() > end:
-                return "; ".join(
-                    [f"no leader was found in {OPERATOR_TIMEOUT_SECONDS:g} s", *self.recent_errors(["leads"])]
-                )
+        deadline = time.monotonic() + OPERATOR_TIMEOUT_SECONDS
+        # The nodes may have just started, and then they still have to elect a leader.
+        while (leader_and_term := self.find_leader()) is None:
+            if time.monotonic() > deadline:
+                reason = f"no leader was found in {OPERATOR_TIMEOUT_SECONDS:g} s"
+                return "; ".join([reason, *self.recent_errors(["is_leader"])])
             time.sleep(OPERATOR_POLL_SECONDS)
-        name = leader[0]
-        if probe(name):
-            return ""
-        return "; ".join(
-            [f"{name} does not take the requests of {fault_type} faults: {contract}", *self.recent_errors(methods)]
-        )
-
-    def reconcile_membership(
-        self, voters: Collection[str], learners: Collection[str], index: int
-    ) -> dict[str, Any] | None:
-        """Asks for these members until they are in force by a configuration behind `index`; then says so."""
-        present = self.fetch_membership()
-        if present is None or not present.settled:
+        leader, _ = leader_and_term
+        if probe(leader):
             return None
-        if (present.voters, present.learners) != (frozenset(voters), frozenset(learners)):
-            self.request_membership_change(present, voters, learners)
-            return None
-        return {"configured": present.index, "voters": sorted(voters)} if present.index > index else None
+        reason = f"{leader} does not take the requests of {fault_type} faults: {contract}"
+        return "; ".join([reason, *self.recent_errors(methods)])

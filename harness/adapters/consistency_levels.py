@@ -1,10 +1,12 @@
-"""What a store promises its clients: one of PROMISES, or an isolation level by the name that `check --consistency` knows.
+"""Parses the consistency model that a store declares, and derives what that model guarantees for a workload.
 
-A level says what transactions may see of each other. An operation on one object is a transaction of one step, so only a level that speaks of
-real time ("strong snapshot isolation") forbids stale reads. No level excuses the loss of what was acknowledged, and none lets a single
-operation take effect in part.
+A store declares one of CONSISTENCY_MODELS, or an isolation level by a name that `check --consistency` knows. An
+isolation level says what transactions may see of each other. An operation on one object is a transaction of one step,
+so only a level with a real-time order ("strong snapshot isolation") forbids stale reads. No level allows an
+acknowledged update to be lost, or a single operation to take effect in part.
 
-"totally available read committed" is what nodes can keep while they are cut off from each other. Real time then does not say which of two values lasts.
+"totally available read committed" is a level that nodes can keep during a partition. At that level, real time does not
+decide which of two writes survives.
 """
 
 from __future__ import annotations
@@ -15,45 +17,52 @@ from splitbrain.harness.util.errors import UsageError
 from splitbrain.workloads.workload import Workload
 
 TRANSACTION_MODELS = {"list-append": "list-append", "rw-register": "rw-register", "long-fork": "rw-register"}
-"""Models of workloads whose histories can be judged at every level -> the model that does."""
-OF_ONE_OBJECT = {
+"""Maps each workload model whose histories can be checked at any isolation level to the model that checks them."""
+SINGLE_OBJECT_GUARANTEES = {
     "strong-snapshot-isolation": LINEARIZABLE,
     "strong-session-serializable": SEQUENTIAL,
     "strong-session-snapshot-isolation": SEQUENTIAL,
 }
+"""Maps an isolation level to its guarantee for operations on one object. All other levels allow stale reads."""
 TOTALLY_AVAILABLE_PREFIX = "totally-available-"
-ONE_SNAPSHOT = ("serializable", "snapshot-isolation", "repeatable-read")
-"""How the levels end at which a transaction reads one state of all keys."""
-SEVERAL_KEYS = frozenset({"pair", "bank"})  # workloads whose single operations do so
+SNAPSHOT_LEVEL_SUFFIXES = ("serializable", "snapshot-isolation", "repeatable-read")
+"""At levels whose names end like this, a transaction reads one consistent state of all keys."""
+MULTI_KEY_WORKLOADS = frozenset({"pair", "bank"})
+"""The workloads whose reads must see one consistent state of several keys."""
 
 
 def parse_consistency_model(text: str) -> str:
-    """The promise that somebody means. Raises `UsageError`."""
+    """Returns the canonical name of a consistency model or an isolation level. Raises `UsageError`."""
     if text in CONSISTENCY_MODELS:
         return text
-    named = str(text).replace(" ", "-")
+    name = str(text).replace(" ", "-")
     try:
-        level: str = make_model("list-append", consistency=named.removeprefix(TOTALLY_AVAILABLE_PREFIX)).consistency  # type: ignore[attr-defined]
+        model = make_model("list-append", consistency=name.removeprefix(TOTALLY_AVAILABLE_PREFIX))
     except ModelError as error:
         raise UsageError(
-            f"the promise {text!r} is neither one of {', '.join(CONSISTENCY_MODELS)} nor an isolation level: {error}"
+            f"the consistency model {text!r} is neither one of {', '.join(CONSISTENCY_MODELS)} nor an isolation level:"
+            f" {error}"
         ) from error
-    return (
-        LINEARIZABLE
-        if level == "strict-serializable"
-        else TOTALLY_AVAILABLE_PREFIX * named.startswith(TOTALLY_AVAILABLE_PREFIX) + level
-    )
+    level: str = model.consistency  # type: ignore[attr-defined]
+    if level == "strict-serializable":
+        return LINEARIZABLE
+    if name.startswith(TOTALLY_AVAILABLE_PREFIX):
+        return TOTALLY_AVAILABLE_PREFIX + level
+    return level
 
 
-def consistency_for_workload(store: str, workload: Workload) -> str:
-    """What a store's promise means for the clients of a workload."""
-    at_any_level = store in CONSISTENCY_MODELS or workload.model in TRANSACTION_MODELS
-    return store if at_any_level else OF_ONE_OBJECT.get(store, STALE_READS)
+def consistency_for_workload(store_consistency: str, workload: Workload) -> str:
+    """Returns the consistency model against which a workload's history is checked, given the store's guarantee."""
+    if store_consistency in CONSISTENCY_MODELS or workload.model in TRANSACTION_MODELS:
+        return store_consistency
+    return SINGLE_OBJECT_GUARANTEES.get(store_consistency, STALE_READS)
 
 
-def workload_unsupported_reason(workload: Workload, promise: str) -> str:
-    """Why a workload says nothing about a store that promises this; "" if it does."""
-    torn = workload.name in SEVERAL_KEYS and not promise.endswith(ONE_SNAPSHOT)
-    if promise in CONSISTENCY_MODELS or not (torn or workload.model == "txn"):
-        return ""
-    return f"cannot show whether a store keeps {promise}, since its model allows less: use txn-list-append"
+def workload_unsupported_reason(workload: Workload, consistency: str) -> str | None:
+    """Returns why a workload cannot test a store with this guarantee, or None if it can."""
+    if consistency in CONSISTENCY_MODELS:
+        return None
+    allows_torn_reads = workload.name in MULTI_KEY_WORKLOADS and not consistency.endswith(SNAPSHOT_LEVEL_SUFFIXES)
+    if allows_torn_reads or workload.model == "txn":
+        return f"cannot show whether a store keeps {consistency}, since its model allows less: use txn-list-append"
+    return None

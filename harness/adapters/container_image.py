@@ -1,4 +1,4 @@
-"""What nodes run in if they are containers: the image that `--build` names, else what the adapter says."""
+"""Chooses the container image of a store's nodes: the image that `--build` names, or else the adapter's image."""
 
 from __future__ import annotations
 
@@ -16,56 +16,56 @@ from splitbrain.harness.containers.node_image import PROJECT_ROOT, ensure_node_i
 from splitbrain.harness.containers.store_image import ImageRequest, can_bind_mount, ensure_store_image
 from splitbrain.harness.util.errors import UsageError
 
-IMAGE = "image:"
+IMAGE_BUILD_PREFIX = "image:"
 
 
-def image_name_in_build(build: str, cluster: str) -> str:
-    """The name of the image that a build is, "" if it is none. Raises `UsageError` where nodes are no containers."""
-    if not build.startswith(IMAGE):
-        return ""
+def image_name_in_build(build: str, cluster: str) -> str | None:
+    """Returns NAME for the build `image:NAME`, or else None. Raises `UsageError` if the nodes are not containers."""
+    if not build.startswith(IMAGE_BUILD_PREFIX):
+        return None
     if cluster != "docker":
         raise UsageError(f"the build {build!r} is a container image; it needs --cluster docker, not {cluster}")
-    return build.removeprefix(IMAGE)
+    return build.removeprefix(IMAGE_BUILD_PREFIX)
 
 
 def ensure_system_image(
-    chosen: AdapterChoice, offer: AdapterCapabilities, named: str, say: Callable[[str], None]
+    choice: AdapterChoice, capabilities: AdapterCapabilities, image_name: str | None, say: Callable[[str], None]
 ) -> Image:
-    """What an adapter's nodes run in, made if the engine lacks it. Raises `ClusterError`."""
-    folder, here = Path(chosen.file).parent, Path.cwd()
+    """Returns the image of an adapter's nodes, and builds it if the Docker engine lacks it. Raises `ClusterError`."""
+    adapter_folder = Path(choice.file).parent
     with contextlib.closing(connect_to_engine()) as engine:
-        if source := chosen.settings.get("source"):  # of our own node, which needs a Python with its libraries
+        # The built-in adapter sets `source`. Its nodes need an image with Python and Splitbrain's libraries.
+        if source := choice.settings.get("source"):
             tag = ensure_node_image(Path(source), say, engine)
             return ensure_store_image(ImageRequest(image=tag), say, engine)
-        dockerfile = (folder / offer.dockerfile).resolve() if offer.dockerfile else None
-        if dockerfile and offer.repository and dockerfile.is_relative_to(offer.repository):
-            dockerfile = Path(chosen.source) / dockerfile.relative_to(offer.repository)  # that of the revision
-        wanted = ImageRequest(
-            image=named or offer.image,
+        dockerfile = (adapter_folder / capabilities.dockerfile).resolve() if capabilities.dockerfile else None
+        if dockerfile and capabilities.repository and dockerfile.is_relative_to(capabilities.repository):
+            # A Dockerfile in the store's repository is taken from the revision under test.
+            dockerfile = Path(choice.source) / dockerfile.relative_to(capabilities.repository)
+        mounted_folders = [str(adapter_folder), str(PROJECT_ROOT), choice.libraries, choice.source]
+        if can_bind_mount(Path.cwd()):
+            mounted_folders.append(str(Path.cwd()))
+        request = ImageRequest(
+            image=image_name or capabilities.image,
             dockerfile=str(dockerfile or ""),
-            packages=offer.packages,
-            folders=tuple(
-                map(
-                    str,
-                    [folder, PROJECT_ROOT, chosen.libraries, chosen.source, *([here] if can_bind_mount(here) else [])],
-                )
-            ),
+            packages=capabilities.packages,
+            folders=tuple(mounted_folders),
         )
-        return ensure_store_image(wanted, say, engine)
+        return ensure_store_image(request, say, engine)
 
 
-def system_image_id(named: str) -> str:
-    """The id of the image that has this name now. Raises `ClusterError`."""
+def system_image_id(image_name: str) -> str:
+    """Returns the id of the image that currently has this name. Raises `ClusterError`."""
     with contextlib.closing(connect_to_engine()) as engine:
-        return resolve_image_id(engine, named)
+        return resolve_image_id(engine, image_name)
 
 
 @cache
-def run_in_system_image(image: str, words: tuple[str, ...], seconds: float) -> str:
-    """What a program prints in a container of an image; "" if it cannot be asked."""
-    program, *others = words
+def run_in_system_image(image: str, argv: tuple[str, ...], timeout_seconds: float) -> str:
+    """Runs a command in a new container and returns its output, or "" if the request to the Docker engine fails."""
+    program, *arguments = argv
     try:
         with contextlib.closing(connect_to_engine()) as engine:
-            return run_in_image(engine, image, others, seconds, program)
+            return run_in_image(engine, image, arguments, timeout_seconds, program)
     except RequestException:
         return ""

@@ -16,7 +16,7 @@ from typing import Any
 
 from splitbrain.harness.adapters.api import System
 
-SHAPES: dict[str, tuple[tuple[type, ...], str]] = {
+EXPECTED_SHAPES: dict[str, tuple[tuple[type, ...], str]] = {
     "varied": ((Mapping,), 'a dict such as {"snapshot_count": (10, 1000)}'),
     "maintenance": ((list, tuple), 'a list of method names such as ["compact"]'),
     "log_errors": ((list, tuple), 'a list of regular expressions such as ["data corruption"]'),
@@ -28,10 +28,10 @@ class DeclarationError(Exception):
     """A declaration has the expected shape, but wrong contents."""
 
 
-def ignored_declarations(system: System) -> list[str]:
+def describe_ignored_declarations(system: System) -> list[str]:
     """Returns a note for each class attribute that has the name of a declaration, but not its shape."""
     notes = []
-    for name, (types, expected) in SHAPES.items():
+    for name, (types, expected) in EXPECTED_SHAPES.items():
         value = getattr(type(system), name, None)
         if value is None or isinstance(value, (*types, property)) or callable(value):
             continue
@@ -39,9 +39,9 @@ def ignored_declarations(system: System) -> list[str]:
     return notes
 
 
-def _declaration(system: System, name: str) -> Any:
+def _read_declaration(system: System, name: str) -> Any:
     """Returns the declared value, which `prepare` may have replaced, or None if the class does not declare one."""
-    types, expected = SHAPES[name]
+    types, expected = EXPECTED_SHAPES[name]
     if not isinstance(getattr(type(system), name, None), types):
         return None
     value = getattr(system, name)
@@ -50,10 +50,10 @@ def _declaration(system: System, name: str) -> Any:
     return value
 
 
-def varied_settings(system: System, allowed: Mapping[str, Sequence[Any]]) -> dict[str, list[Any]]:
+def read_varied_settings(system: System, allowed: Mapping[str, Sequence[Any]]) -> dict[str, list[Any]]:
     """Returns the values among which chaos chooses. `allowed` has each setting's declared values, the default first."""
     varied = {}
-    for name, values in (_declaration(system, "varied") or {}).items():
+    for name, values in (_read_declaration(system, "varied") or {}).items():
         if name not in allowed and _replaces_inherited_settings(type(system)):
             continue
         if name not in allowed:
@@ -61,7 +61,7 @@ def varied_settings(system: System, allowed: Mapping[str, Sequence[Any]]) -> dic
         if not isinstance(values, list | tuple | range) or not values:
             raise DeclarationError(f"varied[{name!r}] is {values!r}; it must be a list of at least one value")
         for value in values:
-            _validate_value(name, value, allowed[name])
+            _validate_varied_value(name, value, allowed[name])
         varied[name] = list(values)
     return varied
 
@@ -72,8 +72,8 @@ def _replaces_inherited_settings(adapter_class: type[System]) -> bool:
     return "varied" not in vars(nearest)
 
 
-def _validate_value(name: str, value: object, allowed: Sequence[Any]) -> None:
-    """A varied value must be one that `--set` accepts, because that is how a run records and repeats it."""
+def _validate_varied_value(name: str, value: object, allowed: Sequence[Any]) -> None:
+    """Raises `DeclarationError` unless `--set` accepts the value, because a run records and repeats it that way."""
     default = allowed[0]
     if not isinstance(value, bool | int | float | str):
         raise DeclarationError(f"varied[{name!r}] has {value!r}; values must be numbers, strings or booleans")
@@ -88,9 +88,9 @@ def _validate_value(name: str, value: object, allowed: Sequence[Any]) -> None:
         )
 
 
-def maintenance_actions(system: System) -> list[str]:
+def read_maintenance_actions(system: System) -> list[str]:
     """Returns the names of the adapter's maintenance methods."""
-    actions = _declaration(system, "maintenance") or ()
+    actions = _read_declaration(system, "maintenance") or ()
     for action in actions:
         if not isinstance(action, str):
             raise DeclarationError(f"maintenance has {action!r}; it must list the names of methods, as strings")
@@ -99,9 +99,9 @@ def maintenance_actions(system: System) -> list[str]:
     return list(dict.fromkeys(actions))
 
 
-def log_patterns(system: System, name: str) -> list[str]:
+def read_log_patterns(system: System, name: str) -> list[str]:
     """Returns the regular expressions of `log_errors` or `log_ignore`."""
-    patterns = list(_declaration(system, name) or ())
+    patterns = list(_read_declaration(system, name) or ())
     for pattern in patterns:
         if not isinstance(pattern, str):
             raise DeclarationError(f"{name} has {pattern!r}; it must list regular expressions, as strings")

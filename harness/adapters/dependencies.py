@@ -1,11 +1,11 @@
-"""The libraries that an adapter names in its `# /// script` block, installed once into a folder of their own.
+"""Installs the libraries that an adapter lists in its `# /// script` block into a cached folder.
 
     # /// script
     # dependencies = ["redis>=5"]
     # ///
 
-See https://packaging.python.org/en/latest/specifications/inline-script-metadata/. The folder stands before other libraries on the
-path of the adapter's processes alone.
+See https://packaging.python.org/en/latest/specifications/inline-script-metadata/. The folder comes first on `sys.path`,
+but only in the processes that run the adapter.
 """
 
 from __future__ import annotations
@@ -23,52 +23,51 @@ from splitbrain.harness.process.orphans import cache_folder
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.files import rename_folder_unless_exists
 
-BLOCK = re.compile(r"(?m)^# /// script$\s(?P<content>(?:^#(?:| .*)$\s)+)^# ///$")
-ROOT = Path(__file__).resolve().parents[2]
+SCRIPT_BLOCK = re.compile(r"(?m)^# /// script$\s(?P<content>(?:^#(?:| .*)$\s)+)^# ///$")
+PROJECT_ROOT = Path(__file__).resolve().parents[2]
 
 LogMessage = Callable[[str], None]
 
 
-def wanted(text: str, name: str) -> list[str]:
-    """The dependencies in the block of a file; `name` is for the message. Raises `UsageError` if the block cannot be read."""
-    found = BLOCK.search(text)
-    if found is None:
+def parse_dependencies(source: str, file_name: str) -> list[str]:
+    """Returns the dependencies in a file's script block. Raises `UsageError` if the block is malformed."""
+    block = SCRIPT_BLOCK.search(source)
+    if block is None:
         return []
-    content = "".join(
-        line[2:] if line.startswith("# ") else line[1:] for line in found["content"].splitlines(keepends=True)
-    )
+    lines = block["content"].splitlines(keepends=True)
+    toml = "".join(line.removeprefix("#").removeprefix(" ") for line in lines)
     try:
-        dependencies = tomllib.loads(content).get("dependencies", [])
+        dependencies = tomllib.loads(toml).get("dependencies", [])
     except tomllib.TOMLDecodeError as error:
-        raise UsageError(f"the block `# /// script` of {name} is not valid TOML: {error}") from error
-    if not isinstance(dependencies, list) or not all(isinstance(each, str) for each in dependencies):
-        raise UsageError(f"`dependencies` in the block `# /// script` of {name} must be a list of names in quotes")
+        raise UsageError(f"the block `# /// script` of {file_name} is not valid TOML: {error}") from error
+    if not isinstance(dependencies, list) or not all(isinstance(dependency, str) for dependency in dependencies):
+        raise UsageError(f"`dependencies` in the block `# /// script` of {file_name} must be a list of names in quotes")
     return dependencies
 
 
 def install_adapter_libraries(file: Path, say: LogMessage) -> str:
-    """The folder with the libraries of an adapter, "" if it names none. Raises `UsageError` if they cannot be installed."""
-    return install_libraries(wanted(file.read_text(encoding="utf-8"), file.name), file.name, say)
+    """Returns the folder with an adapter's libraries, or "" if it needs none. Raises `UsageError`."""
+    return install_libraries(parse_dependencies(file.read_text(encoding="utf-8"), file.name), file.name, say)
 
 
-def install_libraries(dependencies: list[str], whose: str, say: LogMessage) -> str:
-    """The folder that has these libraries, "" for none of them. Raises `UsageError` if they cannot be installed."""
+def install_libraries(dependencies: list[str], needed_by: str, say: LogMessage) -> str:
+    """Installs libraries unless they are cached. Returns their folder, or "" for an empty list. Raises `UsageError`."""
     if not dependencies:
         return ""
-    known = f"{sys.version_info[:2]} {sorted(dependencies)}"
-    folder = cache_folder() / "adapters" / hashlib.sha256(known.encode()).hexdigest()[:16]
+    cache_key = f"{sys.version_info[:2]} {sorted(dependencies)}"
+    folder = cache_folder() / "adapters" / hashlib.sha256(cache_key.encode()).hexdigest()[:16]
     if folder.is_dir():
         return str(folder)
-    say(f"installing {', '.join(dependencies)} for {whose}")
-    refusal = "neither uv nor pip is installed"
+    say(f"installing {', '.join(dependencies)} for {needed_by}")
+    error = "neither uv nor pip is installed"
     folder.parent.mkdir(parents=True, exist_ok=True)
-    for tool in find_installers(ROOT):
-        python = ["--python", sys.executable] if tool.is_uv else []
-        with tempfile.TemporaryDirectory(prefix=".new-", dir=folder.parent) as draft:
-            libraries = Path(draft, "libraries")
-            done = tool.install("--quiet", *python, "--target", str(libraries), *dependencies)
-            if done.returncode == 0:
-                rename_folder_unless_exists(libraries, folder)
+    for installer in find_installers(PROJECT_ROOT):
+        python_option = ["--python", sys.executable] if installer.is_uv else []
+        with tempfile.TemporaryDirectory(prefix=".new-", dir=folder.parent) as temporary_folder:
+            target = Path(temporary_folder, "libraries")
+            process = installer.install("--quiet", *python_option, "--target", str(target), *dependencies)
+            if process.returncode == 0:
+                rename_folder_unless_exists(target, folder)
                 return str(folder)
-        refusal = extract_error_line(done.stdout)
-    raise UsageError(f"the libraries of {whose} cannot be installed: {refusal}")
+        error = extract_error_line(process.stdout)
+    raise UsageError(f"the libraries of {needed_by} cannot be installed: {error}")

@@ -1,4 +1,4 @@
-"""The HTTP/1.1 connection behind `ask`. It behaves like `http.client.HTTPConnection` at a fraction of the CPU time.
+"""The HTTP/1.1 connection of `http_request`. It behaves like `http.client.HTTPConnection`, but uses less CPU time.
 
 `http.client` sends the head and the body of a request separately, and parses every response's headers as an e-mail.
 Here a request is one write, and a plain response with a Content-Length is recognized by one regular expression.
@@ -20,10 +20,11 @@ from typing import Any, NamedTuple, cast
 
 RECEIVE_BYTES = 16_384
 CACHED_HEADS = 1024
-FRAMING_HEADERS = frozenset({"content-length", "transfer-encoding"})  # with these, `http.client` adds no length
+# If a request has one of these headers, `http.client` does not add a Content-Length.
+FRAMING_HEADERS = frozenset({"content-length", "transfer-encoding"})
 IPV4_ADDRESS = re.compile(r"\d+\.\d+\.\d+\.\d+")
 
-# The head of a response that has a body of known length and leaves the connection open.
+# PLAIN_HEAD matches the head of a response that has a body of known length and leaves the connection open.
 _OTHER_HEADERS = rb"""
     (?: (?! content-length: | transfer-encoding: | connection:(?!\ keep-alive\r) ) [\w-]+ : [\t\ -~]* \r\n ){0,40}
 """
@@ -36,7 +37,8 @@ PLAIN_HEAD = re.compile(
 
 class RawResponse(NamedTuple):
     status: int
-    headers: Message | bytes  # bytes: not parsed yet, because few adapters read them; see `parsed_headers`
+    headers: Message | bytes
+    """The headers, or their raw bytes. Parsing is deferred, because few adapters read headers."""
     content: bytes
     will_close: bool
 
@@ -53,9 +55,10 @@ class HttpConnection:
     def __init__(self, host: str, port: int, timeout_seconds: float) -> None:
         """Connects. Raises `OSError`."""
         self._host, self._port = host, port
-        self._socket = _connect(host, port, timeout_seconds)
+        self._socket = _open_tcp_connection(host, port, timeout_seconds)
         self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        # With a timeout, Python makes two more system calls for each request: one sets it, one waits before the write.
+        # The socket is non-blocking, because a socket timeout costs two more system calls for each request: one sets
+        # the timeout, and one waits before the write.
         self._socket.setblocking(False)
         self._poller = select.poll()
         self._poller.register(self._socket, select.POLLIN)
@@ -69,17 +72,17 @@ class HttpConnection:
         """
         head = _render_head(self._host, self._port, method, path, tuple(headers.items()), has_body=body is not None)
         body = body or b""
-        self._send((b"%d" % len(body)).join(head) + body, timeout_seconds)
-        received = self._receive(timeout_seconds)
+        self._send_bytes((b"%d" % len(body)).join(head) + body, timeout_seconds)
+        received = self._receive_bytes(timeout_seconds)
         plain = PLAIN_HEAD.match(received)
         if plain is None or method == "HEAD":
-            return self._read_any_response(method, received, timeout_seconds)
+            return self._parse_with_http_client(method, received, timeout_seconds)
         content, length = received[plain.end() :], int(plain["length"])
         if len(content) != length:
             content = self._read_content(content, length, timeout_seconds)
         return RawResponse(int(plain["status"]), plain["headers"], content, will_close=False)
 
-    def _send(self, data: bytes, timeout_seconds: float) -> None:
+    def _send_bytes(self, data: bytes, timeout_seconds: float) -> None:
         try:
             sent = self._socket.send(data)
         except BlockingIOError:
@@ -89,25 +92,26 @@ class HttpConnection:
             self._socket.sendall(data[sent:])
             self._socket.setblocking(False)
 
-    def _receive(self, timeout_seconds: float) -> bytes:
+    def _receive_bytes(self, timeout_seconds: float) -> bytes:
         if not self._poller.poll(max(0.0, timeout_seconds) * 1000):
             raise TimeoutError("timed out")
         return self._socket.recv(RECEIVE_BYTES)
 
-    def _receive_more(self, timeout_seconds: float) -> bytes:
-        # Linux would acknowledge the first part of a response 40 ms late, and many servers send the rest only then.
+    def _receive_with_quick_ack(self, timeout_seconds: float) -> bytes:
+        # Linux would delay the ACK for the first part of a response by 40 ms. A server that uses Nagle's algorithm
+        # sends the rest only after that ACK.
         self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 1)
-        return self._receive(timeout_seconds)
+        return self._receive_bytes(timeout_seconds)
 
     def _read_content(self, received: bytes, length: int, timeout_seconds: float) -> bytes:
-        stream = _ResponseStream(received, partial(self._receive_more, timeout_seconds))
+        stream = _ResponseStream(received, partial(self._receive_with_quick_ack, timeout_seconds))
         content = stream.makefile("rb").read(length)
         if len(content) < length:
             raise IncompleteRead(content, length - len(content))
         return content
 
-    def _read_any_response(self, method: str, received: bytes, timeout_seconds: float) -> RawResponse:
-        stream = _ResponseStream(received, partial(self._receive_more, timeout_seconds))
+    def _parse_with_http_client(self, method: str, received: bytes, timeout_seconds: float) -> RawResponse:
+        stream = _ResponseStream(received, partial(self._receive_with_quick_ack, timeout_seconds))
         with HTTPResponse(cast("socket.socket", stream), method=method) as response:
             response.begin()
             return RawResponse(response.status, response.headers, response.read(), response.will_close)
@@ -116,8 +120,8 @@ class HttpConnection:
         self._socket.close()
 
 
-def _connect(host: str, port: int, timeout_seconds: float) -> socket.socket:
-    """Skips the resolver for an IPv4 address, since clients connect again and again while a node is down."""
+def _open_tcp_connection(host: str, port: int, timeout_seconds: float) -> socket.socket:
+    """Connects, without the resolver for an IPv4 address, since clients reconnect constantly while a node is down."""
     if not IPV4_ADDRESS.fullmatch(host):
         return socket.create_connection((host, port), timeout_seconds)
     connection = socket.socket()
@@ -138,7 +142,7 @@ class _ResponseStream(io.RawIOBase):
         self._received = io.BytesIO(received)
 
     def makefile(self, _mode: str) -> io.BufferedReader:
-        """This is all that `HTTPResponse` needs of a socket."""
+        """Imitates `socket.makefile`, which is the only method that `HTTPResponse` calls on its socket."""
         return io.BufferedReader(self)
 
     def readable(self) -> bool:
@@ -152,7 +156,7 @@ class _ResponseStream(io.RawIOBase):
 
 
 class _RequestRecorder(HTTPConnection):
-    """Collects what `http.client` would send."""
+    """Records the bytes that `http.client` would send."""
 
     def __init__(self, host: str, port: int) -> None:
         super().__init__(host, port)

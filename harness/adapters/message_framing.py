@@ -25,7 +25,7 @@ def encode_frame(message: Any) -> bytes:
 
 def write_frame(pipe: FileIO, message: Any) -> None:
     data = encode_frame(message)
-    while data:  # a signal can interrupt a long write
+    while data:  # A signal can interrupt a long write, which then writes only a part of the data.
         data = data[pipe.write(data) :]
 
 

@@ -1,4 +1,4 @@
-"""The files of a store's own that an adapter starts nodes with: a campaign must not mix what two versions of them did."""
+"""Finds the files that a node's command line names, so that a campaign notices when the store's programs change."""
 
 from __future__ import annotations
 
@@ -15,29 +15,35 @@ from splitbrain.harness.adapters.client_pool import ClientProcess
 from splitbrain.harness.adapters.loader import AdapterChoice, AdapterError
 from splitbrain.harness.process.orphans import temp_folder_prefix
 
-NODES = 3
-COMMAND_SECONDS = 10.0
+NODE_COUNT = 3
+COMMAND_TIMEOUT_SECONDS = 10.0
 
 
-def find_node_programs(chosen: AdapterChoice, port: int) -> list[str]:
-    """The files that the command line of a node names; none if the adapter cannot say it without a cluster."""
-
-    def begin(_node: str, words: Sequence[str], pipes: tuple[int, int]) -> subprocess.Popen[bytes]:
-        return subprocess.Popen([sys.executable, *words], stdin=pipes[0], stdout=pipes[1], stderr=subprocess.DEVNULL)
-
+def find_node_programs(choice: AdapterChoice, port: int) -> list[str]:
+    """Returns the files that a node's command line names, or [] if `command` fails without a running cluster."""
     with tempfile.TemporaryDirectory(prefix=temp_folder_prefix()) as folder:
-        places = tuple(NodeLocation(f"n{n}", f"127.0.0.{n}", port, f"{folder}/n{n}/data") for n in range(1, NODES + 1))
-        for place in places:
-            Path(place.data).mkdir(parents=True)
-        asked = ClientProcess(ClientStart(chosen, places, "n1"), begin, (), lambda _: None, lambda _: None)
+        nodes = tuple(
+            NodeLocation(f"n{number}", f"127.0.0.{number}", port, f"{folder}/n{number}/data")
+            for number in range(1, NODE_COUNT + 1)
+        )
+        for node in nodes:
+            Path(node.data).mkdir(parents=True)
+        start = ClientStart(choice, nodes, "n1")
+        client_process = ClientProcess(start, _spawn_python, (), lambda _state: None, lambda _error: None)
         try:
-            asked.started()
-            command = asked.ask("command", (), COMMAND_SECONDS)
+            client_process.await_started()
+            command = client_process.call_adapter("command", (), COMMAND_TIMEOUT_SECONDS)
         except AdapterError:
             return []
         finally:
-            asked.close()
-            asked.process.wait(COMMAND_SECONDS)
-    pieces = {piece for word in command for piece in (word, *re.split(r"[\s:=,'\"]+", word)) if piece}
-    found = {shutil.which(piece) or piece for piece in pieces if folder not in piece}
-    return sorted(path for path in found if Path(path).is_file())
+            client_process.close()
+            client_process.process.wait(COMMAND_TIMEOUT_SECONDS)
+    # A path may be part of a longer word, such as a shell command, a class path or `--option=PATH`.
+    tokens = {token for word in command for token in (word, *re.split(r"[\s:=,'\"]+", word)) if token}
+    paths = {shutil.which(token) or token for token in tokens if folder not in token}
+    return sorted(path for path in paths if Path(path).is_file())
+
+
+def _spawn_python(_node: str, arguments: Sequence[str], fds: tuple[int, int]) -> subprocess.Popen[bytes]:
+    stdin, stdout = fds
+    return subprocess.Popen([sys.executable, *arguments], stdin=stdin, stdout=stdout, stderr=subprocess.DEVNULL)

@@ -1,4 +1,4 @@
-"""Calls the adapter's methods for operator faults, such as `hand_over`, and remembers how they failed."""
+"""Calls the adapter's methods on behalf of `ClusterOperator`, and remembers the errors of those calls."""
 
 from __future__ import annotations
 
@@ -9,13 +9,14 @@ from typing import Any
 from splitbrain.harness.adapters.adapter_errors import PROGRAMMING_ERROR_ADVICE, PersistentErrorDetector
 from splitbrain.harness.adapters.cluster_operator import ClusterOperator
 from splitbrain.harness.adapters.loader import AdapterCapabilities, AdapterError, AdapterProgrammingError
-from splitbrain.harness.cluster import NANOSECONDS, ClusterError
+from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.util.units import SECOND
 
-PERSISTENT_SECONDS = 2.0
+PERSISTENT_ERROR_SECONDS = 2.0
 
 
 class OperatorCalls:
-    """An operator's calls may fail, because other faults hit the nodes too. Methods may be called from any thread."""
+    """Tolerates failed calls, since other faults affect the nodes too. Methods may be called from any thread."""
 
     def __init__(
         self,
@@ -24,48 +25,53 @@ class OperatorCalls:
         stop_run: Callable[[BaseException], None],
         time_scale: float,
     ) -> None:
-        """`ask` calls a method beside a node. `stop_run` is called if a method keeps raising programming errors."""
-        self._ask, self._now, self._stop_run = call_adapter, now, stop_run
-        self._persistence = PersistentErrorDetector(round(PERSISTENT_SECONDS * max(1.0, time_scale) * NANOSECONDS))
-        self._errors: dict[tuple[str, str], str] = {}  # (method, node) -> how the latest call failed, if it did
+        """`stop_run` is called if a method keeps raising programming errors."""
+        self._call_adapter = call_adapter
+        self._now = now
+        self._stop_run = stop_run
+        self._error_detector = PersistentErrorDetector(round(PERSISTENT_ERROR_SECONDS * max(1.0, time_scale) * SECOND))
+        # This dict maps a method and a node to the error of the latest call, if that call has failed.
+        self._latest_errors: dict[tuple[str, str], str] = {}
         self._lock = threading.Lock()
         self._maintenance_actions: Collection[str] = ()
 
-    def make_operator(self, nodes: Sequence[str], offer: AdapterCapabilities) -> ClusterOperator:
+    def make_operator(self, nodes: Sequence[str], capabilities: AdapterCapabilities) -> ClusterOperator:
         """Returns an operator that reaches the adapter through these calls."""
-        self._maintenance_actions = offer.maintenance
+        self._maintenance_actions = capabilities.maintenance
         return ClusterOperator(
             nodes,
-            offer.methods,
+            capabilities.methods,
             self.call,
             self.recent_errors,
-            maintenance_actions=offer.maintenance,
-            has_local_state=offer.has_local_state,
+            maintenance_actions=capabilities.maintenance,
+            has_local_state=capabilities.has_local_state,
         )
 
     def call(self, node: str, method: str, arguments: Sequence[Any], seconds: float) -> Any:
         """Returns the method's result for a node, or None if the call fails."""
         try:
-            result = self._ask(node, method, *arguments, seconds=seconds)
+            result = self._call_adapter(node, method, *arguments, seconds=seconds)
         except AdapterError as error:
             call = f"{method}({', '.join([node, *map(repr, arguments)])})"
             with self._lock:
-                self._errors[method, node] = f"{call} failed: {error}"
+                self._latest_errors[method, node] = f"{call} failed: {error}"
                 is_bug = isinstance(error, AdapterProgrammingError)
-                persists = is_bug and self._persistence.record_error((method, node), self._now())
+                persists = is_bug and self._error_detector.record_error((method, node), self._now())
             if persists:
                 self._stop_run(
                     ClusterError(f"the adapter is wrong: {call} keeps raising {error}. {PROGRAMMING_ERROR_ADVICE}")
                 )
             return None
         with self._lock:
-            self._errors.pop((method, node), None)
-            self._persistence.record_success((method, node))
+            self._latest_errors.pop((method, node), None)
+            self._error_detector.record_success((method, node))
         if result is None and method in self._maintenance_actions:
-            return True  # an action need not return anything, and None would mean that it failed
+            return True  # A maintenance action need not return a value, but the operator takes None for a failure.
         return result
 
     def recent_errors(self, methods: Collection[str]) -> list[str]:
         """Returns one error for each of the methods whose latest call failed at some node."""
         with self._lock:
-            return list({method: error for (method, _), error in self._errors.items() if method in methods}.values())
+            return list(
+                {method: error for (method, _), error in self._latest_errors.items() if method in methods}.values()
+            )

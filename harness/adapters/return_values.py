@@ -1,6 +1,7 @@
-"""What the methods of an adapter may return: anything else is a mistake in the adapter, and says nothing about the store.
+"""Validates and normalizes the return values of an adapter's operations.
 
-Standard library alone, as `client_group.py`.
+An invalid return value is a bug in the adapter, and says nothing about the store. This module runs in the adapter's
+environment, so it uses only the standard library.
 """
 
 from __future__ import annotations
@@ -8,169 +9,190 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Collection, Mapping
 from types import AsyncGeneratorType, GeneratorType
-from typing import Any
+from typing import Any, NamedTuple
 
-ACCOUNTS = tuple(f"account-{number}" for number in range(5))  # of each bank
-OPENING_BALANCE = 100  # what an account holds that nobody has touched; both as in `workloads/bank.py`
-UNACKNOWLEDGED = "unacknowledged"  # key of an answer of `receive`, as in `checker/models/work_queues.py`
-SHOWN = 80  # characters of a value in a sentence
+# The accounts of a bank and their opening balance must match `workloads/bank.py`.
+ACCOUNTS = tuple(f"account-{number}" for number in range(5))
+OPENING_BALANCE = 100
+# This key marks a received element whose acknowledgement may be lost. It must match `checker/models/work_queues.py`.
+UNACKNOWLEDGED = "unacknowledged"
+MAX_FORMATTED_LENGTH = 80
 
-WHOLE_NUMBER = re.compile(r"-?\d{1,19}")
-NUMBER = re.compile(r"-?[1-9][0-9]{0,17}|0")  # as the harness writes one: "007" and "1_0" are something else
-NUMBERS = re.compile(f"(?:(?:{NUMBER.pattern}),)*")
-
-ONE_VALUE = "it must return one value, a str, or None where there is nothing"
-ELEMENTS = "it must return a list of str"
-ANY_ORDER = "it must return a list or a set of str"
-WHOLE = "it must return a whole number of 64 bits, 0 where nothing was counted"
-IDENTIFIER = "it must return an identifier, a str"
-STEPS = "it must return the steps, each as [what, key, value]"
-DELIVERY = "it must return an element and a function that acknowledges it, or None if there is nothing"
-YES_OR_NO = "it must return True if it took place, and False if another value was there"
-CHANGED = "it must return whether that changed the set"
-CONTAINED = "it must return whether the element is there"
-GROWING = "it must return the token, a whole number of 64 bits that is greater than all before"
-BALANCES = f"it must return a dict with a whole number for each of {', '.join(ACCOUNTS)}"
-NOTHING = "it must raise NotDone if it certainly did not happen, and any other exception if the outcome is unknown"
+INTEGER = re.compile(r"-?\d{1,19}")
+# The harness writes numbers only in this form. So "007" and "1_0" are not numbers that the harness has written.
+CANONICAL_INTEGER = re.compile(r"-?[1-9][0-9]{0,17}|0")
+CANONICAL_INTEGER_LIST = re.compile(f"(?:(?:{CANONICAL_INTEGER.pattern}),)*")
 
 
-def _is_value(found: Any) -> bool:
-    return isinstance(found, str | bytes | int) and not isinstance(found, bool)
+class ResultRule(NamedTuple):
+    """The validation of an operation's return value, and the advice for an adapter that fails it."""
+
+    is_valid: Callable[[Any], bool]
+    advice: str
 
 
-def _text(found: Any) -> str:
-    return found.decode(errors="replace") if isinstance(found, bytes) else str(found)
+def _is_scalar(value: Any) -> bool:
+    return isinstance(value, str | bytes | int) and not isinstance(value, bool)
 
 
-def _values_in(*kinds: type[Collection[Any]]) -> Callable[[Any], bool]:
-    def fits(found: Any) -> bool:
-        if found is None:
-            return True
-        return isinstance(found, kinds) and (_are_strings(found) or all(map(_is_value, found)))
-
-    return fits
+def _is_scalar_or_none(value: Any) -> bool:
+    return value is None or _is_scalar(value)
 
 
-def _are_strings(values: Any) -> bool:
+def _is_bool(value: Any) -> bool:
+    return isinstance(value, bool)
+
+
+def _is_int64(value: Any) -> bool:
+    """Accepts all 64-bit integers, because a fencing token can be a time in nanoseconds."""
+    if not _is_scalar(value):
+        return False
+    text = _decode_to_str(value).strip()
+    return INTEGER.fullmatch(text) is not None and abs(int(text)) < 1 << 63
+
+
+def _are_strings(values: Collection[Any]) -> bool:
     """Recognizes the usual result without a Python call for each element."""
     return set(map(type, values)) <= {str}
 
 
-def _are_numbers_as_text(values: Any) -> bool:
+def _are_canonical_integer_strings(values: Collection[Any]) -> bool:
     if not _are_strings(values):
         return False
     text = ",".join([*values, ""])
-    return text.count(",") == len(values) and NUMBERS.fullmatch(text) is not None
+    return text.count(",") == len(values) and CANONICAL_INTEGER_LIST.fullmatch(text) is not None
 
 
-def _is_whole(found: Any) -> bool:
-    """Of 64 bits: a token can be a time in nanoseconds."""
-    text = _text(found).strip() if _is_value(found) else ""
-    return WHOLE_NUMBER.fullmatch(text) is not None and abs(int(text)) < 1 << 63
+def _is_list_of_scalars_or_none(value: Any) -> bool:
+    if value is None:
+        return True
+    return isinstance(value, list | tuple) and (_are_strings(value) or all(map(_is_scalar, value)))
 
 
-def _is_yes_or_no(found: Any) -> bool:
-    return isinstance(found, bool)
+def _is_collection_of_scalars_or_none(value: Any) -> bool:
+    if isinstance(value, set | frozenset):
+        return _is_list_of_scalars_or_none(list(value))
+    return _is_list_of_scalars_or_none(value)
 
 
-def _is_value_or_none(found: Any) -> bool:
-    return found is None or _is_value(found)
-
-
-def _is_balances(found: Any) -> bool:
-    if not isinstance(found, Mapping) or not all(map(_is_value, found)):
+def _is_balance_of_each_account(value: Any) -> bool:
+    if not isinstance(value, Mapping) or not all(map(_is_scalar, value)):
         return False
-    return {_text(name) for name in found} == set(ACCOUNTS) and all(map(_is_whole, found.values()))
+    return set(map(_decode_to_str, value)) == set(ACCOUNTS) and all(map(_is_int64, value.values()))
 
 
-def _is_delivery(found: Any) -> bool:
-    return found is None or (
-        isinstance(found, list | tuple) and len(found) == 2 and _is_value(found[0]) and callable(found[1])
-    )
+def _is_element_with_acknowledger_or_none(value: Any) -> bool:
+    if value is None:
+        return True
+    return isinstance(value, list | tuple) and len(value) == 2 and _is_scalar(value[0]) and callable(value[1])
 
 
-def _are_steps(found: Any) -> bool:
-    return isinstance(found, list | tuple) and all(isinstance(each, list | tuple) and len(each) == 3 for each in found)
+def _is_list_of_transaction_steps(value: Any) -> bool:
+    return isinstance(value, list | tuple) and all(isinstance(step, list | tuple) and len(step) == 3 for step in value)
 
 
-EXPECTED: dict[str, tuple[Callable[[Any], bool], str]] = {
-    "read": (_is_value_or_none, ONE_VALUE),
-    "elements": (_values_in(list, tuple), ELEMENTS),
-    "cas": (_is_yes_or_no, YES_OR_NO),
-    "cas-pair": (_is_yes_or_no, YES_OR_NO),
-    "members": (_values_in(list, tuple, set, frozenset), ANY_ORDER),
-    "messages": (_values_in(list, tuple, set, frozenset), ANY_ORDER),
-    "total": (_is_whole, WHOLE),
-    "generate": (_is_value, IDENTIFIER),
-    "transact": (_are_steps, STEPS),
-    "dequeue": (_is_value_or_none, ONE_VALUE),
-    "pop": (_is_value_or_none, ONE_VALUE),
-    "receive": (_is_delivery, DELIVERY),
-    "insert": (_is_yes_or_no, CHANGED),
-    "remove": (_is_yes_or_no, CHANGED),
-    "contains": (_is_yes_or_no, CONTAINED),
-    "acquire-fenced": (_is_whole, GROWING),
-    "balances": (_is_balances, BALANCES),
-    **dict.fromkeys(
-        (
-            *("write", "append", "add", "broadcast", "increase", "enqueue", "push", "transfer"),
-            *("acquire", "release", "acquire-again", "release-again", "release-fenced"),
-        ),
-        (lambda found: found is not False, NOTHING),
+def _decode_to_str(value: Any) -> str:
+    return value.decode(errors="replace") if isinstance(value, bytes) else str(value)
+
+
+SINGLE_VALUE_RULE = ResultRule(_is_scalar_or_none, "it must return one value, a str, or None where there is nothing")
+SET_RULE = ResultRule(_is_collection_of_scalars_or_none, "it must return a list or a set of str")
+CAS_RULE = ResultRule(_is_bool, "it must return True if it took place, and False if another value was there")
+SET_UPDATE_RULE = ResultRule(_is_bool, "it must return whether that changed the set")
+UPDATE_RULE = ResultRule(
+    lambda value: value is not False,
+    "it must raise NotDone if it certainly did not happen, and any other exception if the outcome is unknown",
+)
+UPDATES_WITHOUT_RESULT = (
+    *("write", "append", "add", "broadcast", "increase", "enqueue", "push", "transfer"),
+    *("acquire", "release", "acquire-again", "release-again", "release-fenced"),
+)
+RESULT_RULES = {
+    "read": SINGLE_VALUE_RULE,
+    "dequeue": SINGLE_VALUE_RULE,
+    "pop": SINGLE_VALUE_RULE,
+    "elements": ResultRule(_is_list_of_scalars_or_none, "it must return a list of str"),
+    "members": SET_RULE,
+    "messages": SET_RULE,
+    "cas": CAS_RULE,
+    "cas-pair": CAS_RULE,
+    "insert": SET_UPDATE_RULE,
+    "remove": SET_UPDATE_RULE,
+    "contains": ResultRule(_is_bool, "it must return whether the element is there"),
+    "total": ResultRule(_is_int64, "it must return a whole number of 64 bits, 0 where nothing was counted"),
+    "generate": ResultRule(_is_scalar, "it must return an identifier, a str"),
+    "transact": ResultRule(_is_list_of_transaction_steps, "it must return the steps, each as [what, key, value]"),
+    "receive": ResultRule(
+        _is_element_with_acknowledger_or_none,
+        "it must return an element and a function that acknowledges it, or None if there is nothing",
     ),
+    "acquire-fenced": ResultRule(
+        _is_int64, "it must return the token, a whole number of 64 bits that is greater than all before"
+    ),
+    "balances": ResultRule(
+        _is_balance_of_each_account, f"it must return a dict with a whole number for each of {', '.join(ACCOUNTS)}"
+    ),
+    **dict.fromkeys(UPDATES_WITHOUT_RESULT, UPDATE_RULE),
 }
-"""What the method of each operation may return, and what is said where it returns something else."""
 
 
-def find_result_error(f: str, found: Any, asked: Any) -> str:
-    """What is wrong with what the method of an operation returned; "" if nothing is. `asked`: the value of the operation."""
-    if isinstance(found, (GeneratorType, AsyncGeneratorType)):
+def find_result_error(f: str, result: Any, request_value: Any) -> str | None:
+    """Returns what is wrong with the return value of the operation `f`, or None if the value is valid."""
+    if isinstance(result, (GeneratorType, AsyncGeneratorType)):
         return "returned a generator: it must return its result, not yield it"
-    fits, expected = EXPECTED.get(f, (lambda _: True, ""))
-    if not fits(found):
-        return f"returned {format_value(found)}; {expected}"
-    if f == "transact" and [[_text(what), _text(key)] for what, key, _ in found] != [step[:2] for step in asked]:
-        return f"returned {format_value(found)}, but was asked for the steps {format_value(asked)}"
-    return ""
+    rule = RESULT_RULES.get(f)
+    if rule is not None and not rule.is_valid(result):
+        return f"returned {format_value(result)}; {rule.advice}"
+    if f == "transact":
+        returned_steps = [[_decode_to_str(kind), _decode_to_str(key)] for kind, key, _ in result]
+        if returned_steps != [step[:2] for step in request_value]:
+            return f"returned {format_value(result)}, but was asked for the steps {format_value(request_value)}"
+    return None
 
 
-def normalize_result(f: str, found: Any, asked: Any) -> Any:
-    """What a method returned, as the harness compares it; `asked`: the value of the operation."""
+def normalize_result(f: str, result: Any, request_value: Any) -> Any:
+    """Converts a valid return value of the operation `f` to the form that the history uses."""
     match f:
-        case "generate":  # identifiers are no numbers
-            return to_storable_text(found)
+        case "generate":  # An identifier that looks like a number must stay distinct from that number.
+            return to_storable_text(result)
         case "total" | "acquire-fenced":
-            return int(_text(found))
+            return int(_decode_to_str(result))
         case "balances":
-            return {_text(account): int(_text(balance)) for account, balance in found.items()}
-        case "transact":  # of steps that do not read, what they return says nothing
-            pairs = zip(asked, found, strict=True)
+            return {_decode_to_str(account): int(_decode_to_str(balance)) for account, balance in result.items()}
+        case "transact":  # Only the values of reads come from the adapter. The other steps keep the requested value.
             return [
-                [what, key, normalize_value(told[2]) if what == "r" else value] for (what, key, value), told in pairs
+                [kind, key, normalize_value(returned_step[2]) if kind == "r" else value]
+                for (kind, key, value), returned_step in zip(request_value, result, strict=True)
             ]
-    return normalize_value(found)
+    return normalize_value(result)
 
 
-def normalize_value(found: Any) -> Any:
-    """A value as the harness compares it: numbers, which adapters get and give as text; anything else stays as it is."""
-    if isinstance(found, list | tuple | set | frozenset):
-        if _are_numbers_as_text(found):
-            return list(map(int, found))
-        return [normalize_value(each) for each in found]
-    text = to_storable_text(found)
-    return int(text) if isinstance(text, str) and NUMBER.fullmatch(text.strip()) else text
+def normalize_value(value: Any) -> Any:
+    """Converts numbers, which adapters handle as text, back to integers, also inside lists and sets."""
+    if isinstance(value, list | tuple | set | frozenset):
+        if _are_canonical_integer_strings(value):
+            return list(map(int, value))
+        return [normalize_value(element) for element in value]
+    text = to_storable_text(value)
+    if isinstance(text, str) and CANONICAL_INTEGER.fullmatch(text.strip()):
+        return int(text)
+    return text
 
 
-def to_storable_text(found: Any) -> Any:
-    """A value as it can be written down: bytes as text, and numbers too large for 64 bits as well."""
-    if isinstance(found, bytes):
-        return found.decode(errors="replace")
-    if isinstance(found, str):
-        return found.encode(errors="replace").decode()  # half a character is none
-    return str(found) if isinstance(found, int) and abs(found) >= 1 << 63 else found
+def to_storable_text(value: Any) -> Any:
+    """Converts bytes and integers beyond 64 bits to strings, so that they can be serialized. Leaves other types."""
+    if isinstance(value, bytes):
+        return value.decode(errors="replace")
+    if isinstance(value, str):
+        return value.encode(errors="replace").decode()  # A lone surrogate cannot be encoded, so it is replaced.
+    if isinstance(value, int) and abs(value) >= 1 << 63:
+        return str(value)
+    return value
 
 
-def format_value(found: Any) -> str:
-    """A value as it stands in a sentence."""
-    text = repr(found)
-    return text if len(text) <= SHOWN else f"{text[: SHOWN - 3]}..."
+def format_value(value: Any) -> str:
+    """Returns a value's repr for an error message, shortened if it is long."""
+    text = repr(value)
+    if len(text) <= MAX_FORMATTED_LENGTH:
+        return text
+    return f"{text[: MAX_FORMATTED_LENGTH - 3]}..."

@@ -22,7 +22,7 @@ def choose_values(varied: Mapping[str, Sequence[Any]], seed: int, pinned: Collec
             continue
         block, position = divmod(seed - 1, len(values))
         order = list(values)
-        Random(f"varied/{name}/{block}").shuffle(order)  # noqa: S311 - a test's settings, not a secret
+        Random(f"varied/{name}/{block}").shuffle(order)  # noqa: S311 - The shuffle protects no secret.
         options.append(format_option(name, order[position]))
     return tuple(options)
 

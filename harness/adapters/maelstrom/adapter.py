@@ -1,7 +1,7 @@
-"""Any program that speaks Maelstrom's protocol on its standard streams: `--system maelstrom:./node`.
+"""The adapter for any program that speaks Maelstrom's protocol on its standard streams: `--system maelstrom:./node`.
 
-Beside each node runs `node.py`, which starts the program and carries its messages over the cluster's network, so all faults act on
-them. The protocol: https://github.com/jepsen-io/maelstrom/blob/main/doc/protocol.md.
+Each node runs `node.py`, which starts the program and relays its messages over the cluster's network, so that all
+faults affect them. The protocol is described at https://github.com/jepsen-io/maelstrom/blob/main/doc/protocol.md.
 """
 
 from __future__ import annotations
@@ -26,25 +26,36 @@ from typing import Any
 
 from splitbrain.harness.adapters.api import Node, NotDone, System, Unreachable
 from splitbrain.harness.adapters.loader import AdapterError
-from splitbrain.harness.adapters.maelstrom.node import HARNESS, TOPOLOGY, Diary, line_of
+from splitbrain.harness.adapters.maelstrom.node import HARNESS_CLIENT, TOPOLOGY_MSG_ID, MessageLog, encode_message
 from splitbrain.harness.adapters.maelstrom.services import Services
 
-SERVICES = ".services"  # in the folder in which a node runs
+SERVICES = ".services"
+"""The name of the Unix socket in a node's data directory at which Maelstrom's services listen."""
 RELAY = Path(__file__).with_name("node.py")
 DEFINITE = frozenset({1, 10, 11, 12, 14, 20, 21, 22, 30})
-"""Errors that mean that nothing happened. All others leave it open."""
+"""The error codes which mean that the operation did not take effect. After any other code, the outcome is unknown."""
 NOT_SUPPORTED, UNAVAILABLE, NO_KEY, REFUSED = 10, 11, 20, 22
 WORKLOADS = {
-    **dict.fromkeys(("lin-kv", "register", "read-write"), "read"),
-    **dict.fromkeys(("txn-list-append", "txn-rw-register"), "transact"),
-    **dict.fromkeys(("g-counter", "pn-counter"), "total"),
-} | {"echo": "echo", "unique-ids": "generate", "broadcast": "messages", "g-set": "members", "kafka": "poll"}
-"""What is asked of a program to learn whether it knows a workload: nothing that changes it."""
-LISTS = (list, type(None))  # some languages write an empty list as null
+    "lin-kv": "read",
+    "register": "read",
+    "read-write": "read",
+    "txn-list-append": "transact",
+    "txn-rw-register": "transact",
+    "g-counter": "total",
+    "pn-counter": "total",
+    "echo": "echo",
+    "unique-ids": "generate",
+    "broadcast": "messages",
+    "g-set": "members",
+    "kafka": "poll",
+}
+"""Maps each workload to a harmless operation that tests whether a program supports the workload."""
+LISTS = (list, type(None))
+"""The accepted types of a list in a response. Some languages encode an empty list as null."""
 
 
 class Refused(NotDone):
-    """The program answered with an error that means that nothing happened."""
+    """The program responded with a definite error: the operation did not take effect."""
 
     def __init__(self, code: int, text: str) -> None:
         super().__init__(f"error {code}: {text}", final=code != UNAVAILABLE)
@@ -52,81 +63,83 @@ class Refused(NotDone):
 
 
 @cache
-def diary_at(folder: Path) -> Diary:
-    """Where the clients of a node write down what they say to it."""
-    return Diary(os.open(folder / "clients.jsonl", os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o644))
+def open_client_message_log(folder: Path) -> MessageLog:
+    """Returns the log of the messages that clients exchange with the node in this folder."""
+    return MessageLog(os.open(folder / "clients.jsonl", os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o644))
 
 
 class Maelstrom(System):
-    """A node is a program that gets messages on standard input and sends them on standard output."""
+    """Each node is a program that reads messages from standard input and writes messages to standard output."""
 
     port = 7000
     durable = False
     workloads = ("lin-kv",)
-    settings: Mapping[str, Any] = {"latency": 0}  # of messages between nodes, in milliseconds
+    settings: Mapping[str, Any] = {"latency": 0}  # Messages between nodes are delayed by this many milliseconds.
 
     def __init__(self) -> None:
-        self._numbers: dict[str, itertools.count[int]] = defaultdict(lambda: itertools.count(TOPOLOGY + 1))
-        self._mine = threading.local()  # of each client: its connections
-        self.services: Services | None = None  # beside the first node
+        self._msg_ids: dict[str, itertools.count[int]] = defaultdict(lambda: itertools.count(TOPOLOGY_MSG_ID + 1))
+        self._thread_state = threading.local()
+        self.services: Services | None = None  # The services run only in the client process of the first node.
 
     def prepare(self) -> Mapping[str, Any]:
-        """Files that the command names are looked for here: nodes run in folders of their own."""
-        words = [str(Path(word).resolve()) if Path(word).is_file() else word for word in self.settings["arguments"]]
-        if not words or shutil.which(words[0]) is None:
-            why = "is not executable" if words and Path(words[0]).is_file() else "does not exist"
-            raise AdapterError(f"the program {' '.join(words[:1]) or repr('')} {why}")
+        """Makes the paths in the command absolute, because each node runs in its own folder."""
+        argv = [str(Path(word).resolve()) if Path(word).is_file() else word for word in self.settings["arguments"]]
+        program = argv[0] if argv else ""
+        if not program or shutil.which(program) is None:
+            problem = "is not executable" if Path(program).is_file() else "does not exist"
+            raise AdapterError(f"the program {program or repr('')} {problem}")
         if self.settings["latency"] < 0:
-            raise AdapterError(f"latency is in milliseconds, from 0 on, not {self.settings['latency']}")
-        named = [Path(word) for word in words if Path(word).is_file()]
-        digest = hashlib.sha256(b"".join(file.read_bytes() for file in named)).hexdigest()[:12]
-        return {"words": words, "facts": {"digest": digest}}
+            raise AdapterError(f"latency must be 0 or more milliseconds, not {self.settings['latency']}")
+        files = [Path(word) for word in argv if Path(word).is_file()]
+        digest = hashlib.sha256(b"".join(file.read_bytes() for file in files)).hexdigest()[:12]
+        return {"words": argv, "facts": {"digest": digest}}
 
     def command(self, node: Node, nodes: Sequence[Node]) -> Sequence[object]:
-        settings = {
+        names = [member.name for member in nodes]
+        relay_settings = {
             "name": node.name,
-            "nodes": {each.name: each.host for each in nodes},
+            "nodes": {member.name: member.host for member in nodes},
             "port": node.port,
             "command": self.settings["words"],
-            "topology": grid([each.name for each in nodes]) if "broadcast" in self.settings["workloads"] else {},
+            "topology": grid_topology(names) if "broadcast" in self.settings["workloads"] else {},
             "services": SERVICES,
             "latency": self.settings["latency"] / 1000,
         }
         if node.number == 1:
-            sockets = [each.data / SERVICES for each in nodes]
-            self.services = Services(sockets, self.settings["seed"], diary_at(node.data.parent))
-        return [sys.executable, "-I", "-S", RELAY, json.dumps(settings)]
+            socket_paths = [member.data / SERVICES for member in nodes]
+            self.services = Services(socket_paths, self.settings["seed"], open_client_message_log(node.data.parent))
+        return [sys.executable, "-I", "-S", RELAY, json.dumps(relay_settings)]
 
     def begin(self, nodes: Sequence[Node]) -> None:
-        """Asks the program whether it knows the workload."""
-        workload, *others = self.settings["workloads"]
-        if others or workload not in WORKLOADS:
-            known = ", ".join(WORKLOADS)
-            raise AdapterError(f"a Maelstrom program runs one workload at a time: name one with --workload ({known})")
-        method = getattr(self, WORKLOADS[workload])
+        """Checks that the program supports the workload."""
+        workload, *other_workloads = self.settings["workloads"]
+        if other_workloads or workload not in WORKLOADS:
+            choices = ", ".join(WORKLOADS)
+            raise AdapterError(f"a Maelstrom program runs one workload at a time: name one with --workload ({choices})")
+        probe = getattr(self, WORKLOADS[workload])
         try:
-            method(nodes[0], [["r", "t0", None]] if WORKLOADS[workload] == "transact" else "r0")
+            probe(nodes[0], [["r", "t0", None]] if WORKLOADS[workload] == "transact" else "r0")
         except Refused as error:
             if error.code == NOT_SUPPORTED:
                 raise AdapterError(f"the program does not know the workload {workload}: {error}") from error
-        except Exception:  # noqa: BLE001 - it may need others for an answer, who are not ready yet
+        except Exception:  # noqa: BLE001 - The program may depend on other nodes that are not ready yet.
             return
 
     def read(self, node: Node, key: str) -> Any:
         try:
-            found = self.call(node, "read", "value", key=number(key))
+            value = self.call(node, "read", "value", key=key_number(key))
         except Refused as error:
             if error.code == NO_KEY:
                 return None
             raise
-        return None if found is None else plain(found)
+        return None if value is None else json_to_scalar(value)
 
     def write(self, node: Node, key: str, value: str) -> None:
-        self.call(node, "write", key=number(key), value=int(value))
+        self.call(node, "write", key=key_number(key), value=int(value))
 
     def cas(self, node: Node, key: str, expected: str, value: str) -> bool:
         try:
-            self.call(node, "cas", key=number(key), **{"from": int(expected), "to": int(value)})
+            self.call(node, "cas", key=key_number(key), **{"from": int(expected), "to": int(value)})
         except Refused as error:
             if error.code in {NO_KEY, REFUSED}:
                 return False
@@ -137,13 +150,13 @@ class Maelstrom(System):
         self.call(node, "add", element=int(element))
 
     def members(self, node: Node, key: str) -> Any:
-        return elements(self.call(node, "read", "value", *LISTS))
+        return json_to_scalars(self.call(node, "read", "value", *LISTS))
 
     def broadcast(self, node: Node, key: str, message: str) -> None:
         self.call(node, "broadcast", message=int(message))
 
     def messages(self, node: Node, key: str) -> Any:
-        return elements(self.call(node, "read", "messages", *LISTS))
+        return json_to_scalars(self.call(node, "read", "messages", *LISTS))
 
     def increase(self, node: Node, key: str, amount: str) -> None:
         self.call(node, "add", delta=int(amount))
@@ -152,96 +165,116 @@ class Maelstrom(System):
         return self.call(node, "read", "value", int)
 
     def echo(self, node: Node, key: str, text: str = "") -> Any:
-        return plain(self.call(node, "echo", "echo", echo=text))
+        return json_to_scalar(self.call(node, "echo", "echo", echo=text))
 
     def send(self, node: Node, key: str, message: str) -> Any:
-        return [self.call(node, "send", "offset", int, key=str(number(key)), msg=int(message)), int(message)]
+        offset = self.call(node, "send", "offset", int, key=str(key_number(key)), msg=int(message))
+        return [offset, int(message)]
 
     def poll(self, node: Node, key: str, start: str = "") -> Any:
-        """Goes on behind what this client polled last, and at first where others are; with a `start` from there to the end."""
-        log, places = str(number(key)), self._mine.__dict__.setdefault("places", {})
-        if not start and log not in places:
+        """Returns the next messages after this client's last poll, or all messages from the offset `start` on.
+
+        A client's first poll starts at the committed offset.
+        """
+        log = str(key_number(key))
+        next_offsets = self._thread_state.__dict__.setdefault("next_offsets", {})
+        if not start and log not in next_offsets:
             committed = self.call(node, "list_committed_offsets", "offsets", dict, keys=[log])
-            places[log] = committed.get(log) or 0
-        found, at, new = list[Any](), int(start or places[log]), True
-        while new:
-            told = self.call(node, "poll", "msgs", dict, offsets={log: at}).get(log) or []
-            found += [[offset, plain(message)] for offset, message in told]
-            new = bool(start and told and told[-1][0] >= at)
-            at = told[-1][0] + 1 if told else at
-        if found:
-            self.call(node, "commit_offsets", offsets={log: at - 1})
-        places[log] = at
-        return found
+            next_offsets[log] = committed.get(log) or 0
+        messages: list[Any] = []
+        next_offset = int(start or next_offsets[log])
+        polls_again = True
+        while polls_again:
+            batch = self.call(node, "poll", "msgs", dict, offsets={log: next_offset}).get(log) or []
+            messages += [[offset, json_to_scalar(message)] for offset, message in batch]
+            polls_again = bool(start and batch and batch[-1][0] >= next_offset)
+            if batch:
+                next_offset = batch[-1][0] + 1
+        if messages:
+            self.call(node, "commit_offsets", offsets={log: next_offset - 1})
+        next_offsets[log] = next_offset
+        return messages
 
     def generate(self, node: Node, key: str) -> Any:
-        return plain(self.call(node, "generate", "id"))
+        return json_to_scalar(self.call(node, "generate", "id"))
 
     def transact(self, node: Node, steps: Sequence[Sequence[str | None]]) -> Any:
-        asked = [[f, number(key or ""), None if value is None else int(value)] for f, key, value in steps]
-        done = self.call(node, "txn", "txn", list, txn=asked)
-        if json.dumps([step[:2] for step in done]) != json.dumps([step[:2] for step in asked]):
-            raise ValueError(f"{node.name} answered the transaction {json.dumps(asked)} with {json.dumps(done)[:200]}")
-        return [[f, key, elements(told[2])] for (f, key, _), told in zip(steps, done, strict=True)]
+        request = [[f, key_number(key or ""), None if value is None else int(value)] for f, key, value in steps]
+        response = self.call(node, "txn", "txn", list, txn=request)
+        if json.dumps([step[:2] for step in response]) != json.dumps([step[:2] for step in request]):
+            raise ValueError(
+                f"{node.name} answered the transaction {json.dumps(request)} with {json.dumps(response)[:200]}"
+            )
+        return [[f, key, json_to_scalars(result[2])] for (f, key, _), result in zip(steps, response, strict=True)]
 
     @property
     def connections(self) -> dict[str, socket.socket]:
-        """Those of this client, by the names of nodes."""
-        found: dict[str, socket.socket] = self._mine.__dict__.setdefault("connections", {})
-        return found
+        """The open connections of the current client thread, by node name."""
+        connections: dict[str, socket.socket] = self._thread_state.__dict__.setdefault("connections", {})
+        return connections
 
-    def _answered(self, node: Node, body: Mapping[str, Any]) -> dict[str, Any]:
-        """The body of the answer. Answers to what was asked before are passed over; one that is late is lost with its connection."""
+    def _exchange_message(self, node: Node, body: Mapping[str, Any]) -> dict[str, Any]:
+        """Sends a request and returns the body of its response.
+
+        Responses to earlier requests are skipped. After a timeout the connection is closed, which drops a late response.
+        """
         try:
-            connection = self.connections.pop(node.name, None) or socket.create_connection(
-                (node.host, node.port), node.seconds
-            )
+            connection = self.connections.pop(node.name, None)
+            connection = connection or socket.create_connection((node.host, node.port), node.seconds)
         except OSError as error:
             raise Unreachable("connect-failed") from error
-        end, diary = time.monotonic() + node.seconds, diary_at(node.data.parent)
-        # Maelstrom counts its clients from 1 on.
-        client = f"c{int(node.client.removeprefix('c')) + 1}" if node.client else HARNESS
+        deadline = time.monotonic() + node.seconds
+        message_log = open_client_message_log(node.data.parent)
+        # Maelstrom numbers its clients from 1, whereas Splitbrain numbers them from 0.
+        client = f"c{int(node.client.removeprefix('c')) + 1}" if node.client else HARNESS_CLIENT
         message = {"src": client, "dest": node.name, "body": body}
-        with ExitStack() as failed, connection.makefile("rb") as lines:
-            failed.callback(connection.close)
-            sent = diary.sent(message, op=f"{node.client}-{node.operation}")
-            connection.sendall(line_of({**message, "sent": sent}))
-            while (left := end - time.monotonic()) > 0:
-                connection.settimeout(left)
-                answer = json.loads(lines.readline() or "null")
-                if answer is None:
-                    raise ConnectionResetError("the node ended the connection")
-                diary.arrived(answer)
-                if answer["body"].get("in_reply_to") == body["msg_id"]:
-                    failed.pop_all()
+        with ExitStack() as on_failure, connection.makefile("rb") as lines:
+            on_failure.callback(connection.close)
+            sent_at_ns = message_log.record_sent(message, op=f"{node.client}-{node.operation}")
+            connection.sendall(encode_message({**message, "sent": sent_at_ns}))
+            while (remaining_seconds := deadline - time.monotonic()) > 0:
+                connection.settimeout(remaining_seconds)
+                response = json.loads(lines.readline() or "null")
+                if response is None:
+                    raise ConnectionResetError("the node closed the connection")
+                message_log.record_arrival(response)
+                if response["body"].get("in_reply_to") == body["msg_id"]:
+                    on_failure.pop_all()
                     self.connections[node.name] = connection
-                    return dict(answer["body"])
+                    return dict(response["body"])
         raise TimeoutError
 
-    def call(self, node: Node, kind: str, wanted: str = "", /, *types: type, **fields: Any) -> Any:
-        """Asks the program, and returns the field of its answer that is wanted, which has one of these types.
+    def call(self, node: Node, kind: str, result_field: str = "", /, *types: type, **fields: Any) -> Any:
+        """Sends a request of type `kind`, and returns `result_field` of the response, which must have one of `types`.
 
-        Raises `Refused` or `Unreachable` where nothing happened, and anything else where nobody knows.
+        Raises `Refused` or `Unreachable` if the request did not take effect, and other errors if that is unknown.
         """
-        answer = self._answered(node, {"type": kind, "msg_id": next(self._numbers[node.client]), **fields})
-        if answer.get("type") == "error":
-            code, text = answer.get("code"), str(answer.get("text", ""))
+        response = self._exchange_message(node, {"type": kind, "msg_id": next(self._msg_ids[node.client]), **fields})
+        if response.get("type") == "error":
+            code, text = response.get("code"), str(response.get("text", ""))
             if isinstance(code, int) and code in DEFINITE:
                 raise Refused(code, text)
             raise OSError(f"error {code}: {text}")
-        found = answer.get(wanted)
+        result = response.get(result_field)
         if (
-            answer.get("type") != f"{kind}_ok"
-            or (wanted and wanted not in answer)
-            or (types and type(found) not in types)
+            response.get("type") != f"{kind}_ok"
+            or (result_field and result_field not in response)
+            or (types and type(result) not in types)
         ):
-            needed = f"{kind}_ok{f' with {wanted}' if wanted else ''}{f' ({types[0].__name__})' if types else ''}"
-            raise ValueError(f"{node.name} answered {json.dumps(answer)[:200]} instead of {needed}")
-        return found
+            expected = f"{kind}_ok"
+            if result_field:
+                expected += f" with {result_field}"
+            if types:
+                expected += f" ({types[0].__name__})"
+            raise ValueError(f"{node.name} answered {json.dumps(response)[:200]} instead of {expected}")
+        return result
 
 
-def plain(value: Any) -> int | str:
-    """A JSON value as the harness compares it. Whole numbers and most texts stay; all others are written so that no two are alike."""
+def json_to_scalar(value: Any) -> int | str:
+    """Converts any JSON value to an integer or a string, such that different values stay different.
+
+    Integers and most strings are unchanged. A string that looks like JSON or starts with a quote is quoted.
+    """
     if isinstance(value, str):
         try:
             json.loads(value)
@@ -251,21 +284,31 @@ def plain(value: Any) -> int | str:
     return value if type(value) is int else json.dumps(value, sort_keys=True)
 
 
-def elements(value: Any) -> Any:
-    """The same of what a list is expected to be."""
-    return [plain(each) for each in value] if isinstance(value, list) else value if value is None else plain(value)
+def json_to_scalars(value: Any) -> Any:
+    """Applies `json_to_scalar` to each element of a list, or to a single value. None is unchanged."""
+    if isinstance(value, list):
+        return [json_to_scalar(element) for element in value]
+    return None if value is None else json_to_scalar(value)
 
 
-def number(key: str) -> int:
-    """A key as Maelstrom's clients have them: r12 is 12, since a run has one workload."""
+def key_number(key: str) -> int:
+    """Returns the integer key that Maelstrom uses: 12 for r12. The prefix is redundant, as a run has one workload."""
     return int(key.lstrip(ascii_lowercase))
 
 
-def grid(names: Sequence[str]) -> dict[str, list[str]]:
-    """Each node's neighbours, the nodes being laid out in rows."""
+def grid_topology(names: Sequence[str]) -> dict[str, list[str]]:
+    """Returns each node's neighbours when the nodes are laid out in a square grid."""
     width = math.ceil(math.sqrt(len(names)))
-    places = {name: divmod(place, width) for place, name in enumerate(names)}
+    coordinates = {name: divmod(index, width) for index, name in enumerate(names)}
     return {
-        name: [other for other, (y, x) in places.items() if abs(y - row) + abs(x - column) == 1]
-        for name, (row, column) in places.items()
+        name: [other for other, (y, x) in coordinates.items() if abs(y - row) + abs(x - column) == 1]
+        for name, (row, column) in coordinates.items()
     }
+
+
+# Subclasses that were written for earlier releases may import these names.
+diary_at = open_client_message_log
+elements = json_to_scalars
+grid = grid_topology
+number = key_number
+plain = json_to_scalar

@@ -1,8 +1,9 @@
-"""Runs one node of a Maelstrom program: starts it, and carries messages between its standard streams and the network.
+"""Runs one node of a Maelstrom program, and relays messages between its standard streams and the network.
 
-The adapter (`adapter.py`) starts this file as a program of its own, so it needs the standard library alone. Messages cross the network
-as lines of JSON over TCP. A node's door for clients opens once the program has answered `init`. What takes longer than PATIENCE from one node
-to another is lost, as in Maelstrom, although TCP would bring it late. Standard output says what was sent and what arrived (`Diary`).
+The adapter starts this file as a script, so it uses only the standard library. Messages cross the network as lines of
+JSON over TCP. The client port opens once the program has responded to `init`. As in Maelstrom, a message between nodes
+is dropped if it takes longer than MESSAGE_TTL_SECONDS, although TCP would deliver it late. Standard output is the
+`MessageLog` of this node.
 """
 
 from __future__ import annotations
@@ -18,92 +19,102 @@ from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from functools import partial
 from typing import Any
 
-PATIENCE = 1.5  # seconds: shorter than partitions, longer than a busy machine needs
-AGAIN = 0.05  # seconds between attempts to connect
-MOST_WAITING = 10_000  # messages to one node
-LONGEST_LINE = 1 << 26
-MOST_UNREAD = 1 << 26  # bytes that a program has not read from its standard input
-SLOW_START = 10.0
-NUMBERS = frozenset({"msg_id", "in_reply_to"})
-HARNESS = "c0"  # the client that asks before there are others
-INIT, TOPOLOGY = 1, 2  # the numbers of its first requests
-SERVICES = ("lin-kv", "seq-kv", "lww-kv", "lin-tso")
-LONGEST_FIELD = 400
-DIARY_BYTES = 200 << 20
+# The time to live is shorter than a partition, but longer than the delays on a busy machine.
+MESSAGE_TTL_SECONDS = 1.5
+RECONNECT_INTERVAL_SECONDS = 0.05
+SLOW_INIT_WARNING_SECONDS = 10.0
+MAX_QUEUED_MESSAGES_PER_PEER = 10_000
+MAX_LINE_BYTES = 1 << 26
+MAX_UNREAD_STDIN_BYTES = 1 << 26
+MAX_LOGGED_FIELD_LENGTH = 400
+MAX_MESSAGE_LOG_BYTES = 200 << 20
+MSG_ID_FIELDS = frozenset({"msg_id", "in_reply_to"})
+HARNESS_CLIENT = "c0"  # The harness sends `init`, `topology` and its first probe under this client name.
+INIT_MSG_ID = 1
+TOPOLOGY_MSG_ID = 2
+SERVICE_NAMES = ("lin-kv", "seq-kv", "lww-kv", "lin-tso")
 
 Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
-Hear = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Coroutine[Any, Any, None]]
+ConnectionHandler = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Coroutine[Any, Any, None]]
 Message = dict[str, Any]
 
 
-class Diary:
-    """Writes down messages, a JSON line each: those that left whole, of those that arrived who sent them when."""
+class MessageLog:
+    """Writes one line of JSON for each message that is sent or arrives. Only the sender logs the message's body."""
 
-    def __init__(self, file: int) -> None:
-        self._file = file
-        self._left = DIARY_BYTES
+    def __init__(self, fd: int) -> None:
+        self._fd = fd
+        self._remaining_bytes = MAX_MESSAGE_LOG_BYTES
 
-    def sent(self, message: Mapping[str, Any], **more: str) -> int:
-        """Notes a message; when it left, which names it together with its sender."""
-        at = time.monotonic_ns()
-        body = {name: _short(value) for name, value in message["body"].items()}
-        # Between nodes anything may stand there; whoever joins requests and answers compares it.
-        body |= {name: json.dumps(body[name]) for name in NUMBERS & body.keys() if isinstance(body[name], list | dict)}
-        self._write({"at": at, "src": _sender(message), "dest": message["dest"], **more, "body": body})
-        return at
+    def record_sent(self, message: Mapping[str, Any], **extra_fields: str) -> int:
+        """Logs an outgoing message and returns the time in nanoseconds. The time and the sender identify the message."""
+        now_ns = time.monotonic_ns()
+        body = {name: _truncate_field(value) for name, value in message["body"].items()}
+        # Nodes may use any JSON value as a message id, but the report needs hashable ids to match requests with replies.
+        for name in MSG_ID_FIELDS & body.keys():
+            if isinstance(body[name], list | dict):
+                body[name] = json.dumps(body[name])
+        sender = _actual_sender(message)
+        self._write_entry({"at": now_ns, "src": sender, "dest": message["dest"], **extra_fields, "body": body})
+        return now_ns
 
-    def arrived(self, message: Mapping[str, Any]) -> None:
-        """Notes that a message has arrived."""
-        self._write({"at": time.monotonic_ns(), "src": _sender(message), "sent": message["sent"]})
+    def record_arrival(self, message: Mapping[str, Any]) -> None:
+        self._write_entry({"at": time.monotonic_ns(), "src": _actual_sender(message), "sent": message["sent"]})
 
-    def _write(self, entry: Mapping[str, Any]) -> None:
-        """In one call each: several processes may write to one file."""
+    def _write_entry(self, entry: Mapping[str, Any]) -> None:
+        """Writes a line with a single system call, because several processes may append to the same file."""
         line = json.dumps(entry).encode() + b"\n"
-        self._left -= len(line)
-        if self._left > 0:
-            os.write(self._file, line)
+        self._remaining_bytes -= len(line)
+        if self._remaining_bytes > 0:
+            os.write(self._fd, line)
+
+    # Copies of the adapter from earlier releases call these names.
+    sent = record_sent
+    arrived = record_arrival
 
 
-def _sender(message: Mapping[str, Any]) -> str:
-    """The node that really sent a message: it may pass on that of a client in the client's name."""
+def _actual_sender(message: Mapping[str, Any]) -> str:
+    """Returns the node that sent a message. That differs from `src` if a node forwards a client's request unchanged."""
     return str(message.get("by") or message["src"])
 
 
-def _short(value: Any) -> Any:
-    """A field of a body, or the beginning of what is too long to be kept each time that it is sent."""
+def _truncate_field(value: Any) -> Any:
+    """Returns a field of a message's body, or only the start of its JSON if it is too long to be logged."""
     text = json.dumps(value)
-    return value if len(text) <= LONGEST_FIELD else f"{text[:LONGEST_FIELD]}... ({len(text)} characters)"
+    if len(text) <= MAX_LOGGED_FIELD_LENGTH:
+        return value
+    return f"{text[:MAX_LOGGED_FIELD_LENGTH]}... ({len(text)} characters)"
 
 
-def line_of(message: Mapping[str, Any]) -> bytes:
-    """A message as it crosses the network, or a standard stream."""
+def encode_message(message: Mapping[str, Any]) -> bytes:
     return json.dumps(message).encode() + b"\n"
 
 
 class PeerLink:
-    """The way to one other place. Never blocks whoever sends: what cannot leave in time is lost."""
+    """Sends messages to another node or to the services. It never blocks, and drops messages that expire in its queue."""
 
-    def __init__(self, connect: Callable[[], Awaitable[Streams]], hear: Hear) -> None:
-        """`hear` reads what comes back."""
-        self._connect, self._hear = connect, hear
-        self._waiting: asyncio.Queue[tuple[float, bytes]] = asyncio.Queue(MOST_WAITING)
-        self._tasks = [asyncio.create_task(self._run())]
+    def __init__(self, connect: Callable[[], Awaitable[Streams]], receive_replies: ConnectionHandler) -> None:
+        self._connect = connect
+        self._receive_replies = receive_replies
+        self._queue: asyncio.Queue[tuple[float, bytes]] = asyncio.Queue(MAX_QUEUED_MESSAGES_PER_PEER)
+        # The event loop keeps only weak references to tasks, so this object has to keep them alive.
+        self._send_task = asyncio.create_task(self._send_queued_messages())
+        self._receive_task: asyncio.Task[None] | None = None
 
-    def send(self, line: bytes) -> None:
-        """Takes a message on."""
-        if not self._waiting.full():
-            self._waiting.put_nowait((asyncio.get_running_loop().time() + PATIENCE, line))
+    def enqueue_message(self, line: bytes) -> None:
+        if not self._queue.full():
+            self._queue.put_nowait((asyncio.get_running_loop().time() + MESSAGE_TTL_SECONDS, line))
 
-    async def _run(self) -> None:
+    async def _send_queued_messages(self) -> None:
         writer: asyncio.StreamWriter | None = None
         while True:
-            until, line = await self._waiting.get()
-            if until < asyncio.get_running_loop().time():
+            deadline, line = await self._queue.get()
+            if deadline < asyncio.get_running_loop().time():
                 continue
             try:
-                async with asyncio.timeout_at(until):
+                async with asyncio.timeout_at(deadline):
                     if writer is None or writer.is_closing():
-                        writer = await self._connected()
+                        writer = await self._connect_with_retries()
                     writer.write(line)
                     await writer.drain()
             except (OSError, TimeoutError):
@@ -111,183 +122,191 @@ class PeerLink:
                     writer.transport.abort()
                     writer = None
 
-    async def _connected(self) -> asyncio.StreamWriter:
+    async def _connect_with_retries(self) -> asyncio.StreamWriter:
         while True:
             try:
                 reader, writer = await self._connect()
             except OSError:
-                await asyncio.sleep(AGAIN)
+                await asyncio.sleep(RECONNECT_INTERVAL_SECONDS)
                 continue
-            if writer.get_extra_info("socket").family == socket.AF_INET:
-                # Else the kernel would send again for minutes what a partition has kept back.
-                writer.get_extra_info("socket").setsockopt(
-                    socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, round(PATIENCE * 1000)
-                )
-            self._tasks[1:] = [asyncio.create_task(self._hear(reader, writer))]
+            connection = writer.get_extra_info("socket")
+            if connection.family == socket.AF_INET:
+                # Without this timeout, the kernel would retransmit data that a partition has blocked for minutes.
+                connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, round(MESSAGE_TTL_SECONDS * 1000))
+            self._receive_task = asyncio.create_task(self._receive_replies(reader, writer))
             return writer
 
 
 class MaelstromRelay:
-    """Between a program and the others: nodes, clients and services."""
+    """Relays messages between one program and the other nodes, the clients and the services."""
 
-    def __init__(self, settings: Mapping[str, Any], program: asyncio.StreamWriter) -> None:
-        """`program`: its standard input."""
-        self._settings, self._program = settings, program
-        self._diary = Diary(sys.stdout.fileno())
-        self._callers: dict[str, asyncio.StreamWriter] = {}  # where answers go: the way that the last request came
-        self._clients: dict[str, asyncio.StreamWriter] = {}  # those of them that are at this node's own door
-        self._links: dict[str, PeerLink] = {}
+    def __init__(self, settings: Mapping[str, Any], program_stdin: asyncio.StreamWriter) -> None:
+        self._settings = settings
+        self._program_stdin = program_stdin
         self._name: str = settings["name"]
-        self.ready = asyncio.Event()
+        self._message_log = MessageLog(sys.stdout.fileno())
+        # A reply goes back over the connection on which its recipient's latest message arrived.
+        self._reply_connections: dict[str, asyncio.StreamWriter] = {}
+        self._client_connections: dict[str, asyncio.StreamWriter] = {}
+        self._links: dict[str, PeerLink] = {}
+        self._is_initialized = asyncio.Event()
 
-    async def open(self) -> None:
-        """Opens the door for other nodes, starts the program's protocol, and opens the door for clients once it serves."""
+    async def start_serving(self) -> None:
+        """Opens the peer port and sends `init`. Opens the client port once the program has responded."""
         settings = self._settings
-        host, port = settings["nodes"][self._name], settings["port"]
-        from_nodes = partial(self.hear, patience=PATIENCE + settings["latency"])
-        await asyncio.start_server(from_nodes, host, port + 1, limit=LONGEST_LINE)
-        for name, address in settings["nodes"].items():
+        host, client_port = settings["nodes"][self._name], settings["port"]
+        peer_port = client_port + 1
+        receive_from_peer = partial(self._receive_messages, ttl_seconds=MESSAGE_TTL_SECONDS + settings["latency"])
+        await asyncio.start_server(receive_from_peer, host, peer_port, limit=MAX_LINE_BYTES)
+        for name, peer_host in settings["nodes"].items():
             if name != self._name:
-                self._links[name] = PeerLink(
-                    partial(asyncio.open_connection, address, port + 1, limit=LONGEST_LINE), from_nodes
-                )
-        path = settings["services"]
-        to_services = PeerLink(partial(asyncio.open_unix_connection, path, limit=LONGEST_LINE), self.hear)
-        self._links |= dict.fromkeys(SERVICES, to_services)
-        self._tell({"type": "init", "msg_id": INIT, "node_id": self._name, "node_ids": list(settings["nodes"])})
+                connect = partial(asyncio.open_connection, peer_host, peer_port, limit=MAX_LINE_BYTES)
+                self._links[name] = PeerLink(connect, receive_from_peer)
+        connect_to_services = partial(asyncio.open_unix_connection, settings["services"], limit=MAX_LINE_BYTES)
+        self._links |= dict.fromkeys(SERVICE_NAMES, PeerLink(connect_to_services, self._receive_messages))
+
+        node_ids = list(settings["nodes"])
+        self._send_as_harness({"type": "init", "msg_id": INIT_MSG_ID, "node_id": self._name, "node_ids": node_ids})
         try:
-            await asyncio.wait_for(self.ready.wait(), SLOW_START)
+            await asyncio.wait_for(self._is_initialized.wait(), SLOW_INIT_WARNING_SECONDS)
         except TimeoutError:
-            complain(f"{self._name} has not answered `init` in {SLOW_START:g} s; still waiting")
-            await self.ready.wait()
+            print_error(f"{self._name} has not answered `init` in {SLOW_INIT_WARNING_SECONDS:g} s; still waiting")
+            await self._is_initialized.wait()
         if settings["topology"]:
-            self._tell({"type": "topology", "msg_id": TOPOLOGY, "topology": settings["topology"]})
-        await asyncio.start_server(partial(self.hear, at_door=True), host, port, limit=LONGEST_LINE)
+            self._send_as_harness({"type": "topology", "msg_id": TOPOLOGY_MSG_ID, "topology": settings["topology"]})
+        receive_from_client = partial(self._receive_messages, is_client=True)
+        await asyncio.start_server(receive_from_client, host, client_port, limit=MAX_LINE_BYTES)
 
-    def _tell(self, body: Message) -> None:
-        self._give({"src": HARNESS, "dest": self._name, "body": body})
+    def _send_as_harness(self, body: Message) -> None:
+        self._write_to_program({"src": HARNESS_CLIENT, "dest": self._name, "body": body})
 
-    async def hear(
+    async def _receive_messages(
         self,
         reader: asyncio.StreamReader,
         writer: asyncio.StreamWriter,
         *,
-        at_door: bool = False,
-        patience: float = math.inf,
+        is_client: bool = False,
+        ttl_seconds: float = math.inf,
     ) -> None:
-        """Hands the program what comes over a connection, and clients the answers of nodes that their request was passed on to.
-
-        `at_door`: it comes from a client; `patience`: what took longer is lost.
-        """
+        """Passes the messages from one connection to the program, and drops those that are older than `ttl_seconds`."""
         try:
             async for line in reader:
                 message = json.loads(line)
-                if time.monotonic_ns() - message["sent"] > patience * 1e9:
+                if time.monotonic_ns() - message["sent"] > ttl_seconds * 1e9:
                     continue
                 if message["dest"] != self._name:
-                    _answer(self._clients, message)
+                    # This node has forwarded a client's request, and another node is replying directly to that client.
+                    _send_reply(self._client_connections, message)
                     continue
-                self._callers[message["src"]] = writer
-                if at_door:
-                    self._clients[message["src"]] = writer
-                self._diary.arrived(message)
-                self._give(message)
+                self._reply_connections[message["src"]] = writer
+                if is_client:
+                    self._client_connections[message["src"]] = writer
+                self._message_log.record_arrival(message)
+                self._write_to_program(message)
         except OSError:
-            pass  # whoever is there is gone; his answers are lost
+            pass  # The peer has disconnected, so replies to it will be dropped.
         finally:
             writer.close()
 
-    def _give(self, message: Message) -> None:
-        if self._program.transport.get_write_buffer_size() < MOST_UNREAD:
-            self._program.write(line_of({name: message[name] for name in ("src", "dest", "body")}))
+    def _write_to_program(self, message: Message) -> None:
+        if self._program_stdin.transport.get_write_buffer_size() < MAX_UNREAD_STDIN_BYTES:
+            self._program_stdin.write(encode_message({name: message[name] for name in ("src", "dest", "body")}))
 
-    async def follow(self, output: asyncio.StreamReader) -> None:
-        """Sends on what the program writes, until it ends. Raises `ValueError` for what is no message."""
-        async for line in output:
+    async def relay_program_output(self, program_stdout: asyncio.StreamReader) -> None:
+        """Routes the program's messages until it exits. Raises `ValueError` for a line that is not a valid message."""
+        async for line in program_stdout:
             if line.strip():
-                self._send(line)
+                self._route_message(parse_message(self._name, line))
 
-    def _send(self, line: bytes) -> None:
-        message = read_message(self._name, line)
-        to, body = message["dest"], message["body"]
-        if to == HARNESS and not self.ready.is_set():
-            if (body.get("type"), body.get("in_reply_to")) != ("init_ok", INIT):
-                wanted = f'expected the type init_ok and "in_reply_to": {INIT}'
-                raise ValueError(f"{self._name} answered `init` with {json.dumps(body)}; {wanted}")
-            self.ready.set()
+    def _route_message(self, message: Message) -> None:
+        recipient, body = message["dest"], message["body"]
+        if recipient == HARNESS_CLIENT and not self._is_initialized.is_set():
+            if (body.get("type"), body.get("in_reply_to")) != ("init_ok", INIT_MSG_ID):
+                expected = f'expected the type init_ok and "in_reply_to": {INIT_MSG_ID}'
+                raise ValueError(f"{self._name} answered `init` with {json.dumps(body)}; {expected}")
+            self._is_initialized.set()
             return
-        if to == HARNESS and body.get("in_reply_to") == TOPOLOGY:
+        if recipient == HARNESS_CLIENT and body.get("in_reply_to") == TOPOLOGY_MSG_ID:
             return
-        message["sent"] = self._diary.sent(message)
-        if to == self._name:
-            self._diary.arrived(message)
-            self._give(message)
-        elif to in self._links:
-            asyncio.get_running_loop().call_later(self._settings["latency"], self._links[to].send, line_of(message))
+        message["sent"] = self._message_log.record_sent(message)
+        if recipient == self._name:
+            self._message_log.record_arrival(message)
+            self._write_to_program(message)
+        elif recipient in self._links:
+            enqueue = self._links[recipient].enqueue_message
+            asyncio.get_running_loop().call_later(self._settings["latency"], enqueue, encode_message(message))
         else:
-            _answer(self._callers, message)
+            _send_reply(self._reply_connections, message)
 
 
-def _answer(callers: Mapping[str, asyncio.StreamWriter], message: Message) -> None:
-    """Sends a message back to who asked; lost if he is gone."""
-    caller = callers.get(message["dest"])
-    if caller and not caller.is_closing():
-        caller.write(line_of(message))
+def _send_reply(connections: Mapping[str, asyncio.StreamWriter], message: Message) -> None:
+    """Sends a message over its recipient's connection, or drops the message if that connection is closed."""
+    connection = connections.get(message["dest"])
+    if connection and not connection.is_closing():
+        connection.write(encode_message(message))
 
 
-def read_message(name: str, line: bytes) -> Message:
-    """What a program wrote, if it is a message. Raises `ValueError` with what it should have been."""
-    shown = line.decode(errors="replace").strip()[:LONGEST_FIELD]
+def parse_message(node_name: str, line: bytes) -> Message:
+    """Parses a line of a program's output. Raises `ValueError` with an explanation if the line is not a message."""
+    excerpt = line.decode(errors="replace").strip()[:MAX_LOGGED_FIELD_LENGTH]
     try:
         message = json.loads(line)
     except ValueError as error:
         raise ValueError(
-            f"{name} wrote to its standard output, but not as JSON: {shown!r}; other output belongs on standard error"
+            f"{node_name} wrote to its standard output, but not as JSON: {excerpt!r};"
+            " other output belongs on standard error"
         ) from error
-    kinds = {"src": str, "dest": str, "body": dict}
-    if not isinstance(message, dict) or any(not isinstance(message.get(key), kind) for key, kind in kinds.items()):
+    types = {"src": str, "dest": str, "body": dict}
+    if not isinstance(message, dict) or any(not isinstance(message.get(key), kind) for key, kind in types.items()):
         raise ValueError(
-            f"{name} wrote JSON that is not a message: {shown}; expected an object with src, dest and body"
+            f"{node_name} wrote JSON that is not a message: {excerpt}; expected an object with src, dest and body"
         )
-    return {**{key: message[key] for key in kinds}, "by": name}
+    return {**{key: message[key] for key in types}, "by": node_name}
 
 
-def complain(sentence: str) -> None:
-    """Says it where the harness looks when a node does not start."""
-    print(sentence, file=sys.stderr, flush=True)
+def print_error(message: str) -> None:
+    """Prints to standard error, which the harness quotes if a node does not start."""
+    print(message, file=sys.stderr, flush=True)
 
 
-async def run(settings: Mapping[str, Any]) -> int:
-    """Serves until the program ends; its exit status."""
+async def run_program(settings: Mapping[str, Any]) -> int:
+    """Starts the program, relays its messages until it exits, and returns its exit status."""
     command = settings["command"]
     pipe = asyncio.subprocess.PIPE
     try:
-        program = await asyncio.create_subprocess_exec(*command, stdin=pipe, stdout=pipe, limit=LONGEST_LINE)
+        program = await asyncio.create_subprocess_exec(*command, stdin=pipe, stdout=pipe, limit=MAX_LINE_BYTES)
     except OSError as error:
-        complain(f"{command[0]} cannot be started: {error.strerror}")
+        print_error(f"{command[0]} cannot be started: {error.strerror}")
         return 127
     assert program.stdin is not None
     assert program.stdout is not None
     relay = MaelstromRelay(settings, program.stdin)
-    opening, following = asyncio.create_task(relay.open()), asyncio.create_task(relay.follow(program.stdout))
-    await asyncio.wait({opening, following}, return_when=asyncio.FIRST_COMPLETED)
-    if opening.done():
-        opening.result()  # raises what kept the doors shut
+    start_task = asyncio.create_task(relay.start_serving())
+    output_task = asyncio.create_task(relay.relay_program_output(program.stdout))
+    await asyncio.wait({start_task, output_task}, return_when=asyncio.FIRST_COMPLETED)
+    if start_task.done():
+        start_task.result()  # This call raises the error if a port could not be opened.
     try:
-        await following
+        await output_task
     except ValueError as error:
-        complain(str(error))
+        print_error(str(error))
         program.kill()
         return 1
     status = await program.wait()
-    complain(f"the program of {settings['name']} ended by itself (exit status {status})")
+    print_error(f"the program of {settings['name']} exited unexpectedly (exit status {status})")
     return status if status >= 0 else 128 - status
 
 
 async def main() -> None:
-    """Ends with the program, at once: nobody waits for what was under way."""
-    os._exit(await run(json.loads(sys.argv[1])))
+    """Exits as soon as the program has exited, without waiting for messages in flight."""
+    os._exit(await run_program(json.loads(sys.argv[1])))
 
+
+# Copies of the adapter from earlier releases import these names.
+Diary = MessageLog
+HARNESS = HARNESS_CLIENT
+TOPOLOGY = TOPOLOGY_MSG_ID
+line_of = encode_message
 
 if __name__ == "__main__":
     asyncio.run(main())

@@ -1,8 +1,8 @@
-"""The services that Maelstrom gives its programs: key-value stores with three promises, and a source of timestamps.
+"""The services that Maelstrom offers to programs: three key-value stores and a timestamp oracle.
 
-No fault cuts them off, as in Maelstrom: every node reaches them by a socket in its folder. They are as bad as their names allow:
-`seq-kv` answers from old states, `lww-kv` from one of two copies that seldom agree. See
-https://github.com/jepsen-io/maelstrom/blob/main/doc/services.md.
+As in Maelstrom, no fault affects the services: every node reaches them through a Unix socket in its data directory.
+Each store behaves as badly as its consistency model allows. `seq-kv` responds from old states, and `lww-kv` from one of
+two replicas that seldom agree. See https://github.com/jepsen-io/maelstrom/blob/main/doc/services.md.
 """
 
 from __future__ import annotations
@@ -19,134 +19,142 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
-from splitbrain.harness.adapters.maelstrom.node import Diary, line_of
+from splitbrain.harness.adapters.maelstrom.node import MessageLog, encode_message
 
-OLDEST = 32  # states that seq-kv remembers
+SEQ_KV_STATE_COUNT = 32
+NOT_SUPPORTED = 10
+KEY_DOES_NOT_EXIST = 20
+PRECONDITION_FAILED = 22
+
 Body = dict[str, Any]
-Values = Mapping[str, str]
-"""Keys and values as JSON, in which "5" is not 5, and true is not 1."""
+KvState = Mapping[str, str]
+"""The contents of a store. Keys and values are encoded as JSON, so that "5" differs from 5, and true from 1."""
 
 Service = Callable[[str, Body], Body]
-"""(who asks, request) -> answer."""
+"""Takes the sender's name and the request, and returns the response."""
 
 
-def answered(values: Values, body: Body) -> tuple[Values, Body]:
-    """What a request does to the values of a store, and its answer. What only reads, or is refused, returns the same object."""
-    key, old, new, kind = *(_text(body.get(name)) for name in ("key", "from", "to")), body.get("type")
+def apply_kv_request(state: KvState, request: Body) -> tuple[KvState, Body]:
+    """Returns the next state and the response. After a read or an error, the state is the same object as before."""
+    kind = request.get("type")
+    key = _canonical_json(request.get("key"))
     if kind == "write":
-        return {**values, key: _text(body.get("value"))}, {"type": "write_ok"}
+        return {**state, key: _canonical_json(request.get("value"))}, {"type": "write_ok"}
     if kind not in {"read", "cas"}:
-        return values, _error(10, f"there is no {kind} here")
-    if key not in values and not (kind == "cas" and body.get("create_if_not_exists")):
-        return values, _error(20, "key does not exist")
+        return state, _error_body(NOT_SUPPORTED, f"there is no {kind} here")
+    if key not in state and not (kind == "cas" and request.get("create_if_not_exists")):
+        return state, _error_body(KEY_DOES_NOT_EXIST, "key does not exist")
     if kind == "read":
-        return values, {"type": "read_ok", "value": json.loads(values[key])}
-    if values.get(key, old) != old:
-        return values, _error(22, f"current value {values[key]} is not {old}")
-    return {**values, key: new}, {"type": "cas_ok"}
+        return state, {"type": "read_ok", "value": json.loads(state[key])}
+    expected = _canonical_json(request.get("from"))
+    if state.get(key, expected) != expected:
+        return state, _error_body(PRECONDITION_FAILED, f"current value {state[key]} is not {expected}")
+    return {**state, key: _canonical_json(request.get("to"))}, {"type": "cas_ok"}
 
 
-def _text(value: Any) -> str:
+def _canonical_json(value: Any) -> str:
     return json.dumps(value, sort_keys=True)
 
 
-def _error(code: int, text: str) -> Body:
+def _error_body(code: int, text: str) -> Body:
     return {"type": "error", "code": code, "text": text}
 
 
-class Sequential:
-    """`seq-kv`: what changes nothing may meet an old state, though none that is older than what its client has seen.
+class SequentialKv:
+    """The service `seq-kv`, or `lin-kv` if it keeps only one state.
 
-    That includes a write of the value that is there already. `lin-kv` remembers only the newest state.
+    A request that changes nothing may be served from an old state, but never from one that is older than a state that
+    its sender has seen. That includes a write of the value that the old state has already.
     """
 
-    def __init__(self, draw: Random, remembered: int = OLDEST) -> None:
-        self._draw = draw
-        self._states: deque[Values] = deque([{}], remembered)
-        self._last = 0  # the number of the newest state
-        self._seen: dict[str, int] = {}  # who asked -> the number of the state that answered last
+    def __init__(self, rng: Random, state_count: int = SEQ_KV_STATE_COUNT) -> None:
+        self._rng = rng
+        self._states: deque[KvState] = deque([{}], state_count)
+        self._newest_version = 0
+        self._version_seen_by: dict[str, int] = {}
 
-    def __call__(self, asker: str, body: Body) -> Body:
-        oldest = max(self._seen.get(asker, 0), self._last - len(self._states) + 1)
-        chosen = self._draw.randint(oldest, self._last)
-        before = self._states[chosen - self._last - 1]
-        after, answer = answered(before, body)
-        if after != before:  # updates take effect on the newest state
-            after, answer = answered(self._states[-1], body)
-            if after != self._states[-1]:
-                self._states.append(after)
-                self._last += 1
-            chosen = self._last
-        self._seen[asker] = chosen
-        return answer
+    def __call__(self, sender: str, request: Body) -> Body:
+        oldest_version = max(self._version_seen_by.get(sender, 0), self._newest_version - len(self._states) + 1)
+        version = self._rng.randint(oldest_version, self._newest_version)
+        old_state = self._states[version - self._newest_version - 1]
+        new_state, response = apply_kv_request(old_state, request)
+        if new_state != old_state:  # An update always applies to the newest state.
+            new_state, response = apply_kv_request(self._states[-1], request)
+            if new_state != self._states[-1]:
+                self._states.append(new_state)
+                self._newest_version += 1
+            version = self._newest_version
+        self._version_seen_by[sender] = version
+        return response
 
 
-class LastWriteWins:
-    """`lww-kv`: two copies, each with a clock that counts its own updates. Each request goes to one of them.
+class LastWriteWinsKv:
+    """The service `lww-kv`: two replicas, each with a logical clock. Each request goes to a random replica.
 
-    Before that, one may take over what is newer in the other, by these clocks: of two writes the earlier one may win.
+    Before a request, one replica may copy the entries that are newer in the other one. The clocks are independent, so
+    the earlier of two writes may win.
     """
 
-    def __init__(self, draw: Random) -> None:
-        self._draw = draw
-        self._copies: list[dict[str, tuple[int, str]]] = [{}, {}]  # key -> (when it was written, value)
+    def __init__(self, rng: Random) -> None:
+        self._rng = rng
+        self._replicas: list[dict[str, tuple[int, str]]] = [{}, {}]  # Each replica maps a key to (timestamp, value).
         self._clocks = [0, 0]
 
-    def __call__(self, _asker: str, body: Body) -> Body:
-        source, target, place = self._draw.choices((0, 1), k=3)
-        for key, found in self._copies[source].items():
-            self._copies[target][key] = max(found, self._copies[target].get(key, found), key=itemgetter(0))
+    def __call__(self, _sender: str, request: Body) -> Body:
+        source, target, serving = self._rng.choices((0, 1), k=3)
+        for key, entry in self._replicas[source].items():
+            self._replicas[target][key] = max(entry, self._replicas[target].get(key, entry), key=itemgetter(0))
         self._clocks[target] = max(self._clocks[source], self._clocks[target])
-        values = {key: value for key, (_, value) in self._copies[place].items()}
-        after, answer = answered(values, body)
-        if after is not values:
-            key = _text(body.get("key"))
-            self._copies[place][key] = (self._clocks[place], after[key])
-            self._clocks[place] += 1
-        return answer
+        state = {key: value for key, (_, value) in self._replicas[serving].items()}
+        new_state, response = apply_kv_request(state, request)
+        if new_state is not state:
+            key = _canonical_json(request.get("key"))
+            self._replicas[serving][key] = (self._clocks[serving], new_state[key])
+            self._clocks[serving] += 1
+        return response
 
 
-def timestamps() -> Service:
-    """`lin-tso`: each request gets a higher number than all before."""
-    numbers = count()
-    return lambda _asker, _body: {"type": "ts_ok", "ts": next(numbers)}
+def make_timestamp_oracle() -> Service:
+    """Returns the service `lin-tso`, which gives each request a higher number than all earlier requests."""
+    timestamps = count()
+    return lambda _sender, _request: {"type": "ts_ok", "ts": next(timestamps)}
 
 
 class Services:
-    """All of them behind a socket for each node. They answer one request after the other, for as long as this process lives."""
+    """Serves all services at one Unix socket for each node, one request at a time, until this process exits."""
 
-    def __init__(self, paths: Sequence[Path], seed: int, diary: Diary) -> None:
-        draw = Random(f"{seed}/services")  # noqa: S311 - no secret
-        self._diary = diary
+    def __init__(self, paths: Sequence[Path], seed: int, message_log: MessageLog) -> None:
+        rng = Random(f"{seed}/services")  # noqa: S311 - The random numbers protect no secret.
+        self._message_log = message_log
         self._lock = threading.Lock()
-        self._known: dict[str, Service] = {
-            "lin-kv": Sequential(draw, 1),
-            "seq-kv": Sequential(draw),
-            "lww-kv": LastWriteWins(draw),
-            "lin-tso": timestamps(),
+        self._services: dict[str, Service] = {
+            "lin-kv": SequentialKv(rng, state_count=1),
+            "seq-kv": SequentialKv(rng),
+            "lww-kv": LastWriteWinsKv(rng),
+            "lin-tso": make_timestamp_oracle(),
         }
-        services = self
+        serve_request = self._serve_request
 
         class ServiceHandler(socketserver.StreamRequestHandler):
             def handle(self) -> None:
                 for line in self.rfile:
-                    self.wfile.write(services.answer(json.loads(line)))
+                    self.wfile.write(serve_request(json.loads(line)))
 
         self.servers = []
         for path in paths:
-            # Names of sockets are short, and the way to a folder may be long.
-            folder = os.open(path.parent, os.O_PATH)
-            server = socketserver.ThreadingUnixStreamServer(f"/proc/self/fd/{folder}/{path.name}", ServiceHandler)
-            os.close(folder)
+            # The path of a Unix socket is limited to 107 bytes, so the socket is bound through its folder's descriptor.
+            folder_fd = os.open(path.parent, os.O_PATH)
+            server = socketserver.ThreadingUnixStreamServer(f"/proc/self/fd/{folder_fd}/{path.name}", ServiceHandler)
+            os.close(folder_fd)
             server.daemon_threads = True
             threading.Thread(target=server.serve_forever, name="services", daemon=True).start()
             self.servers.append(server)
 
-    def answer(self, message: Body) -> bytes:
-        """The line that goes back."""
+    def _serve_request(self, message: Body) -> bytes:
+        """Passes a message to its service and returns the encoded reply."""
         with self._lock:
-            self._diary.arrived(message)
-            told = self._known[message["dest"]](message["src"], message["body"])
-            body = {**told, "in_reply_to": message["body"].get("msg_id")}
-            answer = {"src": message["dest"], "dest": message["src"], "body": body}
-            return line_of({**answer, "sent": self._diary.sent(answer)})
+            self._message_log.record_arrival(message)
+            response = self._services[message["dest"]](message["src"], message["body"])
+            body = {**response, "in_reply_to": message["body"].get("msg_id")}
+            reply = {"src": message["dest"], "dest": message["src"], "body": body}
+            return encode_message({**reply, "sent": self._message_log.record_sent(reply)})

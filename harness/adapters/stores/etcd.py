@@ -1,6 +1,6 @@
-"""etcd behind its JSON gateway: registers with compare-and-set, and lists by transactions.
+"""The adapter for etcd, through its JSON gateway: registers with compare-and-set, and lists built on transactions.
 
-Also two ways in which people use it that promise less: reads of whichever node is asked, and its lock without fencing.
+Two variants test common uses with weaker guarantees: serializable reads, and etcd's lock without fencing.
 """
 
 from __future__ import annotations
@@ -14,24 +14,24 @@ from contextlib import contextmanager
 from dataclasses import replace
 from typing import Any
 
-from splitbrain.harness.adapters.api import Answer, Node, NotDone, System, ask
+from splitbrain.harness.adapters.api import HttpResponse, Node, NotDone, System, http_request
 from splitbrain.harness.adapters.store_program import resolve_program
 
 PEER_PORT = 2380
-TRIES = 100  # of a transaction that another one came before
+TRIES = 100  # An append makes at most this many attempts if other clients keep changing the list.
 LEASE_SECONDS = 2
-LOCK_SECONDS = 10.0  # a client that has or wants a lock waits so long for its node, as long as it may be paused
+LOCK_SECONDS = 10.0  # A client that holds or requests a lock waits this long, which outlasts a pause of its node.
 DEFAULTS: Mapping[str, Any] = {
     "program": "etcd",
-    # These are passed only if they are set, because etcd's own defaults differ between releases.
-    "snapshot_count": 0,  # entries between two snapshots
-    "catchup_entries": 0,  # entries that stay in the log after a snapshot; 3.4 always keeps 5000
-    "batch_limit": 0,  # updates per transaction of the database file
-    "batch_interval": "",  # the longest time between two such transactions, such as "100ms"
-    "compaction_batch_limit": 0,  # revisions that a compaction removes in one transaction
+    # The following settings are passed only if they are set, because etcd's own defaults differ between releases.
+    "snapshot_count": 0,  # etcd takes a snapshot after this many log entries.
+    "catchup_entries": 0,  # This many entries stay in the log after a snapshot. etcd 3.4 always keeps 5000.
+    "batch_limit": 0,  # A transaction on the database file has at most this many updates.
+    "batch_interval": "",  # etcd commits to the database file at least this often, for example "100ms".
+    "compaction_batch_limit": 0,  # A compaction removes at most this many revisions in one transaction.
     "pre_vote": ("", "true", "false"),
 }
-# Environment variables instead of flags: a release that does not know a variable ignores it.
+# Settings are passed as environment variables, because etcd ignores an unknown variable but rejects an unknown flag.
 VARIABLES = {
     "snapshot_count": "ETCD_SNAPSHOT_COUNT",
     "catchup_entries": "ETCD_EXPERIMENTAL_SNAPSHOT_CATCHUP_ENTRIES",
@@ -42,22 +42,22 @@ VARIABLES = {
 }
 
 
-def text(word: str) -> str:
-    """A key or a value as the gateway wants it."""
+def to_base64(word: str) -> str:
+    """Encodes a key or a value as the gateway expects it."""
     return b64encode(word.encode()).decode()
 
 
-def error_message(response: Answer) -> str:
+def error_message(response: HttpResponse) -> str:
     """Returns the message of an error response. etcd 3.6 has only `message`; older versions also have `error`."""
     try:
         body = response.json
-    except ValueError:  # the HTTP server in front of the gateway responds in plain text
+    except ValueError:  # The HTTP server in front of the gateway reports its errors in plain text.
         return f"{response.status} {response.content.decode(errors='replace').strip()}"
     return str(body.get("message") or body.get("error") or response.status)
 
 
 class Etcd(System):
-    """etcd as it is meant to be used."""
+    """etcd with its default, linearizable reads."""
 
     port = 2379
     packages = ("etcd-server",)
@@ -75,7 +75,7 @@ class Etcd(System):
     maintenance: Sequence[str] = ("compact", "defragment", "download_snapshot", "move_leader")
 
     def __init_subclass__(cls) -> None:
-        """The varied settings reach etcd through `prepare` and `environment`, so a subclass can cut them off."""
+        """Turns off varied settings for a subclass that replaces `prepare` or `environment`, which pass them to etcd."""
         super().__init_subclass__()
         if "varied" not in vars(cls) and ("prepare" in vars(cls) or callable(cls.environment)):
             cls.varied = {}
@@ -89,7 +89,7 @@ class Etcd(System):
         return resolve_program(self.settings)
 
     def command(self, node: Node, nodes: Sequence[Node]) -> Sequence[object]:
-        members = ",".join(f"{each.name}=http://{each.host}:{PEER_PORT}" for each in nodes)
+        members = ",".join(f"{member.name}=http://{member.host}:{PEER_PORT}" for member in nodes)
         options = {
             "--name": node.name,
             "--data-dir": node.data / "etcd",
@@ -106,40 +106,40 @@ class Etcd(System):
     def version(self) -> Sequence[object]:
         return [self.settings.get("program", "etcd"), "--version"]
 
-    def leads(self, node: Node) -> int:
+    def is_leader(self, node: Node) -> int:
         status = self.call(node, "maintenance/status", {})
         return int(status["raftTerm"]) if status.get("leader") == status["header"]["member_id"] else 0
 
     def read(self, node: Node, key: str) -> str | None:
-        found = self.call(node, "kv/range", {"key": text(key), "serializable": self.serializable}).get("kvs")
-        return b64decode(found[0].get("value", "")).decode() if found else None
+        entries = self.call(node, "kv/range", {"key": to_base64(key), "serializable": self.serializable}).get("kvs")
+        return b64decode(entries[0].get("value", "")).decode() if entries else None
 
     def write(self, node: Node, key: str, value: str) -> None:
-        self.call(node, "kv/put", {"key": text(key), "value": text(value)})
+        self.call(node, "kv/put", {"key": to_base64(key), "value": to_base64(value)})
 
     def delete(self, node: Node, key: str) -> None:
-        self.call(node, "kv/deleterange", {"key": text(key)})
+        self.call(node, "kv/deleterange", {"key": to_base64(key)})
 
     def cas(self, node: Node, key: str, expected: str, value: str) -> bool:
-        return self.swap(node, key, {"target": "VALUE", "value": text(expected)}, value)
+        return self.swap(node, key, {"target": "VALUE", "value": to_base64(expected)}, value)
 
     def append(self, node: Node, key: str, element: str) -> None:
-        """Reads the list and writes the longer one, unless somebody else has written it meanwhile."""
+        """Reads the list and writes it back with the new element. Starts over if another client changed it meanwhile."""
         for _ in range(TRIES):
-            found = self.call(node, "kv/range", {"key": text(key)}).get("kvs")
-            held = json.loads(b64decode(found[0]["value"])) if found else []
-            revision = found[0]["mod_revision"] if found else "0"
-            if self.swap(node, key, {"target": "MOD", "mod_revision": revision}, json.dumps([*held, element])):
+            entries = self.call(node, "kv/range", {"key": to_base64(key)}).get("kvs")
+            elements = json.loads(b64decode(entries[0]["value"])) if entries else []
+            revision = entries[0]["mod_revision"] if entries else "0"
+            if self.swap(node, key, {"target": "MOD", "mod_revision": revision}, json.dumps([*elements, element])):
                 return
-        raise NotDone("others were quicker each time", final=True)
+        raise NotDone("too many conflicting updates", final=True)
 
     def elements(self, node: Node, key: str) -> list[str]:
-        found = self.read(node, key)
-        return list(json.loads(found)) if found else []
+        value = self.read(node, key)
+        return list(json.loads(value)) if value else []
 
     def local_state(self, node: Node) -> dict[str, Any]:
         """Leaves out keys with a lease, which may expire between the reads of two nodes."""
-        everything = {"key": text("\0"), "range_end": text("\0"), "serializable": True}
+        everything = {"key": to_base64("\0"), "range_end": to_base64("\0"), "serializable": True}
         state = {}
         for entry in self.call(node, "kv/range", everything).get("kvs", ()):
             if "lease" not in entry:
@@ -163,7 +163,7 @@ class Etcd(System):
 
     def download_snapshot(self, node: Node) -> None:
         """Streams the database file, as `etcdctl snapshot save` does."""
-        response = ask(node, "POST", "/v3/maintenance/snapshot", {})
+        response = http_request(node, "POST", "/v3/maintenance/snapshot", {})
         if response.status != 200:
             raise OSError(error_message(response))
 
@@ -178,54 +178,58 @@ class Etcd(System):
         return True
 
     def swap(self, node: Node, key: str, met: Mapping[str, str], value: str) -> bool:
-        """A transaction that writes only if the key is as it has to be."""
-        compare = {"key": text(key), "result": "EQUAL", **met}
-        then = {"requestPut": {"key": text(key), "value": text(value)}}
-        return bool(self.call(node, "kv/txn", {"compare": [compare], "success": [then]}).get("succeeded"))
+        """Writes the value in a transaction if the comparison `met` holds for the key. Returns whether it did."""
+        compare = {"key": to_base64(key), "result": "EQUAL", **met}
+        put = {"requestPut": {"key": to_base64(key), "value": to_base64(value)}}
+        return bool(self.call(node, "kv/txn", {"compare": [compare], "success": [put]}).get("succeeded"))
 
     def call(self, node: Node, path: str, body: Any) -> Any:
         """Returns the gateway's response. Any error status raises OSError, because the outcome is unknown."""
-        response = ask(node, "POST", f"/v3/{path}", body)
+        response = http_request(node, "POST", f"/v3/{path}", body)
         if response.status != 200:
             raise OSError(error_message(response))
         return response.json
 
 
 class EtcdSerializable(Etcd):
-    """Reads are answered by whichever node is asked, from what it has."""
+    """etcd with serializable reads: each node serves reads from its local state."""
 
     serializable = True
 
 
 class EtcdLock(Etcd):
-    """Lists that are read and written under etcd's lock, without a fencing token: one lease may end while its holder sleeps."""
+    """Updates lists under etcd's lock without a fencing token, although a lease may expire while its holder pauses."""
 
-    tempo = 2.5  # pauses outlast a lease
+    time_scale = 2.5  # With this factor, a pause lasts longer than a lease.
 
     def append(self, node: Node, key: str, element: str) -> None:
         node = replace(node, seconds=LOCK_SECONDS)
         with self.held(node, key):
-            longer = [*self.elements(node, key), element]
+            elements = [*self.elements(node, key), element]
             time.sleep(0.02)
-            self.write(node, key, json.dumps(longer))
+            self.write(node, key, json.dumps(elements))
 
     @contextmanager
     def held(self, node: Node, key: str) -> Iterator[None]:
-        """The lock of a key, whose lease another thread keeps alive."""
+        """Holds the lock of a key, while another thread keeps the lease alive."""
         lease = self.call(node, "lease/grant", {"TTL": LEASE_SECONDS})["ID"]
-        done = threading.Event()
+        is_released = threading.Event()
 
-        def keep() -> None:
-            while not done.wait(LEASE_SECONDS / 4):
+        def keep_lease_alive() -> None:
+            while not is_released.wait(LEASE_SECONDS / 4):
                 try:
                     self.call(node, "lease/keepalive", {"ID": lease})
-                except Exception:  # noqa: BLE001 - the lease ends by itself then
+                except Exception:  # noqa: BLE001 - After any error, the lease is left to expire.
                     return
 
-        threading.Thread(target=keep, daemon=True).start()
+        threading.Thread(target=keep_lease_alive, daemon=True).start()
         try:
-            lock = self.call(node, "lock/lock", {"name": text(f"lock-{key}"), "lease": lease})["key"]
+            lock = self.call(node, "lock/lock", {"name": to_base64(f"lock-{key}"), "lease": lease})["key"]
             yield
             self.call(node, "lock/unlock", {"key": lock})
         finally:
-            done.set()
+            is_released.set()
+
+
+# Subclasses that were written for earlier releases may import this name.
+text = to_base64

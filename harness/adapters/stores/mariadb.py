@@ -1,7 +1,10 @@
 # /// script
 # dependencies = ["pymysql>=1.1"]
 # ///
-"""MariaDB with Galera: registers, lists and transactions. Clients read and write at the node beside them, as any node takes updates."""
+"""The adapter for MariaDB with Galera: registers, lists and transactions.
+
+Every node accepts updates, so each client reads and writes at its home node.
+"""
 
 from __future__ import annotations
 
@@ -17,11 +20,13 @@ from pymysql.constants import CLIENT, ER
 from splitbrain.harness.adapters.api import Node, NotDone, RolledBack, System
 
 PROVIDER = "/usr/lib/galera/libgalera_smm.so"
-CONFLICTS = {ER.LOCK_DEADLOCK, ER.CHECKREAD}  # another transaction came first, and this one was rolled back
+# These errors mean that the transaction conflicted with another one and was rolled back.
+CONFLICTS = {ER.LOCK_DEADLOCK, ER.CHECKREAD}
 JOIN_SECONDS = 90
 
-# At first all nodes have the same empty state and the same last view, as if they had been killed together. So none needs a copy of another one's data.
-# After a kill, the position is read from InnoDB first, as Debian's service does.
+# At the first start, all nodes get the same empty state and the same last view, as if they had been killed together.
+# So no node needs a state transfer. After a kill, the script recovers the replication position from InnoDB, as
+# Debian's service does.
 START = r"""
 server="mariadbd --defaults-file=$PWD/my.cnf"
 if [ ! -e started ]; then
@@ -54,25 +59,25 @@ class MariaDB(System):
 
     port = 3306
     packages = ("mariadb-server", "mariadb-backup", "galera-4", "socat")
-    tempo = 5.0  # a node is taken for dead after five seconds
+    time_scale = 5.0  # Galera considers a silent node dead after five seconds.
     settings: Mapping[str, Any] = {
-        "flush": (1, 0, 2),  # innodb_flush_log_at_trx_commit
-        "snapshot": ("default", "OFF", "ON"),  # innodb_snapshot_isolation; the default is ON since MariaDB 11.6.2
-        "sync": 0,  # wsrep_sync_wait
+        "flush": (1, 0, 2),  # This setting is innodb_flush_log_at_trx_commit.
+        "snapshot": ("default", "OFF", "ON"),  # This is innodb_snapshot_isolation, which is ON by default since 11.6.2.
+        "sync": 0,  # This setting is wsrep_sync_wait.
         "isolation": ("REPEATABLE-READ", "READ-COMMITTED", "SERIALIZABLE"),
     }
 
     @cached_property
-    def promises(self) -> str:  # type: ignore[override]
+    def consistency_model(self) -> str:  # type: ignore[override]
         if self.settings.get("isolation") == "READ-COMMITTED":
             return "read committed"
         return "snapshot isolation"
 
     def command(self, node: Node, nodes: Sequence[Node]) -> Sequence[object]:
         settings: dict[str, Any] = {
-            "user": "root",  # which it refuses to be otherwise
+            "user": "root",  # Without this option, mariadbd refuses to run as root.
             "datadir": node.data / "db",
-            "tmpdir": node.data,  # with the same process ids, nodes would take each other's files
+            "tmpdir": node.data,  # Nodes may have the same process id, so their files would collide in a shared /tmp.
             "socket": "s.sock",
             "pid-file": "pid",
             "bind-address": node.host,
@@ -92,7 +97,7 @@ class MariaDB(System):
             "wsrep_provider": PROVIDER,
             "wsrep_provider_options": f'"gcache.size=32M;gmcast.listen_addr=tcp://{node.host}:4567"',
             "wsrep_cluster_name": "splitbrain",
-            "wsrep_cluster_address": f"gcomm://{','.join(each.host for each in nodes)}",
+            "wsrep_cluster_address": f"gcomm://{','.join(member.host for member in nodes)}",
             "wsrep_node_address": node.host,
             "wsrep_node_name": node.name,
             "wsrep_sst_method": "mariabackup",
@@ -103,10 +108,11 @@ class MariaDB(System):
         if self.settings["snapshot"] != "default":
             settings["innodb_snapshot_isolation"] = self.settings["snapshot"]
         lines = "\n".join(f"{name} = {value}" for name, value in settings.items())
-        (node.data / "my.cnf").write_text(f"[sst]\nsst-log-archive = 0\n[mysqld]\n{lines}\n")  # that would lie in /tmp
+        # The archive of state transfer logs is turned off, because it would be written to /tmp.
+        (node.data / "my.cnf").write_text(f"[sst]\nsst-log-archive = 0\n[mysqld]\n{lines}\n")
         (node.data / "users.sql").write_text(USERS)
         (node.data / "grastate.dat").write_text(STATE.format(uuid(0)))
-        members = "".join(f"member: {uuid(each.number)} 0\n" for each in nodes)
+        members = "".join(f"member: {uuid(member.number)} 0\n" for member in nodes)
         (node.data / "gvwstate.dat").write_text(VIEW.format(uuid(node.number), uuid(1), members))
         return ["sh", "-c", START]
 
@@ -115,22 +121,22 @@ class MariaDB(System):
 
     def begin(self, nodes: Sequence[Node]) -> None:
         """Waits until every node has joined, and creates the table."""
-        until = time.monotonic() + JOIN_SECONDS
+        deadline = time.monotonic() + JOIN_SECONDS
         while not all(self.has_joined(node, len(nodes)) for node in nodes):
-            if time.monotonic() > until:
+            if time.monotonic() > deadline:
                 raise TimeoutError(f"not all nodes have joined after {JOIN_SECONDS} s")
             time.sleep(0.2)
-        for node in nodes:  # each has applied this when it answers
+        for node in nodes:  # Running the statements on every node ensures that every node has applied them.
             with self.connect(node, ()) as client:
                 self.run(client, "create database if not exists test")
                 self.run(client, "create table if not exists test.kv (k varchar(100) primary key, v longtext)")
 
     def has_joined(self, node: Node, size: int) -> bool:
-        wanted = {"wsrep_cluster_size": str(size), "wsrep_ready": "ON"}
+        expected_status = {"wsrep_cluster_size": str(size), "wsrep_ready": "ON"}
         try:
             with self.connect(node, ()) as client, client.cursor() as cursor:
-                cursor.execute(f"show status where variable_name in {tuple(wanted)}")
-                return dict(cursor.fetchall()) == wanted
+                cursor.execute(f"show status where variable_name in {tuple(expected_status)}")
+                return dict(cursor.fetchall()) == expected_status
         except pymysql.Error:
             return False
 
@@ -143,8 +149,8 @@ class MariaDB(System):
             connect_timeout=node.seconds,
             read_timeout=node.seconds,
             write_timeout=node.seconds,
-            client_flag=CLIENT.FOUND_ROWS,  # a row counts as updated though it had that value before
-            ssl_disabled=True,  # else each connection first reads all certificates of this machine
+            client_flag=CLIENT.FOUND_ROWS,  # A row counts as updated even if it had the same value before.
+            ssl_disabled=True,  # With SSL, each new connection would first load all certificates of this machine.
         )
 
     def read(self, client: Connection[Any], key: str) -> str | None:
@@ -159,18 +165,18 @@ class MariaDB(System):
         return count == 1
 
     def append(self, client: Connection[Any], key: str, element: str) -> None:
-        """Lists are texts such as "1 2 "."""
-        longer = "insert into test.kv values (%s, %s) on duplicate key update v = concat(v, %s)"
-        self.run(client, longer, key, f"{element} ", f"{element} ")
+        """Appends to a list, which is stored as a string such as "1 2 "."""
+        statement = "insert into test.kv values (%s, %s) on duplicate key update v = concat(v, %s)"
+        self.run(client, statement, key, f"{element} ", f"{element} ")
 
     def elements(self, client: Connection[Any], key: str) -> list[str]:
         return (self.read(client, key) or "").split()
 
     def transact(self, client: Connection[Any], steps: Sequence[Any], lists: object) -> list[Any]:
         self.run(client, "begin")
-        done = self.one_by_one(client, steps, lists)
+        completed_steps = self.execute_steps(client, steps, lists)
         self.run(client, "commit")
-        return done
+        return completed_steps
 
     def run(self, client: Connection[Any], statement: str, *values: object) -> tuple[int, Any]:
         """Executes a statement, and returns the number of affected rows and the first row of the result."""
@@ -185,7 +191,9 @@ class MariaDB(System):
                     raise
                 if code in CONFLICTS:
                     raise RolledBack(error) from error
-                if code == ER.UNKNOWN_COM_ERROR:  # the node is outside of the primary component
+                if (
+                    code == ER.UNKNOWN_COM_ERROR
+                ):  # Galera reports this code if the node is outside the primary component.
                     raise NotDone(error) from error
                 raise
 

@@ -1,7 +1,10 @@
 # /// script
 # dependencies = ["nats-py>=2.9"]
 # ///
-"""NATS JetStream: a bucket of registers, and a stream of messages with lists. Each has three replicas, if there are as many nodes."""
+"""The adapters for NATS JetStream: registers in a key-value bucket, and lists in a stream.
+
+The bucket and the stream have three replicas, or one on each node if the cluster is smaller.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +25,7 @@ from nats.js.api import RawStreamMsg, StreamConfig
 from nats.js.errors import APIError, KeyWrongLastSequenceError, NotFoundError
 from nats.js.kv import KV_OP, KeyValue
 
-from splitbrain.harness.adapters.api import STALE_READS, Node, System, ask
+from splitbrain.harness.adapters.api import STALE_READS, Node, System, http_request
 from splitbrain.harness.adapters.store_program import resolve_program
 
 CONFIG = """\
@@ -35,16 +38,17 @@ jetstream {{ store_dir: "{node.data}", max_memory_store: 64M, max_file_store: 1G
 CLUSTER = 'cluster {{ name: splitbrain, listen: "{node.host}:6222", routes: [{routes}] }}'
 START_SECONDS = 90
 API_SECONDS = 5
-NO_MESSAGE_FOUND = 10037  # JetStream's error code; "stream not found" is 10059, and both have the status 404
+# JetStream uses the status 404 both for a missing message and for a missing stream (10059). Only the codes differ.
+NO_MESSAGE_FOUND = 10037
 ENCRYPTION_KEY = "a key for tests, not a secret"
 DEFAULTS: Mapping[str, Any] = {
     "program": "nats-server",
-    "sync_interval": "2m",  # or "always"
-    "cipher": ("none", "chachapoly", "aes"),  # encrypts the files of JetStream
-    "compression": ("none", "s2"),  # of a stream's files; NATS 2.9 ignores it
+    "sync_interval": "2m",  # With "always", JetStream syncs each write to disk.
+    "cipher": ("none", "chachapoly", "aes"),  # JetStream encrypts its files with this cipher.
+    "compression": ("none", "s2"),  # JetStream compresses a stream's files. NATS 2.9 ignores this setting.
 }
-FILLER = bytes(1_000_000)  # just below the largest message
-FILLER_COUNT = 9  # a stream's files hold up to 8 MB
+FILLER = bytes(1_000_000)  # A filler message is just below NATS's limit on the message size.
+FILLER_COUNT = 9  # This many filler messages overflow one file of a stream, which holds up to 8 MB.
 
 Successors = dict[int, Mapping[str, Any] | None]
 
@@ -112,7 +116,7 @@ async def retry_until(deadline: float, request: Callable[[], Awaitable[None]]) -
 
 
 class Connected(NamedTuple):
-    """A client of a bucket."""
+    """A client's connection together with its handle of the bucket."""
 
     connection: Client
     bucket: KeyValue
@@ -126,9 +130,9 @@ class Nats(System):
 
     port = 4222
     packages = ("nats-server",)
-    promises = STALE_READS
-    tempo = 4.0  # a new leader takes up to nine seconds
-    survives_power_cuts = False  # by default; docs.nats.io, "Syncing data to disk"
+    consistency_model = STALE_READS
+    time_scale = 4.0  # Electing a new leader takes up to nine seconds.
+    survives_power_cuts = False  # By default, NATS syncs only every two minutes: docs.nats.io, "Syncing data to disk".
     stream_name = "splitbrain"
     filler_subject = "splitbrain.filler"
     settings: Mapping[str, Any] = DEFAULTS
@@ -142,22 +146,23 @@ class Nats(System):
         if self.settings["sync_interval"] == "always":
             self.survives_power_cuts = True
         if self.settings.get("node_count") == 1:
-            self.tempo = 1.0  # a single node elects no leader
+            self.time_scale = 1.0  # A single node never has to elect a leader.
             # There is no other node to ask, and all clients share one process. On a busy machine, their reconnects
             # after short timeouts would leave no time for anything else.
-            self.patience = 3.0
+            self.client_timeout_seconds = 3.0
         return resolve_program(self.settings)
 
     def command(self, node: Node, nodes: Sequence[Node]) -> Sequence[object]:
-        routes = ", ".join(f'"nats://{each.host}:6222"' for each in nodes)
-        cluster = CLUSTER.format(node=node, routes=routes) if len(nodes) > 1 else ""  # one node elects no leader
+        routes = ", ".join(f'"nats://{member.host}:6222"' for member in nodes)
+        # A single node runs standalone, because as a cluster of one it would never elect a leader.
+        cluster = CLUSTER.format(node=node, routes=routes) if len(nodes) > 1 else ""
         interval = self.settings["sync_interval"]
-        more = []
-        if interval != "2m":  # NATS 2.9 has no such setting
-            more.append(f"sync_interval: {interval}")
+        options = []
+        if interval != "2m":  # The default is left out, because NATS 2.9 does not know this setting.
+            options.append(f"sync_interval: {interval}")
         if self.settings.get("cipher", "none") != "none":
-            more.append(f'cipher: {self.settings["cipher"]}, key: "{ENCRYPTION_KEY}"')
-        (node.data / "nats.conf").write_text(CONFIG.format(node=node, cluster=cluster, more=", ".join(more)))
+            options.append(f'cipher: {self.settings["cipher"]}, key: "{ENCRYPTION_KEY}"')
+        (node.data / "nats.conf").write_text(CONFIG.format(node=node, cluster=cluster, more=", ".join(options)))
         return [self.settings.get("program", "nats-server"), "-c", node.data / "nats.conf"]
 
     def version(self) -> Sequence[object]:
@@ -167,12 +172,12 @@ class Nats(System):
         asyncio.run(self.create_when_possible(nodes[0], min(3, len(nodes))))
 
     async def create_when_possible(self, node: Node, replicas: int) -> None:
-        """Nodes can create nothing before they have elected a leader for that."""
-        until = time.monotonic() + START_SECONDS
+        """Creates the bucket or stream. Retries until the nodes have elected the leader for JetStream's metadata."""
+        deadline = time.monotonic() + START_SECONDS
         async with await self.dial(node) as connection:
-            await retry_until(until, lambda: self.create(connection.jetstream(), replicas))
+            await retry_until(deadline, lambda: self.create(connection.jetstream(), replicas))
             if (compression := self.settings.get("compression", "none")) != "none":
-                await retry_until(until, lambda: self.configure_stream(connection, {"compression": compression}))
+                await retry_until(deadline, lambda: self.configure_stream(connection, {"compression": compression}))
 
     async def configure_stream(self, connection: Client, changes: Mapping[str, object]) -> None:
         config = (await call_api(connection, f"STREAM.INFO.{self.stream_name}"))["config"]
@@ -181,11 +186,11 @@ class Nats(System):
     async def create(self, stream: JetStreamContext, replicas: int) -> None:
         raise NotImplementedError
 
-    def leads(self, node: Node) -> bool:
-        """Whether it leads the only stream that there is."""
-        known = ask(node, "GET", "/jsz?streams=true", port=8222).json
+    def is_leader(self, node: Node) -> bool:
+        """Returns whether the node is the leader of the cluster's only stream."""
+        status = http_request(node, "GET", "/jsz?streams=true", port=8222).json
         streams = [
-            stream for account in known.get("account_details", ()) for stream in account.get("stream_detail", ())
+            stream for account in status.get("account_details", ()) for stream in account.get("stream_detail", ())
         ]
         return any("cluster" not in stream or stream["cluster"].get("leader") == node.name for stream in streams)
 
@@ -213,7 +218,7 @@ class Nats(System):
                     await chunk.respond(b"")
 
     async def purge(self, node: Node) -> None:
-        """Fills a file of the stream with messages that no client reads, and purges them. NATS then compacts the file."""
+        """Fills a file of the stream with filler messages and purges them, so that NATS compacts the file."""
         async with await self.dial(node) as connection:
             stream = connection.jetstream()
             await asyncio.gather(*(stream.publish(self.filler_subject, FILLER) for _ in range(FILLER_COUNT)))
@@ -228,7 +233,7 @@ class Nats(System):
 
 
 class NatsKv(Nats):
-    """A register is a key of the bucket, and `cas` an update that names the revision which it replaces."""
+    """Stores each register under a key of the bucket. `cas` is an update that names the revision that it replaces."""
 
     settings: Mapping[str, Any] = {**Nats.settings, "reads": ("leader", "any")}
     stream_name = "KV_splitbrain"
@@ -266,13 +271,13 @@ class NatsKv(Nats):
         """Sends the same request as `KeyValue.get`, which cannot tell a missing bucket from a missing key."""
         direct = self.settings["reads"] == "any"
         entry = await find_message(client.connection, self.stream_name, subject=f"$KV.splitbrain.{key}", direct=direct)
-        if entry and KV_OP in (entry.headers or {}):  # the marker that a deletion leaves
+        if entry and KV_OP in (entry.headers or {}):  # A message with this header is the tombstone of a deleted key.
             return None
         return entry
 
 
 class NatsStream(Nats):
-    """Each key is a subject, and each element a message."""
+    """Stores each list as a subject, and each element as a message."""
 
     @cached_property
     def last_starts(self) -> dict[str, list[int]]:
@@ -302,6 +307,7 @@ class NatsStream(Nats):
             elements.append(base64.b64decode(message["data"]).decode())
             starts.append(message["seq"] + 1)
             if starts[-1] not in successors:
-                self.last_starts[key] = list(starts)  # now, so that a read that times out still helps the next one
+                # The progress is saved before each request, so that a read that times out still speeds up the next one.
+                self.last_starts[key] = list(starts)
                 successors |= await find_next_messages(client, self.stream_name, subject, starts[-1:])
         return elements

@@ -1,6 +1,6 @@
-"""OVSDB in clustered mode, asked by JSON-RPC (RFC 7047): registers with compare-and-set, lists, sets and counters.
+"""The adapter for clustered OVSDB, over JSON-RPC (RFC 7047): registers with compare-and-set, lists, sets and counters.
 
-As OVN's clients do by default, each client uses the server that leads, and leaves it when it no longer does.
+Like OVN's clients by default, each client connects to the leader, and disconnects when that server loses leadership.
 """
 
 from __future__ import annotations
@@ -15,12 +15,12 @@ from typing import Any
 from splitbrain.harness.adapters.api import Node, NotDone, System
 
 RAFT_PORT = 6644
-TRIES = 100  # to append to a list that others change
+TRIES = 100  # An append makes at most this many attempts if other clients keep changing the list.
 COLUMNS = {"key": {"type": "string"}, "value": {"type": "string"}}
 SCHEMA = {"name": "Test", "version": "1.0.0", "tables": {"Pair": {"columns": COLUMNS, "isRoot": True}}}
 
 
-class Client:
+class OvsdbConnection:
     """A connection that carries one request at a time."""
 
     def __init__(self, node: Node) -> None:
@@ -29,9 +29,11 @@ class Client:
         self.close = self.socket.close
 
     def ask(self, database: str, *steps: object) -> list[Any]:
-        """What came of each step."""
+        """Runs the steps as one transaction, and returns the result of each step."""
         self.send(method="transact", params=[database, *steps], id=0)
-        while "method" in (message := self.receive()):  # the server asks whether this client is still there
+        while "method" in (
+            message := self.receive()
+        ):  # A request from the server is a keep-alive, which needs an echo.
             self.send(result=message["params"], error=None, id=message["id"])
         if message.get("error"):
             raise OSError(f"the server answered {json.dumps(message['error'])}")
@@ -41,25 +43,25 @@ class Client:
         self.socket.sendall(json.dumps(message).encode())
 
     def receive(self) -> dict[str, Any]:
-        """The next message: nothing stands between them."""
+        """Returns the next message. The protocol sends JSON objects without any delimiter."""
         while True:
             with suppress(ValueError):
                 message, end = json.JSONDecoder().raw_decode(self.text)
                 self.text = self.text[end:]
                 return dict(message)
-            more = self.socket.recv(65536)
-            if not more:
+            chunk = self.socket.recv(65536)
+            if not chunk:
                 raise ConnectionError("closed by the server")
-            self.text += more.decode()
+            self.text += chunk.decode()
 
     def change(self, *steps: object) -> None:
-        """All of these steps, or none."""
+        """Runs the steps atomically. Raises `NotDone` if the server rejects one of them."""
         for result in self.ask("Test", *steps):
             if result and "error" in result:
                 raise NotDone(result["error"], final=True)
 
     def says(self, what: str) -> bool:
-        """Whether the server is the "leader", or is "connected" to a majority, as far as it knows."""
+        """Returns a flag of the server's status: "leader", or "connected" to a majority."""
         rows = self.select("_Server", table="Database", where=[["name", "==", "Test"]], columns=[what])
         return any(row[what] for row in rows)
 
@@ -73,99 +75,117 @@ class Client:
 
 
 class Ovsdb(System):
-    """What its makers promise: transactions that write are linearizable, and those on the leader "always yield fresh results".
+    """OVSDB documents that updates are linearizable, and that reads at the leader "always yield fresh results".
 
     The source is ovsdb(7), "Understanding Cluster Consistency".
     """
 
     port = 6641
     packages = ("openvswitch-common",)
-    patience = 10.0  # to see what comes of a transaction that a server repeats by itself
+    client_timeout_seconds = 10.0  # Clients wait long enough to see the result of a transaction that a server retries.
 
     def command(self, node: Node, nodes: Sequence[Node]) -> Sequence[object]:
         (node.data / "schema").write_text(json.dumps(SCHEMA))
-        mine, first = (f"tcp:{each.host}:{RAFT_PORT}" for each in (node, nodes[0]))
-        make = f"create-cluster new schema {mine}" if node == nodes[0] else f"join-cluster new Test {mine} {first}"
-        set_up = f"rm -f new && ovsdb-tool {make} && mv new db"  # a kill must not leave half a database
-        serve = f'--remote=ptcp:{node.port}:{node.host} --unixctl="$PWD/ctl" -vsyslog:off'
-        return ["sh", "-c", f"[ -e db ] || {{ {set_up}; }}; exec ovsdb-server {serve} db"]
+        own_address, first_address = (f"tcp:{member.host}:{RAFT_PORT}" for member in (node, nodes[0]))
+        if node == nodes[0]:
+            tool_arguments = f"create-cluster new schema {own_address}"
+        else:
+            tool_arguments = f"join-cluster new Test {own_address} {first_address}"
+        # The database is created under another name and then renamed, so that a kill cannot leave half a database.
+        create_database = f"rm -f new && ovsdb-tool {tool_arguments} && mv new db"
+        options = f'--remote=ptcp:{node.port}:{node.host} --unixctl="$PWD/ctl" -vsyslog:off'
+        return ["sh", "-c", f"[ -e db ] || {{ {create_database}; }}; exec ovsdb-server {options} db"]
 
     def version(self) -> Sequence[object]:
         return ["ovsdb-server", "--version"]
 
     def begin(self, nodes: Sequence[Node]) -> None:
-        """Waits until all have joined."""
+        """Waits until all servers have joined the cluster."""
         while not all(self.has_joined(node) for node in nodes):
             time.sleep(0.1)
 
     def has_joined(self, node: Node) -> bool:
-        with suppress(OSError), closing(Client(node)) as client:  # when a server joins, it closes its connections
+        # A server closes its connections when it joins the cluster.
+        with suppress(OSError), closing(OvsdbConnection(node)) as client:
             return client.says("connected")
         return False
 
-    def leads(self, node: Node) -> bool:
-        with closing(Client(node)) as client:
+    def is_leader(self, node: Node) -> bool:
+        with closing(OvsdbConnection(node)) as client:
             return client.says("leader")
 
-    def connect(self, node: Node, nodes: Sequence[Node]) -> Client:
-        client = Client(node)
+    def connect(self, node: Node, nodes: Sequence[Node]) -> OvsdbConnection:
+        client = OvsdbConnection(node)
         if not client.says("leader"):
             client.close()
             raise NotDone("not the leader")
         return client
 
-    def read(self, client: Client, key: str) -> str | None:
+    def read(self, client: OvsdbConnection, key: str) -> str | None:
         return next(iter(self.members(client, key)), None)
 
-    def write(self, client: Client, key: str, value: str) -> None:
-        client.change({"op": "delete", **of(key)}, pair(key, value))
+    def write(self, client: OvsdbConnection, key: str, value: str) -> None:
+        client.change({"op": "delete", **rows_with_key(key)}, insert_step(key, value))
 
-    def delete(self, client: Client, key: str) -> None:
-        client.change({"op": "delete", **of(key)})
+    def delete(self, client: OvsdbConnection, key: str) -> None:
+        client.change({"op": "delete", **rows_with_key(key)})
 
-    def cas(self, client: Client, key: str, expected: str | None, value: str) -> bool:
+    def cas(self, client: OvsdbConnection, key: str, expected: str | None, value: str) -> bool:
         rows = [] if expected is None else [{"value": expected}]
-        same = {"op": "wait", "timeout": 0, **of(key), "columns": ["value"], "until": "==", "rows": rows}
+        precondition = {
+            "op": "wait",
+            "timeout": 0,
+            **rows_with_key(key),
+            "columns": ["value"],
+            "until": "==",
+            "rows": rows,
+        }
         try:
-            client.change(same, {"op": "delete", **of(key)}, pair(key, value))
+            client.change(precondition, {"op": "delete", **rows_with_key(key)}, insert_step(key, value))
         except NotDone:
             return False
         return True
 
-    def append(self, client: Client, key: str, element: str) -> None:
-        """Reads the list, a text, and writes the longer one, unless somebody else has written it meanwhile."""
+    def append(self, client: OvsdbConnection, key: str, element: str) -> None:
+        """Reads the list and writes it back with the new element. Starts over if another client changed it meanwhile."""
         for _ in range(TRIES):
-            held = self.read(client, key)
-            if self.cas(client, key, held, f"{held} {element}" if held else element):
+            old_list = self.read(client, key)
+            if self.cas(client, key, old_list, f"{old_list} {element}" if old_list else element):
                 return
-        raise NotDone("others were quicker each time", final=True)
+        raise NotDone("too many conflicting updates", final=True)
 
-    def elements(self, client: Client, key: str) -> list[str]:
+    def elements(self, client: OvsdbConnection, key: str) -> list[str]:
         return (self.read(client, key) or "").split()
 
-    def add(self, client: Client, key: str, element: str) -> None:
-        client.change(pair(key, element))
+    def add(self, client: OvsdbConnection, key: str, element: str) -> None:
+        client.change(insert_step(key, element))
 
-    def members(self, client: Client, key: str) -> list[str]:
-        """What the leader has. A server that has been replaced meanwhile may have answered from an older state."""
-        columns = ["value", "_uuid"]  # without its own name, a row that equals another one would be left out
-        rows = client.select("Test", **of(key), columns=columns)
+    def members(self, client: OvsdbConnection, key: str) -> list[str]:
+        """Returns the values of a key. Checks the leadership afterwards, since a deposed leader may have stale rows."""
+        columns = ["value", "_uuid"]  # Without `_uuid`, the server would merge rows that have the same value.
+        rows = client.select("Test", **rows_with_key(key), columns=columns)
         if not client.says("leader"):
             raise NotDone("no longer the leader")
         return [row["value"] for row in rows]
 
-    def increase(self, client: Client, key: str, amount: str) -> None:
+    def increase(self, client: OvsdbConnection, key: str, amount: str) -> None:
         self.add(client, key, amount)
 
-    def total(self, client: Client, key: str) -> int:
+    def total(self, client: OvsdbConnection, key: str) -> int:
         return sum(map(int, self.members(client, key)))
 
 
-def of(key: str) -> dict[str, object]:
-    """The rows of a key."""
+def rows_with_key(key: str) -> dict[str, object]:
+    """Returns the fields of a step that select all rows of a key."""
     return {"table": "Pair", "where": [["key", "==", key]]}
 
 
-def pair(key: str, value: str) -> dict[str, object]:
-    """Adds a row."""
+def insert_step(key: str, value: str) -> dict[str, object]:
+    """Returns a step that inserts a row."""
     return {"op": "insert", "table": "Pair", "row": {"key": key, "value": value}}
+
+
+# Subclasses that were written for earlier releases may import these names.
+Client = OvsdbConnection
+of = rows_with_key
+pair = insert_step

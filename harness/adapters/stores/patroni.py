@@ -1,9 +1,10 @@
 # /// script
 # dependencies = ["psycopg[binary]>=3.1"]
 # ///
-"""PostgreSQL with Patroni, and an etcd beside each node: registers with compare-and-set, lists and transactions. Clients ask the primary.
+"""The adapter for PostgreSQL with Patroni: registers with compare-and-set, lists and transactions.
 
-`--build PROGRAM` names another Patroni than that in PATH.
+Each node also runs an etcd member. Clients connect to the primary. `--build PROGRAM` names a Patroni other than the one
+in PATH.
 """
 
 from __future__ import annotations
@@ -18,13 +19,16 @@ from typing import Any
 import psycopg
 from psycopg import Connection, IsolationLevel, errors
 
-from splitbrain.harness.adapters.api import Node, NotDone, RolledBack, System, ask
+from splitbrain.harness.adapters.api import Node, NotDone, RolledBack, System, http_request
 from splitbrain.harness.adapters.stores.etcd import Etcd
 
 REST_PORT = 8008
 # Debian leaves PostgreSQL's programs out of PATH.
 START = "PATH=$(ls -d /usr/lib/postgresql/*/bin | tail -n 1):$PATH; {etcd} & exec {patroni} patroni.yml"
-LONGER = "insert into lists values (%s, array[%s]) on conflict (key) do update set elements = lists.elements || excluded.elements"
+APPEND_STATEMENT = (
+    "insert into lists values (%s, array[%s])"
+    " on conflict (key) do update set elements = lists.elements || excluded.elements"
+)
 
 
 class Patroni(System):
@@ -38,30 +42,30 @@ class Patroni(System):
 
     port = 5432
     packages = ("postgresql", "patroni", "etcd-server")
-    run_as = "nobody"  # whom images with these packages have, too
+    run_as = "nobody"  # PostgreSQL refuses to run as root, and every image has the user `nobody`.
     environment = Etcd.environment
-    promises = "strong snapshot isolation"
-    tempo = 12.0  # a silent primary is replaced after `ttl`
+    consistency_model = "strong snapshot isolation"
+    time_scale = 12.0  # Patroni replaces a silent primary only after `ttl` seconds.
     settings: Mapping[str, Any] = {
-        "synchronous": ("on", "off", "strict"),  # Patroni's own default is off
-        "ttl": 20,  # the least that Patroni allows, in seconds
+        "synchronous": ("on", "off", "strict"),  # Patroni's own default is asynchronous replication.
+        "ttl": 20,  # Patroni allows no leader lease shorter than 20 seconds.
         "loop_wait": 2,
         "retry_timeout": 5,
     }
 
     def command(self, node: Node, nodes: Sequence[Node]) -> Sequence[object]:
-        times = {name: int(self.settings[name]) for name in ("ttl", "loop_wait", "retry_timeout")}
+        timing = {name: int(self.settings[name]) for name in ("ttl", "loop_wait", "retry_timeout")}
         mode, user = self.settings["synchronous"], {"username": "postgres"}
         durability = {"synchronous_mode": mode != "off", "synchronous_mode_strict": mode == "strict"}
-        shared = {"use_pg_rewind": True, "parameters": {"max_connections": 200}}
-        rest = f"{node.host}:{REST_PORT}"
+        postgresql_settings = {"use_pg_rewind": True, "parameters": {"max_connections": 200}}
+        rest_address = f"{node.host}:{REST_PORT}"
         settings = {
             "scope": "store",
             "name": node.name,
-            "restapi": {"listen": rest, "connect_address": rest},
-            "etcd3": {"hosts": [f"{each.host}:{Etcd.port}" for each in nodes]},
+            "restapi": {"listen": rest_address, "connect_address": rest_address},
+            "etcd3": {"hosts": [f"{member.host}:{Etcd.port}" for member in nodes]},
             "bootstrap": {
-                "dcs": {**times, **durability, "postgresql": shared},
+                "dcs": {**timing, **durability, "postgresql": postgresql_settings},
                 "initdb": [{"locale": "C"}, {"encoding": "UTF8"}],
             },
             "postgresql": {
@@ -74,18 +78,18 @@ class Patroni(System):
                 "parameters": {"unix_socket_directories": ".."},
             },
         }
-        (node.data / "patroni.yml").write_text(json.dumps(settings))  # which is YAML, too
+        (node.data / "patroni.yml").write_text(json.dumps(settings))  # JSON is valid YAML.
         etcd = shlex.join(map(str, Etcd().command(replace(node, port=Etcd.port), nodes)))
         return ["sh", "-c", START.format(etcd=etcd, patroni=shlex.quote(self.build or "patroni"))]
 
     def version(self) -> Sequence[object]:
         return [self.build or "patroni", "--version"]
 
-    def leads(self, node: Node) -> int:
-        status = ask(node, "GET", "/patroni", port=REST_PORT).json
+    def is_leader(self, node: Node) -> int:
+        status = http_request(node, "GET", "/patroni", port=REST_PORT).json
         if status.get("role") not in {"master", "primary"}:
             return 0
-        return int(status.get("timeline") or 0)  # a primary whose PostgreSQL is not running reports no timeline
+        return int(status.get("timeline") or 0)  # A primary whose PostgreSQL is not running reports no timeline.
 
     def begin(self, nodes: Sequence[Node]) -> None:
         """Creates the tables, and waits until all replicas follow."""
@@ -99,45 +103,49 @@ class Patroni(System):
     def connect(self, node: Node, nodes: Sequence[Node]) -> Connection[Any]:
         """Connects to the primary: the first node that accepts writes, starting with `node`."""
         candidates = [node, *(other for other in nodes if other.address != node.address)]
-        where = {
+        parameters = {
             "host": ",".join(candidate.host for candidate in candidates),
             "port": ",".join(str(candidate.port) for candidate in candidates),
             "user": "postgres",
             "connect_timeout": 2,
         }
-        client = psycopg.connect(**where, target_session_attrs="read-write", autocommit=True)
-        client.isolation_level = IsolationLevel.REPEATABLE_READ  # of transactions with several statements
+        client = psycopg.connect(**parameters, target_session_attrs="read-write", autocommit=True)
+        client.isolation_level = IsolationLevel.REPEATABLE_READ  # The level applies only to explicit transactions.
         return client
 
     def read(self, client: Connection[Any], key: str) -> str | None:
-        found = client.execute("select value from registers where key = %s", [key]).fetchone()
-        return found[0] if found else None
+        row = client.execute("select value from registers where key = %s", [key]).fetchone()
+        return row[0] if row else None
 
     def write(self, client: Connection[Any], key: str, value: str) -> None:
-        written = "insert into registers values (%s, %s) on conflict (key) do update set value = excluded.value"
-        self.update(client, written, key, value)
+        statement = "insert into registers values (%s, %s) on conflict (key) do update set value = excluded.value"
+        self.update(client, statement, key, value)
 
     def cas(self, client: Connection[Any], key: str, expected: str, value: str) -> bool:
-        swapped = "update registers set value = %s where key = %s and value = %s"
-        return self.update(client, swapped, value, key, expected) == 1
+        statement = "update registers set value = %s where key = %s and value = %s"
+        return self.update(client, statement, value, key, expected) == 1
 
     def append(self, client: Connection[Any], key: str, element: str) -> None:
-        self.update(client, LONGER, key, element)
+        self.update(client, APPEND_STATEMENT, key, element)
 
     def elements(self, client: Connection[Any], key: str) -> list[str]:
-        found = client.execute("select elements from lists where key = %s", [key]).fetchone()
-        return found[0] if found else []
+        row = client.execute("select elements from lists where key = %s", [key]).fetchone()
+        return row[0] if row else []
 
     def transact(self, client: Connection[Any], steps: Sequence[Any], lists: object) -> list[Any]:
         try:
             with client.transaction():
-                return self.one_by_one(client, steps, lists)
+                return self.execute_steps(client, steps, lists)
         except (errors.SerializationFailure, errors.DeadlockDetected) as error:
             raise RolledBack(error) from error
 
     def update(self, client: Connection[Any], statement: str, *values: str) -> int:
-        """How many rows it has changed."""
+        """Executes an update, and returns the number of changed rows."""
         try:
             return int(client.execute(statement, values).rowcount)
-        except errors.ReadOnlySqlTransaction as error:  # it was the primary when the client connected
+        except errors.ReadOnlySqlTransaction as error:  # The server has been demoted since the client connected.
             raise NotDone(error) from error
+
+
+# Subclasses that were written for earlier releases may import this name.
+LONGER = APPEND_STATEMENT

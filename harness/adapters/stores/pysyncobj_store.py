@@ -1,7 +1,7 @@
 # /// script
 # dependencies = ["pysyncobj>=0.3.17"]
 # ///
-"""PySyncObj, a library that replicates objects of Python programs by Raft: the adapter, and a small store made with it.
+"""The adapter for PySyncObj, a Raft library that replicates Python objects, and a small store that is built on it.
 
 `pysyncobj_store.py FOLDER HOST OTHER_HOSTS... [--snapshot-entries N]` runs a node.
 """
@@ -18,21 +18,24 @@ from typing import Any
 
 from pysyncobj import SyncObj, SyncObjConf, SyncObjConsumer, SyncObjException, replicated
 
-from splitbrain.harness.adapters.api import Node, System, ask
+from splitbrain.harness.adapters.api import Node, System, http_request
 
 CLIENT_PORT, PEER_PORT = 8000, 4321
 COMMIT_SECONDS = 5.0
-SNAPSHOT_ENTRIES = 5000  # the library's default
+SNAPSHOT_ENTRIES = 5000  # By default, PySyncObj takes a snapshot after this many log entries.
 
 
 class PySyncObj(System):
-    """Reads look at the object beside the client, as in the library's examples; they are judged as if they were always current."""
+    """Reads use the node's local object, as in the library's examples. They are still checked for linearizability."""
 
     port = CLIENT_PORT
-    tempo = 2.0  # elections take more than a second
-    survives_power_cuts = False  # the library syncs neither its journal nor its snapshots
-    environment: Mapping[str, str] = {"PYTHONPATH": os.pathsep.join(sys.path)}  # nodes need the libraries, too
-    settings: Mapping[str, Any] = {"snapshot_entries": SNAPSHOT_ENTRIES}  # logCompactionMinEntries
+    time_scale = 2.0  # An election takes more than a second.
+    survives_power_cuts = False  # PySyncObj syncs neither its journal nor its snapshots.
+    # The nodes run this same file, so they need the adapter's libraries too.
+    environment: Mapping[str, str] = {"PYTHONPATH": os.pathsep.join(sys.path)}
+    settings: Mapping[str, Any] = {
+        "snapshot_entries": SNAPSHOT_ENTRIES
+    }  # PySyncObj calls this logCompactionMinEntries.
     varied: Mapping[str, Sequence[Any]] = {"snapshot_entries": (10, 50, 200, SNAPSHOT_ENTRIES)}
     maintenance: Sequence[str] = ("compact",)
     reads = "GET"
@@ -45,8 +48,8 @@ class PySyncObj(System):
     def version(self) -> Sequence[object]:
         return [sys.executable, "-c", "from pysyncobj.version import VERSION; print('PySyncObj', VERSION)"]
 
-    def leads(self, node: Node) -> int:
-        return int(ask(node, "GET", "/leads").json)
+    def is_leader(self, node: Node) -> int:
+        return int(http_request(node, "GET", "/leads").json)
 
     def read(self, node: Node, key: str) -> Any:
         return self.call(node, self.reads, "read", key)
@@ -73,14 +76,14 @@ class PySyncObj(System):
         self.call(node, "GET", "compact")
 
     def call(self, node: Node, method: str, *words: str) -> Any:
-        answer = ask(node, method, "/" + "/".join(words))
-        if answer.status != 200:
-            raise OSError(answer.json)
-        return answer.json
+        response = http_request(node, method, "/" + "/".join(words))
+        if response.status != 200:
+            raise OSError(response.json)
+        return response.json
 
 
 class PySyncObjLogged(PySyncObj):
-    """Reads go through the log, as updates do, so all of it is linearizable."""
+    """Reads go through the Raft log like updates, so all operations are linearizable."""
 
     reads = "POST"
 
@@ -126,46 +129,46 @@ def start_replication(store: Store, folder: str, host: str, others: Sequence[str
         journalFile=f"{folder}/journal",
         fullDumpFile=f"{folder}/dump",
         logCompactionMinEntries=snapshot_entries,
-        connectionRetryTime=1.0,  # the default of five seconds is longer than most faults last
+        connectionRetryTime=1.0,  # The default of five seconds is longer than most faults last.
     )
     peers = [f"{other}:{PEER_PORT}" for other in others]
     return SyncObj(f"{host}:{PEER_PORT}", peers, settings, consumers=[store])
 
 
 def serve(store: Store, raft: SyncObj, host: str) -> None:
-    """Answers clients: GET looks at the object here, POST calls a method at all nodes."""
+    """Serves clients over HTTP. GET reads the local object, and POST calls a replicated method."""
 
     class Gateway(BaseHTTPRequestHandler):
         protocol_version = "HTTP/1.1"
 
         def do_GET(self) -> None:
-            name, *words = self.path[1:].split("/")
+            name, *arguments = self.path[1:].split("/")
             if name == "leads":
                 status = raft.getStatus()
-                self.answer(200, status["raft_term"] if status["leader"] == status["self"] else 0)
+                self.send_json(200, status["raft_term"] if status["leader"] == status["self"] else 0)
             elif name == "state":
-                self.answer(200, store.values.copy())
+                self.send_json(200, store.values.copy())
             elif name == "compact":
-                self.answer(200, raft.forceLogCompaction())
+                self.send_json(200, raft.forceLogCompaction())
             else:
-                self.answer(200, store.values.get(words[0]))
+                self.send_json(200, store.values.get(arguments[0]))
 
         def do_POST(self) -> None:
-            name, *words = self.path[1:].split("/")
+            name, *arguments = self.path[1:].split("/")
             try:
-                self.answer(200, getattr(store, name)(*words, sync=True, timeout=COMMIT_SECONDS))
+                self.send_json(200, getattr(store, name)(*arguments, sync=True, timeout=COMMIT_SECONDS))
             except SyncObjException as error:
-                self.answer(503, f"error {error.errorCode}")
+                self.send_json(503, f"error {error.errorCode}")
 
-        def answer(self, status: int, told: object) -> None:
-            content = json.dumps(told).encode()
+        def send_json(self, status: int, body: object) -> None:
+            content = json.dumps(body).encode()
             self.send_response(status)
             self.send_header("Content-Length", str(len(content)))
             self.end_headers()
             self.wfile.write(content)
 
         def log_message(self, *_: object) -> None:
-            """Requests are no news."""
+            """Turns off the access log."""
 
     ThreadingHTTPServer((host, CLIENT_PORT), Gateway).serve_forever()
 

@@ -1,9 +1,9 @@
 # /// script
 # dependencies = ["aiormq>=7"]
 # ///
-"""RabbitMQ: each key is a quorum queue, with publisher confirms and manual acknowledgements.
+"""The adapter for RabbitMQ: each key is a quorum queue, with publisher confirms and manual acknowledgements.
 
-The adapter starts the `rabbitmq-server` in PATH. Another version than Debian's needs its Erlang in PATH as well.
+The adapter starts the `rabbitmq-server` in PATH. A version other than Debian's needs its Erlang in PATH as well.
 """
 
 from __future__ import annotations
@@ -13,16 +13,16 @@ from typing import Any
 
 from aiormq import Channel, connect
 
-from splitbrain.harness.adapters.api import Doubt, Node, System
+from splitbrain.harness.adapters.api import Node, OutcomeUnknown, System
 
-HEARTBEAT_SECONDS = 5  # the lowest value that RabbitMQ recommends
+HEARTBEAT_SECONDS = 5  # RabbitMQ recommends no shorter heartbeat interval.
 
 # RabbitMQ 4 drops a message after 20 deliveries by default, which would look like a loss. It accepts -1 for
 # "unlimited", but 3.x rejects negative limits.
 QUEUE_ARGUMENTS = {"x-queue-type": "quorum", "x-delivery-limit": 2**31 - 1}
 
-# Shell code, because in a container only the node sees the installation. Debian's command in /usr/sbin is a wrapper
-# that switches to the user rabbitmq and drops the environment, so it is bypassed.
+# A shell script finds the server, because in a container only the node sees the installation. The script bypasses
+# Debian's wrapper in /usr/sbin, which switches to the user rabbitmq and drops the environment.
 FIND_SERVER = """
 server=$(command -v "rabbitmq-server")
 case $server in
@@ -44,7 +44,7 @@ class RabbitMQ(System):
 
     port = 5672
     packages = ("rabbitmq-server",)
-    tempo = 6.0
+    time_scale = 6.0
     settings: Mapping[str, Any] = {
         # RabbitMQ's own default is ignore. Its production checklist recommends pause_minority.
         "partition_handling": ("pause_minority", "ignore", "autoheal"),
@@ -54,7 +54,7 @@ class RabbitMQ(System):
         return {
             "HOME": str(node.data),
             "RABBITMQ_ERLANG_COOKIE": "splitbrain",
-            "RABBITMQ_NODENAME": name(node),
+            "RABBITMQ_NODENAME": erlang_node_name(node),
             "RABBITMQ_USE_LONGNAME": "true",
             "RABBITMQ_NODE_IP_ADDRESS": node.host,
             "RABBITMQ_CONFIG_FILE": f"{node.data}/rabbitmq.conf",
@@ -63,7 +63,7 @@ class RabbitMQ(System):
             "RABBITMQ_LOG_BASE": str(node.data),
             "RABBITMQ_LOGS": "-",
             "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS": "+S 1:1 +sbwt none",
-            "RUNNING_UNDER_SYSTEMD": "true",  # else the script starts the server, and waits for it
+            "RUNNING_UNDER_SYSTEMD": "true",  # With this variable, the start script execs the server instead of forking it.
         }
 
     def command(self, node: Node, nodes: Sequence[Node]) -> Sequence[object]:
@@ -72,7 +72,9 @@ class RabbitMQ(System):
             f"cluster_partition_handling = {self.settings.get('partition_handling', 'pause_minority')}",
             "cluster_formation.peer_discovery_backend = classic_config",
         ]
-        settings += [f"cluster_formation.classic_config.nodes.{each.number} = {name(each)}" for each in nodes]
+        settings += [
+            f"cluster_formation.classic_config.nodes.{member.number} = {erlang_node_name(member)}" for member in nodes
+        ]
         (node.data / "rabbitmq.conf").write_text("\n".join([*settings, ""]))
         return ["sh", "-c", FIND_SERVER + 'exec "$server"']
 
@@ -88,24 +90,28 @@ class RabbitMQ(System):
         await client.connection.close()
 
     async def enqueue(self, client: Channel, key: str, element: str) -> None:
-        """Returns when a majority has the element."""
+        """Publishes the element, and returns once a majority of the queue's nodes has confirmed it."""
         await self.declare(client, key)
         await client.basic_publish(element.encode(), routing_key=key, mandatory=True)
 
     async def receive(self, client: Channel, key: str) -> tuple[bytes, Callable[[], Awaitable[None]]] | None:
         await self.declare(client, key)
-        found = await client.basic_get(key)
+        message = await client.basic_get(key)
 
         async def acknowledge() -> None:
-            await client.basic_ack(found.delivery_tag)
-            raise Doubt("RabbitMQ does not confirm acknowledgements")
+            await client.basic_ack(message.delivery_tag)
+            raise OutcomeUnknown("RabbitMQ does not confirm acknowledgements")
 
-        return (found.body, acknowledge) if found.delivery_tag else None
+        return (message.body, acknowledge) if message.delivery_tag else None
 
     async def declare(self, client: Channel, key: str) -> None:
-        """Makes the queue, if there is none."""
+        """Creates the queue unless it exists."""
         await client.queue_declare(key, durable=True, arguments=QUEUE_ARGUMENTS)
 
 
-def name(node: Node) -> str:
+def erlang_node_name(node: Node) -> str:
     return f"{node.name}@{node.host}"
+
+
+# Subclasses that were written for earlier releases may import this name.
+name = erlang_node_name

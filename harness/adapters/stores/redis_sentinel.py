@@ -1,9 +1,9 @@
 # /// script
 # dependencies = ["redis>=5"]
 # ///
-"""Redis with a sentinel beside each node: registers with compare-and-set, and lists.
+"""The adapter for Redis with a sentinel on each node: registers with compare-and-set, and lists.
 
-Clients ask the sentinel beside them who is the primary, and read and write there.
+Each client gets the primary's address from the sentinel on its home node, and reads and writes at the primary.
 """
 
 from __future__ import annotations
@@ -18,24 +18,29 @@ from redis.retry import Retry
 from splitbrain.harness.adapters.api import Node, NotDone, System
 
 SENTINEL_PORT = 26379
-PATIENCE = 0.5  # seconds for an answer
-SWAP = "if redis.call('GET', KEYS[1]) ~= ARGV[1] then return 0 end redis.call('SET', KEYS[1], ARGV[2]) return 1"
+SOCKET_TIMEOUT_SECONDS = 0.5
+CAS_SCRIPT = "if redis.call('GET', KEYS[1]) ~= ARGV[1] then return 0 end redis.call('SET', KEYS[1], ARGV[2]) return 1"
 
 
 def dial(host: str, port: int) -> redis.Redis:
-    """A connection that repeats nothing: by default this library sends a command again after an error."""
-    once = Retry(NoBackoff(), 0)
+    """Returns a client without retries. By default, redis-py sends a command again after an error."""
+    no_retries = Retry(NoBackoff(), 0)
     return redis.Redis(
-        host, port, socket_timeout=PATIENCE, socket_connect_timeout=PATIENCE, retry=once, decode_responses=True
+        host,
+        port,
+        socket_timeout=SOCKET_TIMEOUT_SECONDS,
+        socket_connect_timeout=SOCKET_TIMEOUT_SECONDS,
+        retry=no_retries,
+        decode_responses=True,
     )
 
 
 class RedisSentinel(System):
-    """Redis replicates what it has acknowledged already, so it promises no more than to try; it is judged as one store all the same."""
+    """Redis acknowledges a write before it replicates it, so it may lose writes. It is checked for linearizability."""
 
     port = 6379
     packages = ("redis-server", "redis-sentinel")
-    tempo = 2.5  # a failover takes three seconds
+    time_scale = 2.5  # A failover takes three seconds.
     server_settings: Sequence[str] = ("appendonly yes",)
     maintenance: Sequence[str] = ("rewrite_log", "save_snapshot")
 
@@ -45,33 +50,33 @@ class RedisSentinel(System):
         if node != first:
             settings.append(f"replicaof {first.host} {self.port}")
         (node.data / "redis.conf").write_text("\n".join([*settings, ""]))
-        watching = [
+        sentinel_settings = [
             f"bind {node.host}",
             f"port {SENTINEL_PORT}",
             "protected-mode no",
             f"sentinel monitor store {first.host} {self.port} {len(nodes) // 2 + 1}",
             "sentinel down-after-milliseconds store 1000",
             "sentinel failover-timeout store 3000",
-            # It would find them by itself, after ten seconds.
-            *[f"sentinel known-replica store {each.host} {self.port}" for each in nodes[1:]],
+            # Without this list, a sentinel would discover the replicas only after ten seconds.
+            *[f"sentinel known-replica store {member.host} {self.port}" for member in nodes[1:]],
         ]
-        (node.data / "sentinel.conf").write_text("\n".join([*watching, ""]))
+        (node.data / "sentinel.conf").write_text("\n".join([*sentinel_settings, ""]))
         return ["sh", "-c", "redis-sentinel sentinel.conf & exec redis-server redis.conf"]
 
     def version(self) -> Sequence[object]:
         return ["redis-server", "--version"]
 
     def begin(self, nodes: Sequence[Node]) -> None:
-        """Waits until the replicas have what the primary has, and the sentinels know of each other: no failover works before."""
-        others = len(nodes) - 1
+        """Waits until a failover can work: the replicas have caught up, and the sentinels know each other."""
+        peer_count = len(nodes) - 1
         primary = self.connect(nodes[0], nodes)
-        while primary.wait(others, 100) < others:
+        while primary.wait(peer_count, 100) < peer_count:
             pass
         for node in nodes:
-            while dial(node.host, SENTINEL_PORT).sentinel_master("store")["num-other-sentinels"] < others:
+            while dial(node.host, SENTINEL_PORT).sentinel_master("store")["num-other-sentinels"] < peer_count:
                 time.sleep(0.1)
 
-    def leads(self, node: Node) -> bool:
+    def is_leader(self, node: Node) -> bool:
         return bool(dial(node.host, node.port).execute_command("ROLE")[0] == "master")
 
     def connect(self, node: Node, nodes: Sequence[Node]) -> redis.Redis:
@@ -90,7 +95,7 @@ class RedisSentinel(System):
         self.update(client, "DEL", key)
 
     def cas(self, client: redis.Redis, key: str, expected: str, value: str) -> bool:
-        return self.update(client, "EVAL", SWAP, 1, key, expected, value) == 1
+        return self.update(client, "EVAL", CAS_SCRIPT, 1, key, expected, value) == 1
 
     def append(self, client: redis.Redis, key: str, element: str) -> None:
         self.update(client, "RPUSH", key, element)
@@ -107,7 +112,7 @@ class RedisSentinel(System):
             server.bgsave(schedule=True)
 
     def update(self, client: redis.Redis, *command: object) -> object:
-        """What Redis answers; if that is an error (a replica takes no updates), it has changed nothing."""
+        """Executes an update and returns the reply. An error reply, as from a replica, means that nothing changed."""
         try:
             return client.execute_command(*command)
         except redis.ResponseError as error:
@@ -115,6 +120,11 @@ class RedisSentinel(System):
 
 
 class RedisMinReplicas(RedisSentinel):
-    """With the usual advice against lost updates: a primary whose replicas have been silent for a second takes no more of them."""
+    """Redis with the usual advice against lost writes: a primary refuses writes after a second without replicas."""
 
     server_settings = (*RedisSentinel.server_settings, "min-replicas-to-write 1", "min-replicas-max-lag 1")
+
+
+# Subclasses that were written for earlier releases may import these names.
+PATIENCE = SOCKET_TIMEOUT_SECONDS
+SWAP = CAS_SCRIPT

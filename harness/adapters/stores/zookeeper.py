@@ -1,9 +1,9 @@
 # /// script
 # dependencies = ["kazoo>=2.10"]
 # ///
-"""ZooKeeper, asked through kazoo: registers with compare-and-set, and lists as numbered children.
+"""The adapter for ZooKeeper, through kazoo: registers with compare-and-set, and lists as sequential child znodes.
 
-Updates go through the leader, and any server answers reads from what it has.
+Updates go through the leader, and every server serves reads from its local state.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ JARS = f"/usr/share/java/zookeeper.jar:{LOGGER_JAR}"
 FLAGS = (
     "-Xmx128m",
     "-Dorg.slf4j.simpleLogger.showDateTime=true",
-    # Faults restart servers all the time, and these make a start cheaper.
+    # Faults restart servers all the time, and the following flags make the JVM start faster.
     "-XX:TieredStopAtLevel=1",
     "-XX:+UseSerialGC",
     "-XX:-UsePerfData",
@@ -36,13 +36,16 @@ FLAGS = (
 )
 SESSION_SECONDS = 4.0
 PROBE_INTERVAL_SECONDS = 0.1
-PROBE_LOCKS: defaultdict[str, threading.Lock] = defaultdict(threading.Lock)  # by the server's address
-DELETIONS = "/deletions"  # has a child for each register, whose version counts the deletions of that register
+PROBE_LOCKS: defaultdict[str, threading.Lock] = defaultdict(threading.Lock)  # Each server's address has one lock.
+# This znode has a child for each register. The child's version counts how often the register has been deleted.
+DELETIONS = "/deletions"
 DEFAULTS: Mapping[str, Any] = {
-    "home": "",  # the folder of an unpacked release or Debian package; "": the installed one
-    "snap_count": 100_000,  # a server takes a snapshot and starts a new log after half to all of so many transactions
-    "prealloc_kb": 65_536,  # a log grows in steps of this size
-    "snapshot_size_factor": 0.33,  # a follower gets a snapshot if the log that it lacks is larger; -1: always
+    "home": "",  # This is the folder of an unpacked release or Debian package. "" selects the installed ZooKeeper.
+    # A server takes a snapshot and starts a new log after between half and all of this number of transactions.
+    "snap_count": 100_000,
+    "prealloc_kb": 65_536,  # A transaction log grows in steps of this size.
+    # A follower gets a snapshot if the log that it lacks is larger than this share of a snapshot. -1 always sends one.
+    "snapshot_size_factor": 0.33,
     "snapshot_compression": ("none", "gz"),
     # Above 0, a server also removes all but three snapshots, and their logs, when it starts. Chaos leaves this off:
     # ZooKeeper does not sync its periodic snapshots, so with a small `snap_count` a power cut can take all three.
@@ -59,7 +62,7 @@ CONFIG_KEYS = {
 
 def class_path_of(home: Path) -> str:
     """Returns the class path of an unpacked release. Raises `UsageError` if the folder holds none."""
-    if any(home.glob("lib/zookeeper-*.jar")):  # Apache's binary release
+    if any(home.glob("lib/zookeeper-*.jar")):  # Apache's binary release has this layout.
         return f"{home}/lib/*"
     for folder in (home / "usr/share/java", home):
         if (folder / "zookeeper.jar").is_file():
@@ -109,9 +112,9 @@ def count_deletions(client: KazooClient, key: str) -> int:
 
 
 class ZooKeeperClient(KazooClient):  # type: ignore[misc]
-    """A client that has seen what any client beside the same server has seen: servers that lack some of it refuse its session.
+    """A client that shares its highest zxid with all clients of this process. Servers behind that zxid refuse it.
 
-    kazoo keeps to that when it reconnects by itself, but after a failure the harness makes a new client.
+    kazoo keeps the zxid when it reconnects by itself, but the harness creates a new client after each failure.
     """
 
     newest = 0
@@ -126,13 +129,13 @@ class ZooKeeperClient(KazooClient):  # type: ignore[misc]
 
 
 class ZooKeeper(System):
-    """Updates are linearizable; reads may be old, but what a client sees never goes back."""
+    """ZooKeeper's updates are linearizable. Reads may be stale, but a client never sees an older state than before."""
 
     port = 2181
     packages = ("libzookeeper-java", "libslf4j-java", "default-jre-headless")
-    promises = SEQUENTIAL
-    tempo = 1.5  # servers wait two seconds for each other
-    moves = False
+    consistency_model = SEQUENTIAL
+    time_scale = 1.5  # Servers notice a silent peer after two seconds.
+    tries_other_nodes = False
     settings = DEFAULTS
     varied: Mapping[str, Sequence[Any]] = {
         "snap_count": (10, 20, 50, 100, 1000),
@@ -150,16 +153,16 @@ class ZooKeeper(System):
         return {"class_path": class_path_of(Path(home).expanduser().absolute())} if home else {}
 
     def command(self, node: Node, nodes: Sequence[Node]) -> Sequence[object]:
-        chosen = {key: self.settings.get(name, "none") for name, key in CONFIG_KEYS.items()}
+        configured = {key: self.settings.get(name, "none") for name, key in CONFIG_KEYS.items()}
         settings = [
             f"dataDir={node.data}",
             "tickTime=500",
             "initLimit=10",
             "syncLimit=4",
             "admin.enableServer=false",
-            "standaloneEnabled=false",  # a single server runs the same protocol, and is its own leader
-            *[f"{key}={value}" for key, value in chosen.items() if value != "none"],
-            *[f"server.{each.number}={each.host}:2888:3888;{self.port}" for each in nodes],
+            "standaloneEnabled=false",  # Even a single server then runs the quorum protocol, as its own leader.
+            *[f"{key}={value}" for key, value in configured.items() if value != "none"],
+            *[f"server.{member.number}={member.host}:2888:3888;{self.port}" for member in nodes],
         ]
         (node.data / "zoo.cfg").write_text("\n".join(settings))
         (node.data / "myid").write_text(str(node.number))
@@ -169,10 +172,11 @@ class ZooKeeper(System):
     def version(self) -> Sequence[object]:
         return ["java", "-cp", self.class_path, "org.apache.zookeeper.version.VersionInfoMain"]
 
-    def leads(self, node: Node) -> int:
+    def is_leader(self, node: Node) -> int:
         status = read_status(node)
-        leads = status.get("Mode") == "leader"
-        return int(status["Zxid"], 16) >> 32 if leads else 0  # the upper half of a number is the leader's epoch
+        if status.get("Mode") != "leader":
+            return 0
+        return int(status["Zxid"], 16) >> 32  # The upper 32 bits of a zxid are the leader's epoch.
 
     def connect(self, node: Node, nodes: Sequence[Node]) -> KazooClient:
         deadline = time.monotonic() + node.seconds
@@ -193,7 +197,7 @@ class ZooKeeper(System):
         return str(value.decode())
 
     def write(self, client: KazooClient, key: str, value: str) -> None:
-        while True:  # other clients may create and delete the znode meanwhile
+        while True:  # Other clients may create and delete the znode between these two requests.
             with suppress(NoNodeError):
                 client.set(f"/{key}", value.encode())
                 return
@@ -202,7 +206,7 @@ class ZooKeeper(System):
                 return
 
     def delete(self, client: KazooClient, key: str) -> None:
-        count_deletions(client, key)  # creates the counter
+        count_deletions(client, key)  # This call creates the deletion counter if it is missing.
         transaction = client.transaction()
         transaction.delete(f"/{key}")
         transaction.set_data(f"{DELETIONS}/{key}", b"")
@@ -210,9 +214,9 @@ class ZooKeeper(System):
             commit(transaction)
 
     def cas(self, client: KazooClient, key: str, expected: str, value: str) -> bool:
-        """A znode that is created again starts at version 0, so the number of deletions must be unchanged, too."""
+        """Also checks that the number of deletions is unchanged, since a recreated znode starts at version 0 again."""
         try:
-            client.sync(f"/{key}")  # a server that lags behind would refuse what is right
+            client.sync(f"/{key}")  # Without a sync, a lagging server could report a false mismatch.
             deletions = count_deletions(client, key)
             current, state = client.get(f"/{key}")
             if current.decode() != expected:
@@ -226,7 +230,7 @@ class ZooKeeper(System):
         return True
 
     def append(self, client: KazooClient, key: str, element: str) -> None:
-        """Creates a child, to whose name the server adds a number."""
+        """Creates a child znode, to whose name the server appends a sequence number."""
         client.create(f"/{key}/{element}-", sequence=True, makepath=True)
 
     def elements(self, client: KazooClient, key: str) -> list[str]:
@@ -237,34 +241,35 @@ class ZooKeeper(System):
         return [element for element, _ in sorted(children, key=lambda child: int(child[1]))]
 
     def local_state(self, node: Node) -> dict[str, Any]:
-        """A server responds to all reads from its own copy."""
+        """Reads all keys at one server, which serves reads from its own copy."""
         client = self.connect(node, [node])
         try:
             state: dict[str, Any] = {}
             for key in set(client.get_children("/")) - {"zookeeper", DELETIONS.removeprefix("/")}:
                 value, _ = client.get(f"/{key}")
-                state[key] = value or ZooKeeper.elements(self, client, key)  # without the sync of a subclass
+                # The base class's method is called directly, because a subclass may sync with the leader first.
+                state[key] = value or ZooKeeper.elements(self, client, key)
             return state
         finally:
             self.disconnect(client)
 
 
 class ZooKeeperUnsynced(ZooKeeper):
-    """The same, judged as if reads were always current, which ZooKeeper does not promise."""
+    """ZooKeeper checked for linearizable reads, which it does not guarantee."""
 
-    promises = LINEARIZABLE
+    consistency_model = LINEARIZABLE
 
 
 class ZooKeeperLazyDisk(ZooKeeper):
-    """With `forceSync` off: it answers before its disk has what it promises, and a power cut shows that."""
+    """ZooKeeper with `forceSync` off. It acknowledges writes before they are on disk, so a power cut loses them."""
 
     environment: Mapping[str, str] = {"JAVA_TOOL_OPTIONS": "-Dzookeeper.forceSync=no"}
 
 
 class ZooKeeperSync(ZooKeeper):
-    """With a `sync` before each read, reads are current as well, as long as no two servers take themselves for the leader."""
+    """ZooKeeper with a `sync` before each read. Reads are then linearizable, unless two servers both act as leader."""
 
-    promises = LINEARIZABLE
+    consistency_model = LINEARIZABLE
 
     def read(self, client: KazooClient, key: str) -> str | None:
         client.sync(f"/{key}")

@@ -1,0 +1,57 @@
+"""Reads the settings that an adapter declares, and parses `--set NAME=VALUE` against them.
+
+This module runs in the adapter's environment, so it uses only the standard library and msgspec.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Any, cast
+
+import msgspec
+
+from splitbrain.harness.adapters.api import System
+from splitbrain.harness.util.errors import UsageError
+
+# A setting whose default has none of these types is a string.
+TYPE_DESCRIPTIONS = {bool: "true or false", int: "a whole number", float: "a number"}
+
+
+def read_declared_settings(adapter_class: type[System]) -> dict[str, tuple[Any, ...]]:
+    """Maps each setting to its declared values, with the default first. A single value does not limit the setting."""
+    settings = cast("object", adapter_class.settings)  # An adapter may use this attribute for something else.
+    if not isinstance(settings, Mapping):
+        return {}
+    declared = {}
+    for name, value in settings.items():
+        is_list_of_choices = isinstance(value, tuple | list) and len(value) > 0
+        declared[name] = tuple(value) if is_list_of_choices else (value,)
+    return declared
+
+
+def parse_set_options(options: Iterable[str], adapter_class: type[System]) -> dict[str, Any]:
+    """Converts each NAME=VALUE to the type of the setting's default. Raises `UsageError` for a wrong name or value."""
+    declared = read_declared_settings(adapter_class)
+    settings = {}
+    for option in options:
+        name, _, text = option.partition("=")
+        if name not in declared:
+            hint = _list_settings(declared) or f'none; declare it, as in settings = {{"{name}": "default"}}'
+            raise UsageError(
+                f"--set {option}: the adapter {adapter_class.__name__} has no setting {name!r}; it has {hint}"
+            )
+        choices = declared[name]
+        default = choices[0]
+        value_type = type(default) if type(default) in TYPE_DESCRIPTIONS else str
+        try:
+            settings[name] = msgspec.convert(text, value_type, strict=False)
+        except msgspec.ValidationError:
+            expected = TYPE_DESCRIPTIONS[value_type]
+            raise UsageError(f"--set {option}: {name} must be {expected}, such as {default}") from None
+        if len(choices) > 1 and settings[name] not in choices:
+            raise UsageError(f"--set {option}: {name} must be one of {', '.join(map(str, choices))}")
+    return settings
+
+
+def _list_settings(declared: Mapping[str, tuple[Any, ...]]) -> str:
+    return ", ".join(f"{name}={'|'.join(map(str, choices))}" for name, choices in declared.items())

@@ -1,0 +1,73 @@
+"""Finds the line of an adapter at which a method is defined, an exception was raised, or a thread hangs.
+
+This module runs in the adapter's environment, so it uses only the standard library.
+"""
+
+from __future__ import annotations
+
+import faulthandler
+import inspect
+import os
+import re
+import traceback
+from functools import lru_cache
+from pathlib import Path
+from typing import Any
+
+FAULTHANDLER_FRAME = re.compile(r'File "(.*)", line (\d+) in (.*)')
+
+StackFrames = tuple[tuple[str, int, str], ...]
+"""The file, line and function of each frame of a stack, with the innermost frame last."""
+
+
+def locate_method(method: Any) -> str:
+    """Returns the location of a method's definition, such as "etcd.py:31", or "" if it is not a Python function."""
+    code = getattr(inspect.unwrap(method), "__code__", None)
+    return f"{Path(code.co_filename).name}:{code.co_firstlineno}" if code else ""
+
+
+def format_error_with_location(error: BaseException, adapter_file: Path) -> str:
+    """Returns a message for the adapter's author, such as "KeyError: 'x' (etcd.py:31, in read)"."""
+    if isinstance(error, SyntaxError) and error.lineno:
+        return f"SyntaxError: {error.msg} ({adapter_file.name}:{error.lineno})"
+    message = type(error).__name__
+    if str(error):
+        message += f": {error}"
+    if location := locate_error(error, adapter_file):
+        message += f" ({location})"
+    return message
+
+
+def locate_error(error: BaseException, adapter_file: Path) -> str:
+    """Returns the line of the adapter that an exception came from, such as "etcd.py:31, in read"."""
+    entries = traceback.walk_tb(error.__traceback__)
+    frames = tuple((frame.f_code.co_filename, line, frame.f_code.co_name) for frame, line in entries)
+    return _format_adapter_frame(frames, adapter_file)
+
+
+def locate_thread(thread_id: int, adapter_file: Path) -> str:
+    """Returns the line of the adapter that a thread is executing. All threads stop for some milliseconds meanwhile.
+
+    The stacks come from `faulthandler`, which creates no objects. `sys._current_frames` would create frame objects and
+    could trigger a garbage collection. A finalizer could then let the thread run on and free its frames, which crashes
+    the interpreter.
+    """
+    with os.fdopen(os.memfd_create("stacks"), "w+b") as file:
+        faulthandler.dump_traceback(file)
+        file.seek(0)
+        all_stacks = file.read().decode("unicode_escape", errors="replace")
+    stack = all_stacks.partition(f"0x{thread_id:016x} ")[2].partition("\n\n")[0]
+    frames = tuple((path, int(line), name) for path, line, name in reversed(FAULTHANDLER_FRAME.findall(stack)))
+    return _format_adapter_frame(frames, adapter_file)
+
+
+@lru_cache  # The cache pays off while a node is down, because each poll of that node fails at the same line.
+def _format_adapter_frame(frames: StackFrames, adapter_file: Path) -> str:
+    """Formats the innermost frame in the adapter's file, or else in the adapter's folder, or else in any file."""
+    in_file = [frame for frame in frames if Path(frame[0]) == adapter_file]
+    in_folder = [frame for frame in frames if Path(frame[0]).parent == adapter_file.parent]
+    candidates = in_file or in_folder or frames
+    if not candidates:
+        return ""
+    path, line, function = candidates[-1]
+    return f"{Path(path).name}:{line}, in {function}"
