@@ -1,1 +1,1 @@
-"""The trial of an adapter: whether what it says of a store is true, asked of three real nodes."""
+"""The conformance test of an adapter: checks on real nodes that the adapter reports what really happens."""

@@ -1,6 +1,7 @@
-"""What an adapter must get right while nothing is broken: values, refusals, clients that ask at the same time, fresh reads.
+"""Checks an adapter's registers and lists without faults: values, compare-and-set, fresh reads, concurrent clients.
 
-Each check raises `Unclear` if an operation is not answered: then it is made again, and if it never can be made, that is a finding, too.
+Each check raises `NoResponseError` if an operation does not succeed. The check is then repeated, and if it can never be
+completed, that is a finding too.
 """
 
 from __future__ import annotations
@@ -10,220 +11,248 @@ from collections.abc import Sequence
 from contextlib import nullcontext
 from typing import Any, NamedTuple
 
-from splitbrain.harness.adapter_check.findings import AdapterFindings
+from splitbrain.harness.adapter_check.findings import FindingCollector
 from splitbrain.harness.adapter_check.fixture import (
-    FRESH_SECONDS,
-    UNKNOWN,
+    REPLICATION_TIMEOUT_SECONDS,
     CheckFixture,
-    ClientAnswer,
+    ClientResult,
+    KeyedOperation,
     NoResponseError,
-    holding,
+    expected_read_result,
 )
-from splitbrain.harness.adapter_check.update_probes import opening
+from splitbrain.harness.adapter_check.update_probes import find_simple_probe
 from splitbrain.harness.adapters.return_values import format_value
 
-VALUES = (7, 10, 1_000_003, 4_294_967_311)  # a long run reaches the last one, which has more than 32 bits
-HELD_SECONDS = 0.3  # for several clients to have asked before the first of them is answered
-OVERLAPPING = 6  # clients that ask at the same time
+TEST_VALUES = (7, 10, 1_000_003, 4_294_967_311)  # The last value needs more than 32 bits, as values in a long run do.
+RESPONSE_DELAY_SECONDS = 0.3  # All concurrent clients have sent their requests within this time.
+CONCURRENT_CLIENT_COUNT = 6
 
-NO_STATE = "Do not keep the state of an operation in `self`, nor in a connection that several clients share"
-NO_MEMORY = "Ask the node each time, and do not cache its answers"
-OLD = "the store has lost the write, or answers with an old state"
-CONCURRENCY_BUG = "the store is wrong about clients that ask at the same time"
-# A store that has too many clients may refuse or close connections. That gets through while its responses are held back.
+NO_SHARED_STATE_ADVICE = "Do not keep the state of an operation in `self`, nor in a connection that several clients share"
+NO_CACHING_ADVICE = "Send each read to the node, and do not cache responses"
+STORE_IS_STALE = "the store has lost the write or returns a stale state"
+STORE_HAS_CONCURRENCY_BUG = "the store mishandles concurrent clients"
+# A store that has too many clients may refuse or close connections. A client sees that even while responses are dropped.
 CONNECTION_ERROR = re.compile(r"connect-failed|broken: (Connection|BrokenPipe|RemoteDisconnected)|\w*ConnectionError")
 
 
 class ConcurrencyProblem(NamedTuple):
-    """Something that went wrong while several clients were active."""
+    """A wrong result or a failure that occurred while several clients were active."""
 
     method: str
-    says: str
+    description: str
     is_timeout: bool = False
 
 
-class HeldOperation(NamedTuple):
-    """An operation whose response was held back for a moment."""
+class DelayedOperation(NamedTuple):
+    """An operation whose response was delayed for a moment."""
 
     method: str
-    answer: ClientAnswer
-    ended_early: bool  # it ended before any response could arrive
+    result: ClientResult
+    ended_early: bool
+    """Whether the operation ended before any response could arrive."""
 
 
-def registers(bench: CheckFixture, findings: AdapterFindings) -> None:
-    """What is written at a key, and nothing else, is read there."""
-    key = bench.key()
-    bench.need("write", f"{key}0", 1)  # a key that begins in the same way
-    nothing = bench.need("read", key)
-    if nothing == 1:
-        says = f"returns for the key '{key}' what was written to '{key}0'"
-        findings.add("read", says, "Look for the whole key, not for its beginning", "the store confuses keys")
-    elif nothing is not None:
-        says = f"returns {format_value(nothing)} for a key that was never written"
-        findings.add("read", says, "Return None where there is nothing", _strange(nothing))
-    for number, value in enumerate(VALUES):
-        bench.need("write", key, value, home=bench.nodes[number % len(bench.nodes)])
-        home = bench.nodes[(number + 1) % len(bench.nodes)]
-        found = bench.until("read", key, value, home=home, seconds=FRESH_SECONDS)
-        if found in VALUES[:number]:
-            _is_old(bench, findings, "read", key, found, value, home=home)
-        elif found != value:
-            says = f"returns {format_value(found)} after '{value}' was written"
+def check_registers(fixture: CheckFixture, collector: FindingCollector) -> None:
+    """Checks that a read returns the value that was written to its key, and None for a key that was never written."""
+    key = fixture.new_key()
+    fixture.run_or_raise("write", f"{key}0", 1)  # This longer key exposes an adapter that reads by prefix.
+    initial = fixture.run_or_raise("read", key)
+    if initial == 1:
+        problem = f"returns for the key '{key}' the value that was written to '{key}0'"
+        collector.add_finding("read", problem, "Match the whole key, not a prefix", "the store confuses keys")
+    elif initial is not None:
+        problem = f"returns {format_value(initial)} for a key that was never written"
+        store_explanation = None if _differs_only_in_format(initial, ()) else "the store changes values"
+        collector.add_finding("read", problem, "Return None for a missing key", store_explanation)
+    for index, value in enumerate(TEST_VALUES):
+        fixture.run_or_raise("write", key, value, home=fixture.nodes[index % len(fixture.nodes)])
+        reader = fixture.nodes[(index + 1) % len(fixture.nodes)]
+        actual = fixture.read_until_equal("read", key, value, home=reader)
+        if actual in TEST_VALUES[:index]:
+            _report_stale_read(fixture, collector, "read", key, actual, value, home=reader)
+        elif actual != value:
+            problem = f"returns {format_value(actual)} after '{value}' was written"
             advice = "Let write() store the text that it gets, and return the same text"
-            if found is None and len(bench.nodes) > 1:
+            if actual is None and len(fixture.nodes) > 1:
                 advice += ". If the store does not replicate, test it with --nodes 1"
-            findings.add("read", says, advice, _strange(found, value))
+            store_explanation = None if _differs_only_in_format(actual, (value,)) else "the store changes values"
+            collector.add_finding("read", problem, advice, store_explanation)
 
 
-def _strange(found: Any, *written: int) -> str:
-    """What is wrong with a store that returned this; "" if it is what was written, or nothing, in another form: that is for the adapter."""
-    return "" if re.findall(r"-?\d+", str(found)) == [str(each) for each in written] else "the store changes values"
+def _differs_only_in_format(result: Any, written: Sequence[int]) -> bool:
+    """Returns whether a wrong result has exactly the written numbers. Then the adapter is at fault, not the store."""
+    return re.findall(r"-?\d+", str(result)) == list(map(str, written))
 
 
-def _is_old(
-    bench: CheckFixture, findings: AdapterFindings, read: str, key: str, found: Any, value: int, *, home: str
+def _report_stale_read(
+    fixture: CheckFixture, collector: FindingCollector, read: str, key: str, stale: Any, written: int, *, home: str
 ) -> None:
-    """A client still reads what was there before. That is the adapter's memory if no node is asked, or if this one answers another client otherwise."""
-    says = f"still returns {format_value(found)} {FRESH_SECONDS:g} s after another client wrote '{value}'"
-    other_home = bench.witness if home == bench.home else bench.home
-    elsewhere = bench.need(read, key, home=other_home, prefer=home)
-    again = bench.need(read, key, home=home)
-    store = elsewhere == again == found and not bench.asks_nobody(read, key=key, home=home)
-    findings.add(read, says, NO_MEMORY, OLD if store else "")
+    """Reports a read that stays stale.
+
+    The store may be the cause only if the read really contacts a node, and if another client gets the same stale value
+    from that node. Otherwise, the adapter caches.
+    """
+    other_home = fixture.witness if home == fixture.home else fixture.home
+    other_clients_value = fixture.run_or_raise(read, key, home=other_home, preferred_node=home)
+    repeated_value = fixture.run_or_raise(read, key, home=home)
+    store_explanation = None
+    if other_clients_value == repeated_value == stale and not fixture.sends_no_request(read, key=key, home=home):
+        store_explanation = STORE_IS_STALE
+    problem = f"still returns {format_value(stale)} {REPLICATION_TIMEOUT_SECONDS:g} s after another client wrote '{written}'"
+    collector.add_finding(read, problem, NO_CACHING_ADVICE, store_explanation)
 
 
-def swaps(bench: CheckFixture, findings: AdapterFindings) -> None:
-    """A compare-and-set takes place if and only if the expected value is there, and says so."""
-    key = bench.key()
-    bench.need("write", key, 1)
-    if bench.do("cas", key, [2, 3]).ok:
-        says = "returns True although another value was there"
-        findings.add("cas", says, "Return whether the value was changed", "the store does not compare")
-    told = bench.do("cas", key, [1, 2])
-    if told.became == UNKNOWN:
-        raise NoResponseError("cas", told.error)
-    found = bench.until("read", key, 2, home=bench.witness, seconds=FRESH_SECONDS if told.ok else 0)
-    if told.ok and found != 2:
-        says = f"returns True, but {format_value(found)} is there instead of the new value"
-        findings.add("cas", says, "Return True only if the store says that it changed the value", OLD)
-    elif not told.ok:
-        says = f"does not succeed although the expected value is there: {told.error}"
-        findings.add("cas", says, "Compare with the text that write() has stored", "the store does not find it")
+def check_compare_and_set(fixture: CheckFixture, collector: FindingCollector) -> None:
+    """Checks that `cas` takes effect and returns True if and only if the key has the expected value."""
+    key = fixture.new_key()
+    fixture.run_or_raise("write", key, 1)
+    if fixture.run_operation("cas", key, [2, 3]).is_ok:
+        problem = "returns True although the key had another value"
+        collector.add_finding("cas", problem, "Return whether the value was changed", "the store does not compare")
+    result = fixture.run_operation("cas", key, [1, 2])
+    if result.is_unknown:
+        raise NoResponseError("cas", result.error)
+    timeout_seconds = REPLICATION_TIMEOUT_SECONDS if result.is_ok else 0
+    actual = fixture.read_until_equal("read", key, 2, home=fixture.witness, seconds=timeout_seconds)
+    if not result.is_ok:
+        problem = f"fails although the key has the expected value: {result.error}"
+        advice = "Compare with the text that write() has stored"
+        collector.add_finding("cas", problem, advice, "the store does not find the value")
+    elif actual != 2:
+        problem = f"returns True, but the key has {format_value(actual)} instead of the new value"
+        advice = "Return True only if the store reports that it changed the value"
+        collector.add_finding("cas", problem, advice, STORE_IS_STALE)
 
 
-def lists(bench: CheckFixture, findings: AdapterFindings) -> None:
-    """What is appended at a key stands there once, in order."""
-    key = bench.key()
-    if nothing := bench.need("elements", key):
-        says = f"returns {format_value(nothing)} for a key without a list"
-        findings.add("elements", says, "Return [] where there is nothing", _strange(nothing))
-    for value in VALUES:
-        bench.need("append", key, value)
-    found = bench.until("elements", key, list(VALUES), home=bench.witness, seconds=FRESH_SECONDS)
-    if found != list(VALUES):
-        says = f"returns {format_value(found)} after {', '.join(map(str, VALUES))} were appended one by one"
+def check_lists(fixture: CheckFixture, collector: FindingCollector) -> None:
+    """Checks that `elements` returns each appended element once, in order."""
+    key = fixture.new_key()
+    if initial := fixture.run_or_raise("elements", key):
+        problem = f"returns {format_value(initial)} for a key without a list"
+        store_explanation = None if _differs_only_in_format(initial, ()) else "the store changes values"
+        collector.add_finding("elements", problem, "Return [] for a missing key", store_explanation)
+    for value in TEST_VALUES:
+        fixture.run_or_raise("append", key, value)
+    actual = fixture.read_until_equal("elements", key, list(TEST_VALUES), home=fixture.witness)
+    if actual != list(TEST_VALUES):
+        problem = f"returns {format_value(actual)} after {', '.join(map(str, TEST_VALUES))} were appended one by one"
         advice = "Return all elements in the order in which they were appended"
-        findings.add("elements", says, advice, _strange(found, *VALUES) and "the store loses or changes elements")
+        store_explanation = None
+        if not _differs_only_in_format(actual, TEST_VALUES):
+            store_explanation = "the store loses or changes elements"
+        collector.add_finding("elements", problem, advice, store_explanation)
 
 
-def fresh(bench: CheckFixture, findings: AdapterFindings) -> None:
-    """A client sees what others have written since it read last."""
-    for read, update in findings.sound(bench.pairs):
-        key = bench.key()
-        bench.need(read, key, home=bench.home)
+def check_reads_are_fresh(fixture: CheckFixture, collector: FindingCollector) -> None:
+    """Checks that a client sees the updates that other clients have made since its last read."""
+    for read, update in collector.pairs_without_findings(fixture.read_update_pairs):
+        key = fixture.new_key()
+        fixture.run_or_raise(read, key, home=fixture.home)
         for value in (1, 2):
-            bench.need(update, key, value, home=bench.witness)
-            expected = holding(read, *range(1, value + 1))
-            found = bench.until(read, key, expected, home=bench.home, seconds=FRESH_SECONDS)
-            if found != expected:
-                _is_old(bench, findings, read, key, found, value, home=bench.home)
+            fixture.run_or_raise(update, key, value, home=fixture.witness)
+            expected = expected_read_result(read, *range(1, value + 1))
+            actual = fixture.read_until_equal(read, key, expected, home=fixture.home)
+            if actual != expected:
+                _report_stale_read(fixture, collector, read, key, actual, value, home=fixture.home)
 
 
-def addresses(bench: CheckFixture, findings: AdapterFindings) -> None:
-    """Clients turn to the node that they are given, at least at first: else a run never sees what the others would answer."""
-    first = opening(bench)
-    assert first is not None
-    answered = {
-        node
-        for home in bench.nodes
-        for node in bench.answering(first.reader, bench.key(), first.looks_for, home=home, new=True)
-    }
-    if len(answered) == 1 and len(bench.nodes) > 1:
-        only = f"all clients ask only {answered.pop()}, whichever node they are given"
-        findings.notes.append(f"{only}: runs do not test the answers of the other nodes")
+def check_clients_use_all_nodes(fixture: CheckFixture, collector: FindingCollector) -> None:
+    """Adds a note if all clients contact the same node, because a run then never tests the other nodes' responses."""
+    probe = find_simple_probe(fixture)
+    assert probe is not None
+    responding_nodes: set[str] = set()
+    for home in fixture.nodes:
+        key = fixture.new_key()
+        responding_nodes.update(
+            fixture.count_responses(probe.reader, key, probe.reader_value, home=home, use_fresh_client=True)
+        )
+    if len(responding_nodes) == 1 and len(fixture.nodes) > 1:
+        collector.notes.append(
+            f"all clients contact only {responding_nodes.pop()}, whichever node they are given: runs do not test the"
+            " responses of the other nodes"
+        )
 
 
-def at_once(bench: CheckFixture, findings: AdapterFindings) -> None:
+def check_concurrent_clients(fixture: CheckFixture, collector: FindingCollector) -> None:
     """Checks that each of several concurrent clients gets its own response.
 
     Clients of different nodes share nothing but the store. If they have the same problem, the store may be its cause.
     """
-    one_process = [bench.home] * OVERLAPPING
-    for read, update in findings.sound(bench.pairs):
+    homes_in_one_process = [fixture.home] * CONCURRENT_CLIENT_COUNT
+    for read, update in collector.pairs_without_findings(fixture.read_update_pairs):
         # The problem has to show twice: a busy machine may lose a request now and then, and the leader may change.
-        if not _run_concurrently(bench, findings, read, update, one_process):
+        if _find_concurrency_problem(fixture, collector, read, update, homes_in_one_process) is None:
             continue
-        problem = _run_concurrently(bench, findings, read, update, one_process)
+        problem = _find_concurrency_problem(fixture, collector, read, update, homes_in_one_process)
         if problem is None:
             continue
-        may_be_store = (
+        store_explanation = None
+        if (
             problem.is_timeout
-            or not bench.has_witness
-            or _run_concurrently(bench, findings, read, update, bench.nodes) is not None
-        )
-        findings.add(problem.method, problem.says, NO_STATE, CONCURRENCY_BUG if may_be_store else "")
+            or not fixture.has_witness
+            or _find_concurrency_problem(fixture, collector, read, update, fixture.nodes) is not None
+        ):
+            store_explanation = STORE_HAS_CONCURRENCY_BUG
+        collector.add_finding(problem.method, problem.description, NO_SHARED_STATE_ADVICE, store_explanation)
 
 
-def _run_concurrently(
-    bench: CheckFixture, findings: AdapterFindings, read: str, update: str, homes: Sequence[str]
+def _find_concurrency_problem(
+    fixture: CheckFixture, collector: FindingCollector, read: str, update: str, homes: Sequence[str]
 ) -> ConcurrencyProblem | None:
     """Lets one client of each home write its own key and then read it. Returns the first problem, if there is one."""
-    keys = [bench.key() for _ in homes]
-    writes = _hold_responses(bench, [(update, key, number) for number, key in enumerate(keys, start=1)], homes)
-    reads = _hold_responses(bench, [(read, key, None) for key in keys], homes)
-    for number, (key, write, result) in enumerate(zip(keys, writes, reads, strict=True), start=1):
-        expected = holding(read, number)
-        if not (write.answer.ok and result.answer.ok) or result.answer.value == expected:
+    keys = [fixture.new_key() for _ in homes]
+    updates = [(update, key, value) for value, key in enumerate(keys, start=1)]
+    writes = _run_with_delayed_responses(fixture, updates, homes)
+    reads = _run_with_delayed_responses(fixture, [(read, key, None) for key in keys], homes)
+    for (_, key, value), write_operation, read_operation in zip(updates, writes, reads, strict=True):
+        expected = expected_read_result(read, value)
+        read_result = read_operation.result
+        if not (write_operation.result.is_ok and read_result.is_ok) or read_result.value == expected:
             continue
-        if bench.until(read, key, expected, home=bench.home, seconds=FRESH_SECONDS) != expected:
+        if fixture.read_until_equal(read, key, expected, home=fixture.home) != expected:
             return ConcurrencyProblem(update, "mixes up concurrent clients: one of them changed the value of another")
-        if result.answer.value:  # an empty result was only stale
-            return ConcurrencyProblem(read, "mixes up concurrent clients: one of them got the answer of another")
-    return _explain_failures([operation for operation in (*writes, *reads) if not operation.answer.ok], findings)
+        if read_result.value:  # An empty result is merely stale, whereas any other result belongs to another key.
+            return ConcurrencyProblem(read, "mixes up concurrent clients: one of them got the response of another")
+    failures = [operation for operation in (*writes, *reads) if not operation.result.is_ok]
+    return _find_unexplained_failure(failures, collector)
 
 
-def _explain_failures(failures: Sequence[HeldOperation], findings: AdapterFindings) -> ConcurrencyProblem | None:
+def _find_unexplained_failure(
+    failures: Sequence[DelayedOperation], collector: FindingCollector
+) -> ConcurrencyProblem | None:
     """Returns a failure that a busy store does not explain, if there is one.
 
     A store may reject concurrent requests ("database is locked"), and an adapter may always pass such an error on as an
     unknown outcome. That only gets a note. But an operation that fails before any response can arrive has failed in the
     client, and one that times out may have lost its response to another client.
     """
-    says = "fails if several clients ask at the same time"
-    for method, answer, ended_early in failures:
-        if ended_early and not CONNECTION_ERROR.match(answer.error):
-            return ConcurrencyProblem(method, f"{says}: {answer.error}")
-    for method, answer, _ in failures:
-        if answer.error.startswith("timeout"):
-            return ConcurrencyProblem(method, f"{says}: {answer.error}", is_timeout=True)
+    problem = "fails if several clients send requests at the same time"
+    for method, result, ended_early in failures:
+        if ended_early and not CONNECTION_ERROR.match(result.error or ""):
+            return ConcurrencyProblem(method, f"{problem}: {result.error}")
+    for method, result, _ in failures:
+        if (result.error or "").startswith("timeout"):
+            return ConcurrencyProblem(method, f"{problem}: {result.error}", is_timeout=True)
     if failures:
-        method, answer, _ = failures[0]
-        note = f"{method}() can fail while other clients are active: {answer.error}"
-        if answer.became == UNKNOWN:
+        method, result, _ = failures[0]
+        note = f"{method}() can fail while other clients are active: {result.error}"
+        if result.is_unknown:
             note += ". If the store guarantees that nothing happened then, raise NotDone: runs will check more"
-        findings.notes.append(note)
+        collector.notes.append(note)
     return None
 
 
-def _hold_responses(
-    bench: CheckFixture, requests: list[tuple[str, str, Any]], homes: Sequence[str]
-) -> list[HeldOperation]:
+def _run_with_delayed_responses(
+    fixture: CheckFixture, operations: Sequence[KeyedOperation], homes: Sequence[str]
+) -> list[DelayedOperation]:
     """Sends all requests before the first response may arrive, as far as the network can be controlled."""
-    with bench.deaf(*homes) if bench.network else nullcontext():
-        op_ids = [bench.begin(*request, home=home) for request, home in zip(requests, homes, strict=True)]
-        bench.wait(HELD_SECONDS)
-        ended_early = {op_id for op_id in op_ids if bench.network and bench.ended([op_id])}
+    with fixture.dropping_responses(*homes) if fixture.network else nullcontext():
+        op_ids = [
+            fixture.start_operation(*operation, home=home) for operation, home in zip(operations, homes, strict=True)
+        ]
+        fixture.poll_cluster(RESPONSE_DELAY_SECONDS)
+        ended_early = {op_id for op_id in op_ids if fixture.network and fixture.have_completed([op_id])}
     return [
-        HeldOperation(method, bench.end(op_id), op_id in ended_early)
-        for (method, _, _), op_id in zip(requests, op_ids, strict=True)
+        DelayedOperation(method, fixture.await_result(op_id), op_id in ended_early)
+        for (method, _, _), op_id in zip(operations, op_ids, strict=True)
     ]

@@ -1,7 +1,7 @@
-"""What a trial has found: in which method of the adapter, what is wrong there, and what to do about it.
+"""The findings of the adapter check: which method is wrong, what is wrong with it, and how to fix it.
 
-Only what no store can explain makes an adapter wrong. What a broken store may have done as well is a warning, which names both
-explanations: the run goes on, and judges the store.
+An adapter counts as wrong only if no behaviour of the store can explain a finding. If a buggy store could have caused
+the finding too, it is a warning that names both explanations. The run then goes ahead and checks the store.
 """
 
 from __future__ import annotations
@@ -14,49 +14,54 @@ from splitbrain.harness.adapters.loader import AdapterCapabilities
 
 
 class AdapterFinding(msgspec.Struct, frozen=True):
-    """One thing that is wrong."""
+    """One problem with an adapter. `try --json` prints these fields, so absent texts are "" and not None."""
 
     method: str
-    location: str = msgspec.field(name="place")  # "etcd.py:31"; "" where the method has no place of its own
-    problem: str = msgspec.field(name="says")  # what is wrong, without its subject
+    location: str = msgspec.field(name="place")
+    """The method's file and line, such as "etcd.py:31", or "" if the adapter does not define the method itself."""
+    problem: str = msgspec.field(name="says")
+    """The rest of a sentence that starts with the method. If `method` is "", this is the whole message."""
     advice: str
-    store_explanation: str = msgspec.field(
-        default="", name="store"
-    )  # what is wrong if the adapter is right; "": then nothing could explain it
+    store_explanation: str = msgspec.field(default="", name="store")
+    """The bug in the store that would also explain the finding, or "" if only the adapter can be the cause."""
 
     @property
     def message(self) -> str:
-        """The whole of it."""
-        if not self.method:  # somebody else's sentence
+        """The complete text for the user."""
+        if not self.method:
             return self.problem
-        at = f" ({self.location})" if self.location else ""
-        either = (
-            f"Either {self.store_explanation}, or the adapter is wrong. In that case: "
-            if self.store_explanation
-            else ""
-        )
-        return f"{self.method}(){at} {self.problem}. {either}{self.advice}"
+        subject = f"{self.method}()"
+        if self.location:
+            subject += f" ({self.location})"
+        advice = self.advice
+        if self.store_explanation:
+            advice = f"Either {self.store_explanation}, or the adapter is wrong. In that case: {advice}"
+        return f"{subject} {self.problem}. {advice}"
 
 
-class AdapterFindings:
-    """Gathers them: the first about a method tells its cause, and what follows from that is left out."""
+class FindingCollector:
+    """Collects the results of the checks on one cluster.
 
-    def __init__(self, offer: AdapterCapabilities) -> None:
-        self._places = offer.method_locations
-        self.found: list[AdapterFinding] = []
-        self.notes: list[str] = []  # what is no mistake, but good to know
-        self.failover = 0.0  # seconds until another node led; 0: none did, or that was not tried
+    Only the first finding about a method is kept, because later ones are usually consequences of the first.
+    """
 
-    def add(self, method: str, says: str, advice: str, store: str = "") -> None:
-        """A method is wrong, or, if something can be wrong with the `store` instead, one of the two is."""
+    def __init__(self, capabilities: AdapterCapabilities) -> None:
+        self._method_locations = capabilities.method_locations
+        self.findings: list[AdapterFinding] = []
+        self.notes: list[str] = []  # Notes are observations that are worth knowing, but are not mistakes.
+        self.failover_seconds: float | None = None  # This stays None unless a killed leader was replaced.
+
+    def add_finding(self, method: str, problem: str, advice: str, store_explanation: str | None = None) -> None:
+        """Records that a method is wrong. With a `store_explanation`, the finding is only a warning."""
         method = method.replace("-", "_")
-        if not self.about(method):
-            self.found.append(AdapterFinding(method, self._places.get(method, ""), says, advice, store))
+        if not self.has_finding_for(method):
+            location = self._method_locations.get(method, "")
+            self.findings.append(AdapterFinding(method, location, problem, advice, store_explanation or ""))
 
-    def sound(self, pairs: Iterable[tuple[str, str]]) -> list[tuple[str, str]]:
-        """Those of which nothing is known against either method."""
-        return [pair for pair in pairs if not self.about(*pair)]
+    def has_finding_for(self, *methods: str) -> bool:
+        """Returns whether any of these methods has a finding."""
+        names = {method.replace("-", "_") for method in methods}
+        return any(finding.method in names for finding in self.findings)
 
-    def about(self, *methods: str) -> bool:
-        """Whether something is known against one of these methods."""
-        return any(each.method in {method.replace("-", "_") for method in methods} for each in self.found)
+    def pairs_without_findings(self, method_pairs: Iterable[tuple[str, str]]) -> list[tuple[str, str]]:
+        return [pair for pair in method_pairs if not self.has_finding_for(*pair)]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from enum import Enum, auto
 from functools import cached_property
 from threading import Event
 from typing import Any
@@ -12,299 +13,354 @@ from typing import Any
 import msgspec
 
 from splitbrain.harness.adapters.loader import AdapterError
-from splitbrain.harness.cluster import (
-    NANOSECONDS,
-    ClusterError,
-    Completion,
-    NodeEvent,
-    OperationAttempt,
-    OperationRequest,
-)
+from splitbrain.harness.cluster import ClusterError, Completion, NodeEvent, OperationAttempt, OperationRequest
 from splitbrain.harness.clusters.real_cluster import RealCluster
 from splitbrain.harness.net.interface import AddressPair, LossyNetwork
 from splitbrain.harness.nodes.node_output import quote_output
+from splitbrain.harness.util.units import SECOND
 
-CLIENTS = 30  # beside each node: one for each operation that an adapter can have
-PATIENCE = 5.0  # seconds for an operation that nothing hinders
-FRESH_SECONDS = 5.0  # for an update to reach every node: longer than any store takes that is whole
-LOOK_SECONDS = 0.05
-EVERYTHING = 10_000  # answers
-FIRST_NUMBER = 100
-OK, NOT_DONE, UNKNOWN = "ok", "not done", "unknown"
-REPLIED = 200
+CLIENTS_PER_NODE = 30  # Each node needs one client for every operation that an adapter can have.
+OPERATION_TIMEOUT_SECONDS = 5.0
+PROBE_TIMEOUT_SECONDS = 1.0
+REPLICATION_TIMEOUT_SECONDS = 5.0  # A healthy store replicates an update to all nodes well within this time.
+POLL_INTERVAL_SECONDS = 0.05
+# A rule that lets this many packets pass never drops one in practice, so the rule only counts them.
+ALLOW_ALL_PACKETS = 10_000
+FIRST_UNIQUE_VALUE = 100  # The checks use smaller numbers as fixed values.
+
+KeyedOperation = tuple[str, str, Any]
+"""The function, key and value of an operation."""
 
 
-def holding(read: str, *values: int) -> Any:
-    """What is read at a key to which these were written, one after the other: the last value, or a list of all."""
-    return values[-1] if read == "read" else list(values)
+def expected_read_result(read_method: str, *written_values: int) -> Any:
+    """Returns the correct result of a read after these updates: the last value of a register, or a list of all."""
+    return written_values[-1] if read_method == "read" else list(written_values)
 
 
-class ClientAnswer(msgspec.Struct, frozen=True):
-    """What a client says became of an operation."""
+class ReportedOutcome(Enum):
+    """The outcome of an operation according to the adapter."""
 
-    became: str  # OK, NOT_DONE or UNKNOWN
+    OK = auto()
+    NOT_DONE = auto()
+    UNKNOWN = auto()
+
+
+class ClientResult(msgspec.Struct, frozen=True):
+    """The combined result of all attempts of one operation."""
+
+    outcome: ReportedOutcome
     value: Any = None
-    error: str = ""
-    attempts: int = 0
-    redirected_to: str = ""  # the node that responded, if the client had tried another one first
-    answered: int = 0  # the HTTP status that the first attempt was answered, if the adapter asks by HTTP
+    error: str | None = None
+    attempt_count: int = 0
+    redirected_to: str | None = None
+    """The node that responded, if the client had tried another node first."""
+    first_http_status: int = 0
+    """The HTTP status of the response to the first attempt, or 0 if there was none."""
 
     @property
-    def ok(self) -> bool:
-        return self.became == OK
+    def is_ok(self) -> bool:
+        return self.outcome == ReportedOutcome.OK
+
+    @property
+    def is_not_done(self) -> bool:
+        return self.outcome == ReportedOutcome.NOT_DONE
+
+    @property
+    def is_unknown(self) -> bool:
+        return self.outcome == ReportedOutcome.UNKNOWN
 
 
 class NoResponseError(Exception):
-    """An operation was not answered, so that nothing can be said of what was to be tried."""
+    """An operation that a check depends on did not succeed, so the check has no result."""
 
-    def __init__(self, method: str, error: str, value: Any = None) -> None:
+    def __init__(self, method: str, error: str | None, value: Any = None) -> None:
         super().__init__(error)
-        self.method, self.value = method, value
+        self.method = method
+        self.value = value
 
 
-class NodeEnded(ClusterError):
-    """A node has ended though nobody asked for it."""
+class NodeCrashedError(ClusterError):
+    """A node exited although the check did not kill it."""
 
 
 class CheckFixture:
-    """Asks one operation at a time, or several that go on at once. Waiting raises `ClusterError` if a node or the adapter fails."""
+    """Runs operations on a cluster. All methods that wait raise `ClusterError` if a node or the adapter fails."""
 
-    def __init__(self, cluster: RealCluster, abandoned: Event) -> None:
-        """`abandoned`: nobody waits for the result any more."""
-        self.cluster, self._abandoned = cluster, abandoned
-        self.offer = cluster.adapter.capabilities
+    def __init__(self, cluster: RealCluster, cancelled: Event) -> None:
+        """The caller sets `cancelled` when it no longer needs the result."""
+        self.cluster = cluster
+        self.capabilities = cluster.adapter.capabilities
         self.nodes = cluster.node_ids
         # The clients of `home` send most operations, and lose their responses. The clients of `witness` observe what
         # really happened. A cluster of one node has only one client process, which then plays both parts.
         self.home = self.nodes[0]
         self.has_witness = len(self.nodes) > 1
         self.witness = self.nodes[1] if self.has_witness else self.home
-        self._numbers = itertools.count(1)
-        self._lists = set[str]()  # keys to which transactions have appended
-        count = len(self.nodes)
-        self._free = {node: set(range(index, CLIENTS * count, count)) for index, node in enumerate(self.nodes)}
-        self._owners: dict[str, str] = {}  # key -> the node to which a read of that key was redirected
-        self._asked: dict[str, tuple[str, int]] = {}  # operation -> where its client stands, and which one it is
-        self._done: dict[str, ClientAnswer] = {}
+        self._cancelled = cancelled
+        self._counter = itertools.count(1)
+        self._list_keys: set[str] = set()  # A transaction has appended to these keys, so they hold lists.
+        worker_count = CLIENTS_PER_NODE * len(self.nodes)
+        self._idle_workers = {
+            node: set(range(index, worker_count, len(self.nodes))) for index, node in enumerate(self.nodes)
+        }
+        self._serving_node_by_key: dict[str, str] = {}  # A key is listed here once a read of it has been redirected.
+        self._home_and_worker_by_op: dict[str, tuple[str, int]] = {}
+        self._results: dict[str, ClientResult] = {}
 
-    def can(self, *methods: str) -> bool:
-        """Whether the adapter has these methods."""
-        return {method.replace("-", "_") for method in methods} <= set(self.offer.methods)
+    def has_methods(self, *methods: str) -> bool:
+        return {method.replace("-", "_") for method in methods} <= set(self.capabilities.methods)
+
+    def scale_timeout(self, seconds: float) -> float:
+        """Returns a timeout that is lengthened for a store with a large `time_scale`."""
+        return seconds * max(1.0, self.capabilities.time_scale)
 
     @property
-    def pairs(self) -> list[tuple[str, str]]:
-        """What reads and what writes one value, or a list, as far as the adapter has both."""
-        return [pair for pair in (("read", "write"), ("elements", "append")) if self.can(*pair)]
+    def read_update_pairs(self) -> list[tuple[str, str]]:
+        """The read and update methods of registers and of lists, as far as the adapter has both."""
+        return [pair for pair in (("read", "write"), ("elements", "append")) if self.has_methods(*pair)]
 
     @cached_property
-    def steps(self) -> frozenset[str]:
-        """What transactions can do beside reading: some stores have only lists, or only registers. Raises `Unclear`."""
-        if not self.can("transact"):
+    def supported_transaction_updates(self) -> frozenset[str]:
+        """The kinds of update steps that work in transactions: "append", "w" or both. Raises `NoResponseError`."""
+        if not self.has_methods("transact"):
             return frozenset()
-        told = {what: self.do("transact", self.key(), [[what, "", 1]], seconds=1.0) for what in ("append", "w")}
-        if not any(each.ok for each in told.values()):
-            raise NoResponseError("transact", told["w"].error)
-        return frozenset(what for what, each in told.items() if each.ok)
+        results = {
+            kind: self.run_operation("transact", self.new_key(), [[kind, "", 1]], seconds=PROBE_TIMEOUT_SECONDS)
+            for kind in ("append", "w")
+        }
+        if not any(result.is_ok for result in results.values()):
+            raise NoResponseError("transact", results["w"].error)
+        return frozenset(kind for kind, result in results.items() if result.is_ok)
 
-    def number(self) -> int:
-        """One that was never used, neither here nor as a value in any check."""
-        return next(self._numbers) + FIRST_NUMBER
+    def new_value(self) -> int:
+        """Returns a number that no check has written yet."""
+        return next(self._counter) + FIRST_UNIQUE_VALUE
 
-    def key(self) -> str:
-        """One that was never used."""
-        return f"t{next(self._numbers)}"
+    def new_key(self) -> str:
+        return f"t{next(self._counter)}"
 
-    def begin(
+    def start_operation(
         self,
         f: str,
         key: str,
         value: Any = None,
         *,
-        home: str = "",
-        seconds: float = PATIENCE,
-        new: bool = False,
-        prefer: str = "",
+        home: str | None = None,
+        seconds: float = OPERATION_TIMEOUT_SECONDS,
+        use_fresh_client: bool = False,
+        preferred_node: str | None = None,
         stop_at_refusal: bool = False,
     ) -> str:
-        """A client beside a node asks an operation, at first of the node that it is to `prefer`.
+        """Starts an operation on a client of the node `home`, and returns the operation's id.
 
-        The same client asks next, unless it is still busy, or a `new` one is asked for.
+        Consecutive operations reuse the same client, and so its connections, unless that client is still busy or
+        `use_fresh_client` is set.
         """
-        if f == "transact":  # its keys stand in its steps
-            value = [[what, key, each] for what, _, each in value or [("r", key, None)]]
-            self._lists |= {key for what, *_ in value if what == "append"}
+        if f == "transact":  # A transaction has no key of its own, so the key goes into each step.
+            value = [[kind, key, step_value] for kind, _, step_value in value or [("r", key, None)]]
+            if any(kind == "append" for kind, _, _ in value):
+                self._list_keys.add(key)
         home = home or self.home
-        worker = (max if new else min)(self._free[home])
-        self._free[home].remove(worker)
-        op = f"t{worker}-{next(self._numbers)}"
-        self._asked[op] = home, worker
-        longest = round(seconds * NANOSECONDS)
+        idle_workers = self._idle_workers[home]
+        worker = max(idle_workers) if use_fresh_client else min(idle_workers)
+        idle_workers.remove(worker)
+        op_id = f"t{worker}-{next(self._counter)}"
+        self._home_and_worker_by_op[op_id] = home, worker
+        timeout_ns = round(seconds * SECOND)
         request = OperationRequest(
-            worker, op, f, key, value, prefer, longest, longest, key in self._lists, stop_at_refusal
+            worker,
+            op_id,
+            f,
+            key,
+            value,
+            preferred_node=preferred_node or "",
+            deadline_ns=timeout_ns,
+            attempt_timeout_ns=timeout_ns,
+            keys_hold_lists=key in self._list_keys,
+            stop_at_refusal=stop_at_refusal,
         )
         self.cluster.submit(request)
-        return op
+        return op_id
 
-    def begin_without_redirects(self, f: str, key: str, value: Any, *, home: str, seconds: float) -> str:
+    def start_without_redirects(self, f: str, key: str, value: Any, *, home: str, seconds: float) -> str:
         """Starts an update that ends at the first `NotDone`.
 
         If the update then takes effect, that `NotDone` was wrong. After a redirect, the effect could as well be that
         of the next attempt. In a sharded store, the update goes directly to the node that serves its key.
         """
-        owner = self._owners.get(key, "")
-        return self.begin(f, key, value, home=home, seconds=seconds, prefer=owner, stop_at_refusal=True)
+        serving_node = self._serving_node_by_key.get(key)
+        return self.start_operation(
+            f, key, value, home=home, seconds=seconds, preferred_node=serving_node, stop_at_refusal=True
+        )
 
-    def ended(self, operations: Sequence[str]) -> bool:
-        """Whether all of them have ended, as far as was taken in."""
-        return set(operations) <= self._done.keys()
+    def have_completed(self, op_ids: Sequence[str]) -> bool:
+        """Returns whether `poll_cluster` has received the results of all these operations."""
+        return set(op_ids) <= self._results.keys()
 
-    def end(self, op: str) -> ClientAnswer:
-        """What became of an operation, once it has ended."""
-        while op not in self._done:
-            self.wait(LOOK_SECONDS, until=lambda: op in self._done)
-        return self._done.pop(op)
+    def await_result(self, op_id: str) -> ClientResult:
+        while op_id not in self._results:
+            self.poll_cluster(POLL_INTERVAL_SECONDS, until=lambda: op_id in self._results)
+        return self._results.pop(op_id)
 
-    def do(self, f: str, key: str, value: Any = None, *, home: str = "", seconds: float = PATIENCE) -> ClientAnswer:
-        """Asks one operation and waits for its end."""
-        return self.end(self.begin(f, key, value, home=home, seconds=seconds))
+    def run_operation(
+        self, f: str, key: str, value: Any = None, *, home: str | None = None, seconds: float = OPERATION_TIMEOUT_SECONDS
+    ) -> ClientResult:
+        return self.await_result(self.start_operation(f, key, value, home=home, seconds=seconds))
 
-    def need(self, f: str, key: str, value: Any = None, *, home: str = "", prefer: str = "") -> Any:
-        """What an operation is answered. Raises `Unclear` if it is not."""
-        told = self.end(self.begin(f, key, value, home=home, prefer=prefer))
-        if not told.ok:
-            raise NoResponseError(f, told.error, value)
-        return told.value
+    def run_or_raise(
+        self, f: str, key: str, value: Any = None, *, home: str | None = None, preferred_node: str | None = None
+    ) -> Any:
+        """Runs an operation and returns its value. Raises `NoResponseError` if it does not succeed."""
+        result = self.await_result(self.start_operation(f, key, value, home=home, preferred_node=preferred_node))
+        if not result.is_ok:
+            raise NoResponseError(f, result.error, value)
+        return result.value
 
-    def read_all(self, reads: Sequence[tuple[str, str, Any]]) -> list[Any]:
-        """Returns what the witness reads. Raises `Unclear` if a read fails.
+    def run_concurrently(
+        self, operations: Sequence[KeyedOperation], *, home: str, seconds: float = OPERATION_TIMEOUT_SECONDS
+    ) -> list[ClientResult]:
+        """Runs each operation on a separate client, all at the same time."""
+        op_ids = [self.start_operation(f, key, value, home=home, seconds=seconds) for f, key, value in operations]
+        return [self.await_result(op_id) for op_id in op_ids]
+
+    def read_as_witness(self, reads: Sequence[KeyedOperation]) -> list[Any]:
+        """Returns the values that the witness reads. Raises `NoResponseError` if a read fails.
 
         The reads are concurrent. A busy store may reject some of them, so those are repeated one at a time.
         """
         values = []
-        for (f, key, value), answer in zip(reads, self.together(reads, home=self.witness), strict=True):
-            if answer.redirected_to:
-                self._owners[key] = answer.redirected_to
-            values.append(answer.value if answer.ok else self.need(f, key, value, home=self.witness))
+        for (f, key, value), result in zip(reads, self.run_concurrently(reads, home=self.witness), strict=True):
+            if result.redirected_to:
+                self._serving_node_by_key[key] = result.redirected_to
+            values.append(result.value if result.is_ok else self.run_or_raise(f, key, value, home=self.witness))
         return values
 
-    def update_all(self, updates: Sequence[tuple[str, str, Any]], *, home: str) -> None:
-        """Makes the updates one at a time, so that the store has no reason to be busy. Raises `Unclear` if one fails."""
+    def run_updates_in_order(self, updates: Sequence[KeyedOperation], *, home: str) -> None:
+        """Runs updates one at a time, so that the store is never busy. Raises `NoResponseError` if one fails."""
         for f, key, value in updates:
-            self.need(f, key, value, home=home)
+            self.run_or_raise(f, key, value, home=home)
 
-    def together(
-        self, operations: Sequence[tuple[str, str, Any]], *, home: str, seconds: float = PATIENCE
-    ) -> list[ClientAnswer]:
-        """Asks them all at once, each by another client."""
-        asked = [self.begin(f, key, value, home=home, seconds=seconds) for f, key, value in operations]
-        return [self.end(op) for op in asked]
+    def read_until_equal(
+        self, f: str, key: str, expected: Any, *, home: str, seconds: float = REPLICATION_TIMEOUT_SECONDS
+    ) -> Any:
+        """Reads until the value is `expected` or time runs out, and returns the last value. Raises `NoResponseError`."""
+        deadline = self.now_seconds() + seconds
+        while (value := self.run_or_raise(f, key, home=home)) != expected and self.now_seconds() < deadline:
+            self.poll_cluster(POLL_INTERVAL_SECONDS)
+        return value
 
-    def until(self, f: str, key: str, expected: Any, *, home: str, seconds: float) -> Any:
-        """Reads until the value is as expected, or the time is over; the last value. Raises `Unclear`."""
-        end = self.now() + seconds
-        while (found := self.need(f, key, home=home)) != expected and self.now() < end:
-            self.wait(LOOK_SECONDS)
-        return found
+    def now_seconds(self) -> float:
+        return self.cluster.now() / SECOND
 
-    def now(self) -> float:
-        """Seconds by the cluster's clock."""
-        return self.cluster.now() / NANOSECONDS
-
-    def wait(self, seconds: float, until: Callable[[], bool] = lambda: False) -> None:
-        """Takes in what happens meanwhile."""
-        end = self.cluster.now() + round(seconds * NANOSECONDS)
-        while not until() and self.cluster.now() < end:
-            if self._abandoned.is_set():
-                raise ClusterError("the trial was ended")
-            for report in self.cluster.poll(min(end, self.cluster.now() + NANOSECONDS)):
+    def poll_cluster(self, seconds: float, until: Callable[[], bool] = lambda: False) -> None:
+        """Waits for `seconds` or until the condition holds, and collects the results of operations meanwhile."""
+        deadline_ns = self.cluster.now() + round(seconds * SECOND)
+        while not until() and self.cluster.now() < deadline_ns:
+            if self._cancelled.is_set():
+                raise ClusterError("the adapter check was cancelled")
+            for report in self.cluster.poll(min(deadline_ns, self.cluster.now() + SECOND)):
                 if isinstance(report, Completion):
-                    home, worker = self._asked.pop(report.op)
-                    self._free[home].add(worker)
-                    self._done[report.op] = _became(report.attempts)
+                    home, worker = self._home_and_worker_by_op.pop(report.op)
+                    self._idle_workers[home].add(worker)
+                    self._results[report.op] = _combine_attempts(report.attempts)
                 elif isinstance(report, NodeEvent) and report.kind == "process-exited":
-                    last = quote_output(report.fields) or "it wrote nothing"
-                    raise NodeEnded(f"{report.node} ended by itself (exit {report.fields['code']}); {last}")
+                    output = quote_output(report.fields) or "it wrote nothing"
+                    raise NodeCrashedError(f"{report.node} exited unexpectedly (exit {report.fields['code']}); {output}")
 
-    def ask(self, node: str, method: str, seconds: float = 1.0) -> Any:
-        """What the adapter says about a node. Raises `AdapterError`."""
+    def call_adapter(self, node: str, method: str, seconds: float = PROBE_TIMEOUT_SECONDS) -> Any:
+        """Returns the result of an adapter method that takes a node. Raises `AdapterError`."""
         return self.cluster.client_processes.call_adapter(node, method, seconds=seconds)
 
-    def command(self) -> list[str]:
-        """The command line that starts a node; [] if the adapter does not give it twice."""
+    def fetch_start_command(self) -> list[str]:
+        """Returns the command line that starts a node, or [] if the adapter's `command` fails on this second call."""
         try:
-            return list(self.cluster.client_processes.call_adapter(self.home, "command", seconds=PATIENCE))
+            return list(self.call_adapter(self.home, "command", OPERATION_TIMEOUT_SECONDS))
         except AdapterError:
             return []
 
     @property
     def network(self) -> LossyNetwork | None:
-        """None where nobody may touch it."""
+        """The cluster's network, or None if this kind of cluster cannot drop single packets."""
         network = self.cluster.backend.network
         return network if isinstance(network, LossyNetwork) else None
 
-    def answers_to(self, home: str) -> list[AddressPair]:
-        """From each node to the clients beside one, also to those beside itself, which no fault ever cuts off."""
+    def response_links(self, home: str) -> list[AddressPair]:
+        """Returns the links from all nodes to the clients of `home`, including the one from `home` itself."""
         return [(node.address, self.cluster.client_addresses[home]) for node in self.cluster.nodes.values()]
 
+    def request_links(self, home: str) -> list[AddressPair]:
+        """Returns the links from the clients of `home` to all nodes."""
+        return [(client, node) for node, client in self.response_links(home)]
+
     @contextmanager
-    def deaf(self, *homes: str, but_for: int = 0) -> Iterator[LossyNetwork]:
-        """For a while the clients beside these nodes are heard by all nodes, and hear no answers, but for the first ones."""
+    def dropping_responses(self, *homes: str, allowed_responses: int = 0) -> Iterator[LossyNetwork]:
+        """Drops the responses to the clients of these nodes, after the first few. Their requests still arrive."""
         assert self.network is not None
-        self.network.drop_responses([pair for home in dict.fromkeys(homes) for pair in self.answers_to(home)], but_for)
+        links = [link for home in dict.fromkeys(homes) for link in self.response_links(home)]
+        self.network.drop_responses(links, allowed_responses)
         try:
             yield self.network
         finally:
             self.network.stop_dropping_responses()
 
-    def answering(self, f: str, key: str, value: Any = None, *, home: str, new: bool = False) -> dict[str, int]:
-        """How many answers of which nodes an operation takes. Raises `Unclear` if it fails."""
-        assert self.network is not None
-        pairs = self.answers_to(home)
-        self.network.drop_responses(pairs, EVERYTHING)
-        try:
-            told = self.end(self.begin(f, key, value, home=home, new=new, prefer=self._owners.get(key, "")))
-        finally:
-            counted = self.network.stop_dropping_responses()
-        if not told.ok:
-            raise NoResponseError(f, told.error)
-        return {node: count for node, pair in zip(self.nodes, pairs, strict=True) if (count := counted.get(pair, 0))}
-
-    def asks_nobody(self, f: str, value: Any = None, *, key: str = "", home: str = "") -> bool:
-        """Whether an operation says nothing to any node, so that no store has a part in what comes of it."""
-        if self.network is None:
-            return False
-        home = home or self.home
-        self.network.drop_responses([(client, node) for node, client in self.answers_to(home)], EVERYTHING)
-        try:
-            self.end(self.begin(f, key or self.key(), value, home=home, seconds=1.0))
-        finally:
-            said = self.network.stop_dropping_responses()
-        return bool(said) and not any(said.values())
-
     @contextmanager
-    def alone(self, home: str) -> Iterator[None]:
-        """For a while nothing passes between the clients beside a node and any node."""
+    def isolating_clients(self, home: str) -> Iterator[None]:
+        """Partitions the clients of `home` from all nodes, in both directions."""
         assert self.network is not None
-        answers = self.answers_to(home)
-        pairs = [*answers, *((client, node) for node, client in answers)]
-        self.network.install_partition(pairs)
+        links = [*self.response_links(home), *self.request_links(home)]
+        self.network.install_partition(links)
         try:
             yield
         finally:
-            self.network.heal_partition(pairs)
+            self.network.heal_partition(links)
+
+    def count_responses(
+        self, f: str, key: str, value: Any = None, *, home: str, use_fresh_client: bool = False
+    ) -> dict[str, int]:
+        """Runs an operation, and returns the number of responses from each node. Raises `NoResponseError`."""
+        assert self.network is not None
+        links = self.response_links(home)
+        serving_node = self._serving_node_by_key.get(key)
+        self.network.drop_responses(links, ALLOW_ALL_PACKETS)
+        try:
+            op_id = self.start_operation(
+                f, key, value, home=home, use_fresh_client=use_fresh_client, preferred_node=serving_node
+            )
+            result = self.await_result(op_id)
+        finally:
+            packet_counts = self.network.stop_dropping_responses()
+        if not result.is_ok:
+            raise NoResponseError(f, result.error)
+        return {node: count for node, link in zip(self.nodes, links, strict=True) if (count := packet_counts.get(link))}
+
+    def sends_no_request(self, f: str, value: Any = None, *, key: str | None = None, home: str | None = None) -> bool:
+        """Runs an operation, and returns whether it contacted no node, so that the store cannot explain its result."""
+        if self.network is None:
+            return False
+        home = home or self.home
+        self.network.drop_responses(self.request_links(home), ALLOW_ALL_PACKETS)
+        try:
+            self.run_operation(f, key or self.new_key(), value, home=home, seconds=PROBE_TIMEOUT_SECONDS)
+        finally:
+            packet_counts = self.network.stop_dropping_responses()
+        return bool(packet_counts) and not any(packet_counts.values())
 
 
-def _became(attempts: Sequence[OperationAttempt]) -> ClientAnswer:
-    """Combines attempts as `harness/driver/worker.py` does: a response decides, and "not done" needs every attempt to agree."""
+def _combine_attempts(attempts: Sequence[OperationAttempt]) -> ClientResult:
+    """Combines attempts as `harness/driver/worker.py` does: one success suffices, but "not done" needs all to agree."""
     if not attempts:
-        return ClientAnswer(NOT_DONE, error="no attempt could be made")
+        return ClientResult(ReportedOutcome.NOT_DONE, error="no attempt could be made")
     first, last = attempts[0], attempts[-1]
     for attempt in attempts:
-        if attempt.status == REPLIED:
-            redirected_to = attempt.node if attempt.node != first.node else ""
-            return ClientAnswer(OK, attempt.body["value"], attempts=len(attempts), redirected_to=redirected_to)
-    at = last.body.get("at") if last.body else ""
-    became = NOT_DONE if all(each.definite if each.status else not each.sent for each in attempts) else UNKNOWN
-    error = f"{last.error} ({at})" if at else last.error
-    answered = first.body.get("answered", 0) if first.body else 0
-    return ClientAnswer(became, error=error, attempts=len(attempts), answered=answered)
+        if attempt.succeeded:
+            redirected_to = attempt.node if attempt.node != first.node else None
+            value = attempt.body["value"]
+            return ClientResult(ReportedOutcome.OK, value, attempt_count=len(attempts), redirected_to=redirected_to)
+    outcome = ReportedOutcome.UNKNOWN
+    if all(attempt.definite if attempt.status else not attempt.sent for attempt in attempts):
+        outcome = ReportedOutcome.NOT_DONE
+    error = last.error
+    if location := (last.body or {}).get("at"):
+        error += f" ({location})"
+    first_http_status = (first.body or {}).get("answered", 0)
+    return ClientResult(outcome, error=error, attempt_count=len(attempts), first_http_status=first_http_status)

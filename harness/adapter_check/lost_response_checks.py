@@ -1,4 +1,4 @@
-"""What an adapter says of operations whose answer never came: the one thing on which a verdict about a store depends.
+"""Checks what an adapter reports for operations whose response is lost. Every verdict on a store depends on that.
 
 The clients of one node lose their responses, while those of another node, the witness, see what happened. A cluster of
 one node has no witness, so the effects are only read afterwards, and a repeated write goes unnoticed.
@@ -6,230 +6,320 @@ one node has no witness, so the effects are only read afterwards, and a repeated
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from contextlib import nullcontext
-from typing import Any
+from typing import Any, NamedTuple
 
-from splitbrain.harness.adapter_check.findings import AdapterFindings
-from splitbrain.harness.adapter_check.fixture import FRESH_SECONDS, NOT_DONE, CheckFixture, ClientAnswer, holding
-from splitbrain.harness.adapter_check.update_probes import Case, cases, open_connections, times
+from splitbrain.harness.adapter_check.basic_checks import NO_CACHING_ADVICE
+from splitbrain.harness.adapter_check.findings import FindingCollector
+from splitbrain.harness.adapter_check.fixture import CheckFixture, ClientResult, expected_read_result
+from splitbrain.harness.adapter_check.update_probes import (
+    PreparedUpdate,
+    observe_effect_counts,
+    prepare_updates,
+    warm_up_connections,
+)
 from splitbrain.harness.adapters.return_values import format_value
 
-PATIENCE = (1.0, 2.0, 4.0)  # seconds for an operation that is not answered; longer if the witness was too slow for that
-LATE_SECONDS = 1.0  # for a client that tries again behind our back
-LINGER_SECONDS = 3.0  # for the same to try in vain, a few times
-ARRIVAL_SECONDS = 2.0  # for what was sent into a cut to arrive after its end, as TCP has it
-CUT_SECONDS = 0.7
-UNWITNESSED_SECONDS = 0.5  # for updates to take effect, if there is no witness to see when they have
-RECOVERY_SECONDS = 10.0
+# An operation that loses its response gets the first timeout. The next one is used if the witness was too slow.
+LOST_RESPONSE_TIMEOUTS_SECONDS = (1.0, 2.0, 4.0)
+HIDDEN_RETRY_WAIT_SECONDS = 1.0  # A retry inside the adapter or its library takes effect within this time.
+RETRY_EXHAUSTION_SECONDS = 3.0  # An isolated client uses up its retries within this time.
+RETRANSMISSION_SECONDS = 2.0  # TCP delivers a blocked request within this time after the partition has healed.
+ISOLATED_TIMEOUT_SECONDS = 0.7
+UNWITNESSED_WAIT_SECONDS = 0.5  # Without a witness, the check waits this long for the updates to take effect.
+CLIENT_RECOVERY_SECONDS = 10.0
+LATE_ARRIVAL_POLL_SECONDS = 0.2
 
-NOBODY_KNOWS = "Raise NotDone only for what the store itself has refused, and let every other exception pass"
-DO_NOT_CATCH = "Let exceptions pass: they mean that the outcome is unknown"
-NO_RETRIES = (
+NOT_DONE_ADVICE = "Raise NotDone only if the store itself has refused the operation, and let every other exception pass"
+DO_NOT_CATCH_ADVICE = "Let exceptions pass: they mean that the outcome is unknown"
+NO_RETRIES_ADVICE = (
     "Turn off retries in the client library and in the adapter: Splitbrain itself tries again where that is safe"
 )
-CLOSE = "Give up a connection after an error: connect() opens another one"
-PAST = "Connect to the nodes by node.host only: faults do not hit connections that take another way"
-
-Lot = tuple[Collection[str], int]
-"""Updates that are asked together, by name, or () for all; and how many answers are not lost."""
+CLOSE_CONNECTION_ADVICE = "Close a connection after an error: connect() opens a new one"
+USE_NODE_HOST_ADVICE = "Connect to the nodes by node.host only: faults do not affect connections that take another route"
 
 
-def lost_answers(bench: CheckFixture, findings: AdapterFindings, *, breaks: bool) -> None:
-    """Updates take effect, and their answers are lost; their connections stay silent, or break.
+class UpdateBatch(NamedTuple):
+    """Updates that are sent together, and that lose their responses at the same point."""
 
-    Of an operation with several steps, such as reading and then writing, only the last answer must be lost.
+    probe_names: Collection[str]
+    """The probes in this batch. An empty collection stands for all probes."""
+    allowed_responses: int
+    """The number of responses that still arrive before the rest is dropped."""
+
+
+class LostResponseRun(NamedTuple):
+    """The observations from sending one batch while its responses were dropped."""
+
+    updates: list[PreparedUpdate]
+    results: list[ClientResult]
+    witnessed: list[PreparedUpdate]
+    """The updates whose effect the witness saw, and undid if possible, while the responses were dropped."""
+    was_undone_in_time: bool
+    """Whether the witness undid those updates while their clients were still waiting."""
+
+    def effect_count_without_retry(self, update: PreparedUpdate) -> int:
+        """Returns the count of effects that remains after exactly one execution, which the witness may have undone."""
+        return 0 if update in self.witnessed and update.probe.undo else 1
+
+
+def check_lost_responses(fixture: CheckFixture, collector: FindingCollector, *, reset_connections: bool) -> None:
+    """Lets updates take effect and drops their responses. The connections then stay silent, or are reset.
+
+    An operation with several round trips, such as a read and then a write, has no effect if it loses its first
+    response. Such an operation is tried again, and then loses only its last response.
     """
-    several: list[Lot] = []
-    if idle := _lose_in_time(bench, findings, [((), 0)], breaks=breaks):
-        asked = cases(bench, findings, idle)
-        open_connections(
-            bench, len(asked), bench.home
-        )  # those to nodes that were not asked are broken, too, and fail once
-        for case in asked:
-            answers = sum(bench.answering(case.update.f, case.key, case.update.value, home=bench.home).values())
-            if answers > 1:
-                several.append(((case.update.name,), answers - 1))
-    _lose_in_time(bench, findings, several, breaks=breaks)
+    all_updates = UpdateBatch((), allowed_responses=0)
+    unwitnessed_names = _check_batches(fixture, collector, [all_updates], reset_connections=reset_connections)
+    if not unwitnessed_names:
+        return
+    updates = prepare_updates(fixture, collector, unwitnessed_names)
+    # The reset has also broken idle connections to other nodes, and each of those would fail once.
+    warm_up_connections(fixture, len(updates), fixture.home)
+    batches = []
+    for update in updates:
+        response_count = sum(fixture.count_responses(*update.operation, home=fixture.home).values())
+        if response_count > 1:
+            batches.append(UpdateBatch((update.probe.name,), allowed_responses=response_count - 1))
+    _check_batches(fixture, collector, batches, reset_connections=reset_connections)
 
 
-def _lose_in_time(bench: CheckFixture, findings: AdapterFindings, lots: list[Lot], *, breaks: bool) -> set[str]:
-    """The names of updates that did not take effect meanwhile. It is done again where the witness was too slow for one that did."""
-    idle: set[str] = set()
-    for patience in PATIENCE if lots else ():
-        lost = []
-        for only, but_for in lots:
-            asked = cases(bench, findings, only)
-            lost.append((asked, *_lose(bench, asked, patience, breaks=breaks, but_for=but_for)))
-        bench.wait(LATE_SECONDS)
-        late = []
-        for lot, (asked, told, seen, in_time) in zip(lots, lost, strict=True):
-            again = []
-            for case, said, often in zip(asked, told, times(bench, asked), strict=True):
-                # An element that a queue has handed out may come back, so only a lasting effect counts.
-                happened = often > 0 or (case in seen and case.update.undo is not None)
-                # After a break a second try may have been answered; and some of many answers may be to other questions.
-                answered = said.ok and said.attempts == 1 and (case in seen or not breaks) and not lot[1]
-                if happened and often > _once(case, seen) and said.became != NOT_DONE:
-                    again.append(case.update.name)
-                else:
-                    _judge(findings, case, said, happened=happened, answered=answered)
-                idle = idle - {case.update.name} if case in seen else idle | {case.update.name}
-                in_time = in_time and not (happened and case.update.undo and case not in seen)
-            if again:
-                _happened_again(bench, findings, again, lot[1])
-            if bench.has_witness and not in_time:
-                late.append(lot)
-        lots = late
-        if not lots:
+def _check_batches(
+    fixture: CheckFixture, collector: FindingCollector, batches: list[UpdateBatch], *, reset_connections: bool
+) -> set[str]:
+    """Checks each batch, and repeats it with a longer timeout if the witness was too slow.
+
+    Returns the names of the probes whose effect the witness did not see while the responses were dropped.
+    """
+    unwitnessed_names: set[str] = set()
+    for timeout_seconds in LOST_RESPONSE_TIMEOUTS_SECONDS:
+        if not batches:
             break
-    return idle
-
-
-def _once(case: Case, seen: list[Case]) -> int:
-    """How often an update shows that took effect once: a witness that has seen it may have undone it."""
-    return 0 if case in seen and case.update.undo else 1
-
-
-def _lose(
-    bench: CheckFixture, asked: list[Case], patience: float, *, breaks: bool, but_for: int, once: bool = False
-) -> tuple[list[ClientAnswer], list[Case], bool]:
-    """What the client says of each update, which of them were seen, and whether they were undone while it still waited.
-
-    `once`: then the client can say nothing more to any node.
-    """
-    open_connections(bench, len(asked), bench.home)
-    with bench.deaf(bench.home, but_for=but_for) as network:
-        end = bench.now() + patience
-        operations = [
-            bench.begin_without_redirects(case.update.f, case.key, case.update.value, home=bench.home, seconds=patience)
-            for case in asked
+        runs = [
+            _send_and_drop_responses(fixture, collector, batch, timeout_seconds, reset_connections=reset_connections)
+            for batch in batches
         ]
-        seen, in_time = _witness(bench, asked, end)
-        with bench.alone(bench.home) if once else nullcontext():
-            if breaks:
-                network.reset_connections(bench.answers_to(bench.home))
-            if once or not breaks:
-                bench.wait(patience, until=lambda: bench.ended(operations))
-            if once:
-                bench.wait(LINGER_SECONDS)
-    return [bench.end(operation) for operation in operations], seen, in_time
+        fixture.poll_cluster(HIDDEN_RETRY_WAIT_SECONDS)
+        batches_to_repeat = []
+        for batch, run in zip(batches, runs, strict=True):
+            was_witness_in_time = _evaluate_run(fixture, collector, batch, run, reset_connections=reset_connections)
+            if fixture.has_witness and not was_witness_in_time:
+                batches_to_repeat.append(batch)
+            unwitnessed_names |= {update.probe.name for update in run.updates}
+            unwitnessed_names -= {update.probe.name for update in run.witnessed}
+        batches = batches_to_repeat
+    return unwitnessed_names
 
 
-def _witness(bench: CheckFixture, asked: list[Case], end: float) -> tuple[list[Case], bool]:
-    """The updates that take effect, each of which is undone at once, so that a repetition will show; and whether that was done in time."""
-    if not bench.has_witness:
-        bench.wait(UNWITNESSED_SECONDS)
+def _evaluate_run(
+    fixture: CheckFixture,
+    collector: FindingCollector,
+    batch: UpdateBatch,
+    run: LostResponseRun,
+    *,
+    reset_connections: bool,
+) -> bool:
+    """Compares each client's result with the update's effects. Returns whether the witness undid all effects in time."""
+    was_witness_in_time = run.was_undone_in_time
+    repeated_names = []
+    for update, result, count in zip(run.updates, run.results, observe_effect_counts(fixture, run.updates), strict=True):
+        was_witnessed = update in run.witnessed
+        can_be_undone = update.probe.undo is not None
+        # A queue may take back an element that it has handed out. So an effect counts only if it lasts, or if the
+        # witness itself has undone it.
+        took_effect = count > 0 or (was_witnessed and can_be_undone)
+        # A success is legitimate if a hidden retry after the reset was the first execution, or if the responses that
+        # were allowed to arrive included the decisive one.
+        may_have_got_response = (reset_connections and not was_witnessed) or batch.allowed_responses > 0
+        if took_effect and result.is_not_done:
+            problem = (
+                f"reports that nothing happened, but the update took effect and only its response was lost: {result.error}"
+            )
+            collector.add_finding(update.probe.f, problem, NOT_DONE_ADVICE)
+        elif took_effect and count > run.effect_count_without_retry(update):
+            repeated_names.append(update.probe.name)
+        elif result.is_ok and result.attempt_count == 1 and not may_have_got_response:
+            collector.add_finding(update.probe.f, "returns normally although its response was lost", DO_NOT_CATCH_ADVICE)
+        if took_effect and can_be_undone and not was_witnessed:
+            was_witness_in_time = False
+    if repeated_names:
+        _report_repeated_updates(fixture, collector, UpdateBatch(repeated_names, batch.allowed_responses))
+    return was_witness_in_time
+
+
+def _send_and_drop_responses(
+    fixture: CheckFixture,
+    collector: FindingCollector,
+    batch: UpdateBatch,
+    timeout_seconds: float,
+    *,
+    reset_connections: bool,
+    block_retries: bool = False,
+) -> LostResponseRun:
+    """Sends a batch while its responses are dropped. `block_retries` isolates the clients after their first request."""
+    updates = prepare_updates(fixture, collector, batch.probe_names)
+    warm_up_connections(fixture, len(updates), fixture.home)
+    with fixture.dropping_responses(fixture.home, allowed_responses=batch.allowed_responses) as network:
+        deadline = fixture.now_seconds() + timeout_seconds
+        op_ids = [
+            fixture.start_without_redirects(*update.operation, home=fixture.home, seconds=timeout_seconds)
+            for update in updates
+        ]
+        witnessed, was_undone_in_time = _witness_and_undo_updates(fixture, updates, deadline)
+        with fixture.isolating_clients(fixture.home) if block_retries else nullcontext():
+            if reset_connections:
+                network.reset_connections(fixture.response_links(fixture.home))
+            if block_retries or not reset_connections:
+                fixture.poll_cluster(timeout_seconds, until=lambda: fixture.have_completed(op_ids))
+            if block_retries:
+                fixture.poll_cluster(RETRY_EXHAUSTION_SECONDS)
+    results = [fixture.await_result(op_id) for op_id in op_ids]
+    return LostResponseRun(updates, results, witnessed, was_undone_in_time)
+
+
+def _witness_and_undo_updates(
+    fixture: CheckFixture, updates: Sequence[PreparedUpdate], deadline: float
+) -> tuple[list[PreparedUpdate], bool]:
+    """Undoes each update as soon as it takes effect, so that a second execution becomes visible.
+
+    Returns the updates that took effect, and whether all of them were undone before the deadline.
+    """
+    if not fixture.has_witness:
+        fixture.poll_cluster(UNWITNESSED_WAIT_SECONDS)
         return [], True
-    seen: list[Case] = []
-    in_time = True
-    while len(seen) < len(asked) and bench.now() < end:
-        missing = [case for case in asked if case not in seen]
-        new = [case for case, often in zip(missing, times(bench, missing), strict=True) if often]
-        undone = [(case.update.undo[0], case.key, case.update.undo[1]) for case in new if case.update.undo]
-        bench.update_all(undone, home=bench.witness)
-        seen += new
-        in_time = in_time and (not new or bench.now() < end)
-    return seen, in_time
+    witnessed: list[PreparedUpdate] = []
+    was_undone_in_time = True
+    while len(witnessed) < len(updates) and fixture.now_seconds() < deadline:
+        pending = [update for update in updates if update not in witnessed]
+        counts = observe_effect_counts(fixture, pending)
+        newly_witnessed = [update for update, count in zip(pending, counts, strict=True) if count]
+        for update in newly_witnessed:
+            if update.probe.undo:
+                f, value = update.probe.undo
+                fixture.run_or_raise(f, update.key, value, home=fixture.witness)
+        witnessed += newly_witnessed
+        if newly_witnessed and fixture.now_seconds() >= deadline:
+            was_undone_in_time = False
+    return witnessed, was_undone_in_time
 
 
-def _judge(findings: AdapterFindings, case: Case, told: ClientAnswer, *, happened: bool, answered: bool) -> None:
-    """What the client said, against what was seen."""
-    if happened and told.became == NOT_DONE:
-        says = f"says that nothing happened, but the update took effect and only its response was lost: {told.error}"
-        findings.add(case.update.f, says, NOBODY_KNOWS)
-    elif answered:
-        findings.add(case.update.f, "returns normally although its answer was lost", DO_NOT_CATCH)
+def _report_repeated_updates(fixture: CheckFixture, collector: FindingCollector, batch: UpdateBatch) -> None:
+    """Reports updates that took effect twice. If that recurs while retries are blocked, the store may be the cause."""
+    timeout_seconds = LOST_RESPONSE_TIMEOUTS_SECONDS[0]
+    run = _send_and_drop_responses(fixture, collector, batch, timeout_seconds, reset_connections=True, block_retries=True)
+    fixture.poll_cluster(HIDDEN_RETRY_WAIT_SECONDS)
+    for update, count in zip(run.updates, observe_effect_counts(fixture, run.updates), strict=True):
+        if update.probe.undo:
+            symptom = "an overwritten value came back"
+        elif update.probe.reader == "elements":
+            symptom = "the list has the element twice"
+        else:
+            symptom = "it took effect twice"
+        store_explanation = None
+        if count > run.effect_count_without_retry(update):
+            store_explanation = "the store applies one request twice"
+        problem = f"is sent again after its response was lost: {symptom}"
+        collector.add_finding(update.probe.f, problem, NO_RETRIES_ADVICE, store_explanation)
 
 
-def _happened_again(bench: CheckFixture, findings: AdapterFindings, names: list[str], but_for: int) -> None:
-    """Updates took effect twice. If they do so although their clients can send them only once, that is the store's doing."""
-    again = cases(bench, findings, names)
-    _, seen, _ = _lose(bench, again, PATIENCE[0], breaks=True, but_for=but_for, once=True)
-    bench.wait(LATE_SECONDS)
-    for case, often in zip(again, times(bench, again), strict=True):
-        twice = "the list has the element twice" if case.update.reader == "elements" else "it took effect twice"
-        what = "an overwritten value came back" if case.update.undo else twice
-        store = "the store carries out one request twice" if often > _once(case, seen) else ""
-        findings.add(case.update.f, f"is sent again after its answer was lost: {what}", NO_RETRIES, store)
+def check_late_responses(fixture: CheckFixture, collector: FindingCollector) -> None:
+    """Checks that a client recovers from a timeout, and does not take the late response for that of its next request."""
+    for read, update in collector.pairs_without_findings(fixture.read_update_pairs):
+        keys = [fixture.new_key() for _ in range(4)]
+        expected_by_key = {}
+        for value, key in enumerate(keys, start=1):
+            expected_by_key[key] = expected_read_result(read, value)
+            fixture.run_or_raise(update, key, value, home=fixture.witness)
+            fixture.read_until_equal(read, key, expected_by_key[key], home=fixture.home)
+        warm_up_connections(fixture, 2, fixture.home)
+        with fixture.dropping_responses(fixture.home):
+            timed_out = [(read, keys[0], None), (update, keys[1], 5)]
+            fixture.run_concurrently(timed_out, home=fixture.home, seconds=ISOLATED_TIMEOUT_SECONDS)
+        # The same two clients now read other keys, while TCP delivers the late responses.
+        next_reads = [(read, key, None) for key in keys[2:]]
+        deadline = fixture.now_seconds() + CLIENT_RECOVERY_SECONDS
+        results = fixture.run_concurrently(next_reads, home=fixture.home)
+        while not all(result.is_ok for result in results) and fixture.now_seconds() < deadline:
+            results = fixture.run_concurrently(next_reads, home=fixture.home)
+        for key, result in zip(keys[2:], results, strict=True):
+            if not result.is_ok or result.value != expected_by_key[key]:
+                _report_read_after_timeout(fixture, collector, read, key, result, expected_by_key[key])
 
 
-def late_answers(bench: CheckFixture, findings: AdapterFindings) -> None:
-    """An answer that comes too late is not taken for that of the next operation, and clients go on."""
-    for read, update in findings.sound(bench.pairs):
-        keys = [bench.key() for _ in range(4)]
-        for number, key in enumerate(keys, start=1):
-            bench.need(update, key, number, home=bench.witness)
-            bench.until(read, key, holding(read, number), home=bench.home, seconds=FRESH_SECONDS)
-        open_connections(bench, 2, bench.home)
-        with bench.deaf(bench.home):
-            bench.together([(read, keys[0], None), (update, keys[1], 5)], home=bench.home, seconds=CUT_SECONDS)
-        end = bench.now() + RECOVERY_SECONDS
-        told = bench.together([(read, key, None) for key in keys[2:]], home=bench.home)
-        while not all(each.ok for each in told) and bench.now() < end:
-            told = bench.together([(read, key, None) for key in keys[2:]], home=bench.home)
-        for number, each in enumerate(told, start=3):
-            expected = holding(read, number)
-            if each.ok and each.value == expected:
-                continue
-            # A client elsewhere, which has lost nothing, asks the same node.
-            other = bench.end(bench.begin(read, keys[number - 1], home=bench.witness, prefer=bench.home))
-            store = "" if other.ok and other.value == expected else "the store answers nobody rightly after that"
-            if each.ok:
-                says = f"returns {format_value(each.value)} instead of {format_value(expected)} after an earlier answer came late"
-            else:
-                says = f"never succeeds again after an answer was lost: {each.error}"
-            findings.add(read, says, CLOSE, store)
-
-
-def cut_off(bench: CheckFixture, findings: AdapterFindings) -> None:
-    """Clients that reach no node are answered nothing, and do not say that nothing happened if it may still happen."""
-    asked = cases(bench, findings)
-    readers = [(read, update, bench.key()) for read, update in findings.sound(bench.pairs)]
-    for _, update, key in readers:
-        bench.need(update, key, 1, home=bench.witness)
-    open_connections(bench, len(asked) + len(readers), bench.home)
-    bench.together([(read, key, None) for read, _, key in readers], home=bench.home)  # by those who ask again below
-    operations = [(read, key, None) for read, _, key in readers]
-    operations += [(case.update.f, case.key, case.update.value) for case in asked]
-    with bench.alone(bench.home):
-        if bench.has_witness:
-            bench.update_all([(update, key, 2) for _, update, key in readers], home=bench.witness)
-        told = bench.together(operations, home=bench.home, seconds=CUT_SECONDS)
-        happened = times(bench, asked) if bench.has_witness else [0] * len(asked)
-    for (read, _, _), each in zip(readers, told, strict=False):
-        if each.ok:
-            _answered_alone(findings, read, each.value)
-    updates = list(zip(asked, told[len(readers) :], happened, strict=True))
-    for case, each, there in updates:
-        if there:
-            findings.add(case.update.f, "takes effect although its client was cut off from every node", PAST)
-        elif each.ok:
-            says = "returns normally although its client was cut off from every node"
-            findings.add(case.update.f, says, DO_NOT_CATCH)
-    _arrive_late(bench, findings, [case for case, each, _ in updates if each.became == NOT_DONE])
-    if bench.can("increase"):  # there may be one counter for all keys, and so for the next step
-        bench.wait(ARRIVAL_SECONDS)
-
-
-def _answered_alone(findings: AdapterFindings, read: str, value: Any) -> None:
-    """A read was answered though no node could have done it: by whom shows in what it returned."""
-    says = f"returns {format_value(value)} although its client was cut off from every node"
-    if value in (2, [1, 2]):  # written while it was cut off
-        findings.add(read, says, PAST)
-    elif value in (1, [1]):
-        findings.add(read, f"{says}: it had read this before", "Ask the node each time, and do not cache its answers")
+def _report_read_after_timeout(
+    fixture: CheckFixture, collector: FindingCollector, read: str, key: str, result: ClientResult, expected: Any
+) -> None:
+    """Reports a wrong read. The store may be the cause if the witness, which lost no response, reads wrongly too."""
+    witness_read = fixture.start_operation(read, key, home=fixture.witness, preferred_node=fixture.home)
+    witness_result = fixture.await_result(witness_read)
+    store_explanation = None
+    if not witness_result.is_ok or witness_result.value != expected:
+        store_explanation = "the store responds wrongly to all clients after that"
+    if result.is_ok:
+        problem = (
+            f"returns {format_value(result.value)} instead of {format_value(expected)} after an earlier response came late"
+        )
     else:
-        findings.add(read, f"{says}, and the store has another value", DO_NOT_CATCH)
+        problem = f"never succeeds again after a response was lost: {result.error}"
+    collector.add_finding(read, problem, CLOSE_CONNECTION_ADVICE, store_explanation)
 
 
-def _arrive_late(bench: CheckFixture, findings: AdapterFindings, denied: list[Case]) -> None:
-    """What was sent into a cut may still arrive: whoever says that it never will is wrong."""
-    end = bench.now() + ARRIVAL_SECONDS
-    while denied and bench.now() < end:
-        for case, often in zip(denied, times(bench, denied), strict=True):
-            if often > 0:
-                says = "says that nothing happened while its client was cut off, but it took effect after the cut"
-                findings.add(case.update.f, says, NOBODY_KNOWS)
-        denied = [case for case in denied if not findings.about(case.update.f)]
-        bench.wait(0.2)
+def check_isolated_clients(fixture: CheckFixture, collector: FindingCollector) -> None:
+    """Checks that isolated clients report no success, and no `NotDone` for a request that may still arrive."""
+    updates = prepare_updates(fixture, collector)
+    pairs = collector.pairs_without_findings(fixture.read_update_pairs)
+    registers_and_lists = [(read, update, fixture.new_key()) for read, update in pairs]
+    reads = [(read, key, None) for read, _, key in registers_and_lists]
+    fixture.run_updates_in_order([(update, key, 1) for _, update, key in registers_and_lists], home=fixture.witness)
+    warm_up_connections(fixture, len(updates) + len(reads), fixture.home)
+    # The same clients repeat these reads below, which exposes an adapter that caches.
+    fixture.run_concurrently(reads, home=fixture.home)
+    operations = [*reads, *(update.operation for update in updates)]
+    with fixture.isolating_clients(fixture.home):
+        if fixture.has_witness:
+            new_values = [(update, key, 2) for _, update, key in registers_and_lists]
+            fixture.run_updates_in_order(new_values, home=fixture.witness)
+        results = fixture.run_concurrently(operations, home=fixture.home, seconds=ISOLATED_TIMEOUT_SECONDS)
+        counts = observe_effect_counts(fixture, updates) if fixture.has_witness else [0] * len(updates)
+    read_results, update_results = results[: len(reads)], results[len(reads) :]
+    for (read, _, _), result in zip(reads, read_results, strict=True):
+        if result.is_ok:
+            _report_isolated_read(collector, read, result.value)
+    for update, result, count in zip(updates, update_results, counts, strict=True):
+        if count:
+            problem = "takes effect although its client was cut off from every node"
+            collector.add_finding(update.probe.f, problem, USE_NODE_HOST_ADVICE)
+        elif result.is_ok:
+            problem = "returns normally although its client was cut off from every node"
+            collector.add_finding(update.probe.f, problem, DO_NOT_CATCH_ADVICE)
+    refused = [update for update, result in zip(updates, update_results, strict=True) if result.is_not_done]
+    _check_refused_updates_never_arrive(fixture, collector, refused)
+    if fixture.has_methods("increase"):
+        # The store may have one counter for all keys, so a late increase could disturb the next check.
+        fixture.poll_cluster(RETRANSMISSION_SECONDS)
+
+
+def _report_isolated_read(collector: FindingCollector, read: str, value: Any) -> None:
+    """Reports a read that succeeded without access to any node. Its value shows where the result came from."""
+    problem = f"returns {format_value(value)} although its client was cut off from every node"
+    if value in (2, [1, 2]):  # The witness wrote 2 during the partition, so the client has bypassed the network.
+        collector.add_finding(read, problem, USE_NODE_HOST_ADVICE)
+    elif value in (1, [1]):
+        collector.add_finding(read, f"{problem}: it had read this before", NO_CACHING_ADVICE)
+    else:
+        collector.add_finding(read, f"{problem}, and the store has another value", DO_NOT_CATCH_ADVICE)
+
+
+def _check_refused_updates_never_arrive(
+    fixture: CheckFixture, collector: FindingCollector, refused: list[PreparedUpdate]
+) -> None:
+    """Reports a `NotDone` update that takes effect when TCP retransmits it after the partition."""
+    deadline = fixture.now_seconds() + RETRANSMISSION_SECONDS
+    while refused and fixture.now_seconds() < deadline:
+        for update, count in zip(refused, observe_effect_counts(fixture, refused), strict=True):
+            if count > 0:
+                problem = "reports that nothing happened while its client was cut off, but the update took effect later"
+                collector.add_finding(update.probe.f, problem, NOT_DONE_ADVICE)
+        refused = [update for update in refused if not collector.has_finding_for(update.probe.f)]
+        fixture.poll_cluster(LATE_ARRIVAL_POLL_SECONDS)

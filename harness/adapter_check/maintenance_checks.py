@@ -2,86 +2,95 @@
 
 from __future__ import annotations
 
-from splitbrain.harness.adapter_check.findings import AdapterFindings
-from splitbrain.harness.adapter_check.fixture import FRESH_SECONDS, LOOK_SECONDS, CheckFixture, NoResponseError, holding
+from splitbrain.harness.adapter_check.findings import FindingCollector
+from splitbrain.harness.adapter_check.fixture import (
+    POLL_INTERVAL_SECONDS,
+    REPLICATION_TIMEOUT_SECONDS,
+    CheckFixture,
+    NoResponseError,
+    expected_read_result,
+)
 from splitbrain.harness.adapters.cluster_operator import MAINTENANCE_TIMEOUT_SECONDS
 from splitbrain.harness.adapters.loader import AdapterError, AdapterProgrammingError
 from splitbrain.harness.adapters.return_values import format_value
 
-RECOVERY_SECONDS = 10.0  # after an action, which may force an election
+RECOVERY_TIMEOUT_SECONDS = 10.0  # A maintenance action may force an election, so reads can fail for this long.
+FIX_ACTION_ADVICE = "Fix the method, or remove it from `maintenance`"
 
 
-def check_maintenance(bench: CheckFixture, findings: AdapterFindings) -> None:
-    """Each action must work on some node, and must leave the data as it was."""
-    for action in bench.offer.maintenance:
-        written = _write_samples(bench)
-        _call_action(bench, findings, action)
-        for read, key, expected in written:
-            actual = _read_after_recovery(bench, read, key, expected)
+def check_maintenance_actions(fixture: CheckFixture, collector: FindingCollector) -> None:
+    """Checks that each maintenance action works on some node, and leaves the data unchanged."""
+    for action in fixture.capabilities.maintenance:
+        samples = _write_sample_data(fixture)
+        _check_action_completes(fixture, collector, action)
+        for read, key, expected in samples:
+            actual = _read_after_recovery(fixture, read, key, expected)
             if actual != expected:
-                problem = f"changes the data: {read}() then returns {format_value(actual)} instead of {format_value(expected)}"
+                problem = (
+                    f"changes the data: {read}() then returns {format_value(actual)} instead of {format_value(expected)}"
+                )
                 advice = "List only actions that keep all data in `maintenance`"
-                findings.add(action, problem, advice, "the store loses data during this action")
+                collector.add_finding(action, problem, advice, "the store loses data during this action")
 
 
-def _write_samples(bench: CheckFixture) -> list[tuple[str, str, object]]:
+def _write_sample_data(fixture: CheckFixture) -> list[tuple[str, str, object]]:
     """Writes a register and a list, as far as the adapter can. Returns the read method, key and value of each."""
     samples = []
-    for read, write in bench.pairs:
-        key, value = bench.key(), bench.number()
-        bench.need(write, key, value)
-        samples.append((read, key, holding(read, value)))
+    for read, update in fixture.read_update_pairs:
+        key, value = fixture.new_key(), fixture.new_value()
+        fixture.run_or_raise(update, key, value)
+        samples.append((read, key, expected_read_result(read, value)))
     return samples
 
 
-def _call_action(bench: CheckFixture, findings: AdapterFindings, action: str) -> None:
-    """Calls the action on one node after the other, until it completes."""
+def _check_action_completes(fixture: CheckFixture, collector: FindingCollector, action: str) -> None:
+    """Calls a maintenance action on one node after the other, until it completes."""
     last_error = None
-    for node in bench.nodes:
+    for node in fixture.nodes:
         try:
-            if bench.ask(node, action, MAINTENANCE_TIMEOUT_SECONDS * max(1.0, bench.offer.time_scale)) is not False:
+            if fixture.call_adapter(node, action, fixture.scale_timeout(MAINTENANCE_TIMEOUT_SECONDS)) is not False:
                 return
         except AdapterProgrammingError as error:
-            findings.add(action, f"raises {error}", "Fix the method, or remove it from `maintenance`")
+            collector.add_finding(action, f"raises {error}", FIX_ACTION_ADVICE)
             return
         except AdapterError as error:
             last_error = error
     if last_error is None:
-        findings.notes.append(f"{action}() returns False on every node, so maintenance faults do nothing with it")
+        collector.notes.append(f"{action}() returns False on every node, so maintenance faults do nothing with it")
     else:
-        advice = "Fix the method, or remove it from `maintenance`"
-        findings.add(action, f"completes on no node: {last_error}", advice, "the store refuses this action")
+        problem = f"completes on no node: {last_error}"
+        collector.add_finding(action, problem, FIX_ACTION_ADVICE, "the store refuses this action")
 
 
-def _read_after_recovery(bench: CheckFixture, read: str, key: str, expected: object) -> object:
-    """Reads until the value is the expected one, or time is up. Raises `Unclear` if the store does not respond."""
-    deadline = bench.now() + RECOVERY_SECONDS * max(1.0, bench.offer.time_scale)
+def _read_after_recovery(fixture: CheckFixture, read: str, key: str, expected: object) -> object:
+    """Reads until the value is `expected` or time runs out. Raises `NoResponseError` if the store stays silent."""
+    deadline = fixture.now_seconds() + fixture.scale_timeout(RECOVERY_TIMEOUT_SECONDS)
     while True:
         try:
-            return bench.until(read, key, expected, home=bench.home, seconds=FRESH_SECONDS)
+            return fixture.read_until_equal(read, key, expected, home=fixture.home)
         except NoResponseError:
-            if bench.now() > deadline:
+            if fixture.now_seconds() > deadline:
                 raise
-            bench.wait(LOOK_SECONDS)
+            fixture.poll_cluster(POLL_INTERVAL_SECONDS)
 
 
-def check_local_state(bench: CheckFixture, findings: AdapterFindings) -> None:
-    """Every node's state should come to hold a key that was written.
+def check_local_state(fixture: CheckFixture, collector: FindingCollector) -> None:
+    """Checks that the `local_state` of every node eventually has the keys that were written.
 
     A problem is only a note, because an older adapter may have a method of this name that serves another purpose.
     """
-    keys = {key for _, key, _ in _write_samples(bench)}
-    operator = bench.cluster.context.admin
-    deadline = bench.now() + FRESH_SECONDS
-    for node in bench.nodes:
+    keys = {key for _, key, _ in _write_sample_data(fixture)}
+    operator = fixture.cluster.context.admin
+    deadline = fixture.now_seconds() + REPLICATION_TIMEOUT_SECONDS
+    for node in fixture.nodes:
         while (state := operator.fetch_local_state(node)) is None or not keys <= state.keys():
-            if bench.now() > deadline:
-                if state is None:
-                    problem = next(
-                        iter(operator.recent_errors(["local_state"])), f"local_state({node}) returns no dict"
-                    )
-                else:
+            if fixture.now_seconds() > deadline:
+                if state is not None:
                     problem = f"local_state({node}) lacks the key {min(keys - state.keys())!r}, which was written"
-                findings.notes.append(f"{problem}; to compare replicas, it must return a dict from key to value")
+                elif errors := operator.recent_errors(["local_state"]):
+                    problem = errors[0]
+                else:
+                    problem = f"local_state({node}) returns no dict"
+                collector.notes.append(f"{problem}; to compare replicas, it must return a dict from key to value")
                 return
-            bench.wait(LOOK_SECONDS)
+            fixture.poll_cluster(POLL_INTERVAL_SECONDS)

@@ -1,172 +1,206 @@
-"""What an adapter says of nodes that lead, of nodes that miss each other, and of nodes that were killed; and whether what was done outlives that."""
+"""Checks an adapter while nodes are killed or partitioned: its `is_leader`, its `NotDone` errors, and durability."""
 
 from __future__ import annotations
 
 from itertools import permutations
-from typing import Any
 
-from splitbrain.harness.adapter_check.findings import AdapterFindings
-from splitbrain.harness.adapter_check.fixture import FRESH_SECONDS, NOT_DONE, CheckFixture, NoResponseError
-from splitbrain.harness.adapter_check.update_probes import Case, cases, open_connections, times
+from splitbrain.harness.adapter_check.findings import FindingCollector
+from splitbrain.harness.adapter_check.fixture import (
+    REPLICATION_TIMEOUT_SECONDS,
+    CheckFixture,
+    ClientResult,
+    NoResponseError,
+)
+from splitbrain.harness.adapter_check.update_probes import (
+    PreparedUpdate,
+    observe_effect_counts,
+    prepare_updates,
+    warm_up_connections,
+)
 from splitbrain.harness.adapters.loader import AdapterError
 from splitbrain.harness.clusters.real_cluster import NodeNotServingError
 
-LEADER_SECONDS = 10.0  # for one node to lead, and no other; a run waits no longer for its first leader
-READ_SECONDS = 15.0  # for a cluster to answer after all of its nodes were killed, with all that it had
-STORE_SECONDS = 8.0  # for a store to give up an operation that it cannot complete; etcd takes seven
-ASK_SECONDS = 0.3  # for requests to arrive
-LATE_SECONDS = 2.0  # for it to complete one after all, once it can
-LOOK_SECONDS = 0.2
-NOBODY_CAN_KNOW = frozenset({408, 500, 502, 504})  # HTTP statuses after which the operation may still happen
+ELECTION_TIMEOUT_SECONDS = 10.0  # A run waits just as long for its first leader.
+RECOVERY_TIMEOUT_SECONDS = 15.0  # The cluster must serve reads this soon after a restart or a partition.
+STORE_TIMEOUT_SECONDS = 8.0  # A store reports its own timeout within this time; etcd takes seven seconds.
+REQUEST_ARRIVAL_SECONDS = 0.3
+LATE_EFFECT_SECONDS = 2.0  # A recovered store has this long to complete a request that it got during the partition.
+OUTAGE_POLL_SECONDS = 0.2
+INDETERMINATE_HTTP_STATUSES = frozenset({408, 500, 502, 504})  # After these, the operation may still take effect.
 
-ASK_IT = "Ask the node itself whether it leads, and let the exception pass if it does not answer"
-SAME_COMMAND = "After a kill, the same command must start the node again, with its data from node.data"
-KEEP = "Let the store write to node.data before it answers, or set `durable = False` if it has only memory"
-ONLY_REFUSALS = (
-    "Raise NotDone only for answers by which the store has refused the operation for good, not for its timeouts"
+QUERY_NODE_ADVICE = "Ask the node itself whether it is the leader, and let the exception pass if it does not respond"
+RESTART_ADVICE = "After a kill, the same command must start the node again, with its data from node.data"
+DURABILITY_ADVICE = "Let the store write to node.data before it responds, or set `durable = False` if it has only memory"
+DEFINITE_ERRORS_ADVICE = (
+    "Raise NotDone only for responses by which the store has refused the operation for good, not for its timeouts"
 )
 
 
-def leaders(bench: CheckFixture, findings: AdapterFindings) -> None:
-    """One node says that it leads, once an election is over."""
-    end = bench.now() + LEADER_SECONDS * max(1.0, bench.offer.time_scale)
+def check_single_leader(fixture: CheckFixture, collector: FindingCollector) -> None:
+    """Checks that exactly one node claims to be the leader once an election is over, and measures a failover."""
+    deadline = fixture.now_seconds() + fixture.scale_timeout(ELECTION_TIMEOUT_SECONDS)
     while True:
-        said, errors = _offices(bench)
-        leading = [node for node, term in said.items() if term]
-        if len(leading) == 1:
+        leaders, errors = _poll_leaders(fixture)
+        if len(leaders) == 1:
             # A single node has no successor, and without durability the next steps would find a node without data.
-            if bench.offer.durable and len(bench.nodes) > 1:
-                _replace(bench, findings, leading[0])
+            if fixture.capabilities.durable and len(fixture.nodes) > 1:
+                _measure_failover(fixture, collector, leaders[0])
             return
-        if bench.now() > end:
+        if fixture.now_seconds() > deadline:
             break
-        bench.wait(LOOK_SECONDS)
-    if leading:
-        says = f"keeps saying that several nodes lead: {' and '.join(leading)}"
-        findings.add("is_leader", says, ASK_IT, "these nodes all take themselves for the leader")
+        fixture.poll_cluster(OUTAGE_POLL_SECONDS)
+    if leaders:
+        problem = f"keeps reporting several leaders: {' and '.join(leaders)}"
+        collector.add_finding("is_leader", problem, QUERY_NODE_ADVICE, "these nodes all consider themselves the leader")
     else:
-        why = f": {next(iter(errors.values()))}" if errors else ""
-        advice = "Leave it out if the store has no leaders"
-        findings.add("is_leader", f"never says that a node leads{why}", advice, "the store elects none")
+        problem = "never reports a leader"
+        if errors:
+            problem += f": {errors[0]}"
+        advice = "Remove the method if the store has no leader"
+        collector.add_finding("is_leader", problem, advice, "the store elects no leader")
 
 
-def _replace(bench: CheckFixture, findings: AdapterFindings, leader: str) -> None:
-    """Kills the leader, and measures how long the others take to replace it."""
-    node, began = bench.cluster.nodes[leader], bench.now()
+def _measure_failover(fixture: CheckFixture, collector: FindingCollector, leader: str) -> None:
+    """Kills the leader, measures how long the other nodes take to replace it, and restarts it."""
+    node = fixture.cluster.nodes[leader]
+    killed_at = fixture.now_seconds()
     node.kill()
     node.await_exit()
-    while not findings.failover and bench.now() < began + LEADER_SECONDS * max(1.0, bench.offer.time_scale):
-        bench.wait(LOOK_SECONDS)
-        findings.failover = round(bench.now() - began, 1) if any(_offices(bench)[0].values()) else 0.0
+    deadline = killed_at + fixture.scale_timeout(ELECTION_TIMEOUT_SECONDS)
+    while collector.failover_seconds is None and fixture.now_seconds() < deadline:
+        fixture.poll_cluster(OUTAGE_POLL_SECONDS)
+        new_leaders, _ = _poll_leaders(fixture)
+        if new_leaders:
+            collector.failover_seconds = round(fixture.now_seconds() - killed_at, 1)
     node.start()
-    _await_restart(bench, findings)
+    _await_restart(fixture, collector)
 
 
-def _await_restart(bench: CheckFixture, findings: AdapterFindings) -> bool:
+def _await_restart(fixture: CheckFixture, collector: FindingCollector) -> bool:
     """Waits until the killed nodes listen again. Returns False, with a warning, if one does not."""
     try:
-        bench.cluster.await_all_serving()
+        fixture.cluster.await_all_serving()
     except NodeNotServingError as error:
-        says = f"cannot start a node again after a kill: {error}"
-        findings.add("command", says, SAME_COMMAND, "the store does not recover")
+        problem = f"cannot start a node again after a kill: {error}"
+        collector.add_finding("command", problem, RESTART_ADVICE, "the store does not recover")
         return False
     return True
 
 
-def _offices(bench: CheckFixture) -> tuple[dict[str, Any], dict[str, str]]:
-    """What the adapter says of each node, or why it does not."""
-    said: dict[str, Any] = {}
-    errors: dict[str, str] = {}
-    for node in bench.nodes:
+def _poll_leaders(fixture: CheckFixture) -> tuple[list[str], list[str]]:
+    """Calls `is_leader` for each node. Returns the nodes that claim to be the leader, and the errors of failed calls."""
+    leaders, errors = [], []
+    for node in fixture.nodes:
         try:
-            said[node] = bench.ask(node, "is_leader")
+            if fixture.call_adapter(node, "is_leader"):
+                leaders.append(node)
         except AdapterError as error:
-            errors[node] = str(error)
-    return said, errors
+            errors.append(str(error))
+    return leaders, errors
 
 
-def late_effects(bench: CheckFixture, findings: AdapterFindings) -> None:
-    """No node reaches another one, so the store answers with its own errors; what it was asked may happen all the same, or later.
-
-    Clients hear these answers, but can ask only once: so what happens is what their first attempt has done.
-    """
-    assert bench.network is not None
-    asked = [(home, case) for home in bench.nodes for case in cases(bench, findings)]
-    for home in bench.nodes:
-        open_connections(bench, len(asked) // len(bench.nodes), home)
-    links = list(permutations([node.address for node in bench.cluster.nodes.values()], 2))
-    answers = [pair for home in bench.nodes for pair in bench.answers_to(home)]
-    questions = [(client, node) for node, client in answers]
-    bench.network.install_partition(links)
-    try:
-        operations = [
-            bench.begin_without_redirects(case.update.f, case.key, case.update.value, home=home, seconds=STORE_SECONDS)
-            for home, case in asked
-        ]
-        bench.wait(ASK_SECONDS)
-        bench.network.install_partition(questions)
-        links += questions
-        told = [bench.end(operation) for operation in operations]
-        bench.network.reset_connections(answers)
-    finally:
-        bench.network.heal_partition(links)
-    denied = [(case, answer) for (_, case), answer in zip(asked, told, strict=True) if answer.became == NOT_DONE]
-    end = bench.now() + READ_SECONDS * max(1.0, bench.offer.time_scale)
-    late = 0.0
-    while denied and bench.now() < (late or end):
+def check_refusals_during_partition(fixture: CheckFixture, collector: FindingCollector) -> None:
+    """Checks that an update never takes effect after the adapter has turned the store's error into `NotDone`."""
+    refused = [(update, result) for update, result in _send_during_partition(fixture, collector) if result.is_not_done]
+    deadline = fixture.now_seconds() + fixture.scale_timeout(RECOVERY_TIMEOUT_SECONDS)
+    has_recovered = False
+    while refused and fixture.now_seconds() < deadline:
         try:
-            often = times(bench, [case for case, _ in denied])
-        except NoResponseError:  # until there is a leader again
-            bench.wait(LOOK_SECONDS)
+            counts = observe_effect_counts(fixture, [update for update, _ in refused])
+        except NoResponseError:  # Reads fail until the nodes have elected a leader again.
+            fixture.poll_cluster(OUTAGE_POLL_SECONDS)
             continue
-        late = late or bench.now() + LATE_SECONDS
-        for case, each in [pair for pair, count in zip(denied, often, strict=True) if count > 0]:
-            says = f"says that nothing happened, but the update took effect after this response: {each.error}"
-            store = "" if each.answered in NOBODY_CAN_KNOW else "the store has carried out what it had refused"
-            findings.add(case.update.f, says, ONLY_REFUSALS, store)
-        denied = [(case, each) for case, each in denied if not findings.about(case.update.f)]
-        bench.wait(LOOK_SECONDS)
+        if not has_recovered:
+            has_recovered = True
+            deadline = fixture.now_seconds() + LATE_EFFECT_SECONDS
+        for (update, result), count in zip(refused, counts, strict=True):
+            if count > 0:
+                problem = f"reports that nothing happened, but the update took effect after this response: {result.error}"
+                store_explanation = None
+                if result.first_http_status not in INDETERMINATE_HTTP_STATUSES:
+                    store_explanation = "the store has applied an update that it had refused"
+                collector.add_finding(update.probe.f, problem, DEFINITE_ERRORS_ADVICE, store_explanation)
+        refused = [(update, result) for update, result in refused if not collector.has_finding_for(update.probe.f)]
+        fixture.poll_cluster(OUTAGE_POLL_SECONDS)
 
 
-def kill_all(bench: CheckFixture, findings: AdapterFindings) -> None:
-    """All nodes are killed at once and start again; what was done before is still there, if the adapter says so."""
-    done = cases(bench, findings) if bench.offer.durable else []
-    bench.update_all([(case.update.f, case.key, case.update.value) for case in done], home=bench.home)
-    end = bench.now() + FRESH_SECONDS
-    while (shown := times(bench, done)) != [1] * len(done) and bench.now() < end:  # a node may lag behind
-        bench.wait(LOOK_SECONDS)
-    done = [case for case, often in zip(done, shown, strict=True) if often == 1]
-    nodes = bench.cluster.nodes.values()
+def _send_during_partition(
+    fixture: CheckFixture, collector: FindingCollector
+) -> list[tuple[PreparedUpdate, ClientResult]]:
+    """Sends every update from every node's clients while no node can reach another, and returns the results.
+
+    The store responds with its own errors. Clients receive those, but cannot send a second request. So any effect
+    comes from the first attempt.
+    """
+    network = fixture.network
+    assert network is not None
+    updates = [(home, update) for home in fixture.nodes for update in prepare_updates(fixture, collector)]
+    for home in fixture.nodes:
+        warm_up_connections(fixture, len(updates) // len(fixture.nodes), home)
+    blocked_links = list(permutations([node.address for node in fixture.cluster.nodes.values()], 2))
+    request_links = [link for home in fixture.nodes for link in fixture.request_links(home)]
+    network.install_partition(blocked_links)
+    try:
+        op_ids = [
+            fixture.start_without_redirects(*update.operation, home=home, seconds=STORE_TIMEOUT_SECONDS)
+            for home, update in updates
+        ]
+        fixture.poll_cluster(REQUEST_ARRIVAL_SECONDS)
+        network.install_partition(request_links)
+        blocked_links += request_links
+        results = [fixture.await_result(op_id) for op_id in op_ids]
+        # The reset keeps TCP from delivering a blocked retry once the partition has healed.
+        network.reset_connections([link for home in fixture.nodes for link in fixture.response_links(home)])
+    finally:
+        network.heal_partition(blocked_links)
+    return [(update, result) for (_, update), result in zip(updates, results, strict=True)]
+
+
+def check_restart_of_all_nodes(fixture: CheckFixture, collector: FindingCollector) -> None:
+    """Kills and restarts all nodes. If the adapter declares the store `durable`, earlier updates must survive."""
+    updates = prepare_updates(fixture, collector) if fixture.capabilities.durable else []
+    fixture.run_updates_in_order([update.operation for update in updates], home=fixture.home)
+    deadline = fixture.now_seconds() + REPLICATION_TIMEOUT_SECONDS
+    # The witness's node may lag behind, so the updates get some time to become visible.
+    while (counts := observe_effect_counts(fixture, updates)) != [1] * len(updates) and fixture.now_seconds() < deadline:
+        fixture.poll_cluster(OUTAGE_POLL_SECONDS)
+    visible_updates = [update for update, count in zip(updates, counts, strict=True) if count == 1]
+    nodes = fixture.cluster.nodes.values()
     for node in nodes:
         node.kill()
     for node in nodes:
         node.await_exit()
-    if bench.can("is_leader"):
-        said, _ = _offices(bench)
-        if dead := [node for node, term in said.items() if term]:
-            findings.add("is_leader", f"says that {' and '.join(dead)} leads, although all nodes were killed", ASK_IT)
+    if fixture.has_methods("is_leader"):
+        dead_leaders, _ = _poll_leaders(fixture)
+        if dead_leaders:
+            problem = f"reports {' and '.join(dead_leaders)} as the leader, although all nodes were killed"
+            collector.add_finding("is_leader", problem, QUERY_NODE_ADVICE)
     for node in nodes:
         node.start()
-    if _await_restart(bench, findings):
-        _are_there(bench, findings, done)
+    if _await_restart(fixture, collector):
+        _check_updates_survived(fixture, collector, visible_updates)
 
 
-def _are_there(bench: CheckFixture, findings: AdapterFindings, done: list[Case]) -> None:
-    """A first answer may be older than the store's log, so only what does not come back soon after it is lost."""
-    end = bench.now() + READ_SECONDS * max(1.0, bench.offer.time_scale)
-    unclear: NoResponseError | None = None
-    while done and bench.now() < end:
+def _check_updates_survived(fixture: CheckFixture, collector: FindingCollector, updates: list[PreparedUpdate]) -> None:
+    """Reports an update that stays missing. A restarted store may respond before it has replayed its whole log."""
+    deadline = fixture.now_seconds() + fixture.scale_timeout(RECOVERY_TIMEOUT_SECONDS)
+    missing = updates
+    last_error: NoResponseError | None = None
+    while missing and fixture.now_seconds() < deadline:
         try:
-            done = [case for case, often in zip(done, times(bench, done), strict=True) if often != 1]
-            unclear, end = None, min(end, bench.now() + FRESH_SECONDS * max(1.0, bench.offer.time_scale))
+            counts = observe_effect_counts(fixture, missing)
         except NoResponseError as error:
-            unclear = error
-        bench.wait(LOOK_SECONDS if done else 0)
-    if unclear:
-        says = f"gets no answer after all nodes were killed and started again: {unclear}"
-        findings.add(unclear.method, says, SAME_COMMAND, "the store does not recover")
-    elif done:
-        lost = f"what {done[0].update.f.replace('-', '_')}() had done is gone"
-        findings.add(
-            "command", f"starts nodes that lose their data: after all were killed, {lost}", KEEP, "the store loses it"
-        )
+            last_error = error
+        else:
+            last_error = None
+            missing = [update for update, count in zip(missing, counts, strict=True) if count != 1]
+            deadline = min(deadline, fixture.now_seconds() + fixture.scale_timeout(REPLICATION_TIMEOUT_SECONDS))
+        if missing:
+            fixture.poll_cluster(OUTAGE_POLL_SECONDS)
+    if last_error:
+        problem = f"gets no response after all nodes were killed and started again: {last_error}"
+        collector.add_finding(last_error.method, problem, RESTART_ADVICE, "the store does not recover")
+    elif missing:
+        method = missing[0].probe.f.replace("-", "_")
+        problem = f"starts nodes that lose their data: after all were killed, the effect of {method}() is gone"
+        collector.add_finding("command", problem, DURABILITY_ADVICE, "the store loses data")

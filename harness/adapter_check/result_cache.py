@@ -29,7 +29,7 @@ from splitbrain.harness.process.orphans import cache_folder
 from splitbrain.harness.util.files import write_atomically
 
 
-class Scope(Enum):
+class CacheScope(Enum):
     """The runs for which a result holds, from the narrowest to the widest."""
 
     THESE_SETTINGS = auto()
@@ -37,15 +37,16 @@ class Scope(Enum):
     ANY_CLUSTER = auto()
 
 
-class PassedCheck(msgspec.Struct, frozen=True):
-    """A trial after which runs may begin."""
+class CacheEntry(msgspec.Struct, frozen=True):
+    """The result of a check that allows runs to start."""
 
-    trial: AdapterCheckResult
-    programs: dict[str, str]  # path -> digest
+    result: AdapterCheckResult = msgspec.field(name="trial")
+    program_digests: dict[str, str] = msgspec.field(name="programs")
+    """The hash of each program in the command line of a node, by path."""
 
 
 def check_if_needed(
-    adapter: PreparedAdapter, opened: ClusterOpener, say: Callable[[str], None], node_count: int
+    adapter: PreparedAdapter, open_cluster: ClusterOpener, say: Callable[[str], None], node_count: int
 ) -> AdapterCheckResult | None:
     """Returns the cached result, or else checks the adapter. Returns None for shipped adapters, which need no check.
 
@@ -53,13 +54,13 @@ def check_if_needed(
     """
     if adapter.name.partition(":")[0] in SHIPPED_ADAPTERS:
         return None
-    for scope in Scope:
-        if cached := _read(_cache_file(adapter, node_count, scope)):
-            result = _name_other_settings(cached, adapter.choice.options)
+    for scope in CacheScope:
+        if cached := _read_cache_entry(_cache_file_path(adapter, node_count, scope)):
+            result = _add_settings_to_warnings(cached, adapter.choice.options)
             notes = []
             break
     else:
-        result = check_and_cache(adapter, opened, say, node_count)
+        result = check_and_cache(adapter, open_cluster, say, node_count)
         notes = result.notes
     for warning in result.warnings:
         say(warning.message)
@@ -69,36 +70,36 @@ def check_if_needed(
 
 
 def check_and_cache(
-    adapter: PreparedAdapter, opened: ClusterOpener, say: Callable[[str], None], node_count: int
+    adapter: PreparedAdapter, open_cluster: ClusterOpener, say: Callable[[str], None], node_count: int
 ) -> AdapterCheckResult:
-    """Checks the adapter, and replaces what the cache says about it. Raises `ClusterError` if the nodes do not start."""
-    result = run_adapter_check(adapter, opened, say, node_count=node_count)
-    for outdated in Scope:
-        _cache_file(adapter, node_count, outdated).unlink(missing_ok=True)
+    """Checks the adapter, and replaces its cached result. Raises `ClusterError` if the nodes do not start."""
+    result = run_adapter_check(adapter, open_cluster, say, node_count=node_count)
+    for outdated in CacheScope:
+        _cache_file_path(adapter, node_count, outdated).unlink(missing_ok=True)
     if result.findings:
         return result
-    scope = _scope_of(result)
-    programs = [] if _covers_all_revisions(adapter, scope) else _programs(result.command)
-    entry = PassedCheck(result, {str(file): _digest(file) for file in programs})
-    path = _cache_file(adapter, node_count, scope)
+    scope = _choose_cache_scope(result)
+    programs = [] if _covers_all_revisions(adapter, scope) else _find_programs_in_command(result.command)
+    entry = CacheEntry(result, {str(file): _hash_file(file) for file in programs})
+    path = _cache_file_path(adapter, node_count, scope)
     path.parent.mkdir(parents=True, exist_ok=True)
     write_atomically(path, msgspec.json.encode(entry).decode())
     return result
 
 
-def _scope_of(result: AdapterCheckResult) -> Scope:
+def _choose_cache_scope(result: AdapterCheckResult) -> CacheScope:
     if not result.is_complete:
-        return Scope.THESE_SETTINGS
+        return CacheScope.THESE_SETTINGS
     if result.warnings or result.nodes == 1:
-        return Scope.THIS_NODE_COUNT
-    return Scope.ANY_CLUSTER
+        return CacheScope.THIS_NODE_COUNT
+    return CacheScope.ANY_CLUSTER
 
 
-def _covers_all_revisions(adapter: PreparedAdapter, scope: Scope) -> bool:
-    return scope is Scope.ANY_CLUSTER and bool(adapter.choice.source)
+def _covers_all_revisions(adapter: PreparedAdapter, scope: CacheScope) -> bool:
+    return scope is CacheScope.ANY_CLUSTER and bool(adapter.choice.source)
 
 
-def _name_other_settings(result: AdapterCheckResult, settings: tuple[str, ...]) -> AdapterCheckResult:
+def _add_settings_to_warnings(result: AdapterCheckResult, settings: tuple[str, ...]) -> AdapterCheckResult:
     """Adds to each warning the settings with which it was found, unless they are those of this run."""
     if set(result.settings) == set(settings):
         return result
@@ -110,40 +111,41 @@ def _name_other_settings(result: AdapterCheckResult, settings: tuple[str, ...]) 
     return msgspec.structs.replace(result, warnings=warnings)
 
 
-def _cache_file(adapter: PreparedAdapter, node_count: int, scope: Scope) -> Path:
+def _cache_file_path(adapter: PreparedAdapter, node_count: int, scope: CacheScope) -> Path:
     """Returns a path whose name is a hash of everything that the result depends on, except the store's programs."""
-    chosen = adapter.choice
-    key = [scope.name, adapter.digest, adapter.capabilities.name, chosen.libraries]
-    key += [_digest(file) for file in sorted(Path(__file__).parent.glob("*.py"))]
+    choice = adapter.choice
+    key = [scope.name, adapter.digest, adapter.capabilities.name, choice.libraries]
+    key += [_hash_file(file) for file in sorted(Path(__file__).parent.glob("*.py"))]
     if _covers_all_revisions(adapter, scope):
         key.append(f"in containers: {bool(adapter.image)}")
     else:
-        key += [chosen.build, repr(adapter.image)]
-    if scope is not Scope.ANY_CLUSTER:
+        key += [choice.build, repr(adapter.image)]
+    if scope is not CacheScope.ANY_CLUSTER:
         key.append(str(node_count))
-    if scope is Scope.THESE_SETTINGS:
-        key += sorted(chosen.options)
+    if scope is CacheScope.THESE_SETTINGS:
+        key += sorted(choice.options)
     name = hashlib.sha256("\n".join(key).encode()).hexdigest()[:20]
     return cache_folder() / "trials" / f"{name}.json"
 
 
-def _read(path: Path) -> AdapterCheckResult | None:
-    """What was kept, if the store's programs are still the same."""
+def _read_cache_entry(path: Path) -> AdapterCheckResult | None:
+    """Returns a cached result, or None if it is missing or unreadable, or if the store's programs have changed."""
     try:
-        kept = msgspec.json.decode(path.read_bytes(), type=PassedCheck)
-        same = all(_digest(Path(program)) == digest for program, digest in kept.programs.items())
+        entry = msgspec.json.decode(path.read_bytes(), type=CacheEntry)
+        if all(_hash_file(Path(program)) == digest for program, digest in entry.program_digests.items()):
+            return entry.result
     except (OSError, msgspec.DecodeError):
         return None
-    return kept.trial if same else None
+    return None
 
 
-def _programs(command: Iterable[str]) -> list[Path]:
-    """The files of programs that a command line names, also within a shell's command."""
-    pieces = {piece.strip("'\"") for word in command for piece in word.split()}
-    found = {Path(path) for piece in pieces if (path := shutil.which(piece) or piece) and Path(path).is_file()}
-    return sorted(found)
+def _find_programs_in_command(command: Iterable[str]) -> list[Path]:
+    """Returns the files that a command line names, including those inside a shell command."""
+    tokens = {token.strip("'\"") for word in command for token in word.split()}
+    paths = {Path(shutil.which(token) or token) for token in tokens}
+    return sorted(path for path in paths if path.is_file())
 
 
-def _digest(path: Path) -> str:
+def _hash_file(path: Path) -> str:
     with path.open("rb") as file:
         return hashlib.file_digest(file, "sha256").hexdigest()

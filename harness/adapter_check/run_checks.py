@@ -1,4 +1,4 @@
-"""Runs the steps of the adapter check on a cluster of real nodes, and collects what is wrong with the adapter."""
+"""Runs the steps of the adapter check on clusters of real nodes, and collects the findings that show up twice."""
 
 from __future__ import annotations
 
@@ -11,20 +11,17 @@ from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import suppress
 from difflib import get_close_matches
 from functools import partial
-from operator import attrgetter
 from pathlib import Path
 from threading import Event
 from typing import Any, Protocol
 
 import msgspec
 
-from splitbrain.harness.adapter_check.basic_checks import addresses, at_once, fresh, lists, registers, swaps
-from splitbrain.harness.adapter_check.findings import AdapterFinding, AdapterFindings
-from splitbrain.harness.adapter_check.fixture import CLIENTS, CheckFixture, NodeEnded, NoResponseError
-from splitbrain.harness.adapter_check.lost_response_checks import cut_off, late_answers, lost_answers
-from splitbrain.harness.adapter_check.maintenance_checks import check_local_state, check_maintenance
-from splitbrain.harness.adapter_check.outage_checks import kill_all, late_effects, leaders
-from splitbrain.harness.adapter_check.update_probes import answers, opening, scripts
+from splitbrain.harness.adapter_check import basic_checks, lost_response_checks, maintenance_checks, outage_checks
+from splitbrain.harness.adapter_check.findings import AdapterFinding, FindingCollector
+from splitbrain.harness.adapter_check.fixture import CLIENTS_PER_NODE, CheckFixture, NodeCrashedError, NoResponseError
+from splitbrain.harness.adapter_check.operation_scripts import check_operation_results, list_supported_scripts
+from splitbrain.harness.adapter_check.update_probes import find_simple_probe
 from splitbrain.harness.adapters.catalog import PreparedAdapter
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.clusters.real_cluster import NodeNotServingError, RealCluster
@@ -34,23 +31,23 @@ from splitbrain.harness.util.signals import defer_interrupts
 from splitbrain.harness.util.text import format_count
 from splitbrain.workloads.catalog import WORKLOADS
 
-DEFAULT_NODE_COUNT = 3  # of `splitbrain try`; a run uses its own number
-SEE_WHY = "See what its nodes wrote"
-TRIES = 3  # of a check whose operations are not answered; a leader may change on a busy machine
-START_SECONDS = 10.0  # for the first leader to come
-AGAIN_SECONDS = 0.3
-ROUNDS = 3  # in which what is wrong has to show twice: on a busy machine a right adapter may fail once
-LARGEST_KEPT = 1 << 20  # bytes of a file that nodes wrote
-MISTAKES = re.compile(
-    "(Attribute|Import|ModuleNotFound|Name|NotImplemented|UnboundLocal)Error|.* (did not look at|took) an answer with status"
+DEFAULT_NODE_COUNT = 3  # `splitbrain try` uses this number. A run checks the adapter with its own number of nodes.
+MIN_STEP_ATTEMPTS = 3  # A step without responses is repeated, because the leader may change on a busy machine.
+FIRST_ELECTION_SECONDS = 10.0
+STEP_RETRY_INTERVAL_SECONDS = 0.3
+MAX_ROUNDS = 3  # A finding must show in two of these rounds, because a correct adapter may fail once on a busy machine.
+MAX_SAVED_FILE_BYTES = 1 << 20
+# No response of a store can cause these errors, so they are always bugs in the adapter.
+ADAPTER_BUG_ERRORS = re.compile(
+    "(Attribute|Import|ModuleNotFound|Name|NotImplemented|UnboundLocal)Error"
+    "|.* (did not look at|took) an answer with status"
 )
-"""Errors that no answer of a store can bring about."""
 
-CheckFunction = Callable[[CheckFixture, AdapterFindings], None]
+CheckFunction = Callable[[CheckFixture, FindingCollector], None]
 
 
 class ClusterOpener(Protocol):
-    """Starts a cluster of real nodes. Raises `ClusterError`, with everything ended again, where that cannot be."""
+    """Starts a cluster of real nodes. If that fails, it cleans up and raises `ClusterError`."""
 
     def __call__(
         self,
@@ -65,270 +62,329 @@ class ClusterOpener(Protocol):
 
 
 class CheckStep(msgspec.Struct, frozen=True):
-    """One check, and what it needs."""
+    """One check, and the conditions under which it runs."""
 
-    description: str  # what is being tried
+    description: str
     check: CheckFunction
-    needs: tuple[str, ...] = ()  # methods
-    cuts: bool = False  # whether the network must be under control
-    on: Callable[[CheckFixture], object] = lambda _: True  # the operations that it tries, if it takes any
-    apart: bool = False  # it takes nodes away, so it has a cluster of its own, beside that of the others
+    required_methods: tuple[str, ...] = ()
+    needs_network_control: bool = False
+    applies_to: Callable[[CheckFixture], object] = lambda _fixture: True
+    """Returns a true value if the adapter has something for this step to check."""
+    is_disruptive: bool = False
+    """Whether the step kills or partitions nodes. Such steps run on a second cluster, in parallel with the others."""
     min_nodes: int = 1
 
 
+def _has_registers_or_lists(fixture: CheckFixture) -> bool:
+    return bool(fixture.read_update_pairs)
+
+
 STEPS = (
-    CheckStep("writing and reading values", registers, ("write", "read")),
-    CheckStep("comparing and setting values", swaps, ("cas", "write", "read")),
-    CheckStep("appending to lists", lists, ("append", "elements")),
-    CheckStep("trying all other operations", answers, on=scripts),
-    CheckStep("reading what other clients write", fresh, on=attrgetter("pairs")),
-    CheckStep("looking which nodes clients ask", addresses, cuts=True, on=opening),
-    CheckStep("sending requests of several clients at once", at_once, on=attrgetter("pairs")),
-    CheckStep("delaying answers", late_answers, cuts=True, on=attrgetter("pairs")),
-    CheckStep("cutting clients off", cut_off, cuts=True, on=opening),
-    CheckStep("losing answers", partial(lost_answers, breaks=False), cuts=True, on=opening),
-    CheckStep("breaking connections before they answer", partial(lost_answers, breaks=True), cuts=True, on=opening),
-    CheckStep("reading the local state of each node", check_local_state, on=attrgetter("offer.has_local_state")),
-    CheckStep("calling the maintenance actions", check_maintenance, on=attrgetter("offer.maintenance")),
-    CheckStep("asking who leads", leaders, ("is_leader",), apart=True),
-    CheckStep("cutting nodes off from each other", late_effects, cuts=True, on=opening, apart=True, min_nodes=2),
-    CheckStep("killing all nodes", kill_all, apart=True),
+    CheckStep("writing and reading values", basic_checks.check_registers, ("write", "read")),
+    CheckStep("comparing and setting values", basic_checks.check_compare_and_set, ("cas", "write", "read")),
+    CheckStep("appending to lists", basic_checks.check_lists, ("append", "elements")),
+    CheckStep("trying all other operations", check_operation_results, applies_to=list_supported_scripts),
+    CheckStep("reading what other clients write", basic_checks.check_reads_are_fresh, applies_to=_has_registers_or_lists),
+    CheckStep(
+        "tracing which nodes clients contact",
+        basic_checks.check_clients_use_all_nodes,
+        needs_network_control=True,
+        applies_to=find_simple_probe,
+    ),
+    CheckStep(
+        "sending requests of several clients at once",
+        basic_checks.check_concurrent_clients,
+        applies_to=_has_registers_or_lists,
+    ),
+    CheckStep(
+        "delaying responses",
+        lost_response_checks.check_late_responses,
+        needs_network_control=True,
+        applies_to=_has_registers_or_lists,
+    ),
+    CheckStep(
+        "cutting clients off",
+        lost_response_checks.check_isolated_clients,
+        needs_network_control=True,
+        applies_to=find_simple_probe,
+    ),
+    CheckStep(
+        "dropping responses",
+        partial(lost_response_checks.check_lost_responses, reset_connections=False),
+        needs_network_control=True,
+        applies_to=find_simple_probe,
+    ),
+    CheckStep(
+        "resetting connections before their responses",
+        partial(lost_response_checks.check_lost_responses, reset_connections=True),
+        needs_network_control=True,
+        applies_to=find_simple_probe,
+    ),
+    CheckStep(
+        "reading the local state of each node",
+        maintenance_checks.check_local_state,
+        applies_to=lambda fixture: fixture.capabilities.has_local_state,
+    ),
+    CheckStep(
+        "calling the maintenance actions",
+        maintenance_checks.check_maintenance_actions,
+        applies_to=lambda fixture: fixture.capabilities.maintenance,
+    ),
+    CheckStep("finding the leader", outage_checks.check_single_leader, ("is_leader",), is_disruptive=True),
+    CheckStep(
+        "cutting nodes off from each other",
+        outage_checks.check_refusals_during_partition,
+        needs_network_control=True,
+        applies_to=find_simple_probe,
+        is_disruptive=True,
+        min_nodes=2,
+    ),
+    CheckStep("killing all nodes", outage_checks.check_restart_of_all_nodes, is_disruptive=True),
 )
-"""In their order."""
 
 
 class AdapterCheckResult(msgspec.Struct, frozen=True):
-    """What came of it."""
+    """The result of the adapter check, as the cache stores it and `try --json` prints it."""
 
-    findings: list[AdapterFinding]  # what is wrong with the adapter
-    notes: list[str]  # what is no mistake, but good to know
+    findings: list[AdapterFinding]
+    """The problems that only the adapter can have caused."""
+    notes: list[str]
     steps_run: list[str] = msgspec.field(name="tried")
-    command: list[str]  # that starts a node; [] if something is wrong
+    command: list[str]
+    """The command line that starts a node, or [] if it is not known."""
     seconds: float
-    warnings: list[AdapterFinding] = []  # what is wrong with the adapter or with the store
-    log_folder: str = msgspec.field(
-        default="", name="logs"
-    )  # the folder with what its nodes and clients wrote, if something is wrong
-    failover_seconds: float = msgspec.field(default=0.0, name="failover")  # see `AdapterFindings`
+    warnings: list[AdapterFinding] = []
+    """The problems that either the adapter or the store has caused."""
+    log_folder: str = msgspec.field(default="", name="logs")
+    """The folder with the logs of nodes and clients, or "" if there are no findings and no warnings."""
+    failover_seconds: float = msgspec.field(default=0.0, name="failover")
+    """The time that the store took to replace a killed leader, or 0 if that was not measured."""
     nodes: int = DEFAULT_NODE_COUNT
-    settings: tuple[str, ...] = ()  # NAME=VALUE, as given with `--set`
-    is_complete: bool = True  # False if a crash or a silent store kept it from making all steps
+    settings: tuple[str, ...] = ()
+    """NAME=VALUE for each `--set` option."""
+    is_complete: bool = True
+    """False if a crash or a silent store kept the check from running all steps."""
 
     @property
     def metadata(self) -> dict[str, Any]:
-        """What is kept with a run."""
-        warnings = [each.message for each in self.warnings]
+        """The summary that run.json keeps."""
         return {
             "checks": len(self.steps_run),
             "notes": self.notes,
-            "warnings": warnings,
+            "warnings": [warning.message for warning in self.warnings],
             "seconds": self.seconds,
             "nodes": self.nodes,
             "settings": self.settings,
         }
 
 
-class Round(msgspec.Struct):
-    """What some steps came to on one cluster."""
+class ClusterCheckResult(msgspec.Struct):
+    """The result of some steps on one cluster, in one round."""
 
-    found: AdapterFindings
-    tried: list[str] = []
-    again: list[CheckStep] = []  # those that found something, and those that were not reached
+    collector: FindingCollector
+    steps_run: list[str] = []
+    steps_to_repeat: list[CheckStep] = []
+    """The steps that had a finding, and the steps that were not reached."""
     command: list[str] = []
     is_complete: bool = False
 
 
 def run_adapter_check(
     adapter: PreparedAdapter,
-    opened: ClusterOpener,
+    open_cluster: ClusterOpener,
     say: Callable[[str], None],
     steps: Sequence[CheckStep] = STEPS,
     node_count: int = DEFAULT_NODE_COUNT,
 ) -> AdapterCheckResult:
-    """Tries an adapter. Raises `ClusterError` if its nodes do not even start."""
-    began = time.monotonic()
-    say(f"trying the adapter {adapter.name}: starting {format_count(node_count, 'node')}")
+    """Checks an adapter, and repeats the steps that find a problem. Raises `ClusterError` if the nodes do not start."""
+    started_at = time.monotonic()
+    say(f"checking the adapter {adapter.name}: starting {format_count(node_count, 'node')}")
     node_ids = tuple(f"n{number}" for number in range(1, node_count + 1))
-    open_cluster = partial(opened, node_ids=node_ids, workers=CLIENTS * node_count, say=say)
-    steps = [step for step in steps if node_count >= step.min_nodes]
-    once: dict[str, AdapterFinding] = {}
-    twice: dict[str, AdapterFinding] = {}
-    tried: dict[str, None] = {}
-    notes: dict[str, None] = {}
-    command: list[str] = []
-    failover = 0.0
+    start_cluster = partial(open_cluster, node_ids=node_ids, workers=CLIENTS_PER_NODE * node_count, say=say)
+    pending_steps = [step for step in steps if node_count >= step.min_nodes]
+    all_results: list[ClusterCheckResult] = []
+    # Both dicts are keyed by method. A finding is confirmed when a later round has a finding for the same method.
+    seen: dict[str, AdapterFinding] = {}
+    confirmed: dict[str, AdapterFinding] = {}
     is_complete = False
-    logs, names = "", [step.description for step in steps]
+    log_folder = ""
     with tempfile.TemporaryDirectory(prefix=temp_folder_prefix()) as folder:
-        for number in range(ROUNDS):
-            clusters = [[step for step in steps if step.apart == apart] for apart in (False, True)]
-            lots = [lot for lot in clusters if lot]
-            made = _side_by_side(adapter, open_cluster, say, lots, Path(folder, str(number)))
-            found: dict[str, AdapterFinding] = {}
-            for one in made:
-                found = {each.method: each for each in one.found.found} | found
-                tried |= dict.fromkeys(one.tried)
-                notes |= dict.fromkeys(one.found.notes)
-                command = command or one.command
-                failover = failover or one.found.failover
-            twice |= {method: each for method, each in found.items() if method in once}
-            once |= found
-            is_complete = all(one.is_complete for one in made)
-            steps = [step for one in made for step in one.again]
-            if not steps or found.keys() <= twice.keys():
+        for round_number in range(MAX_ROUNDS):
+            results = _run_round(adapter, start_cluster, say, pending_steps, Path(folder, str(round_number)))
+            all_results += results
+            # If both clusters have a finding for a method, the one from the undisturbed first cluster wins.
+            current = {finding.method: finding for result in results[::-1] for finding in result.collector.findings}
+            confirmed |= {method: finding for method, finding in current.items() if method in seen}
+            seen |= current
+            is_complete = all(result.is_complete for result in results)
+            pending_steps = [step for result in results for step in result.steps_to_repeat]
+            if not pending_steps or current.keys() <= confirmed.keys():
                 break
-            say("trying again what went wrong")
-        if once:
-            logs = _kept(Path(folder), adapter)
-    for method in once.keys() - twice.keys():
-        notes[f"this happened once, and not again: {once[method].message}. See {logs}"] = None
+            say("repeating the steps that failed")
+        if seen:
+            log_folder = _save_logs(Path(folder), adapter)
+    notes = [note for result in all_results for note in result.collector.notes]
+    for method in seen.keys() - confirmed.keys():
+        notes.append(f"this happened once, and not again: {seen[method].message}. See {log_folder}")
+    steps_run = {description for result in all_results for description in result.steps_run}
     return AdapterCheckResult(
-        findings=[each for each in twice.values() if not each.store_explanation],
-        notes=list(notes),
-        steps_run=[name for name in names if name in tried],
-        command=command,
-        seconds=round(time.monotonic() - began, 1),
-        warnings=[each for each in twice.values() if each.store_explanation],
-        log_folder=logs if twice else "",
-        failover_seconds=failover,
+        findings=[finding for finding in confirmed.values() if not finding.store_explanation],
+        notes=list(dict.fromkeys(notes)),
+        steps_run=[step.description for step in steps if step.description in steps_run],
+        command=next(filter(None, (result.command for result in all_results)), []),
+        seconds=round(time.monotonic() - started_at, 1),
+        warnings=[finding for finding in confirmed.values() if finding.store_explanation],
+        log_folder=log_folder if confirmed else "",
+        failover_seconds=next(filter(None, (result.collector.failover_seconds for result in all_results)), 0.0),
         nodes=node_count,
         settings=adapter.choice.options,
         is_complete=is_complete,
     )
 
 
-def _side_by_side(
+def _run_round(
     adapter: PreparedAdapter,
-    open_cluster: Callable[..., RealCluster],
-    say: Callable[[str], None],
-    lots: Sequence[Sequence[CheckStep]],
-    folder: Path,
-) -> list[Round]:
-    """Makes each lot of steps on a cluster of its own, all at the same time."""
-    abandoned = Event()
-    with ThreadPoolExecutor(len(lots)) as threads:
-        rounds = [
-            threads.submit(_made, adapter, open_cluster, say, steps, folder / str(number), abandoned)
-            for number, steps in enumerate(lots)
-        ]
-        try:
-            return [each.result() for each in rounds]
-        except BaseException:
-            abandoned.set()
-            with defer_interrupts():
-                wait(rounds)
-            raise
-
-
-def _made(
-    adapter: PreparedAdapter,
-    open_cluster: Callable[..., RealCluster],
+    start_cluster: Callable[..., RealCluster],
     say: Callable[[str], None],
     steps: Sequence[CheckStep],
     folder: Path,
-    abandoned: Event,
-) -> Round:
-    """Makes some steps on a new cluster."""
+) -> list[ClusterCheckResult]:
+    """Runs the disruptive steps and the other steps on two new clusters, in parallel."""
+    gentle_steps = [step for step in steps if not step.is_disruptive]
+    disruptive_steps = [step for step in steps if step.is_disruptive]
+    groups = [group for group in (gentle_steps, disruptive_steps) if group]
+    cancelled = Event()
+    with ThreadPoolExecutor(len(groups)) as pool:
+        futures = [
+            pool.submit(_run_on_new_cluster, adapter, start_cluster, say, group, folder / str(index), cancelled)
+            for index, group in enumerate(groups)
+        ]
+        try:
+            return [future.result() for future in futures]
+        except BaseException:
+            cancelled.set()
+            with defer_interrupts():
+                wait(futures)
+            raise
+
+
+def _run_on_new_cluster(
+    adapter: PreparedAdapter,
+    start_cluster: Callable[..., RealCluster],
+    say: Callable[[str], None],
+    steps: Sequence[CheckStep],
+    folder: Path,
+    cancelled: Event,
+) -> ClusterCheckResult:
     folder.mkdir(parents=True)
-    # Nobody asks who leads but the trial itself.
-    calm = msgspec.structs.replace(
-        adapter, capabilities=msgspec.structs.replace(adapter.capabilities, has_leader=False)
-    )
+    # The cluster must not poll `is_leader` in the background, because the checks count and drop the clients' packets.
+    capabilities = msgspec.structs.replace(adapter.capabilities, has_leader=False)
     try:
-        cluster = open_cluster(adapter=calm, folder=folder)
+        cluster = start_cluster(adapter=msgspec.structs.replace(adapter, capabilities=capabilities), folder=folder)
     except NodeNotServingError as error:
-        place = adapter.capabilities.method_locations.get("command", "")
-        kept = _kept(folder, adapter)
-        says = f"command() ({place}) starts nodes that do not accept connections: {error}; see {kept}"
-        raise ClusterError(says) from error
+        location = capabilities.method_locations.get("command", "")
+        log_folder = _save_logs(folder, adapter)
+        raise ClusterError(
+            f"command() ({location}) starts nodes that do not accept connections: {error}; see {log_folder}"
+        ) from error
     try:
-        bench, made = CheckFixture(cluster, abandoned), Round(AdapterFindings(adapter.capabilities))
-        _take_steps(bench, made, say, steps)
-        made.command = bench.command()
+        fixture = CheckFixture(cluster, cancelled)
+        result = _run_steps(fixture, say, steps)
+        result.command = fixture.fetch_start_command()
     finally:
         cluster.close()
-    if not bench.network:
-        why = cluster.backend.no_network_reason or "single answers can be dropped only on a local cluster"
-        made.found.notes.append(f"lost answers and cuts were not tried: {why}")
-    return made
+    if not fixture.network:
+        reason = cluster.backend.no_network_reason or "single responses can be dropped only on a local cluster"
+        result.collector.notes.append(f"lost responses and partitions were not checked: {reason}")
+    return result
 
 
-def _kept(folder: Path, adapter: PreparedAdapter) -> str:
-    """Keeps what nodes and clients wrote where it outlives the trial, but for large files; returns the place."""
-    kept = cache_folder() / "trials" / f"{adapter.capabilities.name}-{adapter.digest}"
-    shutil.rmtree(kept, ignore_errors=True)
+def _save_logs(folder: Path, adapter: PreparedAdapter) -> str:
+    """Copies the small files of nodes and clients into the cache, where they outlive the check. Returns the copy."""
+    target = cache_folder() / "trials" / f"{adapter.capabilities.name}-{adapter.digest}"
+    shutil.rmtree(target, ignore_errors=True)
 
-    def too_much(place: str, names: list[str]) -> list[str]:
-        files = [Path(place, name) for name in names if not Path(place, name).is_dir()]
-        return [each.name for each in files if not (each.is_file() and each.stat().st_size <= LARGEST_KEPT)]
+    def list_large_or_special_files(directory: str, names: list[str]) -> list[str]:
+        files = [Path(directory, name) for name in names if not Path(directory, name).is_dir()]
+        return [file.name for file in files if not (file.is_file() and file.stat().st_size <= MAX_SAVED_FILE_BYTES)]
 
-    with suppress(OSError):  # `shutil.Error` is one: a file that only the node may read
-        shutil.copytree(folder, kept, ignore=too_much)
-    return str(kept)
+    with suppress(OSError):  # Some files may be readable only by the user that runs the nodes.
+        shutil.copytree(folder, target, ignore=list_large_or_special_files)
+    return str(target)
 
 
 def _find_misspelled_methods(methods: Sequence[str]) -> list[str]:
-    """Methods that are nearly called as an operation that is missing."""
-    operations = {each.asked(kind).replace("-", "_") for each in WORKLOADS.values() for kind in each.kinds}
-    near = {name: get_close_matches(name, operations - set(methods), 1, 0.8) for name in set(methods) - operations}
-    return [f"{name}() is no operation: did you mean {found[0]}()?" for name, found in sorted(near.items()) if found]
+    """Returns a note for each method whose name resembles an operation that the adapter lacks."""
+    operations = {workload.asked(kind).replace("-", "_") for workload in WORKLOADS.values() for kind in workload.kinds}
+    notes = []
+    for method in sorted(set(methods) - operations):
+        if matches := get_close_matches(method, operations - set(methods), n=1, cutoff=0.8):
+            notes.append(f"{method}() is not an operation: did you mean {matches[0]}()?")
+    return notes
 
 
-def _take_steps(bench: CheckFixture, made: Round, say: Callable[[str], None], steps: Sequence[CheckStep]) -> None:
-    """An operation that is not answered at all, or a node that dies, ends it."""
-    findings = made.found
-    findings.notes += _find_misspelled_methods(bench.offer.methods)
-    patience = START_SECONDS * max(1.0, bench.offer.time_scale)  # for the first leader
-    for place, step in enumerate(steps):
-        known = len(findings.found)
+def _run_steps(fixture: CheckFixture, say: Callable[[str], None], steps: Sequence[CheckStep]) -> ClusterCheckResult:
+    """Runs the steps in order. Stops early if an operation never gets a response, or if a node crashes."""
+    collector = FindingCollector(fixture.capabilities)
+    collector.notes += _find_misspelled_methods(fixture.capabilities.methods)
+    result = ClusterCheckResult(collector)
+    election_seconds = fixture.scale_timeout(FIRST_ELECTION_SECONDS)
+    for index, step in enumerate(steps):
+        earlier_finding_count = len(collector.findings)
         try:
-            if not bench.can(*step.needs) or (step.cuts and not bench.network):
-                continue
-            if not _patiently(partial(step.on, bench), bench, patience):
+            if not _is_step_applicable(fixture, step, election_seconds):
                 continue
             say(step.description)
-            made.tried.append(step.description)
-            _patiently(partial(step.check, bench, findings), bench, patience)
-        except NoResponseError as unclear:
-            _unanswered(bench, findings, unclear)
-            made.again += steps[place:]
-            break
-        except NodeEnded as error:
-            if not bench.offer.fails_fast:
-                says = f"starts nodes that end by themselves: {error}"
-                findings.add("command", says, SEE_WHY, "the store has crashed")
-            made.again += steps[place:]
-            break
-        except ClusterError as error:
-            findings.found.append(AdapterFinding("", "", str(error).removeprefix("the adapter is wrong: "), ""))
-            made.again += steps[place:]
-            break
+            result.steps_run.append(step.description)
+            _retry_until_responsive(partial(step.check, fixture, collector), fixture, election_seconds)
+        except (NoResponseError, ClusterError) as error:
+            _record_aborted_step(fixture, collector, error)
+            result.steps_to_repeat += steps[index:]
+            return result
         except HostError as error:
-            findings.notes.append(f"{step.description} could not be tried: {error}")
-        if len(findings.found) > known:
-            made.again.append(step)
-        if not step.apart:  # else there may have to be a new leader
-            patience = 0.0
+            collector.notes.append(f"{step.description} could not be tried: {error}")
+        if len(collector.findings) > earlier_finding_count:
+            result.steps_to_repeat.append(step)
+        if not step.is_disruptive:  # The cluster has a leader now. Only a disruptive step forces another election.
+            election_seconds = 0.0
+    result.is_complete = True
+    return result
+
+
+def _is_step_applicable(fixture: CheckFixture, step: CheckStep, election_seconds: float) -> bool:
+    if not fixture.has_methods(*step.required_methods) or (step.needs_network_control and not fixture.network):
+        return False
+    # `applies_to` may send operations, to learn which transactions the store supports.
+    return bool(_retry_until_responsive(partial(step.applies_to, fixture), fixture, election_seconds))
+
+
+def _record_aborted_step(
+    fixture: CheckFixture, collector: FindingCollector, error: NoResponseError | ClusterError
+) -> None:
+    """Turns the error that has ended a step into a finding, or into a warning if the store may be its cause."""
+    if isinstance(error, NoResponseError):
+        is_adapter_bug = ADAPTER_BUG_ERRORS.match(str(error)) or fixture.sends_no_request(error.method, error.value)
+        store_explanation = None if is_adapter_bug else "the store does not respond"
+        problem = f"gets no response although there is no fault: {error}"
+        collector.add_finding(error.method, problem, "Fix this method first", store_explanation)
+    elif isinstance(error, NodeCrashedError):
+        if not fixture.capabilities.fails_fast:
+            problem = f"starts nodes that do not keep running: {error}"
+            collector.add_finding("command", problem, "See the logs of the nodes", "the store has crashed")
     else:
-        made.is_complete = True
+        message = str(error).removeprefix("the adapter is wrong: ")
+        collector.findings.append(AdapterFinding(method="", location="", problem=message, advice=""))
 
 
-def _unanswered(bench: CheckFixture, findings: AdapterFindings, unclear: NoResponseError) -> None:
-    """An operation gets no answer although nothing is broken: is it the adapter that does not ask?"""
-    says = f"gets no answer although there is no fault: {unclear}"
-    mistaken = MISTAKES.match(str(unclear)) is not None or bench.asks_nobody(unclear.method, unclear.value)
-    findings.add(unclear.method, says, "Repair this method first", "" if mistaken else "the store does not answer")
-
-
-def _patiently(act: Callable[[], object], bench: CheckFixture, patience: float) -> object:
-    """Does something again while its operations are not answered: a leader may change on a busy machine. Raises `Unclear`."""
-    end = bench.now() + patience
-    tries = 0
+def _retry_until_responsive(action: Callable[[], object], fixture: CheckFixture, election_seconds: float) -> object:
+    """Repeats an action that raises `NoResponseError`, for at least `election_seconds` and MIN_STEP_ATTEMPTS times."""
+    deadline = fixture.now_seconds() + election_seconds
+    attempt_count = 0
     while True:
-        tries += 1
+        attempt_count += 1
         try:
-            return act()
+            return action()
         except NoResponseError:
-            if tries >= TRIES and bench.now() > end:
+            if attempt_count >= MIN_STEP_ATTEMPTS and fixture.now_seconds() > deadline:
                 raise
-            bench.wait(AGAIN_SECONDS)
+            fixture.poll_cluster(STEP_RETRY_INTERVAL_SECONDS)

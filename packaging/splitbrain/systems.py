@@ -1,29 +1,41 @@
-"""What the adapter of a store imports: see docs/systems.md."""
+"""The public API for adapters: see docs/systems.md.
+
+`Answer`, `Differs`, `Doubt` and `ask` are the earlier names of `HttpResponse`, `CasMismatch`, `OutcomeUnknown` and
+`http_request`.
+"""
 
 from splitbrain.harness.adapters.api import (
     Answer,
+    CasMismatch,
     Differs,
     Doubt,
+    HttpResponse,
     Members,
     Node,
     NotDone,
+    OutcomeUnknown,
     Position,
     RolledBack,
     System,
     Unreachable,
     ask,
+    http_request,
 )
 
 __all__ = [
     "Answer",
+    "CasMismatch",
     "Differs",
     "Doubt",
+    "HttpResponse",
     "Members",
     "Node",
     "NotDone",
+    "OutcomeUnknown",
     "Position",
     "RolledBack",
     "System",
     "Unreachable",
     "ask",
+    "http_request",
 ]

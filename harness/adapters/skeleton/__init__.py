@@ -1,1 +1,1 @@
-"""What `splitbrain new system` writes for a start: an adapter with comments, and a small store that it runs."""
+"""The templates that `splitbrain new system` writes: a commented adapter, and a small store for it."""

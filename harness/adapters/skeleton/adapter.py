@@ -1,10 +1,10 @@
-"""How Splitbrain starts my store and talks to it. Replace it method by method with what your own store needs.
+"""Tells Splitbrain how to start my store and how to send it operations. Adapt each method to your own store.
 
-    splitbrain try FILE             # would this adapter accuse a correct store? Type it after each change
+    splitbrain try FILE             # check the adapter itself; run this after each change
     splitbrain run --system FILE    # test the store
 
-docs/systems.md of Splitbrain has all that an adapter can do. Libraries that this file imports are installed if a block like this one,
-without the first `#`, names them:
+Splitbrain's docs/systems.md describes everything that an adapter can do. To have libraries installed for this file,
+list them in a block like the following one, with a single `#` at the start of each line:
 
 ## /// script
 ## dependencies = ["redis>=5"]
@@ -14,40 +14,41 @@ without the first `#`, names them:
 import sys
 from pathlib import Path
 
-from splitbrain.systems import NotDone, System, ask
+from splitbrain.systems import NotDone, System, http_request
 
 STORE = Path(__file__).with_name("store.py")
 
 
 class MyStore(System):
-    # Where a node listens for its clients. Each node has an IP address of its own, so all of them use the same port.
+    # Nodes listen for clients at this port. Each node has its own IP address, so all nodes can use the same port.
     port = 8000
 
-    # What the store promises its clients: "linearizable", "sequential", "sessions" or "stale reads". Splitbrain checks that.
-    promises = "linearizable"
+    # Splitbrain checks the store against this guarantee: "linearizable", "sequential", "sessions" or "stale reads".
+    consistency_model = "linearizable"
 
     def command(self, node, nodes):
-        """The command that starts a node, also after a kill. What has to survive a restart belongs into node.data."""
-        return [sys.executable, STORE, node.address, node.data, *[each.address for each in nodes]]
+        """Returns the command that starts or restarts a node. Data that must survive a restart belongs in node.data."""
+        return [sys.executable, STORE, node.address, node.data, *[member.address for member in nodes]]
 
-    # If the nodes of your store elect a leader, say whether this node is the one. Faults then aim at leaders, and for a
-    # pass another node must have taken over. In the store of this example the first node always leads.
+    # If your store elects a leader, define `is_leader`. Faults then target the leader, and a run passes only if another
+    # node has taken over. This example does not need the method, because its first node is always the leader.
     #
-    # def leads(self, node):
-    #     return ask(node, "GET", "/status").json["leads"]
+    # def is_leader(self, node):
+    #     return http_request(node, "GET", "/status").json["is_leader"]
 
-    # What clients do. Keys and values are short strings. Do not catch errors here: an exception means that the outcome is unknown.
-    # Raise NotDone only if the operation certainly did not happen, as when a node answers that it is not the leader.
+    # The following methods are the clients' operations. Keys and values are short strings. Do not catch errors here:
+    # an exception means that the outcome is unknown. Raise NotDone only if the operation certainly did not take
+    # effect, for example if a node responds that it is not the leader.
 
     def read(self, node, key):
-        answer = ask(node, "GET", f"/{key}")
-        if answer.status == 421:
-            raise NotDone("not the leader")  # then the client asks another node
-        return answer.json["value"]
+        response = http_request(node, "GET", f"/{key}")
+        if response.status == 421:
+            raise NotDone("not the leader")  # The client then tries another node.
+        return response.json["value"]
 
     def write(self, node, key, value):
-        answer = ask(node, "PUT", f"/{key}", {"value": value})
-        if answer.status == 421:
+        response = http_request(node, "PUT", f"/{key}", {"value": value})
+        if response.status == 421:
             raise NotDone("not the leader")
-        if answer.status != 200:
-            raise OSError(f"the store answered {answer.status}")
+        if response.status != 200:
+            raise OSError(f"the store answered {response.status}")
