@@ -27,11 +27,13 @@ TEST_VALUES = (7, 10, 1_000_003, 4_294_967_311)  # The last value needs more tha
 RESPONSE_DELAY_SECONDS = 0.3  # All concurrent clients have sent their requests within this time.
 CONCURRENT_CLIENT_COUNT = 6
 
-NO_SHARED_STATE_ADVICE = "Do not keep the state of an operation in `self`, nor in a connection that several clients share"
+NO_SHARED_STATE_ADVICE = (
+    "Do not keep the state of an operation in `self`, nor in a connection that several clients share"
+)
 NO_CACHING_ADVICE = "Send each read to the node, and do not cache responses"
 STORE_IS_STALE = "the store has lost the write or returns a stale state"
 STORE_HAS_CONCURRENCY_BUG = "the store mishandles concurrent clients"
-# A store that has too many clients may refuse or close connections. A client sees that even while responses are dropped.
+# An overloaded store may refuse or close connections. A client notices that even while responses are dropped.
 CONNECTION_ERROR = re.compile(r"connect-failed|broken: (Connection|BrokenPipe|RemoteDisconnected)|\w*ConnectionError")
 
 
@@ -98,7 +100,9 @@ def _report_stale_read(
     store_explanation = None
     if other_clients_value == repeated_value == stale and not fixture.sends_no_request(read, key=key, home=home):
         store_explanation = STORE_IS_STALE
-    problem = f"still returns {format_value(stale)} {REPLICATION_TIMEOUT_SECONDS:g} s after another client wrote '{written}'"
+    problem = (
+        f"still returns {format_value(stale)} {REPLICATION_TIMEOUT_SECONDS:g} s after another client wrote '{written}'"
+    )
     collector.add_finding(read, problem, NO_CACHING_ADVICE, store_explanation)
 
 

@@ -203,7 +203,13 @@ class CheckFixture:
         return self._results.pop(op_id)
 
     def run_operation(
-        self, f: str, key: str, value: Any = None, *, home: str | None = None, seconds: float = OPERATION_TIMEOUT_SECONDS
+        self,
+        f: str,
+        key: str,
+        value: Any = None,
+        *,
+        home: str | None = None,
+        seconds: float = OPERATION_TIMEOUT_SECONDS,
     ) -> ClientResult:
         return self.await_result(self.start_operation(f, key, value, home=home, seconds=seconds))
 
@@ -243,7 +249,7 @@ class CheckFixture:
     def read_until_equal(
         self, f: str, key: str, expected: Any, *, home: str, seconds: float = REPLICATION_TIMEOUT_SECONDS
     ) -> Any:
-        """Reads until the value is `expected` or time runs out, and returns the last value. Raises `NoResponseError`."""
+        """Reads until the value is `expected` or time runs out. Returns the last value. Raises `NoResponseError`."""
         deadline = self.now_seconds() + seconds
         while (value := self.run_or_raise(f, key, home=home)) != expected and self.now_seconds() < deadline:
             self.poll_cluster(POLL_INTERVAL_SECONDS)
@@ -265,7 +271,9 @@ class CheckFixture:
                     self._results[report.op] = _combine_attempts(report.attempts)
                 elif isinstance(report, NodeEvent) and report.kind == "process-exited":
                     output = quote_output(report.fields) or "it wrote nothing"
-                    raise NodeCrashedError(f"{report.node} exited unexpectedly (exit {report.fields['code']}); {output}")
+                    raise NodeCrashedError(
+                        f"{report.node} exited unexpectedly (exit {report.fields['code']}); {output}"
+                    )
 
     def call_adapter(self, node: str, method: str, seconds: float = PROBE_TIMEOUT_SECONDS) -> Any:
         """Returns the result of an adapter method that takes a node. Raises `AdapterError`."""

@@ -37,7 +37,9 @@ NO_RETRIES_ADVICE = (
     "Turn off retries in the client library and in the adapter: Splitbrain itself tries again where that is safe"
 )
 CLOSE_CONNECTION_ADVICE = "Close a connection after an error: connect() opens a new one"
-USE_NODE_HOST_ADVICE = "Connect to the nodes by node.host only: faults do not affect connections that take another route"
+USE_NODE_HOST_ADVICE = (
+    "Connect to the nodes by node.host only: faults do not affect connections that take another route"
+)
 
 
 class UpdateBatch(NamedTuple):
@@ -120,10 +122,12 @@ def _evaluate_run(
     *,
     reset_connections: bool,
 ) -> bool:
-    """Compares each client's result with the update's effects. Returns whether the witness undid all effects in time."""
+    """Compares each client's result with the update's effects. Returns whether the witness was fast enough."""
     was_witness_in_time = run.was_undone_in_time
     repeated_names = []
-    for update, result, count in zip(run.updates, run.results, observe_effect_counts(fixture, run.updates), strict=True):
+    for update, result, count in zip(
+        run.updates, run.results, observe_effect_counts(fixture, run.updates), strict=True
+    ):
         was_witnessed = update in run.witnessed
         can_be_undone = update.probe.undo is not None
         # A queue may take back an element that it has handed out. So an effect counts only if it lasts, or if the
@@ -134,13 +138,16 @@ def _evaluate_run(
         may_have_got_response = (reset_connections and not was_witnessed) or batch.allowed_responses > 0
         if took_effect and result.is_not_done:
             problem = (
-                f"reports that nothing happened, but the update took effect and only its response was lost: {result.error}"
+                "reports that nothing happened, but the update took effect and only its response was lost:"
+                f" {result.error}"
             )
             collector.add_finding(update.probe.f, problem, NOT_DONE_ADVICE)
         elif took_effect and count > run.effect_count_without_retry(update):
             repeated_names.append(update.probe.name)
         elif result.is_ok and result.attempt_count == 1 and not may_have_got_response:
-            collector.add_finding(update.probe.f, "returns normally although its response was lost", DO_NOT_CATCH_ADVICE)
+            collector.add_finding(
+                update.probe.f, "returns normally although its response was lost", DO_NOT_CATCH_ADVICE
+            )
         if took_effect and can_be_undone and not was_witnessed:
             was_witness_in_time = False
     if repeated_names:
@@ -207,7 +214,9 @@ def _witness_and_undo_updates(
 def _report_repeated_updates(fixture: CheckFixture, collector: FindingCollector, batch: UpdateBatch) -> None:
     """Reports updates that took effect twice. If that recurs while retries are blocked, the store may be the cause."""
     timeout_seconds = LOST_RESPONSE_TIMEOUTS_SECONDS[0]
-    run = _send_and_drop_responses(fixture, collector, batch, timeout_seconds, reset_connections=True, block_retries=True)
+    run = _send_and_drop_responses(
+        fixture, collector, batch, timeout_seconds, reset_connections=True, block_retries=True
+    )
     fixture.poll_cluster(HIDDEN_RETRY_WAIT_SECONDS)
     for update, count in zip(run.updates, observe_effect_counts(fixture, run.updates), strict=True):
         if update.probe.undo:
@@ -224,7 +233,7 @@ def _report_repeated_updates(fixture: CheckFixture, collector: FindingCollector,
 
 
 def check_late_responses(fixture: CheckFixture, collector: FindingCollector) -> None:
-    """Checks that a client recovers from a timeout, and does not take the late response for that of its next request."""
+    """Checks that a client recovers from a timeout, and does not mistake the late response for its next one."""
     for read, update in collector.pairs_without_findings(fixture.read_update_pairs):
         keys = [fixture.new_key() for _ in range(4)]
         expected_by_key = {}
@@ -258,7 +267,8 @@ def _report_read_after_timeout(
         store_explanation = "the store responds wrongly to all clients after that"
     if result.is_ok:
         problem = (
-            f"returns {format_value(result.value)} instead of {format_value(expected)} after an earlier response came late"
+            f"returns {format_value(result.value)} instead of {format_value(expected)} after an earlier response came"
+            " late"
         )
     else:
         problem = f"never succeeds again after a response was lost: {result.error}"

@@ -27,7 +27,8 @@ def check_maintenance_actions(fixture: CheckFixture, collector: FindingCollector
             actual = _read_after_recovery(fixture, read, key, expected)
             if actual != expected:
                 problem = (
-                    f"changes the data: {read}() then returns {format_value(actual)} instead of {format_value(expected)}"
+                    f"changes the data: {read}() then returns {format_value(actual)} instead of"
+                    f" {format_value(expected)}"
                 )
                 advice = "List only actions that keep all data in `maintenance`"
                 collector.add_finding(action, problem, advice, "the store loses data during this action")

@@ -28,7 +28,7 @@ REFUSAL = "NotDone or False"
 WITHOUT_ACK = "without acknowledgement"
 
 ResultPredicate = Callable[[Any, list[Any]], bool]
-"""Takes an operation's result and the results of the script's earlier steps, and returns whether the result is right."""
+"""Takes an operation's result and the results of the script's earlier steps, and returns whether it is correct."""
 
 Script = tuple[tuple[str, Any, Any], ...]
 """The function, the value and the expected result of each step. A `ResultPredicate` may stand for the result."""

@@ -30,7 +30,9 @@ INDETERMINATE_HTTP_STATUSES = frozenset({408, 500, 502, 504})  # After these, th
 
 QUERY_NODE_ADVICE = "Ask the node itself whether it is the leader, and let the exception pass if it does not respond"
 RESTART_ADVICE = "After a kill, the same command must start the node again, with its data from node.data"
-DURABILITY_ADVICE = "Let the store write to node.data before it responds, or set `durable = False` if it has only memory"
+DURABILITY_ADVICE = (
+    "Let the store write to node.data before it responds, or set `durable = False` if it has only memory"
+)
 DEFINITE_ERRORS_ADVICE = (
     "Raise NotDone only for responses by which the store has refused the operation for good, not for its timeouts"
 )
@@ -88,7 +90,7 @@ def _await_restart(fixture: CheckFixture, collector: FindingCollector) -> bool:
 
 
 def _poll_leaders(fixture: CheckFixture) -> tuple[list[str], list[str]]:
-    """Calls `is_leader` for each node. Returns the nodes that claim to be the leader, and the errors of failed calls."""
+    """Calls `is_leader` for each node. Returns the nodes that claim leadership, and the errors of failed calls."""
     leaders, errors = [], []
     for node in fixture.nodes:
         try:
@@ -115,7 +117,9 @@ def check_refusals_during_partition(fixture: CheckFixture, collector: FindingCol
             deadline = fixture.now_seconds() + LATE_EFFECT_SECONDS
         for (update, result), count in zip(refused, counts, strict=True):
             if count > 0:
-                problem = f"reports that nothing happened, but the update took effect after this response: {result.error}"
+                problem = (
+                    f"reports that nothing happened, but the update took effect after this response: {result.error}"
+                )
                 store_explanation = None
                 if result.first_http_status not in INDETERMINATE_HTTP_STATUSES:
                     store_explanation = "the store has applied an update that it had refused"
@@ -162,7 +166,9 @@ def check_restart_of_all_nodes(fixture: CheckFixture, collector: FindingCollecto
     fixture.run_updates_in_order([update.operation for update in updates], home=fixture.home)
     deadline = fixture.now_seconds() + REPLICATION_TIMEOUT_SECONDS
     # The witness's node may lag behind, so the updates get some time to become visible.
-    while (counts := observe_effect_counts(fixture, updates)) != [1] * len(updates) and fixture.now_seconds() < deadline:
+    while (counts := observe_effect_counts(fixture, updates)) != [1] * len(
+        updates
+    ) and fixture.now_seconds() < deadline:
         fixture.poll_cluster(OUTAGE_POLL_SECONDS)
     visible_updates = [update for update, count in zip(updates, counts, strict=True) if count == 1]
     nodes = fixture.cluster.nodes.values()

@@ -84,7 +84,9 @@ STEPS = (
     CheckStep("comparing and setting values", basic_checks.check_compare_and_set, ("cas", "write", "read")),
     CheckStep("appending to lists", basic_checks.check_lists, ("append", "elements")),
     CheckStep("trying all other operations", check_operation_results, applies_to=list_supported_scripts),
-    CheckStep("reading what other clients write", basic_checks.check_reads_are_fresh, applies_to=_has_registers_or_lists),
+    CheckStep(
+        "reading what other clients write", basic_checks.check_reads_are_fresh, applies_to=_has_registers_or_lists
+    ),
     CheckStep(
         "tracing which nodes clients contact",
         basic_checks.check_clients_use_all_nodes,

@@ -108,7 +108,9 @@ def list_update_probes(marker: int) -> Iterator[UpdateProbe]:
     for acquire in ("acquire", "acquire-again"):
         release = RELEASE_FOR_ACQUIRE[acquire]
         yield UpdateProbe(acquire, holder, acquire, int, undo=(release, holder), reader_value=rival)
-        yield UpdateProbe(release, holder, acquire, lambda is_held: not is_held, ((acquire, holder),), reader_value=rival)
+        yield UpdateProbe(
+            release, holder, acquire, lambda is_held: not is_held, ((acquire, holder),), reader_value=rival
+        )
     # A fenced lock belongs to the client that acquired it, so the witness can neither undo nor prepare a release.
     yield UpdateProbe("acquire-fenced", None, "acquire-fenced", int)
 
@@ -167,7 +169,9 @@ def observe_effect_counts(fixture: CheckFixture, updates: Sequence[PreparedUpdat
     Raises `NoResponseError` if the witness cannot read.
     """
     readable = [update for update in updates if update.probe.reader not in {*PUT_FOR_TAKE, *RELEASE_FOR_ACQUIRE}]
-    values = fixture.read_as_witness([(update.probe.reader, update.key, update.probe.reader_value) for update in readable])
+    values = fixture.read_as_witness(
+        [(update.probe.reader, update.key, update.probe.reader_value) for update in readable]
+    )
     state_by_key = dict(zip([update.key for update in readable], values, strict=True))
     for update in updates:
         reader = update.probe.reader
@@ -187,7 +191,9 @@ def _drain_and_refill_queue(fixture: CheckFixture, take: str, key: str) -> list[
             break
         elements.append(element)
     insertion_order = elements if take == "dequeue" else elements[::-1]
-    fixture.run_updates_in_order([(PUT_FOR_TAKE[take], key, element) for element in insertion_order], home=fixture.witness)
+    fixture.run_updates_in_order(
+        [(PUT_FOR_TAKE[take], key, element) for element in insertion_order], home=fixture.witness
+    )
     return elements
 
 

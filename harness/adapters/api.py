@@ -281,7 +281,8 @@ class HttpResponse:
         try:
             return msgspec.json.decode(self.content)
         except (ValueError, msgspec.DecodeError):
-            pass  # The `json` module is slower, but accepts more (NaN, UTF-16) and raises the errors that adapters expect.
+            # The `json` module is slower, but accepts more (NaN, UTF-16) and raises the errors that adapters expect.
+            pass
         return json.loads(self.content)
 
 

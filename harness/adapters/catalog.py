@@ -1,4 +1,4 @@
-"""Finds the adapter that `--system` names, among the shipped adapters or in a user's file, and prepares it for a run."""
+"""Finds the adapter that `--system` names, either a shipped one or a user's file, and prepares it for a run."""
 
 from __future__ import annotations
 

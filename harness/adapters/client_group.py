@@ -450,7 +450,7 @@ class AdapterClient:
         return element if is_confirmed else unacknowledged
 
     def _get_connection(self, node: Node) -> Any:
-        """Returns the open connection to a node, or opens one. If `connect` returned a `Node`, refreshes its timeout."""
+        """Returns the open connection to a node, or opens one. A `Node` from `connect` gets the new timeout."""
         connection = self._connections.get(node.name)
         if connection is None:
             group = self._group

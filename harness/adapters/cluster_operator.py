@@ -156,7 +156,7 @@ class ClusterOperator:
         return {str(to_storable_text(key)): normalize_value(value) for key, value in state.items()}
 
     def arm_failpoint(self, node: str, point: str, act: str, nth: int) -> bool:
-        """Makes a node crash, stall or fail at its `nth` pass of a failpoint. Returns whether the node accepted that."""
+        """Makes a node crash, stall or fail at its `nth` pass of a failpoint. Returns whether the node accepted."""
         return bool(self._call_adapter(node, "arm_failpoint", (point, act, nth), STATUS_TIMEOUT_SECONDS))
 
     def fetch_fired_failpoints(self, node: str) -> Sequence[str] | None:

@@ -75,7 +75,7 @@ def _is_collection_of_scalars_or_none(value: Any) -> bool:
     return _is_list_of_scalars_or_none(value)
 
 
-def _is_balance_of_each_account(value: Any) -> bool:
+def _is_dict_of_account_balances(value: Any) -> bool:
     if not isinstance(value, Mapping) or not all(map(_is_scalar, value)):
         return False
     return set(map(_decode_to_str, value)) == set(ACCOUNTS) and all(map(_is_int64, value.values()))
@@ -130,7 +130,7 @@ RESULT_RULES = {
         _is_int64, "it must return the token, a whole number of 64 bits that is greater than all before"
     ),
     "balances": ResultRule(
-        _is_balance_of_each_account, f"it must return a dict with a whole number for each of {', '.join(ACCOUNTS)}"
+        _is_dict_of_account_balances, f"it must return a dict with a whole number for each of {', '.join(ACCOUNTS)}"
     ),
     **dict.fromkeys(UPDATES_WITHOUT_RESULT, UPDATE_RULE),
 }

@@ -216,7 +216,7 @@ class Maelstrom(System):
     def _exchange_message(self, node: Node, body: Mapping[str, Any]) -> dict[str, Any]:
         """Sends a request and returns the body of its response.
 
-        Responses to earlier requests are skipped. After a timeout the connection is closed, which drops a late response.
+        Responses to earlier requests are skipped. A timeout closes the connection, which drops a late response.
         """
         try:
             connection = self.connections.pop(node.name, None)

@@ -47,10 +47,10 @@ class MessageLog:
         self._remaining_bytes = MAX_MESSAGE_LOG_BYTES
 
     def record_sent(self, message: Mapping[str, Any], **extra_fields: str) -> int:
-        """Logs an outgoing message and returns the time in nanoseconds. The time and the sender identify the message."""
+        """Logs an outgoing message. Returns the time in nanoseconds, which together with the sender identifies it."""
         now_ns = time.monotonic_ns()
         body = {name: _truncate_field(value) for name, value in message["body"].items()}
-        # Nodes may use any JSON value as a message id, but the report needs hashable ids to match requests with replies.
+        # Nodes may use any JSON value as a message id, but the report needs hashable ids to match replies.
         for name in MSG_ID_FIELDS & body.keys():
             if isinstance(body[name], list | dict):
                 body[name] = json.dumps(body[name])
@@ -91,7 +91,7 @@ def encode_message(message: Mapping[str, Any]) -> bytes:
 
 
 class PeerLink:
-    """Sends messages to another node or to the services. It never blocks, and drops messages that expire in its queue."""
+    """Sends messages to another node or to the services. It never blocks, and drops expired messages."""
 
     def __init__(self, connect: Callable[[], Awaitable[Streams]], receive_replies: ConnectionHandler) -> None:
         self._connect = connect

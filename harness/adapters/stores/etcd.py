@@ -75,7 +75,7 @@ class Etcd(System):
     maintenance: Sequence[str] = ("compact", "defragment", "download_snapshot", "move_leader")
 
     def __init_subclass__(cls) -> None:
-        """Turns off varied settings for a subclass that replaces `prepare` or `environment`, which pass them to etcd."""
+        """Turns off varied settings if a subclass replaces `prepare` or `environment`, which pass them to etcd."""
         super().__init_subclass__()
         if "varied" not in vars(cls) and ("prepare" in vars(cls) or callable(cls.environment)):
             cls.varied = {}
@@ -124,7 +124,7 @@ class Etcd(System):
         return self.swap(node, key, {"target": "VALUE", "value": to_base64(expected)}, value)
 
     def append(self, node: Node, key: str, element: str) -> None:
-        """Reads the list and writes it back with the new element. Starts over if another client changed it meanwhile."""
+        """Reads the list and writes it back with the new element. Starts over after a conflicting update."""
         for _ in range(TRIES):
             entries = self.call(node, "kv/range", {"key": to_base64(key)}).get("kvs")
             elements = json.loads(b64decode(entries[0]["value"])) if entries else []

@@ -35,7 +35,8 @@ if [ ! -e started ]; then
   cp grastate.dat gvwstate.dat db && touch started
   exec $server
 fi
-position=$($server --wsrep-recover --log-error=$PWD/recovery.log; sed -n 's/.*Recovered position: *//p' recovery.log | tail -1)
+position=$($server --wsrep-recover --log-error=$PWD/recovery.log
+  sed -n 's/.*Recovered position: *//p' recovery.log | tail -1)
 exec $server ${position:+--wsrep-start-position=$position}
 """
 # Clients connect as root from other addresses. `skip-grant-tables` would allow that too, but then mariabackup fails,

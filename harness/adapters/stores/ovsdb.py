@@ -147,7 +147,7 @@ class Ovsdb(System):
         return True
 
     def append(self, client: OvsdbConnection, key: str, element: str) -> None:
-        """Reads the list and writes it back with the new element. Starts over if another client changed it meanwhile."""
+        """Reads the list and writes it back with the new element. Starts over after a conflicting update."""
         for _ in range(TRIES):
             old_list = self.read(client, key)
             if self.cas(client, key, old_list, f"{old_list} {element}" if old_list else element):

@@ -63,7 +63,8 @@ class RabbitMQ(System):
             "RABBITMQ_LOG_BASE": str(node.data),
             "RABBITMQ_LOGS": "-",
             "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS": "+S 1:1 +sbwt none",
-            "RUNNING_UNDER_SYSTEMD": "true",  # With this variable, the start script execs the server instead of forking it.
+            # With this variable, the start script execs the server instead of running it as a child process.
+            "RUNNING_UNDER_SYSTEMD": "true",
         }
 
     def command(self, node: Node, nodes: Sequence[Node]) -> Sequence[object]:
