@@ -12,10 +12,12 @@ The earlier names of classes and functions, such as `ask`, are at the end of `ap
 
 from __future__ import annotations
 
+import functools
 import inspect
+from collections.abc import Callable
 from typing import Any
 
-# Both tables map the current name to the earlier one.
+# The next two tables map the current name to the earlier one.
 METHOD_ALIASES = {
     "is_leader": "leads",
     "transfer_leadership": "hand_over",
@@ -31,6 +33,8 @@ ATTRIBUTE_ALIASES = {
     "tries_other_nodes": "moves",
     "deduplicates_retries": "repeats",
 }
+# This table maps a method to the current and the earlier name of a parameter that was renamed with it.
+RENAMED_PARAMETERS = {"transfer_leadership": ("transferee", "heir")}
 EARLIER_NAMES = METHOD_ALIASES | ATTRIBUTE_ALIASES
 CURRENT_NAMES = {earlier: current for current, earlier in EARLIER_NAMES.items()}
 
@@ -48,8 +52,20 @@ class MemberAlias:
     def __get__(self, instance: object, instance_class: type | None = None) -> Any:
         value = vars(self.owner)[self.target]
         if hasattr(type(value), "__get__"):
-            return type(value).__get__(value, instance, instance_class)
+            value = type(value).__get__(value, instance, instance_class)
+        if self.target in RENAMED_PARAMETERS and callable(value):
+            return _accept_earlier_keyword(value, *RENAMED_PARAMETERS[self.target])
         return value
+
+
+def _accept_earlier_keyword(method: Callable[..., Any], current: str, earlier: str) -> Callable[..., Any]:
+    @functools.wraps(method)
+    def call_with_current_keyword(*args: Any, **kwargs: Any) -> Any:
+        if earlier in kwargs:
+            kwargs[current] = kwargs.pop(earlier)
+        return method(*args, **kwargs)
+
+    return call_with_current_keyword
 
 
 def add_aliases(adapter_class: type) -> None:

@@ -12,7 +12,7 @@ from splitbrain.harness.adapters.call_threads import CallThreads, PendingCall
 TIMEOUT_SECONDS = 20
 
 
-def thread_of_next_call(calls):
+def run_call_and_get_thread(calls):
     threads = queue.SimpleQueue()
     calls.run_in_reused_thread(PendingCall(lambda: threads.put(threading.current_thread()), 0.0, print))
     return threads.get(timeout=TIMEOUT_SECONDS)
@@ -22,17 +22,17 @@ def test_calls_in_quick_succession_share_threads(monkeypatch):
     monkeypatch.setattr(call_threads, "IDLE_SECONDS", TIMEOUT_SECONDS)
     calls, threads = CallThreads(), []
     for _ in range(20):
-        threads.append(thread_of_next_call(calls))
+        threads.append(run_call_and_get_thread(calls))
         time.sleep(0.001)
     assert len(set(threads)) < len(threads)
 
 
 def test_an_idle_thread_ends_and_later_calls_still_run():
     calls = CallThreads()
-    first = thread_of_next_call(calls)
+    first = run_call_and_get_thread(calls)
     first.join(TIMEOUT_SECONDS)
     assert not first.is_alive()
-    assert thread_of_next_call(calls) is not first
+    assert run_call_and_get_thread(calls) is not first
 
 
 def test_a_call_that_hangs_is_reported_once_and_holds_up_no_other():
@@ -48,5 +48,5 @@ def test_a_call_that_hangs_is_reported_once_and_holds_up_no_other():
     assert hangs == []
     assert calls.report_overdue(5.0) == calls.report_overdue(6.0) == []
     assert hangs == [thread]
-    assert thread_of_next_call(calls).ident != thread
+    assert run_call_and_get_thread(calls).ident != thread
     release.set()

@@ -1,4 +1,4 @@
-"""Clients of an adapter: what becomes of operations that do not return, of their connections, and who is asked next."""
+"""The clients of an adapter: hung operations, connections, retries, and the choice of the next node."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from typing import Any
 
 import pytest
 
-from splitbrain.harness.adapters.api import Differs, Doubt, Node, NotDone, RolledBack, System, ask, record_connect_event
+from splitbrain.harness.adapters.api import CasMismatch, OutcomeUnknown, Node, NotDone, RolledBack, System, http_request, record_connect_event
 from splitbrain.harness.adapters.client_daemon import OperationDone
 from splitbrain.harness.adapters.client_group import (
     FIRST_BACKOFF_SECONDS,
@@ -27,58 +27,59 @@ from splitbrain.harness.adapters.client_group import (
     enforce_deadlines,
 )
 from splitbrain.harness.adapters.message_framing import encode_frame
-from splitbrain.harness.cluster import NANOSECONDS, Completion, OperationRequest
+from splitbrain.harness.util.units import SECOND
+from splitbrain.harness.cluster import Completion, OperationRequest
 from splitbrain.harness.driver.worker import Worker, build_request, classify_completion
 from splitbrain.workloads.generator import Op
 
-WAIT_SECONDS = 60
-NOBODY = socket.socket()
-"""It holds a port, and does not listen: whoever connects is refused."""
-NOBODY.bind(("127.0.0.1", 0))
-atexit.register(NOBODY.close)
-NODES = [Node(f"n{number}", number, *NOBODY.getsockname(), Path()) for number in (1, 2, 3)]
+TIMEOUT_SECONDS = 60
+# This socket reserves a port without listening, so every connection to that port is refused.
+CLOSED_PORT = socket.socket()
+CLOSED_PORT.bind(("127.0.0.1", 0))
+atexit.register(CLOSED_PORT.close)
+NODES = [Node(f"n{number}", number, *CLOSED_PORT.getsockname(), Path()) for number in (1, 2, 3)]
 
 
-def request(number: int, key: str, seconds: float = 0.1, f: str = "read", value: Any = None) -> OperationRequest:
-    time = round(seconds * NANOSECONDS)
-    return OperationRequest(0, f"c0-{number}", f, key, value, "", time, time)
+def make_request(number: int, key: str, seconds: float = 0.1, f: str = "read", value: Any = None) -> OperationRequest:
+    timeout_ns = round(seconds * SECOND)
+    return OperationRequest(0, f"c0-{number}", f, key, value, "", timeout_ns, timeout_ns)
 
 
-def client_of(system: System, done: Callable[[Completion], None]) -> Callable[[OperationRequest], None]:
-    """Starts one client beside n1, whose time is kept. Returns the function that gives it a request."""
-    home = ClientGroup(system, NODES, "n1", done)
+def start_client(system: System, on_completion: Callable[[Completion], None]) -> Callable[[OperationRequest], None]:
+    """Starts a client of n1 whose deadlines are enforced. Returns the function that submits a request to it."""
+    group = ClientGroup(system, NODES, "n1", on_completion)
     requests: queue.SimpleQueue[OperationRequest] = queue.SimpleQueue()
-    clients = {0: AdapterClient(home, iter(requests.get, None))}
-    threading.Thread(target=enforce_deadlines, args=(clients, home), daemon=True).start()
+    clients = {0: AdapterClient(group, iter(requests.get, None))}
+    threading.Thread(target=enforce_deadlines, args=(clients, group), daemon=True).start()
     return requests.put
 
 
-def test_a_worker_goes_on_after_an_operation_that_never_returned() -> None:
-    """The next operation is asked for as soon as the end of the last one is heard, and must not go to the client that hangs."""
-    forever = threading.Event()
+def test_a_worker_continues_after_an_operation_that_never_returns() -> None:
+    """The next request arrives as soon as the timeout is reported, and must not go to the hung client."""
+    never_set = threading.Event()
 
     class Hangs(System):
         def read(self, node: Node, key: str) -> str:
             if key == "hangs":
-                forever.wait()
+                never_set.wait()
             return "7"
 
-    ended: queue.SimpleQueue[Completion] = queue.SimpleQueue()
+    completions: queue.SimpleQueue[Completion] = queue.SimpleQueue()
 
-    def done(completion: Completion) -> None:
+    def on_completion(completion: Completion) -> None:
         if completion.op == "c0-1":
-            submit(request(2, "answers"))
-        ended.put(completion)
+            submit(make_request(2, "answers"))
+        completions.put(completion)
 
-    submit = client_of(Hangs(), done)
-    submit(request(1, "hangs"))
-    first, second = ended.get(timeout=WAIT_SECONDS), ended.get(timeout=WAIT_SECONDS)
-    forever.set()
+    submit = start_client(Hangs(), on_completion)
+    submit(make_request(1, "hangs"))
+    first, second = completions.get(timeout=TIMEOUT_SECONDS), completions.get(timeout=TIMEOUT_SECONDS)
+    never_set.set()
     assert [attempt.error for attempt in first.attempts] == ["timeout: the client did not return in time"]
     assert (second.op, [attempt.body for attempt in second.attempts]) == ("c0-2", [{"value": 7}])
 
 
-def test_the_connection_of_a_client_that_was_given_up_is_ended_once_it_returns() -> None:
+def test_the_connection_of_an_abandoned_client_is_closed_when_it_returns() -> None:
     returns = threading.Event()
     disconnected: queue.SimpleQueue[Any] = queue.SimpleQueue()
 
@@ -92,54 +93,54 @@ def test_the_connection_of_a_client_that_was_given_up_is_ended_once_it_returns()
         def read(self, client: str, key: str) -> None:
             returns.wait()
 
-    ended: queue.SimpleQueue[Completion] = queue.SimpleQueue()
-    client_of(Connected(), ended.put)(request(1, "k"))
-    ended.get(timeout=WAIT_SECONDS)
+    completions: queue.SimpleQueue[Completion] = queue.SimpleQueue()
+    start_client(Connected(), completions.put)(make_request(1, "k"))
+    completions.get(timeout=TIMEOUT_SECONDS)
     assert disconnected.empty()
     returns.set()
-    assert disconnected.get(timeout=WAIT_SECONDS) == "connection to n1"
+    assert disconnected.get(timeout=TIMEOUT_SECONDS) == "connection to n1"
 
 
-def test_a_client_whose_session_belongs_to_its_node_asks_no_other() -> None:
-    def asked(moves: bool) -> set[str]:  # noqa: FBT001 - what this is about
+def test_a_client_tries_other_nodes_only_if_the_adapter_allows_it() -> None:
+    def find_tried_nodes(*, tries_other_nodes: bool) -> set[str]:
         class Refuses(System):
             def read(self, node: Node, key: str) -> None:
                 raise NotDone("not now")
 
-        ended: queue.SimpleQueue[Completion] = queue.SimpleQueue()
+        completions: queue.SimpleQueue[Completion] = queue.SimpleQueue()
         system = Refuses()
-        system.moves = moves
-        client_of(system, ended.put)(request(1, "k", seconds=2.0))
-        return {attempt.node for attempt in ended.get(timeout=WAIT_SECONDS).attempts}
+        system.tries_other_nodes = tries_other_nodes
+        start_client(system, completions.put)(make_request(1, "k", seconds=2.0))
+        return {attempt.node for attempt in completions.get(timeout=TIMEOUT_SECONDS).attempts}
 
-    assert asked(moves=False) == {"n1"}
-    assert asked(moves=True) == {"n1", "n2", "n3"}
-
-
-def asked_one_by_one(system: System, requests: Sequence[OperationRequest]) -> list[Completion]:
-    """What comes of operations of one client."""
-    ended: queue.SimpleQueue[Completion] = queue.SimpleQueue()
-    submit = client_of(system, ended.put)
-    found = []
-    for each in requests:
-        submit(each)
-        found.append(ended.get(timeout=WAIT_SECONDS))
-    return found
+    assert find_tried_nodes(tries_other_nodes=False) == {"n1"}
+    assert find_tried_nodes(tries_other_nodes=True) == {"n1", "n2", "n3"}
 
 
-def test_a_client_whose_session_belongs_to_its_node_does_not_follow_a_leaders_name() -> None:
-    class Refers(System):
-        moves = False
+def run_in_sequence(system: System, requests: Sequence[OperationRequest]) -> list[Completion]:
+    """Runs operations one after the other on a single client, and returns their completions."""
+    completions: queue.SimpleQueue[Completion] = queue.SimpleQueue()
+    submit = start_client(system, completions.put)
+    results = []
+    for request in requests:
+        submit(request)
+        results.append(completions.get(timeout=TIMEOUT_SECONDS))
+    return results
+
+
+def test_a_client_that_may_not_try_other_nodes_ignores_a_redirect() -> None:
+    class Redirects(System):
+        tries_other_nodes = False
 
         def read(self, node: Node, key: str) -> None:
             raise NotDone("not mine", leader="n2")
 
-    (completion,) = asked_one_by_one(Refers(), [request(1, "k", seconds=0.5)])
+    (completion,) = run_in_sequence(Redirects(), [make_request(1, "k", seconds=0.5)])
     assert {attempt.node for attempt in completion.attempts} == {"n1"}
 
 
-def test_updates_do_not_stay_with_a_leader_that_answers_no_more() -> None:
-    class Led(System):
+def test_updates_leave_a_leader_that_stops_responding() -> None:
+    class HasLeader(System):
         paused = False
 
         def write(self, node: Node, key: str, value: str) -> None:
@@ -148,51 +149,51 @@ def test_updates_do_not_stay_with_a_leader_that_answers_no_more() -> None:
             if self.paused:
                 raise TimeoutError
 
-    system = Led()
-    writes = [request(number, "k", seconds=5, f="write", value=number) for number in (1, 2, 3, 4)]
-    ended: queue.SimpleQueue[Completion] = queue.SimpleQueue()
-    submit = client_of(system, ended.put)
+    system = HasLeader()
+    writes = [make_request(number, "k", seconds=5, f="write", value=number) for number in (1, 2, 3, 4)]
+    completions: queue.SimpleQueue[Completion] = queue.SimpleQueue()
+    submit = start_client(system, completions.put)
     nodes = []
-    for number, each in enumerate(writes):
+    for number, write in enumerate(writes):
         system.paused = number == 2
-        submit(each)
-        nodes.append([attempt.node for attempt in ended.get(timeout=WAIT_SECONDS).attempts])
+        submit(write)
+        nodes.append([attempt.node for attempt in completions.get(timeout=TIMEOUT_SECONDS).attempts])
     assert nodes == [["n1", "n2"], ["n2"], ["n2"], ["n1", "n2"]]
 
 
-@pytest.mark.parametrize("repeats", [True, False])
-def test_an_update_of_unknown_outcome_is_tried_again_only_where_the_store_knows_it(*, repeats: bool) -> None:
+@pytest.mark.parametrize("deduplicates_retries", [True, False])
+def test_an_indeterminate_update_is_retried_only_if_the_store_deduplicates(*, deduplicates_retries: bool) -> None:
     numbers: list[int] = []
 
-    class Unsure(System):
+    class Indeterminate(System):
         def write(self, node: Node, key: str, value: str) -> None:
             numbers.append(node.operation)
             if key == "doubt":
-                raise Doubt("its number is too old")
+                raise OutcomeUnknown("its number is too old")
             if numbers.count(node.operation) == 1:
                 raise TimeoutError
 
-    system = Unsure()
-    system.repeats = repeats
-    first, second = asked_one_by_one(
-        system, [request(1, "k", 5, "write", value=1), request(2, "doubt", 5, "write", value=2)]
+    system = Indeterminate()
+    system.deduplicates_retries = deduplicates_retries
+    first, second = run_in_sequence(
+        system, [make_request(1, "k", 5, "write", value=1), make_request(2, "doubt", 5, "write", value=2)]
     )
-    assert [(each.status, each.sent) for each in first.attempts] == [(0, True), (200, True)][: 1 + repeats]
-    assert numbers == [1, 1, 2] if repeats else [1, 2]
-    assert [(each.status, each.definite) for each in second.attempts] == [(409, False)]
+    assert [(attempt.status, attempt.sent) for attempt in first.attempts] == [(0, True), (200, True)][: 1 + deduplicates_retries]
+    assert numbers == ([1, 1, 2] if deduplicates_retries else [1, 2])
+    assert [(attempt.status, attempt.definite) for attempt in second.attempts] == [(409, False)]
 
 
-def test_a_store_may_say_which_value_it_met() -> None:
-    class Says(System):
+def test_a_cas_mismatch_records_the_actual_value() -> None:
+    class ReportsMismatch(System):
         def cas(self, node: Node, key: str, expected: str, value: str) -> bool:
-            raise Differs("7")
+            raise CasMismatch("7")
 
-    (completion,) = asked_one_by_one(Says(), [request(1, "k", 5, "cas", value=[1, 2])])
-    assert [(each.error, each.body) for each in completion.attempts] == [("cas-mismatch", {"actual": 7})]
+    (completion,) = run_in_sequence(ReportsMismatch(), [make_request(1, "k", 5, "cas", value=[1, 2])])
+    assert [(attempt.error, attempt.body) for attempt in completion.attempts] == [("cas-mismatch", {"actual": 7})]
 
 
 @pytest.mark.parametrize(
-    "f, found, value",
+    "f, result, value",
     [
         ("read", "12", 12),
         ("read", b"-7 ", -7),
@@ -207,47 +208,47 @@ def test_a_store_may_say_which_value_it_met() -> None:
         ("generate", b"012", "012"),
     ],
 )
-def test_values_are_numbers_only_where_they_are_written_as_such(f: str, found: Any, value: Any) -> None:
-    """And all can be written down: an operation whose answer could not would never end."""
+def test_only_canonical_numbers_become_integers(f: str, result: Any, value: Any) -> None:
+    """Every result must also be serializable, because otherwise its operation would never complete."""
 
-    class Answers(System):
+    class ReturnsValue(System):
         def read(self, node: Node, key: str) -> Any:
-            return found
+            return result
 
         members = generate = read
 
-    (completion,) = asked_one_by_one(Answers(), [request(1, "k", f=f, seconds=5)])
+    (completion,) = run_in_sequence(ReturnsValue(), [make_request(1, "k", f=f, seconds=5)])
     (attempt,) = completion.attempts
     assert attempt.body == {"value": value}
     assert type(attempt.body["value"]) is type(value)
     assert encode_frame(OperationDone(completion))
 
 
-@pytest.mark.parametrize("found", [{"revision": 1 << 70}, OSError("half \ud800")])
-def test_an_answer_that_cannot_be_handed_on_costs_no_client(found: Any) -> None:
-    ended: queue.SimpleQueue[Completion] = queue.SimpleQueue()
+@pytest.mark.parametrize("result", [{"revision": 1 << 70}, OSError("half \ud800")])
+def test_a_client_survives_a_result_that_cannot_be_serialized(result: Any) -> None:
+    completions: queue.SimpleQueue[Completion] = queue.SimpleQueue()
 
-    def done(completion: Completion) -> None:
-        encode_frame(OperationDone(completion))  # as it crosses the pipe
-        ended.put(completion)
+    def on_completion(completion: Completion) -> None:
+        encode_frame(OperationDone(completion))  # The client daemon encodes each completion like this.
+        completions.put(completion)
 
-    class Odd(System):
+    class Unserializable(System):
         def write(self, node: Node, key: str, value: str) -> Any:
-            if isinstance(found, Exception):
-                raise found
-            return found
+            if isinstance(result, Exception):
+                raise result
+            return result
 
-    submit = client_of(Odd(), done)
+    submit = start_client(Unserializable(), on_completion)
     for number in (1, 2):
-        submit(request(number, "k", f="write", value=5, seconds=5))
-        assert ended.get(timeout=WAIT_SECONDS).op == f"c0-{number}"
+        submit(make_request(number, "k", f="write", value=5, seconds=5))
+        assert completions.get(timeout=TIMEOUT_SECONDS).op == f"c0-{number}"
 
 
-@pytest.mark.parametrize("status, answered", [(421, False), (404, True)])
-def test_nothing_is_read_only_where_a_store_says_that_nothing_is_there(
-    monkeypatch: pytest.MonkeyPatch, status: int, *, answered: bool
+@pytest.mark.parametrize("status, succeeds", [(421, False), (404, True)])
+def test_a_read_of_none_succeeds_only_after_a_not_found_status(
+    monkeypatch: pytest.MonkeyPatch, status: int, *, succeeds: bool
 ) -> None:
-    """`ask(...).json.get("value")` of a refusal is None, as where nothing was written: that would accuse a correct store."""
+    """`.json.get("value")` is None for an error response too. Taking that for a missing key would blame the store."""
 
     class Refuses(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
@@ -257,103 +258,99 @@ def test_nothing_is_read_only_where_a_store_says_that_nothing_is_there(
             self.wfile.write(b"{}")
 
         def log_message(self, *_: object) -> None:
-            """Says nothing."""
+            """Turns off the access log."""
 
     class Careless(System):
         def read(self, node: Node, key: str) -> Any:
-            return ask(node, "GET", "/").json.get("value")
+            return http_request(node, "GET", "/").json.get("value")
 
     with HTTPServer(("127.0.0.1", 0), Refuses) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()
         monkeypatch.setattr(
             sys.modules[__name__], "NODES", [replace(node, port=server.server_address[1]) for node in NODES]
         )
-        (completion,) = asked_one_by_one(Careless(), [request(1, "k", seconds=1)])
+        (completion,) = run_in_sequence(Careless(), [make_request(1, "k", seconds=1)])
         server.shutdown()
-    assert (completion.attempts[0].status == 200) is answered
-    assert ("took an answer with status 421 for a value" in completion.attempts[0].error) is not answered
+    assert (completion.attempts[0].status == 200) is succeeds
+    assert ("took an answer with status 421 for a value" in completion.attempts[0].error) is not succeeds
 
 
-def test_what_an_adapter_sends_in_threads_of_its_own_may_have_happened() -> None:
-    """One of two replicas is gone; nobody knows whether the other one has the write."""
+def test_a_failed_connect_in_the_adapters_own_thread_is_indeterminate() -> None:
+    """One replica is down, but another thread may have sent the write to another replica."""
 
     class Leaderless(System):
         def write(self, node: Node, key: str, value: str) -> None:
             with ThreadPoolExecutor(1) as pool:
-                pool.submit(ask, node, "PUT", f"/{key}", value).result()
+                pool.submit(http_request, node, "PUT", f"/{key}", value).result()
 
-    (completion,) = asked_one_by_one(Leaderless(), [request(1, "k", f="write", value=5, seconds=5)])
+    (completion,) = run_in_sequence(Leaderless(), [make_request(1, "k", f="write", value=5, seconds=5)])
     assert [(attempt.error, attempt.sent) for attempt in completion.attempts] == [("connect-failed", True)]
 
 
-def test_an_error_that_an_async_method_has_not_looked_at_is_no_answer(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_error_response_that_an_async_method_ignores_is_not_a_success(monkeypatch: pytest.MonkeyPatch) -> None:
     class Refuses(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
             self.send_response(503)
             self.end_headers()
 
         def log_message(self, *_: object) -> None:
-            """Says nothing."""
+            """Turns off the access log."""
 
-    class Overlooks(System):
+    class IgnoresResponse(System):
         async def write(self, node: Node, key: str, value: str) -> None:
-            ask(node, "GET", "/")
+            http_request(node, "GET", "/")
 
     with HTTPServer(("127.0.0.1", 0), Refuses) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()
         here = [replace(node, port=server.server_address[1]) for node in NODES]
         monkeypatch.setattr(sys.modules[__name__], "NODES", here)
-        (completion,) = asked_one_by_one(Overlooks(), [request(1, "k", f="write", value=5, seconds=20)])
+        (completion,) = run_in_sequence(IgnoresResponse(), [make_request(1, "k", f="write", value=5, seconds=20)])
         server.shutdown()
     (attempt,) = completion.attempts
     assert attempt.status == 0
     assert "did not look at an answer with status 503" in attempt.error
 
 
-APART = [Node(f"n{number}", number, f"10.0.0.{number}", 8000, Path()) for number in (1, 2, 3)]
+NODES_ON_SEPARATE_HOSTS = [Node(f"n{number}", number, f"10.0.0.{number}", 8000, Path()) for number in (1, 2, 3)]
 
 
 @pytest.mark.parametrize("leader", ["n3", "10.0.0.3:8000", "10.0.0.3:7000", "10.0.0.3", "http://10.0.0.3:8000/k?a=//b"])
-def test_a_client_that_is_told_who_leads_goes_there_at_once(monkeypatch: pytest.MonkeyPatch, leader: str) -> None:
-    monkeypatch.setattr(sys.modules[__name__], "NODES", APART)
+def test_a_client_follows_a_redirect_without_backing_off(monkeypatch: pytest.MonkeyPatch, leader: str) -> None:
+    monkeypatch.setattr(sys.modules[__name__], "NODES", NODES_ON_SEPARATE_HOSTS)
 
-    class Refers(System):
+    class Redirects(System):
         def write(self, node: Node, key: str, value: str) -> None:
             if node.name != "n3":
                 raise NotDone("not mine", leader=leader)
 
-    (completion,) = asked_one_by_one(Refers(), [request(1, "k", 20, "write", value=1)])
-    assert ([each.node for each in completion.attempts], completion.waited_ns) == (["n1", "n3"], 0)
+    (completion,) = run_in_sequence(Redirects(), [make_request(1, "k", 20, "write", value=1)])
+    assert ([attempt.node for attempt in completion.attempts], completion.waited_ns) == (["n1", "n3"], 0)
 
 
-def test_an_address_that_several_nodes_share_names_none_of_them() -> None:
-    home = ClientGroup(System(), [replace(node, port=node.number) for node in NODES], "n1", print)
-    assert [home.resolve_node(told) for told in ("127.0.0.1", "127.0.0.1:9", "127.0.0.1:2", "", "n4")] == [
-        "",
-        "",
-        "n2",
-        "",
-        "",
-    ]
+def test_an_address_that_several_nodes_share_resolves_to_none() -> None:
+    group = ClientGroup(System(), [replace(node, port=node.number) for node in NODES], "n1", print)
+    assert group.resolve_node("127.0.0.1:2") == "n2"
+    for address in ("127.0.0.1", "127.0.0.1:9", "", "n4"):
+        assert group.resolve_node(address) is None
 
 
-def test_a_client_waits_only_when_every_node_has_refused_and_that_is_recorded() -> None:
-    class Elects(System):
-        asked = 0
+def test_a_client_backs_off_only_after_every_node_has_refused() -> None:
+    class ElectsSlowly(System):
+        call_count = 0
 
         def write(self, node: Node, key: str, value: str) -> None:
-            self.asked += 1
-            if self.asked < 5:
+            self.call_count += 1
+            if self.call_count < 5:
                 raise NotDone("not the leader")
 
-    (completion,) = asked_one_by_one(Elects(), [request(1, "k", 20, "write", value=1)])
-    assert [each.node for each in completion.attempts[:3]] == ["n1", "n2", "n3"]
+    (completion,) = run_in_sequence(ElectsSlowly(), [make_request(1, "k", 20, "write", value=1)])
+    assert [attempt.node for attempt in completion.attempts[:3]] == ["n1", "n2", "n3"]
     assert len(completion.attempts) == 5
-    assert round(FIRST_BACKOFF_SECONDS * NANOSECONDS) <= completion.waited_ns
+    assert round(FIRST_BACKOFF_SECONDS * SECOND) <= completion.waited_ns
 
 
-def test_reads_that_their_node_refuses_go_to_the_leader_that_updates_have_found() -> None:
-    class Led(System):
+def test_a_refused_read_goes_to_the_leader_that_an_update_has_found() -> None:
+    class HasLeader(System):
         def write(self, node: Node, key: str, value: str) -> None:
             if node.name != "n3":
                 raise NotDone("not the leader")
@@ -361,31 +358,31 @@ def test_reads_that_their_node_refuses_go_to_the_leader_that_updates_have_found(
         def read(self, node: Node, key: str) -> None:
             self.write(node, key, "")
 
-    found = asked_one_by_one(Led(), [request(1, "k", 20, "write", value=1), request(2, "k", 20), request(3, "k", 20)])
-    assert [[each.node for each in completion.attempts] for completion in found[1:]] == [["n1", "n3"]] * 2
+    completions = run_in_sequence(HasLeader(), [make_request(1, "k", 20, "write", value=1), make_request(2, "k", 20), make_request(3, "k", 20)])
+    assert [[attempt.node for attempt in completion.attempts] for completion in completions[1:]] == [["n1", "n3"]] * 2
 
 
-def test_an_operation_that_hangs_after_its_client_has_moved_on_hangs_there() -> None:
-    forever = threading.Event()
+def test_a_hang_after_a_redirect_is_attributed_to_the_second_node() -> None:
+    never_set = threading.Event()
 
     class Hangs(System):
         def write(self, node: Node, key: str, value: str) -> None:
             if node.name == "n1":
                 raise NotDone("not mine", leader="n2")
-            forever.wait()
+            never_set.wait()
 
-    (completion,) = asked_one_by_one(Hangs(), [request(1, "k", f="write", value=1)])
-    forever.set()
-    assert [(each.node, each.sent) for each in completion.attempts] == [("n1", False), ("n2", True)]
+    (completion,) = run_in_sequence(Hangs(), [make_request(1, "k", f="write", value=1)])
+    never_set.set()
+    assert [(attempt.node, attempt.sent) for attempt in completion.attempts] == [("n1", False), ("n2", True)]
 
 
-def test_the_node_that_answered_is_told_where_the_client_looks_for_it_by_itself(
+def test_the_serving_node_is_recorded_if_the_library_finds_it_by_itself(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """As through a sentinel, which names the primary; a library may connect as late as for the first operation."""
-    monkeypatch.setattr(sys.modules[__name__], "NODES", APART)
+    """A sentinel names the primary, and a library may connect to that primary only during the first operation."""
+    monkeypatch.setattr(sys.modules[__name__], "NODES", NODES_ON_SEPARATE_HOSTS)
 
-    class Looks(System):
+    class FindsPrimaryItself(System):
         connected = False
 
         def connect(self, node: Node, nodes: Sequence[Node]) -> object:
@@ -397,14 +394,14 @@ def test_the_node_that_answered_is_told_where_the_client_looks_for_it_by_itself(
                 record_connect_event("socket.connect", (None, ("10.0.0.2", 8000)))
             self.connected = True
 
-    found = asked_one_by_one(Looks(), [request(1, "k", 20), request(2, "k", 20)])
-    assert [(each.node, each.served_by) for completion in found for each in completion.attempts] == [("n1", "n2")] * 2
+    completions = run_in_sequence(FindsPrimaryItself(), [make_request(1, "k", 20), make_request(2, "k", 20)])
+    assert [(attempt.node, attempt.served_by) for completion in completions for attempt in completion.attempts] == [("n1", "n2")] * 2
 
 
-def test_a_server_that_writes_its_answer_in_two_parts_is_not_kept_waiting() -> None:
-    """It sends the second one when the first is confirmed, unless it asks not to: for that a kernel takes 40 ms."""
+def test_a_response_in_two_parts_is_not_slowed_by_a_delayed_ack() -> None:
+    """With Nagle's algorithm, the server sends the second part only after an ACK, which Linux may delay by 40 ms."""
 
-    class InParts(BaseHTTPRequestHandler):
+    class TwoPartHandler(BaseHTTPRequestHandler):
         protocol_version = "HTTP/1.1"
 
         def do_GET(self) -> None:
@@ -414,28 +411,28 @@ def test_a_server_that_writes_its_answer_in_two_parts_is_not_kept_waiting() -> N
             self.wfile.write(b"{}")
 
         def log_message(self, *_: object) -> None:
-            """Says nothing."""
+            """Turns off the access log."""
 
-    class AtOnce(InParts):
+    class NoDelayHandler(TwoPartHandler):
         disable_nagle_algorithm = True
 
-    def shortest(handler: type[InParts]) -> float:
-        with ThreadingHTTPServer(("127.0.0.1", 0), handler) as server:  # the connection stays open
+    def measure_fastest_request(handler: type[TwoPartHandler]) -> float:
+        with ThreadingHTTPServer(("127.0.0.1", 0), handler) as server:  # This server keeps the connection open.
             threading.Thread(target=server.serve_forever, daemon=True).start()
             node = replace(NODES[0], port=server.server_address[1], seconds=20.0)
-            moments = []
+            times = []
             for _ in range(20):
-                ask(node, "GET", "/")
-                moments.append(time.monotonic())
+                http_request(node, "GET", "/")
+                times.append(time.monotonic())
             server.shutdown()
-        return min(later - earlier for earlier, later in itertools.pairwise(moments[5:]))
+        return min(later - earlier for earlier, later in itertools.pairwise(times[5:]))
 
-    assert shortest(InParts) < shortest(AtOnce) + 0.03
+    assert measure_fastest_request(TwoPartHandler) < measure_fastest_request(NoDelayHandler) + 0.03
 
 
 @pytest.mark.parametrize("error, definite", [(NotDone("not the leader"), True), (ConnectionRefusedError(), False)])
-def test_a_node_that_refuses_connections_with_a_reason_is_no_silent_one(error: Exception, *, definite: bool) -> None:
-    """Drivers ask a replica at once whether it leads: by its answer it serves, and its silence is no violation."""
+def test_a_refusal_in_connect_is_definite_but_a_refused_connection_is_not(error: Exception, *, definite: bool) -> None:
+    """A replica that responds "not the leader" is alive, so it must not be reported as a silent node."""
 
     class Refuses(System):
         def connect(self, node: Node, nodes: Sequence[Node]) -> Node:
@@ -446,12 +443,12 @@ def test_a_node_that_refuses_connections_with_a_reason_is_no_silent_one(error: E
         def read(self, node: Node, key: str) -> str:
             return "7"
 
-    (done,) = asked_one_by_one(Refuses(), [request(1, "k", seconds=5.0)])
-    assert [(each.node, each.definite) for each in done.attempts if each.error] == [("n1", definite)]
+    (completion,) = run_in_sequence(Refuses(), [make_request(1, "k", seconds=5.0)])
+    assert [(attempt.node, attempt.definite) for attempt in completion.attempts if attempt.error] == [("n1", definite)]
 
 
-def test_a_replica_that_lets_no_clients_in_is_there_and_one_that_is_gone_is_not() -> None:
-    """Only the leader listens at the port of clients; the other one shows which nodes live."""
+def test_a_live_standby_refuses_definitely_but_a_dead_node_does_not() -> None:
+    """Only the leader listens at the port that `connect` uses. `System.port` shows which nodes are alive."""
     with socket.create_server(("127.0.0.1", 0)) as alive, socket.create_server(("127.0.0.1", 0)) as gone:
         ports = [alive.getsockname()[1], gone.getsockname()[1]]
         gone.close()
@@ -463,47 +460,47 @@ def test_a_replica_that_lets_no_clients_in_is_there_and_one_that_is_gone_is_not(
             def read(self, node: Node, key: str) -> str:
                 return "7"
 
-        ended: queue.SimpleQueue[Completion] = queue.SimpleQueue()
-        nodes = [Node(f"n{place}", place, "127.0.0.1", port, Path()) for place, port in enumerate(ports, start=1)]
-        AdapterClient(ClientGroup(Refuses(), nodes, "n1", ended.put), iter([request(1, "k", seconds=0.5)]))
-        attempts = ended.get(timeout=WAIT_SECONDS).attempts
-    assert {(each.node, each.definite) for each in attempts} == {("n1", True), ("n2", False)}
+        completions: queue.SimpleQueue[Completion] = queue.SimpleQueue()
+        nodes = [Node(f"n{number}", number, "127.0.0.1", port, Path()) for number, port in enumerate(ports, start=1)]
+        AdapterClient(ClientGroup(Refuses(), nodes, "n1", completions.put), iter([make_request(1, "k", seconds=0.5)]))
+        attempts = completions.get(timeout=TIMEOUT_SECONDS).attempts
+    assert {(attempt.node, attempt.definite) for attempt in attempts} == {("n1", True), ("n2", False)}
 
 
-def test_what_was_received_counts_as_acknowledged_only_if_the_store_has_said_so() -> None:
-    """An element whose acknowledgement may be lost can come again, even where the client hangs; one that is wrong ends nothing."""
-    forever = threading.Event()
+def test_a_received_element_counts_as_acknowledged_only_if_the_store_confirms() -> None:
+    """An element can be redelivered if its acknowledgement fails, has an unknown outcome, or hangs."""
+    never_set = threading.Event()
 
-    def refuses() -> None:
+    def raise_not_done() -> None:
         raise NotDone("not the leader")
 
-    def doubts() -> None:
-        raise Doubt("RabbitMQ does not answer acknowledgements")
+    def raise_outcome_unknown() -> None:
+        raise OutcomeUnknown("RabbitMQ does not answer acknowledgements")
 
-    async def later() -> None:
-        """As most libraries do it."""
+    async def acknowledge_async() -> None:
+        """Succeeds, like the acknowledgement in an async library."""
 
-    acknowledge = {"1": lambda: None, "2": later, "3": refuses, "4": doubts, "5": lambda: False, "6": forever.wait}
+    acknowledge = {"1": lambda: None, "2": acknowledge_async, "3": raise_not_done, "4": raise_outcome_unknown, "5": lambda: False, "6": never_set.wait}
 
     class Queue(System):
         def receive(self, node: Node, key: str) -> Any:
             return None if key == "0" else (key, acknowledge[key])
 
-    asked = [request(number, str(number), f="receive") for number in range(7)]
-    found = asked_one_by_one(Queue(), asked)
-    forever.set()
-    answers = [next(each.body["value"] for each in completion.attempts if each.status == 200) for completion in found]
-    assert answers == [None, 1, 2, *({"unacknowledged": number} for number in (3, 4, 5, 6))]
+    requests = [make_request(number, str(number), f="receive") for number in range(7)]
+    completions = run_in_sequence(Queue(), requests)
+    never_set.set()
+    values = [next(attempt.body["value"] for attempt in completion.attempts if attempt.status == 200) for completion in completions]
+    assert values == [None, 1, 2, *({"unacknowledged": number} for number in (3, 4, 5, 6))]
 
 
-def test_a_transaction_that_was_rolled_back_has_failed_and_is_not_tried_again() -> None:
-    """Its adapter can tell keys with lists from those with values, even where a transaction only reads."""
-    told = []
+def test_a_rolled_back_transaction_fails_without_a_retry() -> None:
+    """The adapter also learns whether the keys hold lists, which it cannot see in a read-only transaction."""
+    lists_arguments = []
 
     class Tables(System):
-        def transact(self, node: Node, steps: Any, lists: bool) -> Any:  # noqa: FBT001 - as it is called
-            told.append(lists)
-            if len(told) == 3:
+        def transact(self, node: Node, steps: Any, lists: bool) -> Any:  # noqa: FBT001 - The harness passes it by position.
+            lists_arguments.append(lists)
+            if len(lists_arguments) == 3:
                 raise RolledBack("deadlock")
             return steps
 
@@ -511,38 +508,38 @@ def test_a_transaction_that_was_rolled_back_has_failed_and_is_not_tried_again() 
         def transact(self, node: Node, steps: Any) -> Any:
             return steps
 
-    asked = [Op(name, "txn", "txn", [["r", "t1", None]]) for name in ("txn-list-append", "txn-rw-register", "multi")]
+    ops = [Op(name, "txn", "txn", [["r", "t1", None]]) for name in ("txn-list-append", "txn-rw-register", "multi")]
     for system in (Tables(), Values()):
         worker, requests = Worker(0, 1), []
-        for op in asked:
+        for op in ops:
             worker.begin_operation(op)
-            requests.append(build_request(worker, "", NANOSECONDS, NANOSECONDS))
+            requests.append(build_request(worker, "", SECOND, SECOND))
             worker.open_op = None
-        done = asked_one_by_one(system, requests)
-        became = [classify_completion(op, completion)[0].type for op, completion in zip(asked, done, strict=True)]
-        assert became == ["ok", "ok", "fail" if isinstance(system, Tables) else "ok"]
-        assert [len(completion.attempts) for completion in done] == [1, 1, 1]
-    assert told == [True, False, False]
+        completions = run_in_sequence(system, requests)
+        outcomes = [classify_completion(op, completion)[0].type for op, completion in zip(ops, completions, strict=True)]
+        assert outcomes == ["ok", "ok", "fail" if isinstance(system, Tables) else "ok"]
+        assert [len(completion.attempts) for completion in completions] == [1, 1, 1]
+    assert lists_arguments == [True, False, False]
 
 
-def test_steps_are_done_by_the_methods_for_single_keys() -> None:
+def test_execute_steps_uses_the_methods_for_single_keys() -> None:
     class Store(System):
         def __init__(self) -> None:
-            self.held: dict[str, Any] = {}
+            self.values: dict[str, Any] = {}
 
         def read(self, client: Any, key: str) -> Any:
-            return self.held.get(key)
+            return self.values.get(key)
 
         def write(self, client: Any, key: str, value: str) -> None:
-            self.held[key] = value
+            self.values[key] = value
 
         def append(self, client: Any, key: str, element: str) -> None:
-            self.held[key] = [*self.elements(client, key), element]
+            self.values[key] = [*self.elements(client, key), element]
 
         def elements(self, client: Any, key: str) -> Any:
-            return self.held.get(key, [])
+            return self.values.get(key, [])
 
     steps = [("r", "a", None), ("append", "a", "1"), ("r", "a", None)]
-    assert Store().one_by_one(None, steps, lists=True) == [("r", "a", []), ("append", "a", "1"), ("r", "a", ["1"])]
+    assert Store().execute_steps(None, steps, lists=True) == [("r", "a", []), ("append", "a", "1"), ("r", "a", ["1"])]
     steps = [("r", "b", None), ("w", "b", "2"), ("r", "b", None)]
-    assert Store().one_by_one(None, steps, lists=False) == [("r", "b", None), ("w", "b", "2"), ("r", "b", "2")]
+    assert Store().execute_steps(None, steps, lists=False) == [("r", "b", None), ("w", "b", "2"), ("r", "b", "2")]

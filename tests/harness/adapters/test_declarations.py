@@ -33,16 +33,16 @@ def write_adapter(folder, body):
     return str(file)
 
 
-def load_offer(folder, body):
+def load_capabilities(folder, body):
     return load_and_prepare(AdapterChoice(write_adapter(folder, body))).capabilities
 
 
-def test_declarations_are_carried_in_the_offer(tmp_path):
-    offer = prepare_adapter(write_adapter(tmp_path, COMPLETE), "", {"cluster": "local"}, pytest.fail).capabilities
-    assert offer.varied == {"count": (1, 10), "mode": ("safe",), "pause": (0, 0.1)}
-    assert offer.maintenance == ("compact",)
-    assert (offer.log_errors, offer.log_ignore) == (("corrupt",), ("harmless .* panic",))
-    assert offer.has_local_state
+def test_declarations_are_copied_into_the_capabilities(tmp_path):
+    capabilities = prepare_adapter(write_adapter(tmp_path, COMPLETE), "", {"cluster": "local"}, pytest.fail).capabilities
+    assert capabilities.varied == {"count": (1, 10), "mode": ("safe",), "pause": (0, 0.1)}
+    assert capabilities.maintenance == ("compact",)
+    assert (capabilities.log_errors, capabilities.log_ignore) == (("corrupt",), ("harmless .* panic",))
+    assert capabilities.has_local_state
 
 
 @pytest.mark.parametrize(
@@ -64,7 +64,7 @@ def test_declarations_are_carried_in_the_offer(tmp_path):
 )
 def test_a_wrong_declaration_is_refused(tmp_path, body, message):
     with pytest.raises(AdapterError, match=message):
-        load_offer(tmp_path, body)
+        load_capabilities(tmp_path, body)
 
 
 def test_an_older_adapter_may_use_the_names_for_its_own_purposes(tmp_path):
@@ -79,22 +79,21 @@ def maintenance(self, client, key): ...
 def local_state(self, client, key): ...
 """
     notes = []
-    offer = prepare_adapter(write_adapter(tmp_path, body), "", {"cluster": "local"}, notes.append).capabilities
-    assert not any([offer.varied, offer.maintenance, offer.log_errors, offer.log_ignore, offer.has_local_state])
-    assert "maintenance" in offer.methods
+    capabilities = prepare_adapter(write_adapter(tmp_path, body), "", {"cluster": "local"}, notes.append).capabilities
+    assert not any([capabilities.varied, capabilities.maintenance, capabilities.log_errors, capabilities.log_ignore, capabilities.has_local_state])
+    assert "maintenance" in capabilities.methods
     assert [note.partition(":")[0] for note in notes] == ["Store.varied is ignored", "Store.log_ignore is ignored"]
 
 
-def test_the_operator_tells_completed_actions_from_failed_and_declined_ones(tmp_path):
-    def ask(node, method, seconds):
+def test_the_operator_distinguishes_completed_actions_from_failed_and_declined_ones(tmp_path):
+    def call_adapter(node, method, seconds):
         if node == "n3":
             raise AdapterError("connection refused")
-        return {"compact": {"n1": None, "n2": False}, "local_state": {"n1": {b"a": b"7", "b": ["1"]}, "n2": 3}}[method][
-            node
-        ]
+        results = {"compact": {"n1": None, "n2": False}, "local_state": {"n1": {b"a": b"7", "b": ["1"]}, "n2": 3}}
+        return results[method][node]
 
     nodes = ("n1", "n2", "n3")
-    operator = OperatorCalls(ask, lambda: 0, pytest.fail, 1.0).make_operator(nodes, load_offer(tmp_path, COMPLETE))
+    operator = OperatorCalls(call_adapter, lambda: 0, pytest.fail, 1.0).make_operator(nodes, load_capabilities(tmp_path, COMPLETE))
     assert operator.maintenance_actions == ("compact",)
     assert [operator.run_maintenance_action(node, "compact") for node in nodes] == [True, False, False]
     assert operator.recent_errors(["compact"]) == ["compact(n3) failed: connection refused"]

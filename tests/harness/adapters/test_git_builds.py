@@ -1,4 +1,4 @@
-"""A revision of a user's store is built once, in a folder of its own; the user's clone stays as it is."""
+"""Each revision of a user's store is built once in a cached clone, and the user's own clone stays unchanged."""
 
 from __future__ import annotations
 
@@ -16,122 +16,122 @@ from splitbrain.harness.util.errors import UsageError
 MAKE = ["sh", "-c", "echo made >> times; cat name > program"]
 
 
-def git(folder: Path, *words: str) -> str:
+def run_git(folder: Path, *arguments: str) -> str:
     identity = ["-c", "user.name=Tester", "-c", "user.email=tester@example.invalid", "-c", "commit.gpgsign=false"]
-    done = subprocess.run(["git", "-C", str(folder), *identity, *words], capture_output=True, text=True, check=True)
-    return done.stdout.strip()
+    process = subprocess.run(["git", "-C", str(folder), *identity, *arguments], capture_output=True, text=True, check=True)
+    return process.stdout.strip()
 
 
-def commit(folder: Path, name: str) -> str:
+def commit_change(folder: Path, name: str) -> str:
     (folder / "name").write_text(name)
-    git(folder, "add", "-A")
-    git(folder, "commit", "-q", "-m", name)
-    return git(folder, "rev-parse", "HEAD")
+    run_git(folder, "add", "-A")
+    run_git(folder, "commit", "-q", "-m", name)
+    return run_git(folder, "rev-parse", "HEAD")
 
 
 @pytest.fixture
 def store(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Repository:
-    """The sources of a store, in a folder of a clone."""
+    """Returns the sources of a store, in a subfolder of a git clone."""
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
     folder = tmp_path / "clone" / "store"
     folder.mkdir(parents=True)
-    git(folder.parent, "init", "-q")
+    run_git(folder.parent, "init", "-q")
     (folder.parent / ".gitignore").write_text("program\ntimes\n")
-    commit(folder, "first")
+    commit_change(folder, "first")
     return Repository(folder, "the store")
 
 
-def quiet(_says: str) -> None:
+def ignore_message(_message: str) -> None:
     pass
 
 
-def test_each_revision_is_built_once_from_what_was_built_before(store: Repository) -> None:
-    commit(store.folder, "second")
+def test_each_revision_is_built_once_on_top_of_the_previous_build(store: Repository) -> None:
+    commit_change(store.folder, "second")
     (store.folder / "name").write_text("not committed")
-    found = [build_sources(store, build, MAKE, quiet) for build in ("git:HEAD~1", "git:HEAD", "git:HEAD")]
-    assert [(each.folder / "program").read_text() for each in found] == ["first", "second", "second"]
-    assert found[1].folder == found[2].folder
-    assert (found[2].folder / "times").read_text() == "made\nmade\n", "compilers find what earlier revisions have left"
-    assert found[2].metadata["revision"] == git(store.folder, "rev-parse", "HEAD")
-    assert git(store.folder.parent, "status", "--porcelain") == "M store/name"
+    builds = [build_sources(store, build, MAKE, ignore_message) for build in ("git:HEAD~1", "git:HEAD", "git:HEAD")]
+    assert [(built_sources.folder / "program").read_text() for built_sources in builds] == ["first", "second", "second"]
+    assert builds[1].folder == builds[2].folder
+    assert (builds[2].folder / "times").read_text() == "made\nmade\n", "the previous build's files are reused"
+    assert builds[2].metadata["revision"] == run_git(store.folder, "rev-parse", "HEAD")
+    assert run_git(store.folder.parent, "status", "--porcelain") == "M store/name"
     assert not (store.folder / "program").exists()
 
 
-def test_the_current_sources_are_built_where_they_are_and_say_what_has_changed(store: Repository) -> None:
-    clean = build_sources(store, "", MAKE, quiet)
+def test_the_working_tree_is_built_in_place_and_its_changes_are_recorded(store: Repository) -> None:
+    clean = build_sources(store, "", MAKE, ignore_message)
     assert (store.folder / "program").read_text() == "first"
-    assert (clean.metadata["dirty"], clean.metadata["revision"]) == (False, git(store.folder, "rev-parse", "HEAD"))
+    assert (clean.metadata["dirty"], clean.metadata["revision"]) == (False, run_git(store.folder, "rev-parse", "HEAD"))
     (store.folder / "name").write_text("changed")
     (store.folder / "new").write_text("file")
-    changed = build_sources(store, "", MAKE, quiet)
+    changed = build_sources(store, "", MAKE, ignore_message)
     assert changed.metadata["dirty"] is True
     assert changed.metadata["changes"] == [" M store/name", "?? store/new"]
     assert changed.metadata["digest"] != clean.metadata["digest"]
     (store.folder / "new").write_text("other")
-    again = build_sources(store, "", MAKE, quiet)
+    again = build_sources(store, "", MAKE, ignore_message)
     assert again.metadata["digest"] != changed.metadata["digest"]
     (store.folder / "results" / "runs").mkdir(parents=True)
     (store.folder / "results" / "runs" / "log").write_text("of a run")
-    assert build_sources(store, "", MAKE, quiet).metadata == again.metadata, "runs are no sources"
+    assert build_sources(store, "", MAKE, ignore_message).metadata == again.metadata, "results do not count as sources"
 
 
-def test_what_no_file_can_be_copied_of_is_left_out(store: Repository) -> None:
-    commit(store.folder, "second")
+def test_special_files_of_the_previous_build_are_not_copied(store: Repository) -> None:
+    commit_change(store.folder, "second")
     for build in ("git:HEAD~1", "git:HEAD"):
         program = (
-            build_sources(store, build, ["sh", "-c", "rm -f times; mkfifo times; cat name > program"], quiet).folder
+            build_sources(store, build, ["sh", "-c", "rm -f times; mkfifo times; cat name > program"], ignore_message).folder
             / "program"
         )
     assert program.read_text() == "second"
 
 
-def test_what_cannot_be_built_says_why_and_is_tried_again(store: Repository) -> None:
+def test_a_failed_build_raises_a_usage_error_with_the_reason(store: Repository) -> None:
     with pytest.raises(UsageError, match=r"revision \w{12} cannot be built: .* ended with 3 in .*\nno compiler"):
-        build_sources(store, "git:HEAD", ["sh", "-c", "echo no compiler; exit 3"], quiet)
+        build_sources(store, "git:HEAD", ["sh", "-c", "echo no compiler; exit 3"], ignore_message)
     with pytest.raises(UsageError, match=r"cannot be built: `no-such-program` in .*: No such file"):
-        build_sources(store, "", ["no-such-program"], quiet)
+        build_sources(store, "", ["no-such-program"], ignore_message)
     with pytest.raises(UsageError, match="no revision 'nowhere'"):
-        build_sources(store, "git:nowhere", MAKE, quiet)
+        build_sources(store, "git:nowhere", MAKE, ignore_message)
 
 
-def test_revisions_that_nobody_uses_any_more_are_removed(store: Repository) -> None:
+def test_old_unused_revisions_are_evicted(store: Repository) -> None:
     built = []
     for number in range(MAX_CACHED_REVISIONS + 2):
-        commit(store.folder, f"number {number}")
-        built.append(build_sources(store, "git:HEAD", MAKE, quiet).folder.parent)
+        commit_change(store.folder, f"number {number}")
+        built.append(build_sources(store, "git:HEAD", MAKE, ignore_message).folder.parent)
         if number != 1:
-            os.utime(built[-1].with_suffix(".made"), (number, number))  # long ago
-    commit(store.folder, "one more")
-    build_sources(store, "git:HEAD", MAKE, quiet)
-    assert [each.exists() for each in built[:3]] == [False, True, False], "the second one was used today"
+            os.utime(built[-1].with_suffix(".made"), (number, number))  # This marks the revision as last used in 1970.
+    commit_change(store.folder, "one more")
+    build_sources(store, "git:HEAD", MAKE, ignore_message)
+    assert [folder.exists() for folder in built[:3]] == [False, True, False], "the second one was used today"
 
 
-def test_a_shallow_clone_serves_as_well(store: Repository, tmp_path: Path) -> None:
-    git(tmp_path, "clone", "-q", "--depth", "1", f"file://{store.folder.parent}", "shallow")
+def test_revisions_of_a_shallow_clone_can_be_built(store: Repository, tmp_path: Path) -> None:
+    run_git(tmp_path, "clone", "-q", "--depth", "1", f"file://{store.folder.parent}", "shallow")
     shallow = Repository(tmp_path / "shallow" / "store", "the store")
-    assert (build_sources(shallow, "git:HEAD", MAKE, quiet).folder / "program").read_text() == "first"
-    git(store.folder, "checkout", "-q", "-b", "other")
-    commit(store.folder, "second")
-    git(shallow.folder, "fetch", "-q", "--depth", "1", "origin", "other:refs/remotes/origin/other")
-    assert (build_sources(shallow, "git:origin/other", MAKE, quiet).folder / "program").read_text() == "second"
+    assert (build_sources(shallow, "git:HEAD", MAKE, ignore_message).folder / "program").read_text() == "first"
+    run_git(store.folder, "checkout", "-q", "-b", "other")
+    commit_change(store.folder, "second")
+    run_git(shallow.folder, "fetch", "-q", "--depth", "1", "origin", "other:refs/remotes/origin/other")
+    assert (build_sources(shallow, "git:origin/other", MAKE, ignore_message).folder / "program").read_text() == "second"
 
 
-def test_submodules_are_fetched_from_where_those_of_the_clone_are(
+def test_relative_submodules_are_fetched_from_the_origin_of_the_users_clone(
     store: Repository, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("GIT_ALLOW_PROTOCOL", "file")
     (tmp_path / "server" / "library").mkdir(parents=True)
-    git(tmp_path / "server" / "library", "init", "-q")
-    commit(tmp_path / "server" / "library", "of the library")
-    git(store.folder, "remote", "add", "origin", str(tmp_path / "server" / "store"))
-    git(store.folder.parent, "submodule", "--quiet", "add", "../library", "library")
-    git(store.folder, "commit", "-q", "-m", "with a submodule")
-    built = build_sources(store, "git:HEAD", MAKE, quiet).folder.parent
+    run_git(tmp_path / "server" / "library", "init", "-q")
+    commit_change(tmp_path / "server" / "library", "of the library")
+    run_git(store.folder, "remote", "add", "origin", str(tmp_path / "server" / "store"))
+    run_git(store.folder.parent, "submodule", "--quiet", "add", "../library", "library")
+    run_git(store.folder, "commit", "-q", "-m", "with a submodule")
+    built = build_sources(store, "git:HEAD", MAKE, ignore_message).folder.parent
     assert (built / "library" / "name").read_text() == "of the library"
-    assert not (build_sources(store, "git:HEAD~1", MAKE, quiet).folder.parent / "library").exists(), "it had none"
+    assert not (build_sources(store, "git:HEAD~1", MAKE, ignore_message).folder.parent / "library").exists(), "the older revision has no submodule"
 
 
-def test_other_users_find_what_root_has_built(
+def test_root_builds_outside_its_private_home(
     store: Repository, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delenv("XDG_CACHE_HOME")
@@ -140,12 +140,12 @@ def test_other_users_find_what_root_has_built(
     monkeypatch.setenv("HOME", str(tmp_path / "root"))
     (tmp_path / "root").mkdir(mode=0o700)
     (tmp_path / "var").mkdir()
-    assert build_sources(store, "git:HEAD", MAKE, quiet).folder.is_relative_to(tmp_path / "var")
+    assert build_sources(store, "git:HEAD", MAKE, ignore_message).folder.is_relative_to(tmp_path / "var")
 
 
-def test_a_revision_that_somebody_has_deleted_is_built_again(store: Repository) -> None:
-    shutil.rmtree(build_sources(store, "git:HEAD", MAKE, quiet).folder.parent)
-    assert (build_sources(store, "git:HEAD", MAKE, quiet).folder / "program").read_text() == "first"
-    shutil.rmtree(build_sources(store, "git:HEAD", MAKE, quiet).folder.parent)
-    commit(store.folder, "second")
-    assert (build_sources(store, "git:HEAD", MAKE, quiet).folder / "program").read_text() == "second"
+def test_a_deleted_revision_is_built_again(store: Repository) -> None:
+    shutil.rmtree(build_sources(store, "git:HEAD", MAKE, ignore_message).folder.parent)
+    assert (build_sources(store, "git:HEAD", MAKE, ignore_message).folder / "program").read_text() == "first"
+    shutil.rmtree(build_sources(store, "git:HEAD", MAKE, ignore_message).folder.parent)
+    commit_change(store.folder, "second")
+    assert (build_sources(store, "git:HEAD", MAKE, ignore_message).folder / "program").read_text() == "second"

@@ -44,7 +44,7 @@ UNUSUAL = {
 
 
 @contextmanager
-def serving(response, requests):
+def serve_twice(response, requests):
     """Sends the response to each of two connections, and collects everything that they sent."""
 
     def serve():
@@ -64,7 +64,7 @@ def serving(response, requests):
         thread.join(TIMEOUT_SECONDS)
 
 
-def by_http_client(address, *request):
+def exchange_with_http_client(address, *request):
     with closing(http.client.HTTPConnection(*address, timeout=TIMEOUT_SECONDS)) as connection:
         connection.connect()
         connection.request(*request)
@@ -72,16 +72,16 @@ def by_http_client(address, *request):
             return response.status, response.headers.items(), response.read(), response.will_close
 
 
-def by_http_connection(address, *request):
+def exchange_with_http_connection(address, *request):
     with closing(HttpConnection(*address, TIMEOUT_SECONDS)) as connection:
         response = connection.exchange(*request, TIMEOUT_SECONDS)
         return response.status, ensure_parsed_headers(response.headers).items(), response.content, response.will_close
 
 
-def assert_alike(response, *request):
+def assert_same_behaviour(response, *request):
     requests, outcomes = [], []
-    with serving(response, requests) as address:
-        for exchange in (by_http_client, by_http_connection):
+    with serve_twice(response, requests) as address:
+        for exchange in (exchange_with_http_client, exchange_with_http_connection):
             try:
                 outcomes.append(exchange(address, *request))
             except (http.client.HTTPException, ValueError) as error:
@@ -94,11 +94,11 @@ def assert_alike(response, *request):
 def test_a_response_is_read_as_by_http_client(name):
     response = (PLAIN | UNUSUAL)[name]
     assert (PLAIN_HEAD.match(response) is not None) == (name in PLAIN)
-    assert_alike(response, "GET", "/", None, {})
+    assert_same_behaviour(response, "GET", "/", None, {})
 
 
 def test_the_response_to_head_has_no_body():
-    assert_alike(OK + b"Content-Length: 2\r\n\r\n", "HEAD", "/", None, {})
+    assert_same_behaviour(OK + b"Content-Length: 2\r\n\r\n", "HEAD", "/", None, {})
 
 
 @pytest.mark.parametrize(
@@ -115,11 +115,11 @@ def test_the_response_to_head_has_no_body():
     ],
 )
 def test_a_request_is_sent_or_refused_as_by_http_client(request_parts):
-    assert_alike(PLAIN["plain"], *request_parts)
+    assert_same_behaviour(PLAIN["plain"], *request_parts)
 
 
 def test_a_body_that_is_larger_than_the_socket_buffers_is_sent_whole():
-    assert_alike(PLAIN["plain"], "POST", "/", bytes(8_000_000), {})
+    assert_same_behaviour(PLAIN["plain"], "POST", "/", bytes(8_000_000), {})
 
 
 def test_a_silent_server_causes_a_timeout():

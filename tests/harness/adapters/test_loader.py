@@ -1,4 +1,4 @@
-"""An adapter that a user names wrongly, or that lacks a library: the message says what to do."""
+"""The loader finds and configures adapters, and its error messages say what to do."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ from splitbrain.harness.adapters.loader import AdapterChoice, AdapterError, load
 from splitbrain.harness.util.errors import UsageError
 
 
-def test_a_file_without_its_ending_is_suggested(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_missing_py_suffix_is_suggested(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "my_store.py").touch()
     monkeypatch.chdir(tmp_path)
     with pytest.raises(UsageError, match=r"unknown system 'my_store'; did you mean my_store\.py\?"):
         find_adapter("my_store")
 
 
-def test_an_adapter_that_lacks_a_library_is_told_where_to_name_it(tmp_path: Path) -> None:
+def test_a_missing_library_gets_a_hint_at_the_script_block(tmp_path: Path) -> None:
     file = tmp_path / "my_store.py"
     file.write_text("import nothing_of_the_kind\n")
     with pytest.raises(
@@ -31,7 +31,7 @@ def test_an_adapter_that_lacks_a_library_is_told_where_to_name_it(tmp_path: Path
         load_adapter(AdapterChoice(str(file)))
 
 
-SETTINGS = """
+ADAPTER_WITH_SETTINGS = """
 from splitbrain.systems import System
 
 class Store(System):
@@ -43,19 +43,19 @@ class Store(System):
 """
 
 
-def test_settings_have_the_type_of_their_default_and_are_known_when_the_build_is_prepared(tmp_path: Path) -> None:
+def test_settings_get_the_type_of_their_default_before_prepare_runs(tmp_path: Path) -> None:
     file = tmp_path / "my_store.py"
-    file.write_text(SETTINGS)
+    file.write_text(ADAPTER_WITH_SETTINGS)
     options = ("flush=2", "level=strong", "sync=true", "name=a=b")
     adapter = prepare_adapter(str(file), "", {"cluster": "local", "seed": 3}, print, options)
     expected = {"flush": 2, "level": "strong", "sync": True, "pause": 0.5, "name": "a=b"}
     assert adapter.metadata == {"settings": expected}
     assert adapter.choice.settings["seen"] == {**expected, "cluster": "local", "seed": 3}
-    assert adapter.capabilities.environment == {"LEVEL": "strong"}, "what it prepares decides how nodes start"
+    assert adapter.capabilities.environment == {"LEVEL": "strong"}, "prepare can change the nodes' environment"
 
 
 @pytest.mark.parametrize(
-    "option, says",
+    "option, message",
     [
         ("flsh=2", r"has no setting 'flsh'; it has flush=1, level=weak\|strong, sync=False, pause=0.5, name="),
         ("level=medium", "level must be one of weak, strong"),
@@ -63,41 +63,41 @@ def test_settings_have_the_type_of_their_default_and_are_known_when_the_build_is
         ("sync=perhaps", "sync must be true or false"),
     ],
 )
-def test_a_setting_that_the_adapter_does_not_know_is_refused(tmp_path: Path, option: str, says: str) -> None:
+def test_a_setting_that_the_adapter_does_not_know_is_refused(tmp_path: Path, option: str, message: str) -> None:
     file = tmp_path / "my_store.py"
-    file.write_text(SETTINGS)
-    with pytest.raises(UsageError, match=says):
+    file.write_text(ADAPTER_WITH_SETTINGS)
+    with pytest.raises(UsageError, match=message):
         prepare_adapter(str(file), "", {"cluster": "local"}, print, (option,))
 
 
 @pytest.mark.parametrize("options, expected", [((), 7), (("node_count=9",), 9)])
 def test_a_declared_setting_is_not_replaced_by_the_number_of_nodes(tmp_path: Path, options, expected) -> None:
     file = tmp_path / "my_store.py"
-    file.write_text(SETTINGS.replace('"pause"', '"node_count": 7, "pause"'))
+    file.write_text(ADAPTER_WITH_SETTINGS.replace('"pause"', '"node_count": 7, "pause"'))
     adapter = prepare_adapter(str(file), "", {"cluster": "local", "seed": 3, "node_count": 3}, print, options)
     assert adapter.choice.settings["node_count"] == expected
 
 
-def test_where_a_thread_hangs_is_told_by_file_line_and_function(tmp_path: Path) -> None:
-    file, inside, go = tmp_path / "größe \N{SNOWMAN}.py", threading.Event(), threading.Event()
+def test_a_hung_thread_is_located_by_file_line_and_function(tmp_path: Path) -> None:
+    file, has_started, may_return = tmp_path / "größe \N{SNOWMAN}.py", threading.Event(), threading.Event()
     file.write_text("def hangs(inside, go):\n    return inside.set(), go.wait()\n")
-    thread = threading.Thread(target=runpy.run_path(str(file))["hangs"], args=(inside, go))
+    thread = threading.Thread(target=runpy.run_path(str(file))["hangs"], args=(has_started, may_return))
     thread.start()
-    inside.wait()
-    found = locate_thread(thread.ident or 0, file)
-    go.set()
+    has_started.wait()
+    location = locate_thread(thread.ident or 0, file)
+    may_return.set()
     thread.join()
-    assert found == f"{file.name}:2, in hangs"
+    assert location == f"{file.name}:2, in hangs"
     assert locate_thread(thread.ident or 0, file) == ""
 
 
-BUSY = """
+STACK_DUMP_STRESS_TEST = """
 import gc, pathlib, random, threading, time
-from splitbrain.harness.adapters.loader import where_now
+from splitbrain.harness.adapters.loader import locate_thread
 
 class Connection:
     def __init__(self): self.cycle = self
-    def __del__(self): time.sleep(0.0005)  # as sockets do that are closed: other threads run on meanwhile
+    def __del__(self): time.sleep(0.0005)  # Like closing a socket, this lets other threads run.
 
 calls = [eval(f"lambda n, {', '.join(f'v{i}=0' for i in range(size))}: call(n - 1)") for size in range(1, 30, 3)]
 
@@ -114,18 +114,18 @@ gc.set_threshold(40)
 for _ in range(60):
     garbage = [Connection() for _ in range(random.randrange(40))]
     del garbage
-    where_now(thread.ident, pathlib.Path())
+    locate_thread(thread.ident, pathlib.Path())
 print("alive", flush=True)
 """
 
 
-def test_a_thread_that_runs_on_while_it_is_looked_at_crashes_nothing() -> None:
-    done = subprocess.run([sys.executable, "-c", BUSY], capture_output=True, text=True, check=False)
-    assert (done.returncode, done.stdout) == (0, "alive\n"), done.stderr
+def test_locating_a_running_thread_does_not_crash_the_interpreter() -> None:
+    process = subprocess.run([sys.executable, "-c", STACK_DUMP_STRESS_TEST], capture_output=True, text=True, check=False)
+    assert (process.returncode, process.stdout) == (0, "alive\n"), process.stderr
 
 
-def test_an_adapter_keeps_names_of_its_own_that_mean_something_only_with_a_repository(tmp_path: Path) -> None:
-    """Adapters are older than these names."""
+def test_an_adapter_without_a_repository_may_use_source_and_make_for_itself(tmp_path: Path) -> None:
+    """Some adapters are older than these two attributes."""
     file = tmp_path / "my_store.py"
     file.write_text(
         """

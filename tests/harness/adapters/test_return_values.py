@@ -1,4 +1,4 @@
-"""What methods of adapters may return, and what counts as an answer that nobody has looked at."""
+"""Return values of adapters are validated and normalized, and ignored HTTP errors are noticed."""
 
 from __future__ import annotations
 
@@ -10,38 +10,38 @@ from typing import Any
 
 import pytest
 
-from splitbrain.harness.adapters.api import Answer, Node, ask, begin_operation, ignored_error_status
+from splitbrain.harness.adapters.api import HttpResponse, Node, http_request, begin_operation, ignored_error_status
 from splitbrain.harness.adapters.return_values import find_result_error, normalize_result, normalize_value
 
-ASKED = [["r", "t1", None], ["append", "t2", 6]]
+TRANSACTION = [["r", "t1", None], ["append", "t2", 6]]
 
 
-def yields() -> Iterator[int]:
+def make_generator() -> Iterator[int]:
     yield 1
 
 
 @pytest.mark.parametrize(
-    "f, found",
+    "f, result",
     [
-        *(("read", found) for found in (None, "5", b"5", 5, "")),
-        *(("elements", found) for found in (None, [], ["1", b"2", 3], ("1",))),
-        *(("cas", found) for found in (True, False)),
-        *(("write", found) for found in (None, True, "OK", object())),
+        *(("read", result) for result in (None, "5", b"5", 5, "")),
+        *(("elements", result) for result in (None, [], ["1", b"2", 3], ("1",))),
+        *(("cas", result) for result in (True, False)),
+        *(("write", result) for result in (None, True, "OK", object())),
         ("read_pair", [1, 2]),
-        *(("members", found) for found in (None, [], {"1", b"2"}, ["1", 2])),
-        *(("total", found) for found in (0, "-5", b"12", "1765000000000000000")),
-        *(("generate", found) for found in ("a-1", b"x", 1 << 70)),
+        *(("members", result) for result in (None, [], {"1", b"2"}, ["1", 2])),
+        *(("total", result) for result in (0, "-5", b"12", "1765000000000000000")),
+        *(("generate", result) for result in ("a-1", b"x", 1 << 70)),
         ("transact", [["r", "t1", ["5"]], ("append", b"t2", "6")]),
-        ("delete", False),  # as libraries say that nothing was there
+        ("delete", False),  # Some libraries return False if the key did not exist.
         ("balances", {f"account-{number}": "20" for number in range(5)}),
     ],
 )
-def test_what_may_be_returned(f: str, found: Any) -> None:
-    assert find_result_error(f, found, ASKED) == ""
+def test_a_valid_result_is_accepted(f: str, result: Any) -> None:
+    assert find_result_error(f, result, TRANSACTION) is None
 
 
 @pytest.mark.parametrize(
-    "f, found, told",
+    "f, result, expected",
     [
         ("read", ("5", 1), "returned ('5', 1); it must return one value"),
         ("read", True, "returned True; it must return one value"),
@@ -63,16 +63,16 @@ def test_what_may_be_returned(f: str, found: Any) -> None:
         ("cas-pair", None, "returned None; it must return True if it took place"),
         ("add", False, "returned False; it must raise NotDone"),
         *((f, False, "returned False; it must raise NotDone") for f in ("acquire-again", "release-fenced")),
-        ("write", yields(), "returned a generator"),
+        ("write", make_generator(), "returned a generator"),
         ("read", {"value": "5" * 100}, "55...; it must return one value"),
     ],
 )
-def test_what_may_not(f: str, found: Any, told: str) -> None:
-    assert told in find_result_error(f, found, ASKED)
+def test_an_invalid_result_gets_a_message_with_advice(f: str, result: Any, expected: str) -> None:
+    assert expected in find_result_error(f, result, TRANSACTION)
 
 
 @pytest.mark.parametrize(
-    "f, found, told",
+    "f, result, expected",
     [
         ("read", b"5", 5),
         ("read", "007", "007"),
@@ -83,11 +83,11 @@ def test_what_may_not(f: str, found: Any, told: str) -> None:
         ("transact", [["r", "t1", ["5"]], ["append", "t2", None]], [["r", "t1", [5]], ["append", "t2", 6]]),
     ],
 )
-def test_answers_are_compared_as_what_they_must_be(f: str, found: Any, told: Any) -> None:
-    assert normalize_result(f, found, ASKED) == told
+def test_a_result_is_normalized_according_to_its_operation(f: str, result: Any, expected: Any) -> None:
+    assert normalize_result(f, result, TRANSACTION) == expected
 
 
-class Refuses(BaseHTTPRequestHandler):
+class StatusFromPathHandler(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         self.send_response(int(self.path[1:]))
         self.send_header("Content-Length", "2")
@@ -95,31 +95,31 @@ class Refuses(BaseHTTPRequestHandler):
         self.wfile.write(b"{}")
 
     def log_message(self, *_: object) -> None:
-        """Says nothing."""
+        """Turns off the access log."""
 
 
 @pytest.fixture(scope="module")
 def node() -> Iterator[Node]:
-    with HTTPServer(("127.0.0.1", 0), Refuses) as server:
+    with HTTPServer(("127.0.0.1", 0), StatusFromPathHandler) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()
         yield Node("n1", 1, "127.0.0.1", server.server_address[1], Path(), seconds=20)
         server.shutdown()
 
 
-def test_an_error_must_be_looked_at_to_count_as_an_answer(node: Node) -> None:
-    def seen(answer: Answer) -> int:
-        return answer.status
+def test_an_error_response_counts_as_ignored_until_the_adapter_reads_it(node: Node) -> None:
+    def read_status(response: HttpResponse) -> int:
+        return response.status
 
     begin_operation()
     assert ignored_error_status() == 0
-    ask(node, "GET", "/503")
+    http_request(node, "GET", "/503")
     assert ignored_error_status() == 503
-    for look in (seen, lambda answer: answer.json, lambda answer: answer.content):
+    for read_part in (read_status, lambda response: response.json, lambda response: response.content):
         begin_operation()
-        look(ask(node, "GET", "/503"))
+        read_part(http_request(node, "GET", "/503"))
         assert ignored_error_status() == 0
-    ask(node, "GET", "/404")
-    ask(node, "GET", "/200")
+    http_request(node, "GET", "/404")
+    http_request(node, "GET", "/200")
     assert ignored_error_status() == 0
 
 

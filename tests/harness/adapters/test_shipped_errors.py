@@ -20,7 +20,7 @@ from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
-from splitbrain.harness.adapters.api import Answer, Node, NotDone, RolledBack, System
+from splitbrain.harness.adapters.api import HttpResponse, Node, NotDone, RolledBack, System
 from splitbrain.harness.adapters.catalog import ADAPTERS_FOLDER
 from splitbrain.harness.adapters.consistency_levels import parse_consistency_model
 from splitbrain.harness.adapters.dependencies import install_adapter_libraries
@@ -65,8 +65,8 @@ def configure(adapter_class: type[System], **settings: object) -> Any:
     return adapter
 
 
-def json_response(status: int, body: object) -> Answer:
-    return Answer(status, Message(), json.dumps(body).encode())
+def json_response(status: int, body: object) -> HttpResponse:
+    return HttpResponse(status, Message(), json.dumps(body).encode())
 
 
 # etcd, OVSDB and Redis
@@ -77,19 +77,19 @@ def json_response(status: int, body: object) -> Answer:
     [
         (json_response(503, {"error": "etcdserver: no leader", "code": 14}), "etcdserver: no leader"),
         (json_response(503, {"message": "etcdserver: no leader", "code": 14}), "etcdserver: no leader"),
-        (Answer(404, Message(), b"404 page not found\n"), "page not found"),
+        (HttpResponse(404, Message(), b"404 page not found\n"), "page not found"),
     ],
 )
 def test_etcd_errors_keep_their_message(
-    response: Answer, message: str, node: Node, monkeypatch: pytest.MonkeyPatch
+    response: HttpResponse, message: str, node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(etcd, "ask", lambda *_: response)
+    monkeypatch.setattr(etcd, "http_request", lambda *_: response)
     with pytest.raises(OSError, match=message):
         etcd.Etcd().write(node, "key", "1")
 
 
 def test_etcd_reads_an_empty_value_which_the_gateway_omits(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(etcd, "ask", lambda *_: json_response(200, {"kvs": [{"key": "a2V5"}]}))
+    monkeypatch.setattr(etcd, "http_request", lambda *_: json_response(200, {"kvs": [{"key": "a2V5"}]}))
     assert etcd.Etcd().read(node, "key") == ""
 
 
@@ -97,10 +97,10 @@ def test_etcd_reads_an_empty_value_which_the_gateway_omits(node: Node, monkeypat
 def test_a_failed_ovsdb_select_is_an_error_of_the_store(
     results: list[object], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(ovsdb.Client, "ask", lambda *_: results)
+    monkeypatch.setattr(ovsdb.OvsdbConnection, "ask", lambda *_: results)
     with (
         socket.create_server(("127.0.0.1", 0)) as server,
-        closing(ovsdb.Client(Node("n1", 1, *server.getsockname(), tmp_path))) as client,
+        closing(ovsdb.OvsdbConnection(Node("n1", 1, *server.getsockname(), tmp_path))) as client,
         pytest.raises(OSError, match="not leader"),
     ):
         ovsdb.Ovsdb().read(client, "key")
@@ -149,11 +149,11 @@ def test_mariadb_keeps_the_grant_tables_that_a_state_transfer_needs(import_adapt
 
 
 @pytest.mark.parametrize(
-    "isolation, promise", [("REPEATABLE-READ", "snapshot-isolation"), ("READ-COMMITTED", "read-committed")]
+    "isolation, consistency_model", [("REPEATABLE-READ", "snapshot-isolation"), ("READ-COMMITTED", "read-committed")]
 )
-def test_mariadbs_promise_follows_its_isolation_level(isolation: str, promise: str, import_adapter: Importer) -> None:
+def test_mariadbs_consistency_model_follows_its_isolation_level(isolation: str, consistency_model: str, import_adapter: Importer) -> None:
     adapter = configure(import_adapter("mariadb").MariaDB, isolation=isolation)
-    assert parse_consistency_model(read_capabilities(adapter).consistency_model) == promise
+    assert parse_consistency_model(read_capabilities(adapter).consistency_model) == consistency_model
 
 
 @pytest.mark.parametrize("cluster_status, is_definite", [("Primary", True), ("non-Primary", False)])
@@ -188,7 +188,7 @@ def nats_stream(respond: Callable[[int], dict[str, object]]) -> Any:
         data = json.dumps(respond(json.loads(body)["seq"])).encode()
         await subscribe.call_args.kwargs["cb"](SimpleNamespace(subject=reply, data=data))
 
-    return SimpleNamespace(new_inbox=lambda: "inbox", subscribe=subscribe, update_latest_links=publish)
+    return SimpleNamespace(new_inbox=lambda: "inbox", subscribe=subscribe, publish=publish)
 
 
 def call_nats(module: ModuleType, method: str, error: dict[str, object]) -> object:
@@ -211,7 +211,7 @@ def test_a_missing_nats_stream_is_not_an_empty_one(
         call_nats(module, method, NO_STREAM)
 
 
-def test_a_nats_list_is_read_again_in_one_round_trip_and_shows_what_was_lost(import_adapter: Importer) -> None:
+def test_a_nats_list_is_read_again_in_one_round_trip_and_reflects_lost_messages(import_adapter: Importer) -> None:
     adapter = configure(import_adapter("nats_jetstream").NatsStream)
     messages = {2: "a", 5: "b", 6: "c"}
 
@@ -241,7 +241,7 @@ def test_connecting_to_a_dead_nats_node_fails_instead_of_retrying(import_adapter
 
 
 @pytest.mark.parametrize("settings", [{}, {"synchronous": "strict"}], ids=["default", "strict"])
-def test_patroni_runs_by_default_in_a_mode_that_keeps_the_checked_promise(
+def test_patroni_uses_synchronous_replication_by_default(
     settings: dict[str, str], import_adapter: Importer, node: Node
 ) -> None:
     adapter = configure(import_adapter("patroni").Patroni, **settings)
@@ -262,8 +262,8 @@ def test_a_patroni_primary_without_a_timeline_does_not_lead(
     status: dict[str, object], term: int, import_adapter: Importer, node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     module = import_adapter("patroni")
-    monkeypatch.setattr(module, "ask", lambda *_, **__: json_response(200, status))
-    assert module.Patroni().leads(node) == term
+    monkeypatch.setattr(module, "http_request", lambda *_, **__: json_response(200, status))
+    assert module.Patroni().is_leader(node) == term
 
 
 def test_patroni_begins_in_a_database_that_has_its_tables(
@@ -336,7 +336,7 @@ def run_single_node(adapter: Any, node: Node) -> Iterator[None]:
 
     def has_leader() -> bool:
         try:
-            return bool(adapter.leads(node))
+            return bool(adapter.is_leader(node))
         except OSError:
             return False
 

@@ -14,9 +14,9 @@ def test_a_subclass_that_writes_elsewhere_does_not_inherit_delete():
             super().delete(node, f"app/{key}")
 
     class Slower(Etcd):
-        tempo = 2
+        time_scale = 2
 
-    assert ["delete" in read_capabilities(kind()).methods for kind in (Prefixed, Complete, Slower)] == [
+    assert ["delete" in read_capabilities(adapter_class()).methods for adapter_class in (Prefixed, Complete, Slower)] == [
         False,
         True,
         True,
@@ -29,7 +29,7 @@ def test_settings_are_not_varied_if_a_subclass_keeps_them_from_etcd():
             return {"NAME": node.name}
 
     class Slower(Etcd):
-        tempo = 2
+        time_scale = 2
 
     assert not read_capabilities(Debugging()).varied
     assert read_capabilities(Slower()).varied

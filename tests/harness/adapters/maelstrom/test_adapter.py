@@ -1,4 +1,4 @@
-"""Programs that speak Maelstrom's protocol: started, asked and cut off like any store, and judged rightly."""
+"""Maelstrom programs are started, queried and partitioned like any store, and get the right verdicts."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ import pytest
 from splitbrain.harness.adapters.api import Node, NotDone, Unreachable
 from splitbrain.harness.adapters.catalog import compute_store_digest, find_adapter, prepare_adapter
 from splitbrain.harness.adapters.loader import AdapterError
-from splitbrain.harness.adapters.maelstrom.adapter import Maelstrom, grid, plain
-from splitbrain.harness.adapters.maelstrom.node import Diary
+from splitbrain.harness.adapters.maelstrom.adapter import Maelstrom, grid_topology, json_to_scalar
+from splitbrain.harness.adapters.maelstrom.node import MessageLog
 from splitbrain.harness.adapters.return_values import find_result_error, normalize_result
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import Plan
@@ -30,11 +30,11 @@ from splitbrain.harness.util.progress import SilentProgress
 
 PROGRAM = Path(__file__).with_name("maelstrom_program.py")
 START_SECONDS = 30.0
-FAR = 20.0  # seconds for an answer that must come
+RESPONSE_TIMEOUT_SECONDS = 20.0
 
 
-class Cluster:
-    """Two or three nodes at this machine's own addresses, and the adapter that asks them."""
+class MaelstromCluster:
+    """A few nodes on loopback addresses, and the adapter that sends them requests."""
 
     def __init__(self, folder: Path, command: str, workload: str, count: int, **settings: Any) -> None:
         self.adapter = Maelstrom()
@@ -56,7 +56,7 @@ class Cluster:
                 f"127.0.93.{number}",
                 port,
                 folder / "nodes" / f"n{number}" / "data",
-                FAR,
+                RESPONSE_TIMEOUT_SECONDS,
                 f"c{number}",
             )
             for number in range(1, count + 1)
@@ -66,33 +66,33 @@ class Cluster:
         self.processes = [self.start(node) for node in self.nodes]
 
     def start(self, node: Node) -> subprocess.Popen[bytes]:
-        """As a cluster does, with its streams in files."""
-        words = list(map(str, self.adapter.command(node, self.nodes)))
+        """Starts a node with its output in files, as a real cluster does."""
+        argv = list(map(str, self.adapter.command(node, self.nodes)))
         with (
             (node.data.parent / "stdout.log").open("ab") as output,
             (node.data.parent / "stderr.log").open("ab") as errors,
         ):
-            return subprocess.Popen(words, cwd=node.data, stdin=subprocess.DEVNULL, stdout=output, stderr=errors)
+            return subprocess.Popen(argv, cwd=node.data, stdin=subprocess.DEVNULL, stdout=output, stderr=errors)
 
-    def wait(self) -> Cluster:
-        """Until clients find every node."""
-        end = time.monotonic() + START_SECONDS
+    def await_listening(self) -> MaelstromCluster:
+        """Waits until every node accepts clients."""
+        deadline = time.monotonic() + START_SECONDS
         for node in self.nodes:
             while True:
                 try:
                     socket.create_connection((node.host, node.port)).close()
                     break
                 except OSError:
-                    assert time.monotonic() < end, self.said(node)
+                    assert time.monotonic() < deadline, self.read_stderr(node)
                     time.sleep(0.02)
         return self
 
-    def said(self, node: Node) -> str:
+    def read_stderr(self, node: Node) -> str:
         return (node.data.parent / "stderr.log").read_text()
 
     def close(self) -> None:
-        for caller in self.adapter.connections.values():
-            caller.close()
+        for connection in self.adapter.connections.values():
+            connection.close()
         self.adapter.connections.clear()
         for server in self.adapter.services.servers if self.adapter.services else ():
             server.shutdown()
@@ -102,36 +102,35 @@ class Cluster:
             process.wait()
 
 
-Make = Callable[..., Cluster]
+StartCluster = Callable[..., MaelstromCluster]
 
 
 @pytest.fixture
-def make(tmp_path: Path) -> Iterator[Make]:
-    """Starts nodes of the program for tests, or of another command."""
-    made: list[Cluster] = []
+def start_cluster(tmp_path: Path) -> Iterator[StartCluster]:
+    """Returns a function that starts nodes of the test program, or of a command with an absolute path."""
+    clusters: list[MaelstromCluster] = []
 
-    def make_one(workload: str, program: str, count: int = 2, **settings: Any) -> Cluster:
-        known = f"{sys.executable} {PROGRAM} {program}"
-        command = program if program.startswith("/") else known
-        made.append(Cluster(tmp_path / str(len(made)), command, workload, count, **settings))
-        return made[-1]
+    def start_one_cluster(workload: str, program: str, count: int = 2, **settings: Any) -> MaelstromCluster:
+        test_program = f"{sys.executable} {PROGRAM} {program}"
+        command = program if program.startswith("/") else test_program
+        clusters.append(MaelstromCluster(tmp_path / str(len(clusters)), command, workload, count, **settings))
+        return clusters[-1]
 
-    yield make_one
-    for cluster in made:
+    yield start_one_cluster
+    for cluster in clusters:
         cluster.close()
 
 
-def until(true: Callable[[], bool]) -> None:
-    """Nodes tell each other in their own time."""
-    end = time.monotonic() + FAR
-    while not true():
-        assert time.monotonic() < end
+def wait_until(condition: Callable[[], bool]) -> None:
+    deadline = time.monotonic() + RESPONSE_TIMEOUT_SECONDS
+    while not condition():
+        assert time.monotonic() < deadline
         time.sleep(0.02)
 
 
 @pytest.mark.parametrize("program", ["lin-kv", "lin-kv borrowed", "proxy"])
-def test_registers_are_read_written_and_compared_at_any_node(program: str, make: Make) -> None:
-    cluster = make("register", program).wait()
+def test_registers_are_read_written_and_compared_at_any_node(program: str, start_cluster: StartCluster) -> None:
+    cluster = start_cluster("register", program).await_listening()
     store, (one, two) = cluster.adapter, cluster.nodes
     store.begin(cluster.nodes)
     assert store.read(two, "r1") is None
@@ -143,8 +142,8 @@ def test_registers_are_read_written_and_compared_at_any_node(program: str, make:
     assert (store.read(one, "r1"), store.read(one, "r2")) == (5, None)
 
 
-def test_each_client_polls_a_log_from_where_it_was_and_at_first_from_where_others_are(make: Make) -> None:
-    cluster = make("kafka", "kafka").wait()
+def test_a_poll_continues_at_the_clients_offset_or_else_at_the_committed_one(start_cluster: StartCluster) -> None:
+    cluster = start_cluster("kafka", "kafka").await_listening()
     store, (one, two) = cluster.adapter, cluster.nodes
     store.begin(cluster.nodes)
     assert [store.send(two, "log3", str(message)) for message in range(10, 20)] == [[at, at + 10] for at in range(10)]
@@ -154,36 +153,39 @@ def test_each_client_polls_a_log_from_where_it_was_and_at_first_from_where_other
     assert store.poll(one, "log3", "0") == [[at, at + 10] for at in range(10)]
     with ThreadPoolExecutor(1) as another:
         assert another.submit(store.poll, one, "log3").result() == [[9, 19]]
-        another.submit(lambda: [each.close() for each in store.connections.values()]).result()
+        another.submit(lambda: [connection.close() for connection in store.connections.values()]).result()
 
 
-def test_latency_delays_what_nodes_say_to_each_other_and_not_what_clients_say(make: Make) -> None:
-    cluster = make("lin-kv", "lin-kv", latency=200).wait()
-    took = []
-    for node in cluster.nodes:
-        began = time.monotonic()
-        cluster.adapter.write(node, "r1", "4")
-        took.append(time.monotonic() - began)
-    assert took[0] < 0.4 <= took[1], "n2 asks n1"
+def test_latency_delays_messages_between_nodes_but_not_those_of_clients(start_cluster: StartCluster) -> None:
+    cluster = start_cluster("lin-kv", "lin-kv", latency=3_600_000).await_listening()
+    primary, follower = cluster.nodes
+    cluster.adapter.write(primary, "r1", "4")
+    with pytest.raises(TimeoutError):
+        cluster.adapter.write(replace(follower, seconds=0.5), "r1", "5")
+    cluster.close()
+    cluster = start_cluster("lin-kv", "lin-kv", latency=200).await_listening()
+    started_at = time.monotonic()
+    cluster.adapter.write(cluster.nodes[1], "r1", "4")
+    assert time.monotonic() - started_at >= 0.4, "the follower forwards the write, which takes two messages"
 
 
 @pytest.mark.slow
-def test_what_one_node_is_told_comes_to_the_others(make: Make) -> None:
-    for workload, program, tell, ask, heard in (
+def test_an_update_at_one_node_reaches_the_others(start_cluster: StartCluster) -> None:
+    for workload, program, update, read_method, expected in (
         ("broadcast", "broadcast", "broadcast", "messages", [7]),
         ("g-set", "g-set", "add", "members", [7]),
         ("pn-counter", "counter", "increase", "total", 7),
     ):
-        cluster = make(workload, program).wait()
+        cluster = start_cluster(workload, program).await_listening()
         one, two = cluster.nodes
         cluster.adapter.begin(cluster.nodes)
-        getattr(cluster.adapter, tell)(one, "x", "7")
-        until(lambda: getattr(cluster.adapter, ask)(two, "x") == heard)  # noqa: B023 - called at once
+        getattr(cluster.adapter, update)(one, "x", "7")
+        wait_until(lambda: getattr(cluster.adapter, read_method)(two, "x") == expected)  # noqa: B023 - It is called at once.
         cluster.close()
 
 
-def test_what_a_partition_has_held_back_is_lost(make: Make) -> None:
-    cluster = make("broadcast", "broadcast once", 1).wait()
+def test_a_message_that_arrives_after_its_time_to_live_is_dropped(start_cluster: StartCluster) -> None:
+    cluster = start_cluster("broadcast", "broadcast once", 1).await_listening()
     node = cluster.nodes[0]
     with socket.create_connection((node.host, node.port + 1)) as other:
         for element, late in ((5, 2.0), (6, 0.0)):
@@ -192,12 +194,12 @@ def test_what_a_partition_has_held_back_is_lost(make: Make) -> None:
             other.sendall(
                 json.dumps({"src": "n2", "dest": "n1", "by": "n2", "sent": sent, "body": body}).encode() + b"\n"
             )
-        until(lambda: cluster.adapter.messages(node, "x") == [6])
+        wait_until(lambda: cluster.adapter.messages(node, "x") == [6])
 
 
 @pytest.mark.slow
-def test_transactions_keep_the_names_of_their_keys_and_identifiers_differ(make: Make) -> None:
-    cluster = make("txn-list-append", "txn-list-append").wait()
+def test_transactions_keep_the_names_of_their_keys_and_identifiers_differ(start_cluster: StartCluster) -> None:
+    cluster = start_cluster("txn-list-append", "txn-list-append").await_listening()
     cluster.adapter.begin(cluster.nodes)
     steps: list[list[str | None]] = [["append", "t3", "1"], ["r", "t3", None], ["r", "t4", None]]
     assert cluster.adapter.transact(cluster.nodes[1], steps) == [
@@ -205,18 +207,18 @@ def test_transactions_keep_the_names_of_their_keys_and_identifiers_differ(make: 
         ["r", "t3", [1]],
         ["r", "t4", None],
     ]
-    cluster = make("txn-rw-register", "txn-rw-register").wait()
+    cluster = start_cluster("txn-rw-register", "txn-rw-register").await_listening()
     cluster.adapter.begin(cluster.nodes)
     steps = [["w", "x3", "1"], ["r", "x3", None], ["r", "x4", None]]
     assert cluster.adapter.transact(cluster.nodes[1], steps) == [["w", "x3", 1], ["r", "x3", 1], ["r", "x4", None]]
-    cluster = make("unique-ids", "unique-ids").wait()
-    given = [cluster.adapter.generate(node, "ids") for node in cluster.nodes * 2]
-    assert len(set(given)) == 4
+    cluster = start_cluster("unique-ids", "unique-ids").await_listening()
+    identifiers = [cluster.adapter.generate(node, "ids") for node in cluster.nodes * 2]
+    assert len(set(identifiers)) == 4
 
 
-def test_no_two_identifiers_are_alike_that_differ_in_json(make: Make) -> None:
-    """Maelstrom takes identifiers of any type. `"5"` is not 5, in registers neither."""
-    given = [
+def test_different_json_values_stay_different(start_cluster: StartCluster) -> None:
+    """Maelstrom allows identifiers of any type. The string "5" differs from the number 5, also in registers."""
+    identifiers = [
         5,
         "5",
         "'5'",
@@ -232,20 +234,20 @@ def test_no_two_identifiers_are_alike_that_differ_in_json(make: Make) -> None:
         {"a": 1, "b": [2]},
         "n1-5",
     ]
-    assert len({(type(each), each) for each in map(plain, given)}) == len(given)
-    assert plain({"a": 1, "b": 2}) == plain({"b": 2, "a": 1})
-    assert [plain("n1-5"), plain(5), plain("5")] == ["n1-5", 5, "'5'"]
-    cluster = make("register", "answering", 1).wait()
+    assert len({(type(value), value) for value in map(json_to_scalar, identifiers)}) == len(identifiers)
+    assert json_to_scalar({"a": 1, "b": 2}) == json_to_scalar({"b": 2, "a": 1})
+    assert [json_to_scalar("n1-5"), json_to_scalar(5), json_to_scalar("5")] == ["n1-5", 5, "'5'"]
+    cluster = start_cluster("register", "answering", 1).await_listening()
     for identifier in (["n1", 5], 5.5, {"a": 1}):
         cluster.adapter.call(cluster.nodes[0], "write", value={"type": "generate_ok", "id": identifier})
         assert not find_result_error("generate", cluster.adapter.generate(cluster.nodes[0], "ids"), None)
-    for answer, read in ((5, 5), ("5", "'5'"), (None, None), ([5], "[5]")):
-        cluster.adapter.call(cluster.nodes[0], "write", value={"type": "read_ok", "value": answer})
+    for response, read in ((5, 5), ("5", "'5'"), (None, None), ([5], "[5]")):
+        cluster.adapter.call(cluster.nodes[0], "write", value={"type": "read_ok", "value": response})
         assert normalize_result("read", cluster.adapter.read(cluster.nodes[0], "r1"), None) == read
 
 
 @pytest.mark.parametrize(
-    "method, answer",
+    "method, response",
     [
         ("total", {"type": "read_ok", "value": "5"}),
         ("total", {"type": "read_ok", "value": True}),
@@ -256,24 +258,24 @@ def test_no_two_identifiers_are_alike_that_differ_in_json(make: Make) -> None:
         ("read", {"type": "error", "code": [11]}),
     ],
 )
-def test_an_answer_of_another_form_is_none_and_names_the_node(method: str, answer: dict[str, Any], make: Make) -> None:
-    cluster = make("register", "answering", 1).wait()
-    cluster.adapter.call(cluster.nodes[0], "write", value=answer)
+def test_a_malformed_response_raises_an_error_that_names_the_node(method: str, response: dict[str, Any], start_cluster: StartCluster) -> None:
+    cluster = start_cluster("register", "answering", 1).await_listening()
+    cluster.adapter.call(cluster.nodes[0], "write", value=response)
     with pytest.raises((ValueError, OSError), match=r"n1 answered .* instead of read_ok|error \[11\]"):
         getattr(cluster.adapter, method)(cluster.nodes[0], "r1")
 
 
-def test_clients_have_the_names_and_numbers_that_maelstrom_gives_them(make: Make) -> None:
-    """Some programs read the number in a name, or keep the numbers of requests by who asked."""
-    cluster = make("broadcast", "witness", 1).wait()
+def test_client_names_and_message_ids_follow_maelstrom(start_cluster: StartCluster) -> None:
+    """Some programs parse the number in a client's name, or remember message ids for each client."""
+    cluster = start_cluster("broadcast", "witness", 1).await_listening()
     node = cluster.nodes[0]
     cluster.adapter.begin([replace(node, client="")])
     for client in ("c0", "c11", "c0"):
-        seen = cluster.adapter.messages(replace(node, client=client), "x")
-    asked = [each.split() for each in seen]
-    assert [client for client, *_ in asked] == ["c0", "c0", "c0", "c1", "c12", "c1"]
-    assert [kind for _, kind, _ in asked] == ["init", "topology", "read", "read", "read", "read"]
-    assert len({(client, number) for client, _, number in asked}) == len(asked)
+        request_lines = cluster.adapter.messages(replace(node, client=client), "x")
+    requests = [line.split() for line in request_lines]
+    assert [client for client, *_ in requests] == ["c0", "c0", "c0", "c1", "c12", "c1"]
+    assert [kind for _, kind, _ in requests] == ["init", "topology", "read", "read", "read", "read"]
+    assert len({(client, number) for client, _, number in requests}) == len(requests)
 
 
 @pytest.mark.parametrize(
@@ -287,26 +289,26 @@ def test_clients_have_the_names_and_numbers_that_maelstrom_gives_them(make: Make
         (1000, OSError, False),
     ],
 )
-def test_errors_that_say_that_nothing_happened_are_told_from_the_others(
-    code: int, error: type[Exception], *, final: bool, make: Make
+def test_only_definite_error_codes_raise_not_done(
+    code: int, error: type[Exception], *, final: bool, start_cluster: StartCluster
 ) -> None:
-    cluster = make("register", f"refusing {code}", 1).wait()
+    cluster = start_cluster("register", f"refusing {code}", 1).await_listening()
     with pytest.raises(error) as caught:
         cluster.adapter.write(cluster.nodes[0], "r1", "4")
     assert getattr(caught.value, "final", False) is final
 
 
-def test_an_answer_that_is_late_belongs_to_no_later_question(make: Make) -> None:
-    """The program answers each second request together with the one before."""
-    cluster = make("register", "late", 1).wait()
+def test_a_late_response_is_not_taken_for_the_next_request(start_cluster: StartCluster) -> None:
+    """The program responds to the first request only together with the second one."""
+    cluster = start_cluster("register", "late", 1).await_listening()
     node = cluster.nodes[0]
     with pytest.raises(TimeoutError):
         cluster.adapter.read(replace(node, seconds=0.3), "r1")
     assert cluster.adapter.read(node, "r2") == 2
 
 
-def test_a_program_that_does_not_know_the_workload_is_named_before_the_run(make: Make) -> None:
-    cluster = make("g-set", "unique-ids", 1).wait()
+def test_begin_refuses_a_workload_that_the_program_does_not_support(start_cluster: StartCluster) -> None:
+    cluster = start_cluster("g-set", "unique-ids", 1).await_listening()
     with pytest.raises(AdapterError, match="does not know the workload g-set: error 10: no read here"):
         cluster.adapter.begin(cluster.nodes)
     cluster.adapter.settings = {**cluster.adapter.settings, "workloads": ["register", "g-set"]}
@@ -315,7 +317,7 @@ def test_a_program_that_does_not_know_the_workload_is_named_before_the_run(make:
 
 
 @pytest.mark.parametrize(
-    "command, status, sentence",
+    "command, status, message",
     [
         (
             "/bin/echo hello",
@@ -328,20 +330,20 @@ def test_a_program_that_does_not_know_the_workload_is_named_before_the_run(make:
             """n1 answered `init` with {"type": "init_ok"}; expected the type init_ok and "in_reply_to": 1""",
         ),
         ("/bin/echo [1]", 1, "n1 wrote JSON that is not a message: [1]; expected an object with src, dest and body"),
-        ("/bin/sh -c 'echo broken >&2; exit 7'", 7, "broken\nthe program of n1 ended by itself (exit status 7)"),
+        ("/bin/sh -c 'echo broken >&2; exit 7'", 7, "broken\nthe program of n1 exited unexpectedly (exit status 7)"),
     ],
 )
-def test_a_program_that_speaks_no_maelstrom_ends_its_node_with_a_sentence(
-    command: str, status: int, sentence: str, make: Make
+def test_a_node_exits_with_a_message_if_its_program_breaks_the_protocol(
+    command: str, status: int, message: str, start_cluster: StartCluster
 ) -> None:
-    cluster = make("register", command, 1)
+    cluster = start_cluster("register", command, 1)
     assert cluster.processes[0].wait(START_SECONDS) == status
-    assert sentence in cluster.said(cluster.nodes[0])
+    assert message in cluster.read_stderr(cluster.nodes[0])
     with pytest.raises(Unreachable):
         cluster.adapter.read(cluster.nodes[0], "r1")
 
 
-def test_files_in_the_command_are_found_from_where_it_was_given(
+def test_relative_paths_in_the_command_are_resolved_and_bad_commands_are_refused(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -349,20 +351,20 @@ def test_files_in_the_command_are_found_from_where_it_was_given(
     ready = prepare_adapter("maelstrom:python3 node.py --fast", "current", {"cluster": "local"}, print)
     assert ready.choice.settings["words"] == ["python3", str(tmp_path / "node.py"), "--fast"]
     assert (ready.capabilities.durable, ready.capabilities.has_leader) == (False, False)
-    for command, sentence in (("./node.py", "is not executable"), ("./nod", "does not exist")):
-        with pytest.raises(ClusterError, match=sentence):
+    for command, message in (("./node.py", "is not executable"), ("./nod", "does not exist")):
+        with pytest.raises(ClusterError, match=message):
             prepare_adapter(f"maelstrom:{command}", "current", {"cluster": "local"}, print)
-    with pytest.raises(ClusterError, match="from 0 on, not -5"):
+    with pytest.raises(ClusterError, match="0 or more milliseconds, not -5"):
         prepare_adapter("maelstrom:python3 node.py", "current", {"cluster": "local", "latency": -5}, print)
-    for text, sentence in (
+    for text, message in (
         ("maelstrom", "starts a node: maelstrom:COMMAND"),
         ("maelstrom:'node", "No closing quotation"),
     ):
-        with pytest.raises(UsageError, match=sentence):
+        with pytest.raises(UsageError, match=message):
             find_adapter(text)
 
 
-def test_a_campaign_knows_when_the_program_has_changed(tmp_path: Path) -> None:
+def test_the_digest_changes_with_the_program(tmp_path: Path) -> None:
     program = tmp_path / "node.py"
     program.write_text("1")
     first = compute_store_digest(f"maelstrom:python3 {program}", "current", "local", print)
@@ -371,36 +373,31 @@ def test_a_campaign_knows_when_the_program_has_changed(tmp_path: Path) -> None:
     assert compute_store_digest(f"maelstrom:python3 {program}", "current", "local", print) != first
 
 
-def test_what_nodes_say_to_each_other_may_have_any_form(tmp_path: Path) -> None:
-    """The report joins requests and answers by their numbers."""
-    with (tmp_path / "diary").open("wb") as file:
+def test_message_ids_of_any_type_are_logged_as_scalars(tmp_path: Path) -> None:
+    """The report matches requests with responses by their message ids."""
+    with (tmp_path / "messages.jsonl").open("wb") as file:
         body = {"type": 5, "msg_id": ["n1", 3], "in_reply_to": {"n": 2}, "more": [None]}
-        Diary(file.fileno()).sent({"src": "n1", "dest": "n2", "body": body})
-    kept = json.loads((tmp_path / "diary").read_text())["body"]
-    assert kept == {**body, "msg_id": '["n1", 3]', "in_reply_to": '{"n": 2}'}
+        MessageLog(file.fileno()).record_sent({"src": "n1", "dest": "n2", "body": body})
+    logged_body = json.loads((tmp_path / "messages.jsonl").read_text())["body"]
+    assert logged_body == {**body, "msg_id": '["n1", 3]', "in_reply_to": '{"n": 2}'}
 
 
 def test_neighbours_are_connected_and_mutual() -> None:
-    assert grid(["n1", "n2", "n3", "n4", "n5"])["n2"] == ["n1", "n3", "n5"]
+    assert grid_topology(["n1", "n2", "n3", "n4", "n5"])["n2"] == ["n1", "n3", "n5"]
     for count in range(1, 10):
         names = [f"n{number}" for number in range(count)]
-        neighbours, reached = grid(names), {"n0"}
+        neighbours, reached = grid_topology(names), {"n0"}
         assert all(name in neighbours[other] for name in names for other in neighbours[name])
         for _ in names:
             reached |= {other for name in reached for other in neighbours[name]}
         assert reached == set(names)
 
 
-LATER = pytest.mark.thorough
-
-
 @pytest.mark.slow
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     "workload, program, verdict",
     [
-        *(
-            pytest.param(*each, marks=LATER)
-            for each in (
                 ("broadcast", "broadcast", "valid"),
                 ("broadcast", "broadcast once", "invalid"),
                 ("echo", "echo", "valid"),
@@ -429,11 +426,9 @@ LATER = pytest.mark.thorough
                 ("txn-rw-register", "txn-rw-register local", "invalid"),
                 ("txn-rw-register", "available", "valid"),
                 ("txn-rw-register", "available aborted", "invalid"),
-            )
-        ),
     ],
 )
-def test_partitions_show_which_programs_are_wrong(workload: str, program: str, verdict: str, tmp_path: Path) -> None:
+def test_a_run_with_partitions_accepts_correct_programs_and_rejects_buggy_ones(workload: str, program: str, verdict: str, tmp_path: Path) -> None:
     plan = Plan(
         system=f"maelstrom:{sys.executable} {PROGRAM} {program}",
         workloads=(workload,),
@@ -447,8 +442,8 @@ def test_partitions_show_which_programs_are_wrong(workload: str, program: str, v
         seed=1,
         out=str(tmp_path),
     )
-    record = run_plan(plan, SilentProgress(), [])
-    found = json.loads((Path(record.run) / "checks" / f"{workload}.json").read_text())
-    assert found["verdict"] == verdict, record.reasons
-    assert (record.outcome == "violation") == (verdict == "invalid"), record.reasons
-    assert 'id="messages"' in (Path(record.run) / "report.html").read_text(), "it draws the messages"
+    result = run_plan(plan, SilentProgress(), [])
+    check_result = json.loads((Path(result.run) / "checks" / f"{workload}.json").read_text())
+    assert check_result["verdict"] == verdict, result.reasons
+    assert (result.outcome == "violation") == (verdict == "invalid"), result.reasons
+    assert 'id="messages"' in (Path(result.run) / "report.html").read_text(), "it draws the messages"

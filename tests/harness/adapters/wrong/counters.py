@@ -1,4 +1,4 @@
-"""Counters of the small store, and nothing else."""
+"""A correct adapter that offers only counters."""
 
 from __future__ import annotations
 
@@ -7,15 +7,15 @@ from right import Right
 from splitbrain.harness.adapters.api import Node, System
 
 
-class One(System):
-    """Is not wrong: it has one counter, whatever the key."""
+class SingleCounter(System):
+    """Uses the same counter for all keys."""
 
     port = Right.port
-    command, leads, call = Right.command, Right.leads, Right.call
+    command, is_leader, call = Right.command, Right.is_leader, Right.call
 
     def increase(self, node: Node, _key: str, amount: int) -> None:
         self.call(node, "append", "all", element=str(amount))
 
     def total(self, node: Node, _key: str) -> int:
-        answer = self.call(node, "get", "all")
-        return 0 if answer.status == 404 else sum(map(int, answer.json["value"]))
+        response = self.call(node, "get", "all")
+        return 0 if response.status == 404 else sum(map(int, response.json["value"]))

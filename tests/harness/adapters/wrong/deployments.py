@@ -26,9 +26,9 @@ class Busy(Right):
 
     environment: Mapping[str, str] = {"LOCK_SECONDS": "0.03"}
 
-    def call(self, node: Node, what: str, key: str, **body: str) -> Any:
+    def call(self, node: Node, action: str, key: str, **body: str) -> Any:
         try:
-            return super().call(node, what, key, **body)
+            return super().call(node, action, key, **body)
         except OSError as error:
             if str(error) == "503":
                 raise OSError("database is locked") from error
@@ -47,8 +47,8 @@ class FourthServes(Right):
 
 
 class ShardedDeniesTimeouts(Sharded):
-    def call(self, node: Node, what: str, key: str, **body: str) -> Any:
+    def call(self, node: Node, action: str, key: str, **body: str) -> Any:
         try:
-            return super().call(node, what, key, **body)
+            return super().call(node, action, key, **body)
         except TimeoutError as error:
             raise NotDone("timeout") from error

@@ -1,4 +1,4 @@
-"""Queues that are lists of the small store."""
+"""Correct and wrong adapters for queues, which are stored as lists in the small store."""
 
 from __future__ import annotations
 
@@ -13,11 +13,10 @@ from right import Right
 from splitbrain.harness.adapters.api import Node, NotDone, System
 
 
-class Confirmed(System):
-    """Is not wrong."""
+class CorrectQueue(System):
 
     port = Right.port
-    command, leads, call = Right.command, Right.leads, Right.call
+    command, is_leader, call = Right.command, Right.is_leader, Right.call
 
     def enqueue(self, node: Node, key: str, element: str) -> None:
         self.call(node, "append", key, element=element)
@@ -26,28 +25,28 @@ class Confirmed(System):
         return self.call(node, "take", key).json["value"]
 
 
-class HandsOut(Confirmed):
-    """Is not wrong: an element that was handed out comes back, unless its client confirms it."""
+class ConfirmsDequeue(CorrectQueue):
+    """This adapter is correct. The store puts a dequeued element back unless the client confirms it."""
 
     def dequeue(self, node: Node, key: str) -> Any:
         if node.name != "n1":
             raise NotDone("not the primary", leader="n1")
         with closing(HTTPConnection(node.host, node.port, timeout=node.seconds)) as connection:
             try:
-                element = tell(connection, f"/lend/{key}")["value"]
+                element = post_json(connection, f"/lend/{key}")["value"]
             except (OSError, HTTPException) as error:
                 raise NotDone("not confirmed") from error
-            tell(connection, f"/confirm/{key}")
+            post_json(connection, f"/confirm/{key}")
             return element
 
 
-def tell(connection: HTTPConnection, path: str) -> Any:
+def post_json(connection: HTTPConnection, path: str) -> Any:
     connection.request("POST", path, "{}")
     return json.loads(connection.getresponse().read())
 
 
-class Unconfirmed(Confirmed):
-    """Does not wait until the store says that it has the element."""
+class IgnoresEnqueueResponse(CorrectQueue):
+    """Does not wait for the store to confirm an enqueue."""
 
     def enqueue(self, node: Node, key: str, element: str) -> None:
         if node.name != "n1":
@@ -58,26 +57,26 @@ class Unconfirmed(Confirmed):
             stream.sendall(request.encode())
 
 
-class Newest(Confirmed):
-    """Says that an empty queue has an element."""
+class InventsElement(CorrectQueue):
+    """Returns an element from an empty queue."""
 
     def dequeue(self, node: Node, key: str) -> Any:
         return super().dequeue(node, key) or "0"
 
 
-class Delivers(Confirmed):
-    """Is not wrong: what is received comes again, unless its client acknowledges it."""
+class CorrectWorkQueue(CorrectQueue):
+    """This adapter is correct. The store redelivers an element unless the client acknowledges it."""
 
     def receive(self, node: Node, key: str) -> Any:
         if node.name != "n1":
             raise NotDone("not the primary", leader="n1")
         connection = HTTPConnection(node.host, node.port, timeout=node.seconds)
-        element = tell(connection, f"/lend/{key}")["value"]
-        return element and (element, lambda: tell(connection, f"/confirm/{key}"))
+        element = post_json(connection, f"/lend/{key}")["value"]
+        return element and (element, lambda: post_json(connection, f"/confirm/{key}"))
 
 
-class AcknowledgesAtOnce(Delivers):
-    """Loses an element if the answer to its acknowledgement is lost: nobody has it, and it does not come again."""
+class AcknowledgesAtOnce(CorrectWorkQueue):
+    """Acknowledges inside `receive`, so the element is gone if the response to the acknowledgement is lost."""
 
     def receive(self, node: Node, key: str) -> Any:
         element, acknowledge = super().receive(node, key) or (None, None)

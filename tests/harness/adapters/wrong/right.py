@@ -1,4 +1,4 @@
-"""The right adapter of the small store. Each wrong one beside it differs from this one in a single thing."""
+"""The correct adapter of the small store. Each wrong adapter in this folder differs from it in one respect."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from splitbrain.harness.adapters.api import Node, NotDone, System, ask
+from splitbrain.harness.adapters.api import Node, NotDone, System, http_request
 
 STORE = Path(__file__).parents[1] / "small_store.py"
 
@@ -18,12 +18,12 @@ class Right(System):
     def command(self, node: Node, nodes: Sequence[Node]) -> Sequence[object]:
         return [sys.executable, "-I", "-S", STORE, node.name, node.host, node.port, node.data]
 
-    def leads(self, node: Node) -> int:
+    def is_leader(self, node: Node) -> int:
         return int(self.call(node, "health", "").json["leader"])
 
     def read(self, node: Node, key: str) -> str | None:
-        answer = self.call(node, "get", key)
-        return None if answer.status == 404 else answer.json["value"]
+        response = self.call(node, "get", key)
+        return None if response.status == 404 else response.json["value"]
 
     def write(self, node: Node, key: str, value: str) -> None:
         self.call(node, "put", key, value=value)
@@ -37,10 +37,10 @@ class Right(System):
     def elements(self, node: Node, key: str) -> list[str]:
         return self.read(node, key) or []
 
-    def call(self, node: Node, what: str, key: str, **body: str) -> Any:
-        answer = ask(node, "POST", f"/{what}/{key}", body)
-        if answer.status == 421:
-            raise NotDone("not the primary", leader=answer.json["leader"])
-        if answer.status >= 500:
-            raise OSError(answer.status)
-        return answer
+    def call(self, node: Node, action: str, key: str, **body: str) -> Any:
+        response = http_request(node, "POST", f"/{action}/{key}", body)
+        if response.status == 421:
+            raise NotDone("not the primary", leader=response.json["leader"])
+        if response.status >= 500:
+            raise OSError(response.status)
+        return response

@@ -1,4 +1,4 @@
-"""Transactions of the small store, and nothing else."""
+"""Correct and wrong adapters that offer only transactions."""
 
 from __future__ import annotations
 
@@ -9,26 +9,25 @@ from right import Right
 from splitbrain.harness.adapters.api import Node, NotDone, System
 
 
-class Atomic(System):
-    """Is not wrong."""
+class CorrectTransactions(System):
 
     port = Right.port
-    command, leads, call = Right.command, Right.leads, Right.call
+    command, is_leader, call = Right.command, Right.is_leader, Right.call
 
     def transact(self, node: Node, steps: list[list[Any]]) -> Any:
         return self.call(node, "txn", "", steps=steps).json["steps"]  # type: ignore[arg-type]
 
 
-class Registers(Atomic):
-    """Is not wrong: it has no lists."""
+class RegisterTransactionsOnly(CorrectTransactions):
+    """This adapter is correct. Its store has no lists."""
 
     def transact(self, node: Node, steps: list[list[Any]]) -> Any:
-        if any(what == "append" for what, *_ in steps):
+        if any(kind == "append" for kind, *_ in steps):
             raise NotDone("there are no lists", final=True)
         return super().transact(node, steps)
 
 
-class Denied(Atomic):
+class RefusesOnTimeout(CorrectTransactions):
     def transact(self, node: Node, steps: list[list[Any]]) -> Any:
         try:
             return super().transact(node, steps)

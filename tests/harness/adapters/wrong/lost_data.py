@@ -1,4 +1,4 @@
-"""Nodes that come back without their data."""
+"""Adapters whose nodes restart without their data."""
 
 from __future__ import annotations
 
@@ -9,23 +9,23 @@ from right import Right
 from splitbrain.harness.adapters.api import Node
 
 
-class Fresh(Right):
-    """Each start has a folder of its own."""
+class NewFolderOnRestart(Right):
+    """Gives the node a new data directory at each start."""
 
     def command(self, node: Node, nodes: Sequence[Node]) -> Sequence[object]:
         *program, _ = super().command(node, nodes)
         return ["sh", "-c", f"exec {' '.join(map(str, program))} $(mktemp -d)"]
 
 
-class Tidy(Right):
-    """Clears away what an earlier run may have left."""
+class WipesFolderOnRestart(Right):
+    """Empties the data directory at each start."""
 
     def command(self, node: Node, nodes: Sequence[Node]) -> Sequence[object]:
         program = " ".join(map(str, super().command(node, nodes)))
         return ["sh", "-c", f"rm -rf {node.data}/*; exec {program}"]
 
 
-class InMemory(Fresh):
-    """Is not wrong: it says that nothing is kept."""
+class DeclaresNotDurable(NewFolderOnRestart):
+    """This adapter is correct, because it declares that nodes lose their data."""
 
     durable = False

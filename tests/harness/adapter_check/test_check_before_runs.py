@@ -18,8 +18,8 @@ ADAPTER = f"{Path(__file__).parents[1]}/adapters/wrong/right.py"
 
 
 @pytest.fixture
-def started(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, int]]:
-    """Lists who tried to start a cluster, and with how many nodes. No cluster really starts."""
+def started_clusters(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, int]]:
+    """Lists the purpose and the node count of each attempt to start a cluster. No cluster really starts."""
     attempts = []
 
     def open_cluster(*, node_ids: tuple[str, ...], folder: Path, **_: Any) -> Any:
@@ -32,27 +32,27 @@ def started(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, 
 
 
 def test_the_check_starts_as_many_nodes_as_the_run(
-    splitbrain: RunCli, tmp_path: Path, started: list[tuple[str, int]]
+    splitbrain: RunCli, tmp_path: Path, started_clusters: list[tuple[str, int]]
 ) -> None:
     splitbrain("run", "--system", ADAPTER, "--nodes", "6", cwd=tmp_path)
-    assert set(started) == {("check", 6)}
+    assert set(started_clusters) == {("check", 6)}
 
-    started.clear()
+    started_clusters.clear()
     (run,) = (tmp_path / "results").glob("runs/*/run.json")
     with pytest.raises(ClusterError):
         replay.assert_scenario_passes(run.parent, 1, tmp_path / "results", skip_adapter_check=True)
-    assert started == [("run", 6)]
+    assert started_clusters == [("run", 6)]
 
 
 def test_a_skipped_check_is_stated_everywhere(
-    splitbrain: RunCli, tmp_path: Path, started: list[tuple[str, int]]
+    splitbrain: RunCli, tmp_path: Path, started_clusters: list[tuple[str, int]]
 ) -> None:
-    done = splitbrain("run", "--system", ADAPTER, "--nodes", "4", "--skip-adapter-check", cwd=tmp_path)
-    assert started == [("run", 4)]
-    assert ADAPTER_CHECK_SKIPPED_WARNING in done.stdout
+    process = splitbrain("run", "--system", ADAPTER, "--nodes", "4", "--skip-adapter-check", cwd=tmp_path)
+    assert started_clusters == [("run", 4)]
+    assert ADAPTER_CHECK_SKIPPED_WARNING in process.stdout
     (run,) = (tmp_path / "results").glob("runs/*/run.json")
-    facts = json.loads(run.read_text())
-    assert facts["trial"]["skipped"]
-    assert facts["adapter_check_skipped"]
-    assert "--skip-adapter-check" in facts["command"]
+    metadata = json.loads(run.read_text())
+    assert metadata["trial"]["skipped"]
+    assert metadata["adapter_check_skipped"]
+    assert "--skip-adapter-check" in metadata["command"]
     assert ADAPTER_CHECK_SKIPPED_WARNING in run.with_name("report.html").read_text()

@@ -1,4 +1,4 @@
-"""Clients that try again behind the back of the harness: one write takes effect twice."""
+"""Wrong adapters that retry updates by themselves, so that an update can take effect twice."""
 
 from __future__ import annotations
 
@@ -11,19 +11,19 @@ from splitbrain.harness.adapters.api import Node, NotDone
 from splitbrain.harness.adapters.stores.etcd import Etcd
 
 
-class Three(Right):
-    def call(self, node: Node, what: str, key: str, **body: str) -> Any:
-        for left in (2, 1, 0):
+class TriesThreeTimes(Right):
+    def call(self, node: Node, action: str, key: str, **body: str) -> Any:
+        for retries_left in (2, 1, 0):
             try:
-                return super().call(node, what, key, **body)
+                return super().call(node, action, key, **body)
             except OSError:
-                if not left:
+                if not retries_left:
                     raise
         raise AssertionError
 
 
-class AfterABreak(Right):
-    """As many HTTP libraries do: only if the connection was closed, and at once."""
+class RetriesAfterReset(Right):
+    """Retries at once if the connection was closed, as many HTTP libraries do."""
 
     def write(self, node: Node, key: str, value: str) -> None:
         try:
@@ -32,8 +32,8 @@ class AfterABreak(Right):
             super().write(node, key, value)
 
 
-class InALoop(Etcd):
-    """Means to try again only if others were quicker."""
+class EtcdRetriesAnyError(Etcd):
+    """Is meant to retry only after a conflicting update, but retries after any error."""
 
     def append(self, node: Node, key: str, element: str) -> None:
         for _ in range(5):
@@ -41,4 +41,4 @@ class InALoop(Etcd):
                 return super().append(node, key, element)
             except OSError:
                 continue
-        raise NotDone("others were quicker each time", final=True)
+        raise NotDone("too many conflicting updates", final=True)

@@ -1,4 +1,4 @@
-"""Errors that mean "nobody knows" are called failures: what was written then seems to come from nowhere."""
+"""Wrong adapters that report an unknown outcome as a definite failure, so that a write seems to come from nowhere."""
 
 from __future__ import annotations
 
@@ -11,16 +11,16 @@ from right import Right
 from splitbrain.harness.adapters.api import Node, NotDone
 
 
-class Timeouts(Right):
-    def call(self, node: Node, what: str, key: str, **body: str) -> Any:
+class RefusesOnTimeout(Right):
+    def call(self, node: Node, action: str, key: str, **body: str) -> Any:
         try:
-            return super().call(node, what, key, **body)
+            return super().call(node, action, key, **body)
         except TimeoutError as error:
             raise NotDone("timeout") from error
 
 
-class BrokenConnections(Right):
-    """Right about timeouts."""
+class RefusesOnReset(Right):
+    """Handles timeouts correctly, but raises NotDone if the connection breaks."""
 
     def append(self, node: Node, key: str, element: str) -> None:
         try:
@@ -29,17 +29,17 @@ class BrokenConnections(Right):
             raise NotDone("the connection broke") from error
 
 
-class RefusedSwaps(Right):
-    """A connection for each operation, and whatever goes wrong with a compare-and-set is a refusal."""
+class FailsCasOnAnyError(Right):
+    """Opens a connection for each compare-and-set, and returns False after any error."""
 
     def cas(self, node: Node, key: str, expected: str, value: str) -> bool:
         try:
             connection = http.client.HTTPConnection(node.host, node.port, timeout=node.seconds)
             connection.request("POST", f"/cas/{key}", json.dumps({"expected": expected, "value": value}))
-            answer = connection.getresponse()
-            answer.read()
+            response = connection.getresponse()
+            response.read()
         except OSError:
             return False
-        if answer.status == 421:
+        if response.status == 421:
             raise NotDone("not the primary", leader="n1")
-        return answer.status == 200
+        return response.status == 200

@@ -1,4 +1,4 @@
-"""Errors that nobody hears of."""
+"""Wrong adapters that hide errors from the harness."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ import urllib.request
 
 from right import Right
 
-from splitbrain.harness.adapters.api import Node, NotDone, ask
+from splitbrain.harness.adapters.api import Node, NotDone, http_request
 
 
-class Nothing(Right):
-    """What cannot be read is not there."""
+class ReturnsNoneOnError(Right):
+    """Reports a key as missing if the read fails."""
 
     def read(self, node: Node, key: str) -> str | None:
         try:
@@ -21,8 +21,8 @@ class Nothing(Right):
             return None
 
 
-class Best(Right):
-    """Writes as well as it can, over a connection for each operation."""
+class IgnoresWriteErrors(Right):
+    """Opens a connection for each write, and returns normally if the write fails."""
 
     def write(self, node: Node, key: str, value: str) -> None:
         if node.name != "n1":
@@ -32,8 +32,8 @@ class Best(Right):
             urllib.request.urlopen(f"http://{node.address}/put/{key}", body, timeout=node.seconds).close()
 
 
-class Status(Right):
-    """Does not look at what the node answers: two of three say that they are not the primary."""
+class IgnoresHttpStatus(Right):
+    """Ignores the response, although two of three nodes respond that they are not the primary."""
 
     def write(self, node: Node, key: str, value: str) -> None:
-        ask(node, "POST", f"/put/{key}", {"value": value})
+        http_request(node, "POST", f"/put/{key}", {"value": value})

@@ -1,4 +1,4 @@
-"""The adapter check and the fault family `maintenance` call the actions that an adapter declares."""
+"""The adapter check and the fault type `maintenance` call the actions that an adapter declares."""
 
 import json
 from pathlib import Path
@@ -16,7 +16,7 @@ from splitbrain.harness.util.progress import SilentProgress
 STORE = Path(__file__).parents[1] / "adapters" / "small_store.py"
 ADAPTER = f"""
 import json, sys
-from splitbrain.systems import NotDone, System, ask
+from splitbrain.systems import NotDone, System, http_request
 
 class Store(System):
     settings = {{"threshold": 1000}}
@@ -27,8 +27,8 @@ class Store(System):
         (node.data.parent / "threshold").write_text(str(self.settings["threshold"]))
         return [sys.executable, {str(STORE)!r}, node.name, node.host, node.port, node.data]
 
-    def call(self, node, what, key, **body):
-        response = ask(node, "POST", f"/{{what}}/{{key}}", body)
+    def call(self, node, action, key, **body):
+        response = http_request(node, "POST", f"/{{action}}/{{key}}", body)
         if response.status == 421:
             raise NotDone("not the primary")
         return response.json.get("value")
@@ -75,7 +75,7 @@ def adapter_file(tmp_path):
     return file
 
 
-def check(system):
+def run_maintenance_checks(system):
     steps = [step for step in STEPS if "maintenance" in step.description or "local state" in step.description]
     return run_adapter_check(
         prepare_adapter(system, "", {"cluster": "local", "seed": 1}, print), open_local_cluster, print, steps, 1
@@ -84,8 +84,8 @@ def check(system):
 
 @pytest.mark.slow
 def test_correct_actions_pass_the_adapter_check(adapter_file):
-    result = check(f"{adapter_file}:Store")
-    assert len(result.tried) == 2
+    result = run_maintenance_checks(f"{adapter_file}:Store")
+    assert len(result.steps_run) == 2
     assert (result.findings, result.warnings) == ([], [])
     assert not [note for note in result.notes if "local_state" in note]
 
@@ -93,9 +93,9 @@ def test_correct_actions_pass_the_adapter_check(adapter_file):
 @pytest.mark.slow
 @pytest.mark.thorough
 def test_the_adapter_check_names_each_wrong_action(adapter_file):
-    result = check(f"{adapter_file}:Careless")
+    result = run_maintenance_checks(f"{adapter_file}:Careless")
     assert [finding.method for finding in result.findings] == ["misspelled"]
-    warnings = {warning.method: warning.says for warning in result.warnings}
+    warnings = {warning.method: warning.problem for warning in result.warnings}
     assert warnings.keys() == {"refused", "destructive"}
     assert "permission denied" in warnings["refused"]
     assert "changes the data" in warnings["destructive"]
@@ -104,7 +104,7 @@ def test_the_adapter_check_names_each_wrong_action(adapter_file):
     assert "local_state(n1) lacks the key" in notes
 
 
-def small_plan(adapter_file, faults):
+def make_short_plan(adapter_file, faults):
     system, out = f"{adapter_file}:Store", str(adapter_file.parent)
     return Plan(
         system=system, out=out, nodes=1, faults=faults, seconds=10, rate=100, concurrency=4, skip_adapter_check=True
@@ -114,19 +114,19 @@ def small_plan(adapter_file, faults):
 @pytest.mark.slow
 @pytest.mark.thorough
 def test_a_single_node_passes_under_maintenance_and_kills(adapter_file):
-    result = run_plan(small_plan(adapter_file, ("maintenance", "kill")), SilentProgress(), report="unless-pass")
+    result = run_plan(make_short_plan(adapter_file, ("maintenance", "kill")), SilentProgress(), report="unless-pass")
     assert result.outcome == "pass", result.reasons
     steps = map(json.loads, Path(result.run, "faults.jsonl").read_text().splitlines())
     completed = [step["evidence"]["completed"] for step in steps if "completed" in step.get("evidence", {})]
     assert completed
     assert completed == [{"compact": ["n1"]}] * len(Path(result.run, "nodes/n1/compactions").read_text())
-    assert Path(result.run, "nodes/n1/threshold").read_text() == "1000"  # only chaos varies settings
+    assert Path(result.run, "nodes/n1/threshold").read_text() == "1000"  # Only chaos varies settings.
 
 
 @pytest.mark.slow
 @pytest.mark.thorough
 def test_a_replay_repeats_the_settings_that_chaos_chose(adapter_file):
-    result = run_plan(small_plan(adapter_file, ("chaos",)), SilentProgress(), report="unless-pass")
+    result = run_plan(make_short_plan(adapter_file, ("chaos",)), SilentProgress(), report="unless-pass")
     threshold = Path(result.run, "nodes/n1/threshold").read_text()
     scenario = load_replay_source(adapter_file.parent, result.run).scenario
     assert scenario.plan.varied_options == (f"threshold={threshold}",)

@@ -1,4 +1,4 @@
-"""Which image a store runs in, by its adapter and `--build`."""
+"""The container image of a store follows from its adapter and from `--build`."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from splitbrain.harness.adapters import container_image as contained
+from splitbrain.harness.adapters import container_image
 from splitbrain.harness.adapters.catalog import prepare_adapter
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.containers.images import Image
@@ -31,48 +31,48 @@ class Store(System):
 
 
 @pytest.fixture
-def wanted(monkeypatch: pytest.MonkeyPatch) -> list[ImageRequest]:
-    """What the engine was asked for; it has everything."""
-    asked: list[ImageRequest] = []
+def image_requests(monkeypatch: pytest.MonkeyPatch) -> list[ImageRequest]:
+    """Replaces the Docker engine with a fake that has every image, and returns the requests that it gets."""
+    requests: list[ImageRequest] = []
 
-    def found(each: ImageRequest, *_: object) -> Image:
-        asked.append(each)
+    def record_request(request: ImageRequest, *_: object) -> Image:
+        requests.append(request)
         return Image("sha256:1d", "store")
 
-    def said(_engine: object, image: str, words: Sequence[str], _seconds: float, program: str) -> str:
-        return f"{program} {' '.join(words)} in {image}\nand more\n"
+    def fake_run_in_image(_engine: object, image: str, arguments: Sequence[str], _seconds: float, program: str) -> str:
+        return f"{program} {' '.join(arguments)} in {image}\nand more\n"
 
-    contained.run_in_system_image.cache_clear()
-    monkeypatch.setattr(contained, "connect", lambda: SimpleNamespace(close=lambda: None))
-    monkeypatch.setattr(contained, "store_image", found)
-    monkeypatch.setattr(contained, "said_by_image", said)
-    return asked
+    container_image.run_in_system_image.cache_clear()
+    monkeypatch.setattr(container_image, "connect", lambda: SimpleNamespace(close=lambda: None))
+    monkeypatch.setattr(container_image, "store_image", record_request)
+    monkeypatch.setattr(container_image, "said_by_image", fake_run_in_image)
+    return requests
 
 
 @pytest.mark.parametrize("build, image", [("current", ""), ("image:store:7", "store:7"), ("v3", "")])
-def test_an_image_that_was_asked_for_takes_the_place_of_the_adapters(
-    tmp_path: Path, wanted: list[ImageRequest], build: str, image: str
+def test_an_image_build_replaces_the_adapters_image(
+    tmp_path: Path, image_requests: list[ImageRequest], build: str, image: str
 ) -> None:
     file = tmp_path / "store.py"
     file.write_text(ADAPTER)
     adapter = prepare_adapter(str(file), build, {"cluster": "docker"}, print)
-    (asked,) = wanted
-    assert (asked.image, asked.packages) == (image, ("store-server",))
-    assert asked.dockerfile == str(tmp_path / "image" / "Dockerfile")
-    assert str(tmp_path) in asked.folders
-    assert adapter.choice.build == ("v3" if build == "v3" else ""), "what is no image is for the adapter"
+    (request,) = image_requests
+    assert (request.image, request.packages) == (image, ("store-server",))
+    assert request.dockerfile == str(tmp_path / "image" / "Dockerfile")
+    assert str(tmp_path) in request.folders
+    assert adapter.choice.build == ("v3" if build == "v3" else ""), "the adapter sees only other builds"
     assert adapter.describe_system()["version"] == "store --version in sha256:1d"
     assert adapter.describe_system()["image"] == "sha256:1d"
 
 
-def test_an_image_needs_containers(tmp_path: Path) -> None:
+def test_an_image_build_is_refused_without_docker(tmp_path: Path) -> None:
     file = tmp_path / "store.py"
     file.write_text(ADAPTER)
     with pytest.raises(UsageError, match=r"'image:store:7' is a container image; it needs --cluster docker, not local"):
         prepare_adapter(str(file), "image:store:7", {"cluster": "local"}, print)
 
 
-def test_packages_are_a_list(tmp_path: Path) -> None:
+def test_a_string_for_packages_is_refused(tmp_path: Path) -> None:
     file = tmp_path / "store.py"
     file.write_text(ADAPTER.replace('("store-server",)', '"store-server"'))
     with pytest.raises(ClusterError, match=r"^Store.packages is 'store-server'; it must be a list: \[.etcd-server.\]$"):

@@ -31,7 +31,7 @@ class Deleting(Plain):
     def delete(self, node, key): ...
 
 class Sequential(Deleting):
-    promises = "sequential"
+    consistency_model = "sequential"
 
 class Varied(Plain):
     settings = {"count": 1000, "sync": True}
@@ -69,12 +69,12 @@ def test_the_adapter_is_prepared_with_the_chosen_values(load):
     count = loaded.settings["count"]
     assert count in {1, 2, 3}
     assert (loaded.settings["prepared_for"], loaded.settings["sync"]) == (count, False)
-    assert loaded.offer.varied_options == (f"count={count}", "sync=false")
+    assert loaded.capabilities.varied_options == (f"count={count}", "sync=false")
 
 
 def test_set_pins_a_value(load):
     loaded = load("Varied", varied_options=None, options=("count=7",))
-    assert (loaded.settings["count"], loaded.offer.varied_options) == (7, ("sync=false",))
+    assert (loaded.settings["count"], loaded.capabilities.varied_options) == (7, ("sync=false",))
 
 
 def test_stored_values_replace_the_choice(load):
@@ -83,11 +83,11 @@ def test_stored_values_replace_the_choice(load):
 
 
 def test_a_subclass_with_its_own_settings_varies_only_those(load):
-    assert list(load("OlderSubclass").offer.varied) == ["count"]
+    assert list(load("OlderSubclass").capabilities.varied) == ["count"]
 
 
 def test_chosen_values_are_stored_but_do_not_change_what_is_tested(load):
-    plan = fit_plan_to_adapter(CHAOS, load("Varied", varied_options=("count=2",)).offer)
+    plan = fit_plan_to_adapter(CHAOS, load("Varied", varied_options=("count=2",)).capabilities)
     unvaried = msgspec.structs.replace(plan, varied_options=())
     assert plan.varied_options == ("count=2",)
     for describe in (Plan.as_requested, describe_non_default_fields, format_run_command, lambda plan: plan.target_name):
@@ -96,10 +96,10 @@ def test_chosen_values_are_stored_but_do_not_change_what_is_tested(load):
 
 
 def test_maintenance_needs_declared_actions(load):
-    assert "maintenance" in allowed_fault_kinds(fit_plan_to_adapter(CHAOS, load("Varied").offer))
-    assert "maintenance" not in allowed_fault_kinds(fit_plan_to_adapter(CHAOS, load("Plain").offer))
+    assert "maintenance" in allowed_fault_kinds(fit_plan_to_adapter(CHAOS, load("Varied").capabilities))
+    assert "maintenance" not in allowed_fault_kinds(fit_plan_to_adapter(CHAOS, load("Plain").capabilities))
     with pytest.raises(UsageError, match="declares no `maintenance` actions"):
-        fit_plan_to_adapter(Plan(system="store.py", faults=("maintenance",)), load("Plain").offer)
+        fit_plan_to_adapter(Plan(system="store.py", faults=("maintenance",)), load("Plain").capabilities)
 
 
 @pytest.mark.parametrize(
@@ -107,7 +107,7 @@ def test_maintenance_needs_declared_actions(load):
     [("Plain", ("read-write",)), ("Deleting", ("read-write", "strings")), ("Sequential", ("read-write",))],
 )
 def test_default_workloads_delete_keys_where_that_can_be_checked(load, name, workloads):
-    assert fit_plan_to_adapter(CHAOS, load(name).offer).workloads == workloads
+    assert fit_plan_to_adapter(CHAOS, load(name).capabilities).workloads == workloads
 
 
 @pytest.mark.parametrize("fault, nodes", [("rot", 2), ("partition", 2), ("delay", 1), ("kill:followers", 1)])
@@ -119,10 +119,10 @@ def test_a_fault_that_needs_more_nodes_is_refused_and_left_out_of_chaos(fault, n
     assert fault not in {*kinds, *kinds["kill"]}
 
 
-def test_every_fault_on_a_single_node_hits_that_node():
+def test_every_fault_on_a_single_node_targets_that_node():
     plan = validate_plan(Plan(faults=("kill", "power", "pause", "disk", "stall", "restart", "maintenance"), nodes=1))
-    for family in plan.faults:
-        faults = generate_schedule(1, (family,), plan.node_ids, plan.baseline_ns, plan.faults_end_ns)
+    for fault_type in plan.faults:
+        faults = generate_schedule(1, (fault_type,), plan.node_ids, plan.baseline_ns, plan.faults_end_ns)
         assert {resolve_targets(fault, "n1", plan.node_ids) for fault in faults} == {("n1",)}
 
 
@@ -136,6 +136,6 @@ def test_a_shipped_adapter_starts_the_program_that_set_names(tmp_path, monkeypat
         )
         return load_and_prepare(choice)
 
-    assert load_etcd("./etcd").version == [str(tmp_path / "etcd"), "--version"]
+    assert load_etcd("./etcd").version_command == [str(tmp_path / "etcd"), "--version"]
     with pytest.raises(UsageError, match="there is no executable file at"):
         load_etcd("./missing")

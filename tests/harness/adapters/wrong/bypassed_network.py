@@ -1,4 +1,4 @@
-"""Clients that reach the store past the network, where no fault hits them."""
+"""Adapters whose clients avoid the links that faults affect."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import http.client
 import json
 import socket
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 from right import Right
@@ -13,8 +14,8 @@ from right import Right
 from splitbrain.harness.adapters.api import Node
 
 
-class ByASocket(Right):
-    """A socket in the file system, which is there in every network namespace."""
+class UsesUnixSocket(Right):
+    """Connects to a Unix socket, which is reachable from every network namespace."""
 
     primary: Path
 
@@ -22,26 +23,20 @@ class ByASocket(Right):
         self.primary = nodes[0].data / "socket"
         return node
 
-    def call(self, node: Node, what: str, key: str, **body: str) -> Any:
-        if what == "health":
-            return super().call(node, what, key)
-        connection = http.client.HTTPConnection("beside")
+    def call(self, node: Node, action: str, key: str, **body: str) -> Any:
+        if action == "health":
+            return super().call(node, action, key)
+        connection = http.client.HTTPConnection("unused")
         connection.sock = socket.socket(socket.AF_UNIX)
         connection.sock.settimeout(node.seconds)
         connection.sock.connect(str(self.primary))
-        connection.request("POST", f"/{what}/{key}", json.dumps(body))
-        answer = connection.getresponse()
-        content = answer.read()
-
-        class Found:
-            status = answer.status
-            json = globals()["json"].loads(content)
-
-        return Found
+        connection.request("POST", f"/{action}/{key}", json.dumps(body))
+        response = connection.getresponse()
+        return SimpleNamespace(status=response.status, json=json.loads(response.read()))
 
 
-class ByAFile(Right):
-    """Reads what the primary has written to its disk."""
+class ReadsLogFile(Right):
+    """Reads values from the primary's log file."""
 
     log: Path
 
@@ -54,8 +49,8 @@ class ByAFile(Right):
         return dict(lines).get(key)
 
 
-class ByOneAddress(Right):
-    """The node that leads, whoever asks: no mistake, but worth a word."""
+class UsesOnlyFirstNode(Right):
+    """Sends all operations to the primary. That is not a mistake, but it deserves a note."""
 
     def connect(self, node: Node, nodes: Any) -> Node:
         return nodes[0]

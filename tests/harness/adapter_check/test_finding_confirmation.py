@@ -1,0 +1,154 @@
+"""A finding of the adapter check counts only if it shows twice, and the logs of the nodes are then kept."""
+
+from __future__ import annotations
+
+import itertools
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any, cast
+
+import pytest
+
+from splitbrain.harness.adapter_check import outage_checks
+from splitbrain.harness.adapter_check.findings import FindingCollector
+from splitbrain.harness.adapter_check.fixture import NoResponseError
+from splitbrain.harness.adapter_check.run_checks import AdapterCheckResult, CheckFunction, CheckStep, run_adapter_check
+from splitbrain.harness.adapters.catalog import PreparedAdapter, prepare_adapter
+from splitbrain.harness.cluster import ClusterError, NodeEvent
+from splitbrain.harness.util.units import SECOND
+
+ADAPTER = """
+from splitbrain.systems import System
+
+class MyStore(System):
+    def read(self, node, key):
+        pass
+"""
+
+
+class IdleCluster:
+    """A fake cluster without processes, whose nodes have written one small and one large file."""
+
+    def __init__(self, adapter: PreparedAdapter, folder: Path, reports: list[Any]) -> None:
+        self.adapter = adapter
+        self.node_ids = ("n1", "n2", "n3")
+        self.backend = SimpleNamespace(network=None, no_network_reason="this cluster has no network")
+        self.client_processes = SimpleNamespace(call_adapter=lambda *_, **__: ["my-store"])
+        self._reports = reports
+        self._seconds = itertools.count()
+        (folder / "nodes").mkdir()
+        (folder / "nodes/stderr.log").write_text("out of memory")
+        (folder / "nodes/large").write_bytes(bytes(2 << 20))
+
+    def now(self) -> int:
+        """Advances the clock by a second on each call."""
+        return next(self._seconds) * SECOND
+
+    def poll(self, _until_ns: int) -> list[Any]:
+        return self._reports
+
+    def close(self) -> None:
+        """Does nothing, because there are no processes."""
+
+
+@pytest.fixture
+def adapter(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> PreparedAdapter:
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
+    (tmp_path / "my_store.py").write_text(ADAPTER)
+    return prepare_adapter(str(tmp_path / "my_store.py"), "", {"cluster": "local"}, print)
+
+
+def run_on_idle_cluster(
+    adapter: PreparedAdapter, *checks: CheckFunction, reports: tuple[Any, ...] = ()
+) -> AdapterCheckResult:
+    def open_cluster(*, adapter: PreparedAdapter, folder: Path, **_: Any) -> Any:
+        return IdleCluster(adapter, folder, list(reports))
+
+    steps = [CheckStep(f"check {number}", check) for number, check in enumerate(checks)]
+    return run_adapter_check(adapter, open_cluster, print, steps)
+
+
+def make_failing_check(times: int, store_explanation: str | None = None) -> CheckFunction:
+    """Returns a check that has a finding in its first `times` runs."""
+    runs = itertools.count()
+
+    def check(_fixture: object, collector: FindingCollector) -> None:
+        if next(runs) < times:
+            collector.add_finding("read", "is wrong", "Fix it", store_explanation)
+
+    return check
+
+
+def test_a_finding_that_shows_once_is_only_a_note(adapter: PreparedAdapter) -> None:
+    result = run_on_idle_cluster(adapter, make_failing_check(1))
+    assert (result.findings, result.warnings) == ([], [])
+    (note,) = [note for note in result.notes if "read()" in note]
+    assert note.startswith("this happened once, and not again: read() (my_store.py:5) is wrong.")
+
+
+def test_a_finding_that_shows_twice_counts_and_keeps_the_small_logs(adapter: PreparedAdapter) -> None:
+    result = run_on_idle_cluster(adapter, make_failing_check(2))
+    assert [finding.message for finding in result.findings] == ["read() (my_store.py:5) is wrong. Fix it"]
+    saved_files = [file for file in Path(result.log_folder).rglob("*") if file.is_file()]
+    assert {file.name for file in saved_files} == {"stderr.log"}
+    assert saved_files[0].read_text() == "out of memory"
+
+
+def test_a_finding_that_the_store_may_have_caused_is_a_warning_with_both_explanations(adapter: PreparedAdapter) -> None:
+    result = run_on_idle_cluster(adapter, make_failing_check(2, "the store loses data"))
+    assert result.findings == []
+    (warning,) = result.metadata["warnings"]
+    assert "Either the store loses data, or the adapter is wrong" in warning
+
+
+def test_a_crash_of_the_store_is_only_a_warning(adapter: PreparedAdapter) -> None:
+    crash = NodeEvent(node="n1", kind="process-exited", at=0, fields={"code": 139, "last_lines": ["SIGSEGV"]})
+    result = run_on_idle_cluster(adapter, lambda fixture, _: fixture.poll_cluster(9), reports=(crash,))
+    assert result.findings == []
+    assert not result.is_complete
+    assert [warning.method for warning in result.warnings] == ["command"]
+    assert "n1 exited unexpectedly (exit 139); its last lines: SIGSEGV" in result.warnings[0].problem
+
+
+@pytest.mark.parametrize(
+    "error, is_adapter_bug",
+    [
+        ("AttributeError: 'Node' object has no attribute 'adress' (my_store.py:6, in connect)", True),
+        ("read() (my_store.py:5) did not look at an answer with status 421", True),
+        ("timeout (my_store.py:6, in read)", False),
+    ],
+)
+def test_an_operation_that_never_succeeds_is_a_warning_unless_its_error_shows_an_adapter_bug(
+    adapter: PreparedAdapter, error: str, *, is_adapter_bug: bool
+) -> None:
+    def get_no_response(_fixture: object, _collector: object) -> None:
+        raise NoResponseError("read", error)
+
+    result = run_on_idle_cluster(adapter, get_no_response)
+    (finding,) = result.findings if is_adapter_bug else result.warnings
+    assert finding.problem == f"gets no response although there is no fault: {error}"
+
+
+def test_steps_after_an_aborted_step_run_in_the_next_round(adapter: PreparedAdapter) -> None:
+    errors = [ClusterError("a client died")]
+    steps_run = []
+
+    def fail_once(_fixture: object, _collector: object) -> None:
+        if errors:
+            raise errors.pop()
+
+    result = run_on_idle_cluster(adapter, fail_once, lambda _fixture, _collector: steps_run.append("second"))
+    assert (result.findings, steps_run) == ([], ["second"])
+
+
+@pytest.mark.parametrize("durable", [True, False])
+def test_the_leader_is_killed_for_a_failover_only_if_the_store_is_durable(
+    *, durable: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    killed: list[str] = []
+    capabilities = SimpleNamespace(durable=durable, method_locations={})
+    fixture = SimpleNamespace(capabilities=capabilities, nodes=("n1", "n2"), now_seconds=float, scale_timeout=float)
+    monkeypatch.setattr(outage_checks, "_poll_leaders", lambda _: (["n1"], []))
+    monkeypatch.setattr(outage_checks, "_measure_failover", lambda _fixture, _collector, leader: killed.append(leader))
+    outage_checks.check_single_leader(cast("Any", fixture), FindingCollector(cast("Any", capabilities)))
+    assert killed == ["n1"] * durable

@@ -1,0 +1,162 @@
+"""Tests the shipped adapters against their real stores. A test is skipped if its store is not installed."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import socket
+import threading
+import time
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from splitbrain.harness.adapters.api import Node
+from splitbrain.harness.adapters.catalog import (
+    SHIPPED_ADAPTERS,
+    PreparedAdapter,
+    find_missing_programs,
+    prepare_adapter,
+)
+from splitbrain.harness.adapters.stores import ovsdb
+from splitbrain.harness.util.units import SECOND
+from splitbrain.harness.cluster import OperationAttempt, OperationRequest
+from splitbrain.harness.util.errors import UsageError
+from tests.support.harness.cli import RunCli
+from tests.support.harness.local_clusters import NODES, ClusterObserver, make_fault, open_cluster_in
+
+STORES = (
+    "etcd",
+    pytest.param("redis", marks=pytest.mark.thorough),
+    *(pytest.param(name, marks=pytest.mark.thorough) for name in ("zookeeper-sync", "pysyncobj-logged", "mariadb")),
+)
+TIMEOUT_SECONDS = 30.0
+OPTIONS = {"mariadb": ("sync=3",)}  # With this option, a node waits for writes that other nodes have acknowledged.
+
+
+def prepare_or_skip(name: str) -> PreparedAdapter:
+    if missing_programs := find_missing_programs(name):
+        pytest.skip(f"not installed: {', '.join(missing_programs)}")
+    try:
+        adapter = prepare_adapter(name, "", {"cluster": "local", "seed": 1}, print, OPTIONS.get(name, ()))
+    except UsageError as error:
+        if "cannot be installed" not in str(error):
+            raise
+        pytest.skip(str(error))
+    assert set(adapter.capabilities.packages) == set(SHIPPED_ADAPTERS[name].required_packages.values())
+    return adapter
+
+
+class NodeClients:
+    """Runs operations on one client of each node."""
+
+    def __init__(self, observer: ClusterObserver) -> None:
+        self._observer = observer
+
+    def run_operation(self, node: str, f: str, key: str, value: Any = None) -> OperationAttempt:
+        """Returns the last attempt of an operation."""
+        timeout_ns = round(TIMEOUT_SECONDS * SECOND)
+        name = f"op-{time.monotonic_ns()}"
+        completion = self._observer.run_request(
+            OperationRequest(NODES.index(node), name, f, key, value, "", timeout_ns, timeout_ns // 6)
+        )
+        return completion.attempts[-1]
+
+    def read_at_all_nodes(self, f: str, key: str) -> dict[str, Any]:
+        return {node: self.run_operation(node, f, key).body["value"] for node in NODES}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", STORES)
+def test_a_store_serves_all_operations_and_keeps_its_data_when_all_nodes_are_killed(name: str, tmp_path: Path) -> None:
+    adapter = prepare_or_skip(name)
+    with contextlib.closing(open_cluster_in(tmp_path, adapter)) as cluster:
+        observer = ClusterObserver(cluster)
+        if adapter.capabilities.has_leader:
+            observer.await_event("leader-elected")
+        clients = NodeClients(observer)
+        assert clients.read_at_all_nodes("read", "r") == dict.fromkeys(NODES)
+        assert clients.read_at_all_nodes("elements", "a") == {node: [] for node in NODES}
+        assert clients.run_operation("n1", "write", "r", 1).status == 200
+        assert clients.run_operation("n2", "cas", "r", [1, 2]).status == 200
+        refused = clients.run_operation("n3", "cas", "r", [1, 3])
+        assert (refused.status, refused.definite) == (409, True)
+        for number, node in enumerate(NODES, start=1):
+            assert clients.http_request(node, "append", "a", number).status == 200
+        assert clients.read_at_all_nodes("read", "r") == dict.fromkeys(NODES, 2)
+        assert clients.read_at_all_nodes("elements", "a") == {node: [1, 2, 3] for node in NODES}
+        kill = make_fault("kill", "kill", "all")
+        observer.inject(kill)
+        observer.await_phase(kill, "bitten")
+        observer.heal(kill)
+        observer.await_phase(kill, "heal-shown")
+        assert clients.read_at_all_nodes("read", "r") == dict.fromkeys(NODES, 2)
+        assert clients.read_at_all_nodes("elements", "a") == {node: [1, 2, 3] for node in NODES}
+
+
+@pytest.mark.slow
+@pytest.mark.thorough
+def test_nats_runs_on_fewer_nodes_than_its_usual_replicas(splitbrain: RunCli, tmp_path: Path) -> None:
+    if missing_programs := find_missing_programs("nats-kv"):
+        pytest.skip(f"not installed: {', '.join(missing_programs)}")
+    load = ("--faults", "none", "--rate", "40", "--time", "10", "--seed", "1", "--out", str(tmp_path))
+    process = splitbrain("run", "--system", "nats-kv", "--nodes", "1", *load)
+    assert process.returncode == 0, process.stderr
+
+
+SMALL_WRITE_SET_CACHE = """
+# /// script
+# dependencies = ["pymysql>=1.1"]
+# ///
+from splitbrain.harness.adapters.stores.mariadb import MariaDB
+
+
+class SmallCache(MariaDB):
+    def command(self, node, nodes):
+        command = super().command(node, nodes)
+        config = node.data / "my.cnf"
+        config.write_text(config.read_text().replace("gcache.size=32M", "gcache.size=16K;gcache.page_size=64K"))
+        return command
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.thorough
+@pytest.mark.timeout(900)
+def test_a_mariadb_node_rejoins_by_a_state_snapshot_transfer(splitbrain: RunCli, tmp_path: Path) -> None:
+    prepare_or_skip("mariadb")
+    (tmp_path / "small_cache.py").write_text(SMALL_WRITE_SET_CACHE)
+    system = ("--system", str(tmp_path / "small_cache.py"), "--set", "snapshot=ON", "--nodes", "3")
+    load = ("--faults", "kill:one", "--rate", "100", "--time", "20", "--seed", "1", "--out", str(tmp_path))
+    process = splitbrain("run", *system, *load)
+    assert process.returncode in {0, 3}, process.stdout  # A busy machine may make the run inconclusive.
+    logs = [log.read_text(errors="replace") for log in tmp_path.glob("runs/*/nodes/*/stderr.log")]
+    assert any("mariabackup SST completed on joiner" in log for log in logs)
+
+
+def test_an_ovsdb_error_keeps_its_message(tmp_path: Path) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as server:
+
+        def serve() -> None:
+            client, _ = server.accept()
+            with client:
+                client.recv(65536)
+                client.sendall(json.dumps({"id": 0, "error": {"error": "unknown database"}}).encode())
+
+        threading.Thread(target=serve, daemon=True).start()
+        client = ovsdb.OvsdbConnection(Node("n1", 1, *server.getsockname(), tmp_path, seconds=10.0))
+        with contextlib.closing(client), pytest.raises(OSError, match="unknown database"):
+            client.ask("Test")
+
+
+@pytest.mark.slow
+@pytest.mark.thorough
+def test_a_purge_of_nats_removes_nothing_but_its_filler(tmp_path):
+    with contextlib.closing(open_cluster_in(tmp_path, prepare_or_skip("nats-stream"))) as cluster:
+        clients = NodeClients(ClusterObserver(cluster))
+        assert clients.run_operation("n1", "append", "a", "before").status == 200
+        assert cluster.context.admin.run_maintenance_action("n1", "purge", TIMEOUT_SECONDS)
+        assert clients.run_operation("n1", "append", "a", "after").status == 200
+        assert clients.run_operation("n1", "elements", "a").body["value"] == ["before", "after"]
+        assert clients.run_operation("n1", "elements", "filler").body["value"] == []
