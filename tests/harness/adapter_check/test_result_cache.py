@@ -1,4 +1,4 @@
-"""An adapter is checked once for each version of its file, its store and the check, but every time while it is wrong."""
+"""An adapter is checked once for each version of its file, its store and the check, unless it is wrong."""
 
 from __future__ import annotations
 
@@ -67,7 +67,11 @@ def checks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeChecks:
 
 
 def test_each_version_is_checked_once(checks: FakeChecks) -> None:
-    assert [checks.count_after_run(), checks.count_after_run(), checks.count_after_run(checks.prepare(seed=2))] == [1, 1, 1]
+    assert [checks.count_after_run(), checks.count_after_run(), checks.count_after_run(checks.prepare(seed=2))] == [
+        1,
+        1,
+        1,
+    ]
     checks.write_file("my_store.py", f"{ADAPTER}    time_scale = 2\n")
     assert [checks.count_after_run(), checks.count_after_run()] == [2, 2]
     checks.write_file("beside.py", "PORT = 8001\n")
@@ -93,12 +97,20 @@ def test_a_warning_is_shown_before_each_run(checks: FakeChecks, capsys: pytest.C
 
 
 def test_a_clean_result_holds_for_other_settings_and_numbers_of_nodes(checks: FakeChecks) -> None:
-    assert [checks.count_after_run(), checks.count_after_run(checks.prepare_with_flush(2)), checks.count_after_run(checks.prepare_with_flush(3), nodes=5)] == [1, 1, 1]
+    assert [
+        checks.count_after_run(),
+        checks.count_after_run(checks.prepare_with_flush(2)),
+        checks.count_after_run(checks.prepare_with_flush(3), nodes=5),
+    ] == [1, 1, 1]
 
 
 def test_a_result_from_one_node_does_not_hold_for_more(checks: FakeChecks) -> None:
     checks.result = msgspec.structs.replace(checks.result, nodes=1)
-    assert [checks.count_after_run(nodes=1), checks.count_after_run(checks.prepare_with_flush(2), nodes=1), checks.count_after_run(nodes=3)] == [1, 1, 2]
+    assert [
+        checks.count_after_run(nodes=1),
+        checks.count_after_run(checks.prepare_with_flush(2), nodes=1),
+        checks.count_after_run(nodes=3),
+    ] == [1, 1, 2]
 
 
 def test_a_cached_warning_names_its_settings_and_holds_for_one_number_of_nodes(checks: FakeChecks) -> None:
@@ -114,7 +126,11 @@ def test_a_cached_warning_names_its_settings_and_holds_for_one_number_of_nodes(c
 
 def test_an_incomplete_check_is_repeated_with_other_settings(checks: FakeChecks) -> None:
     checks.result = msgspec.structs.replace(checks.result, is_complete=False)
-    assert [checks.count_after_run(), checks.count_after_run(), checks.count_after_run(checks.prepare_with_flush(2))] == [1, 1, 2]
+    assert [
+        checks.count_after_run(),
+        checks.count_after_run(),
+        checks.count_after_run(checks.prepare_with_flush(2)),
+    ] == [1, 1, 2]
 
 
 def test_a_refusal_by_try_replaces_a_cached_pass(checks: FakeChecks) -> None:

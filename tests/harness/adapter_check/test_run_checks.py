@@ -59,7 +59,9 @@ DEFINITE_MISTAKES = {
     "swallowed_errors.py:ReturnsNoneOnError": Mistake(
         "read", "returns None although its client was cut off from every node", "cutting clients"
     ),
-    "queues.py:IgnoresEnqueueResponse": Mistake("enqueue", "returns normally although its response was lost", "dropping"),
+    "queues.py:IgnoresEnqueueResponse": Mistake(
+        "enqueue", "returns normally although its response was lost", "dropping"
+    ),
     "transactions.py:RefusesOnTimeout": Mistake(
         "transact", "only its response was lost: timeout (transactions.py:", "dropping"
     ),
@@ -73,7 +75,9 @@ AMBIGUOUS_MISTAKES = {
         "is_leader", "keeps reporting several leaders: n1 and n2 and n3", "finding the leader"
     ),
     "altered_values.py:TruncatesTo32Bits": Mistake("read", "returns 15 after '4294967311' was written", "writing"),
-    "queues.py:InventsElement": Mistake("dequeue", "returns 0 instead of None after enqueue(), enqueue()", "trying all"),
+    "queues.py:InventsElement": Mistake(
+        "dequeue", "returns 0 instead of None after enqueue(), enqueue()", "trying all"
+    ),
 }
 VARIANT_MISTAKES = {
     "false_refusals.py:RefusesOnReset": Mistake(
@@ -97,7 +101,9 @@ VARIANT_MISTAKES = {
         "is_leader", "reports n1 as the leader, although all nodes were killed"
     ),
     "false_leaders.py:NoNodeIsLeader": Mistake("is_leader", "never reports a leader"),
-    "altered_values.py:QuotesElements": Mistake("elements", "after 7, 10, 1000003, 4294967311 were appended one by one"),
+    "altered_values.py:QuotesElements": Mistake(
+        "elements", "after 7, 10, 1000003, 4294967311 were appended one by one"
+    ),
     "altered_values.py:TruncatesKeys": Mistake("read", "returns for the key 't1' the value that was written to 't10'"),
 }
 ALL_MISTAKES = DEFINITE_MISTAKES | AMBIGUOUS_MISTAKES | VARIANT_MISTAKES
@@ -218,7 +224,9 @@ def test_other_deployments_pass_the_whole_check(splitbrain: RunCli, name: str, n
 
 @pytest.mark.slow
 def test_a_store_may_lose_its_data_if_the_adapter_declares_that() -> None:
-    assert check_adapter(f"{ADAPTERS}/lost_data.py:DeclaresNotDurable", select_steps("killing", "writing")).warnings == []
+    assert (
+        check_adapter(f"{ADAPTERS}/lost_data.py:DeclaresNotDurable", select_steps("killing", "writing")).warnings == []
+    )
 
 
 @pytest.mark.slow
@@ -287,7 +295,18 @@ def test_clients_that_all_contact_one_node_get_a_note() -> None:
 @pytest.mark.thorough
 @pytest.mark.parametrize(
     "name",
-    ["splitbrain", "etcd", "mariadb", "nats-kv", "nats-stream", "ovsdb", "patroni", "rabbitmq", "redis", "zookeeper-sync"],
+    [
+        "splitbrain",
+        "etcd",
+        "mariadb",
+        "nats-kv",
+        "nats-stream",
+        "ovsdb",
+        "patroni",
+        "rabbitmq",
+        "redis",
+        "zookeeper-sync",
+    ],
 )
 def test_shipped_adapters_pass(name: str) -> None:
     skip_unless_installed(name)

@@ -19,7 +19,7 @@ from tests.support.harness.local_clusters import find_processes_using
 
 ADAPTERS = Path(__file__).parents[1] / "adapters" / "wrong"
 HEAD = f"""import sys, time
-sys.path.insert(0, {str(WRONG)!r})
+sys.path.insert(0, {str(ADAPTERS)!r})
 from right import Right
 
 
@@ -138,7 +138,6 @@ def test_an_adapter_that_hangs_while_loading_times_out(tmp_path: Path) -> None:
 @pytest.mark.slow
 def test_an_invalid_return_value_ends_a_run_that_has_begun(tmp_path: Path) -> None:
     """The value must never be taken for the store's response, because the store would be blamed for it."""
-
     read_elements = "    def elements(self, node, key):\n        found = super().elements(node, key)\n"
     method = f"{read_elements}        return found if len(found) < 3 else ','.join(found)\n"
     result = run_with_method(tmp_path, method, skip_adapter_check=True)

@@ -18,7 +18,16 @@ from typing import Any
 
 import pytest
 
-from splitbrain.harness.adapters.api import CasMismatch, OutcomeUnknown, Node, NotDone, RolledBack, System, http_request, record_connect_event
+from splitbrain.harness.adapters.api import (
+    CasMismatch,
+    Node,
+    NotDone,
+    OutcomeUnknown,
+    RolledBack,
+    System,
+    http_request,
+    record_connect_event,
+)
 from splitbrain.harness.adapters.client_daemon import OperationDone
 from splitbrain.harness.adapters.client_group import (
     FIRST_BACKOFF_SECONDS,
@@ -27,12 +36,13 @@ from splitbrain.harness.adapters.client_group import (
     enforce_deadlines,
 )
 from splitbrain.harness.adapters.message_framing import encode_frame
-from splitbrain.harness.util.units import SECOND
 from splitbrain.harness.cluster import Completion, OperationRequest
 from splitbrain.harness.driver.worker import Worker, build_request, classify_completion
+from splitbrain.harness.util.units import SECOND
 from splitbrain.workloads.generator import Op
 
 TIMEOUT_SECONDS = 60
+HANG_TIMEOUT_SECONDS = 0.5
 # This socket reserves a port without listening, so every connection to that port is refused.
 CLOSED_PORT = socket.socket()
 CLOSED_PORT.bind(("127.0.0.1", 0))
@@ -40,7 +50,7 @@ atexit.register(CLOSED_PORT.close)
 NODES = [Node(f"n{number}", number, *CLOSED_PORT.getsockname(), Path()) for number in (1, 2, 3)]
 
 
-def make_request(number: int, key: str, seconds: float = 0.1, f: str = "read", value: Any = None) -> OperationRequest:
+def make_request(number: int, key: str, seconds: float = 20, f: str = "read", value: Any = None) -> OperationRequest:
     timeout_ns = round(seconds * SECOND)
     return OperationRequest(0, f"c0-{number}", f, key, value, "", timeout_ns, timeout_ns)
 
@@ -56,12 +66,12 @@ def start_client(system: System, on_completion: Callable[[Completion], None]) ->
 
 def test_a_worker_continues_after_an_operation_that_never_returns() -> None:
     """The next request arrives as soon as the timeout is reported, and must not go to the hung client."""
-    never_set = threading.Event()
+    may_return = threading.Event()
 
     class Hangs(System):
         def read(self, node: Node, key: str) -> str:
             if key == "hangs":
-                never_set.wait()
+                may_return.wait()
             return "7"
 
     completions: queue.SimpleQueue[Completion] = queue.SimpleQueue()
@@ -72,9 +82,9 @@ def test_a_worker_continues_after_an_operation_that_never_returns() -> None:
         completions.put(completion)
 
     submit = start_client(Hangs(), on_completion)
-    submit(make_request(1, "hangs"))
+    submit(make_request(1, "hangs", HANG_TIMEOUT_SECONDS))
     first, second = completions.get(timeout=TIMEOUT_SECONDS), completions.get(timeout=TIMEOUT_SECONDS)
-    never_set.set()
+    may_return.set()
     assert [attempt.error for attempt in first.attempts] == ["timeout: the client did not return in time"]
     assert (second.op, [attempt.body for attempt in second.attempts]) == ("c0-2", [{"value": 7}])
 
@@ -94,7 +104,7 @@ def test_the_connection_of_an_abandoned_client_is_closed_when_it_returns() -> No
             returns.wait()
 
     completions: queue.SimpleQueue[Completion] = queue.SimpleQueue()
-    start_client(Connected(), completions.put)(make_request(1, "k"))
+    start_client(Connected(), completions.put)(make_request(1, "k", HANG_TIMEOUT_SECONDS))
     completions.get(timeout=TIMEOUT_SECONDS)
     assert disconnected.empty()
     returns.set()
@@ -178,7 +188,9 @@ def test_an_indeterminate_update_is_retried_only_if_the_store_deduplicates(*, de
     first, second = run_in_sequence(
         system, [make_request(1, "k", 5, "write", value=1), make_request(2, "doubt", 5, "write", value=2)]
     )
-    assert [(attempt.status, attempt.sent) for attempt in first.attempts] == [(0, True), (200, True)][: 1 + deduplicates_retries]
+    assert [(attempt.status, attempt.sent) for attempt in first.attempts] == [(0, True), (200, True)][
+        : 1 + deduplicates_retries
+    ]
     assert numbers == ([1, 1, 2] if deduplicates_retries else [1, 2])
     assert [(attempt.status, attempt.definite) for attempt in second.attempts] == [(409, False)]
 
@@ -358,21 +370,23 @@ def test_a_refused_read_goes_to_the_leader_that_an_update_has_found() -> None:
         def read(self, node: Node, key: str) -> None:
             self.write(node, key, "")
 
-    completions = run_in_sequence(HasLeader(), [make_request(1, "k", 20, "write", value=1), make_request(2, "k", 20), make_request(3, "k", 20)])
+    completions = run_in_sequence(
+        HasLeader(), [make_request(1, "k", 20, "write", value=1), make_request(2, "k", 20), make_request(3, "k", 20)]
+    )
     assert [[attempt.node for attempt in completion.attempts] for completion in completions[1:]] == [["n1", "n3"]] * 2
 
 
 def test_a_hang_after_a_redirect_is_attributed_to_the_second_node() -> None:
-    never_set = threading.Event()
+    may_return = threading.Event()
 
     class Hangs(System):
         def write(self, node: Node, key: str, value: str) -> None:
             if node.name == "n1":
                 raise NotDone("not mine", leader="n2")
-            never_set.wait()
+            may_return.wait()
 
-    (completion,) = run_in_sequence(Hangs(), [make_request(1, "k", f="write", value=1)])
-    never_set.set()
+    (completion,) = run_in_sequence(Hangs(), [make_request(1, "k", HANG_TIMEOUT_SECONDS, f="write", value=1)])
+    may_return.set()
     assert [(attempt.node, attempt.sent) for attempt in completion.attempts] == [("n1", False), ("n2", True)]
 
 
@@ -395,7 +409,9 @@ def test_the_serving_node_is_recorded_if_the_library_finds_it_by_itself(
             self.connected = True
 
     completions = run_in_sequence(FindsPrimaryItself(), [make_request(1, "k", 20), make_request(2, "k", 20)])
-    assert [(attempt.node, attempt.served_by) for completion in completions for attempt in completion.attempts] == [("n1", "n2")] * 2
+    assert [(attempt.node, attempt.served_by) for completion in completions for attempt in completion.attempts] == [
+        ("n1", "n2")
+    ] * 2
 
 
 def test_a_response_in_two_parts_is_not_slowed_by_a_delayed_ack() -> None:
@@ -469,7 +485,7 @@ def test_a_live_standby_refuses_definitely_but_a_dead_node_does_not() -> None:
 
 def test_a_received_element_counts_as_acknowledged_only_if_the_store_confirms() -> None:
     """An element can be redelivered if its acknowledgement fails, has an unknown outcome, or hangs."""
-    never_set = threading.Event()
+    may_return = threading.Event()
 
     def raise_not_done() -> None:
         raise NotDone("not the leader")
@@ -480,16 +496,27 @@ def test_a_received_element_counts_as_acknowledged_only_if_the_store_confirms() 
     async def acknowledge_async() -> None:
         """Succeeds, like the acknowledgement in an async library."""
 
-    acknowledge = {"1": lambda: None, "2": acknowledge_async, "3": raise_not_done, "4": raise_outcome_unknown, "5": lambda: False, "6": never_set.wait}
+    acknowledge = {
+        "1": lambda: None,
+        "2": acknowledge_async,
+        "3": raise_not_done,
+        "4": raise_outcome_unknown,
+        "5": lambda: False,
+        "6": may_return.wait,
+    }
 
     class Queue(System):
         def receive(self, node: Node, key: str) -> Any:
             return None if key == "0" else (key, acknowledge[key])
 
-    requests = [make_request(number, str(number), f="receive") for number in range(7)]
+    requests = [make_request(number, str(number), f="receive") for number in range(6)]
+    requests.append(make_request(6, "6", HANG_TIMEOUT_SECONDS, f="receive"))
     completions = run_in_sequence(Queue(), requests)
-    never_set.set()
-    values = [next(attempt.body["value"] for attempt in completion.attempts if attempt.status == 200) for completion in completions]
+    may_return.set()
+    values = [
+        next(attempt.body["value"] for attempt in completion.attempts if attempt.status == 200)
+        for completion in completions
+    ]
     assert values == [None, 1, 2, *({"unacknowledged": number} for number in (3, 4, 5, 6))]
 
 
@@ -498,7 +525,7 @@ def test_a_rolled_back_transaction_fails_without_a_retry() -> None:
     lists_arguments = []
 
     class Tables(System):
-        def transact(self, node: Node, steps: Any, lists: bool) -> Any:  # noqa: FBT001 - The harness passes it by position.
+        def transact(self, node: Node, steps: Any, lists: object) -> Any:
             lists_arguments.append(lists)
             if len(lists_arguments) == 3:
                 raise RolledBack("deadlock")
@@ -516,7 +543,9 @@ def test_a_rolled_back_transaction_fails_without_a_retry() -> None:
             requests.append(build_request(worker, "", SECOND, SECOND))
             worker.open_op = None
         completions = run_in_sequence(system, requests)
-        outcomes = [classify_completion(op, completion)[0].type for op, completion in zip(ops, completions, strict=True)]
+        outcomes = [
+            classify_completion(op, completion)[0].type for op, completion in zip(ops, completions, strict=True)
+        ]
         assert outcomes == ["ok", "ok", "fail" if isinstance(system, Tables) else "ok"]
         assert [len(completion.attempts) for completion in completions] == [1, 1, 1]
     assert lists_arguments == [True, False, False]

@@ -15,10 +15,10 @@ import pytest
 from splitbrain.harness.adapters.catalog import BUILTIN, find_adapter
 from splitbrain.harness.adapters.client_daemon import NodeLocation
 from splitbrain.harness.adapters.client_pool import ClientProcesses, describe_exit_status
-from splitbrain.harness.util.units import SECOND
 from splitbrain.harness.cluster import ClusterError, Completion, OperationRequest
 from splitbrain.harness.clusters.process_node import ChildProcess, ChildProcessStarter
 from splitbrain.harness.clusters.report_queue import ReportQueue
+from splitbrain.harness.util.units import SECOND
 from tests.support.harness.scripted_nodes import HttpReply, ScriptedNodes
 
 NODES = ("n1", "n2", "n3")
@@ -105,7 +105,9 @@ def test_reports_can_be_polled_after_the_clients_have_ended(clients: RunningClie
     assert clients.reports.poll(0) == []
 
 
-def test_the_death_of_a_client_process_is_reported_and_its_workers_are_refused(clients: RunningClients, tmp_path: Path) -> None:
+def test_the_death_of_a_client_process_is_reported_and_its_workers_are_refused(
+    clients: RunningClients, tmp_path: Path
+) -> None:
     """Without the report, the run would wait forever for the operations of that process."""
     os.killpg(clients.processes["n2"].pid, signal.SIGSEGV)  # The signal imitates a crash in a native library.
     message = r"the process that runs the clients of n2 died \(SIGSEGV\); adapter.log"

@@ -38,7 +38,9 @@ def load_capabilities(folder, body):
 
 
 def test_declarations_are_copied_into_the_capabilities(tmp_path):
-    capabilities = prepare_adapter(write_adapter(tmp_path, COMPLETE), "", {"cluster": "local"}, pytest.fail).capabilities
+    capabilities = prepare_adapter(
+        write_adapter(tmp_path, COMPLETE), "", {"cluster": "local"}, pytest.fail
+    ).capabilities
     assert capabilities.varied == {"count": (1, 10), "mode": ("safe",), "pause": (0, 0.1)}
     assert capabilities.maintenance == ("compact",)
     assert (capabilities.log_errors, capabilities.log_ignore) == (("corrupt",), ("harmless .* panic",))
@@ -80,7 +82,15 @@ def local_state(self, client, key): ...
 """
     notes = []
     capabilities = prepare_adapter(write_adapter(tmp_path, body), "", {"cluster": "local"}, notes.append).capabilities
-    assert not any([capabilities.varied, capabilities.maintenance, capabilities.log_errors, capabilities.log_ignore, capabilities.has_local_state])
+    assert not any(
+        [
+            capabilities.varied,
+            capabilities.maintenance,
+            capabilities.log_errors,
+            capabilities.log_ignore,
+            capabilities.has_local_state,
+        ]
+    )
     assert "maintenance" in capabilities.methods
     assert [note.partition(":")[0] for note in notes] == ["Store.varied is ignored", "Store.log_ignore is ignored"]
 
@@ -93,7 +103,9 @@ def test_the_operator_distinguishes_completed_actions_from_failed_and_declined_o
         return results[method][node]
 
     nodes = ("n1", "n2", "n3")
-    operator = OperatorCalls(call_adapter, lambda: 0, pytest.fail, 1.0).make_operator(nodes, load_capabilities(tmp_path, COMPLETE))
+    operator = OperatorCalls(call_adapter, lambda: 0, pytest.fail, 1.0).make_operator(
+        nodes, load_capabilities(tmp_path, COMPLETE)
+    )
     assert operator.maintenance_actions == ("compact",)
     assert [operator.run_maintenance_action(node, "compact") for node in nodes] == [True, False, False]
     assert operator.recent_errors(["compact"]) == ["compact(n3) failed: connection refused"]

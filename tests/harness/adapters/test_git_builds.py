@@ -18,7 +18,9 @@ MAKE = ["sh", "-c", "echo made >> times; cat name > program"]
 
 def run_git(folder: Path, *arguments: str) -> str:
     identity = ["-c", "user.name=Tester", "-c", "user.email=tester@example.invalid", "-c", "commit.gpgsign=false"]
-    process = subprocess.run(["git", "-C", str(folder), *identity, *arguments], capture_output=True, text=True, check=True)
+    process = subprocess.run(
+        ["git", "-C", str(folder), *identity, *arguments], capture_output=True, text=True, check=True
+    )
     return process.stdout.strip()
 
 
@@ -79,7 +81,9 @@ def test_special_files_of_the_previous_build_are_not_copied(store: Repository) -
     commit_change(store.folder, "second")
     for build in ("git:HEAD~1", "git:HEAD"):
         program = (
-            build_sources(store, build, ["sh", "-c", "rm -f times; mkfifo times; cat name > program"], ignore_message).folder
+            build_sources(
+                store, build, ["sh", "-c", "rm -f times; mkfifo times; cat name > program"], ignore_message
+            ).folder
             / "program"
         )
     assert program.read_text() == "second"
@@ -128,7 +132,9 @@ def test_relative_submodules_are_fetched_from_the_origin_of_the_users_clone(
     run_git(store.folder, "commit", "-q", "-m", "with a submodule")
     built = build_sources(store, "git:HEAD", MAKE, ignore_message).folder.parent
     assert (built / "library" / "name").read_text() == "of the library"
-    assert not (build_sources(store, "git:HEAD~1", MAKE, ignore_message).folder.parent / "library").exists(), "the older revision has no submodule"
+    assert not (build_sources(store, "git:HEAD~1", MAKE, ignore_message).folder.parent / "library").exists(), (
+        "the older revision has no submodule"
+    )
 
 
 def test_root_builds_outside_its_private_home(

@@ -120,7 +120,9 @@ print("alive", flush=True)
 
 
 def test_locating_a_running_thread_does_not_crash_the_interpreter() -> None:
-    process = subprocess.run([sys.executable, "-c", STACK_DUMP_STRESS_TEST], capture_output=True, text=True, check=False)
+    process = subprocess.run(
+        [sys.executable, "-c", STACK_DUMP_STRESS_TEST], capture_output=True, text=True, check=False
+    )
     assert (process.returncode, process.stdout) == (0, "alive\n"), process.stderr
 
 

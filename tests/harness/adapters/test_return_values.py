@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from splitbrain.harness.adapters.api import HttpResponse, Node, http_request, begin_operation, ignored_error_status
+from splitbrain.harness.adapters.api import HttpResponse, Node, begin_operation, http_request, ignored_error_status
 from splitbrain.harness.adapters.return_values import find_result_error, normalize_result, normalize_value
 
 TRANSACTION = [["r", "t1", None], ["append", "t2", 6]]

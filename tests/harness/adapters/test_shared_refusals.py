@@ -10,8 +10,8 @@ import pytest
 from splitbrain.harness.adapters import client_group
 from splitbrain.harness.adapters.api import Node, NotDone, System, Unreachable
 from splitbrain.harness.adapters.client_group import ClientGroup
-from splitbrain.harness.util.units import SECOND
 from splitbrain.harness.cluster import OperationRequest
+from splitbrain.harness.util.units import SECOND
 
 NODES = [Node(f"n{number}", number, f"127.0.0.{number}", 1, Path()) for number in (1, 2, 3)]
 TIMEOUT_SECONDS = 60

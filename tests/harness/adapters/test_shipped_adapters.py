@@ -20,9 +20,9 @@ from splitbrain.harness.adapters.catalog import (
     prepare_adapter,
 )
 from splitbrain.harness.adapters.stores import ovsdb
-from splitbrain.harness.util.units import SECOND
 from splitbrain.harness.cluster import OperationAttempt, OperationRequest
 from splitbrain.harness.util.errors import UsageError
+from splitbrain.harness.util.units import SECOND
 from tests.support.harness.cli import RunCli
 from tests.support.harness.local_clusters import NODES, ClusterObserver, make_fault, open_cluster_in
 

@@ -151,7 +151,9 @@ def test_mariadb_keeps_the_grant_tables_that_a_state_transfer_needs(import_adapt
 @pytest.mark.parametrize(
     "isolation, consistency_model", [("REPEATABLE-READ", "snapshot-isolation"), ("READ-COMMITTED", "read-committed")]
 )
-def test_mariadbs_consistency_model_follows_its_isolation_level(isolation: str, consistency_model: str, import_adapter: Importer) -> None:
+def test_mariadbs_consistency_model_follows_its_isolation_level(
+    isolation: str, consistency_model: str, import_adapter: Importer
+) -> None:
     adapter = configure(import_adapter("mariadb").MariaDB, isolation=isolation)
     assert parse_consistency_model(read_capabilities(adapter).consistency_model) == consistency_model
 

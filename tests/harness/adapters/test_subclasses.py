@@ -16,7 +16,9 @@ def test_a_subclass_that_writes_elsewhere_does_not_inherit_delete():
     class Slower(Etcd):
         time_scale = 2
 
-    assert ["delete" in read_capabilities(adapter_class()).methods for adapter_class in (Prefixed, Complete, Slower)] == [
+    assert [
+        "delete" in read_capabilities(adapter_class()).methods for adapter_class in (Prefixed, Complete, Slower)
+    ] == [
         False,
         True,
         True,

@@ -1,6 +1,6 @@
 """Maelstrom programs for tests: `maelstrom_program.py WORKLOAD [VARIANT]`.
 
-The correct programs are simple: either one node decides everything, or all nodes gossip forever. Most variants are bugs.
+The correct programs are simple: one node decides everything, or all nodes gossip forever. Most variants are bugs.
 """
 
 from __future__ import annotations
@@ -217,7 +217,10 @@ class Logs(Primary):
                 log[-11] = None
             return {"type": "send_ok", "offset": len(log) - 1}
         if body["type"] == "poll":
-            return {"type": "poll_ok", "msgs": {key: self.messages_from(key, at) for key, at in body["offsets"].items()}}
+            return {
+                "type": "poll_ok",
+                "msgs": {key: self.messages_from(key, at) for key, at in body["offsets"].items()},
+            }
         if body["type"] == "list_committed_offsets":
             known = {key: self.values["committed", key] for key in body["keys"] if ("committed", key) in self.values}
             return {"type": "list_committed_offsets_ok", "offsets": known}

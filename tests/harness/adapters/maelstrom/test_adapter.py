@@ -180,7 +180,7 @@ def test_an_update_at_one_node_reaches_the_others(start_cluster: StartCluster) -
         one, two = cluster.nodes
         cluster.adapter.begin(cluster.nodes)
         getattr(cluster.adapter, update)(one, "x", "7")
-        wait_until(lambda: getattr(cluster.adapter, read_method)(two, "x") == expected)  # noqa: B023 - It is called at once.
+        wait_until(lambda: getattr(cluster.adapter, read_method)(two, "x") == expected)  # noqa: B023
         cluster.close()
 
 
@@ -258,7 +258,9 @@ def test_different_json_values_stay_different(start_cluster: StartCluster) -> No
         ("read", {"type": "error", "code": [11]}),
     ],
 )
-def test_a_malformed_response_raises_an_error_that_names_the_node(method: str, response: dict[str, Any], start_cluster: StartCluster) -> None:
+def test_a_malformed_response_raises_an_error_that_names_the_node(
+    method: str, response: dict[str, Any], start_cluster: StartCluster
+) -> None:
     cluster = start_cluster("register", "answering", 1).await_listening()
     cluster.adapter.call(cluster.nodes[0], "write", value=response)
     with pytest.raises((ValueError, OSError), match=r"n1 answered .* instead of read_ok|error \[11\]"):
@@ -398,37 +400,39 @@ def test_neighbours_are_connected_and_mutual() -> None:
 @pytest.mark.parametrize(
     "workload, program, verdict",
     [
-                ("broadcast", "broadcast", "valid"),
-                ("broadcast", "broadcast once", "invalid"),
-                ("echo", "echo", "valid"),
-                ("echo", "echo last", "invalid"),
-                ("lin-kv", "lin-kv", "valid"),
-                ("lin-kv", "lin-kv local", "invalid"),
-                ("kafka", "kafka", "valid"),
-                ("kafka", "kafka late", "valid"),
-                ("kafka", "kafka short", "invalid"),
-                ("register", "lin-kv", "valid"),
-                ("register", "lin-kv local", "invalid"),
-                ("register", "lin-kv refusing", "valid"),
-                ("register", "proxy", "valid"),
-                ("register", "proxy seq-kv", "invalid"),
-                ("g-set", "g-set", "valid"),
-                ("g-set", "g-set once", "invalid"),
-                ("g-counter", "counter", "valid"),
-                ("g-counter", "counter once", "invalid"),
-                ("pn-counter", "counter", "valid"),
-                ("pn-counter", "counter once", "invalid"),
-                ("unique-ids", "unique-ids", "valid"),
-                ("unique-ids", "unique-ids short", "invalid"),
-                ("txn-list-append", "txn-list-append", "valid"),
-                ("txn-list-append", "txn-list-append local", "invalid"),
-                ("txn-rw-register", "txn-rw-register", "valid"),
-                ("txn-rw-register", "txn-rw-register local", "invalid"),
-                ("txn-rw-register", "available", "valid"),
-                ("txn-rw-register", "available aborted", "invalid"),
+        ("broadcast", "broadcast", "valid"),
+        ("broadcast", "broadcast once", "invalid"),
+        ("echo", "echo", "valid"),
+        ("echo", "echo last", "invalid"),
+        ("lin-kv", "lin-kv", "valid"),
+        ("lin-kv", "lin-kv local", "invalid"),
+        ("kafka", "kafka", "valid"),
+        ("kafka", "kafka late", "valid"),
+        ("kafka", "kafka short", "invalid"),
+        ("register", "lin-kv", "valid"),
+        ("register", "lin-kv local", "invalid"),
+        ("register", "lin-kv refusing", "valid"),
+        ("register", "proxy", "valid"),
+        ("register", "proxy seq-kv", "invalid"),
+        ("g-set", "g-set", "valid"),
+        ("g-set", "g-set once", "invalid"),
+        ("g-counter", "counter", "valid"),
+        ("g-counter", "counter once", "invalid"),
+        ("pn-counter", "counter", "valid"),
+        ("pn-counter", "counter once", "invalid"),
+        ("unique-ids", "unique-ids", "valid"),
+        ("unique-ids", "unique-ids short", "invalid"),
+        ("txn-list-append", "txn-list-append", "valid"),
+        ("txn-list-append", "txn-list-append local", "invalid"),
+        ("txn-rw-register", "txn-rw-register", "valid"),
+        ("txn-rw-register", "txn-rw-register local", "invalid"),
+        ("txn-rw-register", "available", "valid"),
+        ("txn-rw-register", "available aborted", "invalid"),
     ],
 )
-def test_a_run_with_partitions_accepts_correct_programs_and_rejects_buggy_ones(workload: str, program: str, verdict: str, tmp_path: Path) -> None:
+def test_a_run_with_partitions_accepts_correct_programs_and_rejects_buggy_ones(
+    workload: str, program: str, verdict: str, tmp_path: Path
+) -> None:
     plan = Plan(
         system=f"maelstrom:{sys.executable} {PROGRAM} {program}",
         workloads=(workload,),

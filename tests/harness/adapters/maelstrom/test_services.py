@@ -11,7 +11,13 @@ import pytest
 
 from splitbrain.checker import Budget, History, check, make_model
 from splitbrain.harness.adapters.maelstrom.node import MessageLog
-from splitbrain.harness.adapters.maelstrom.services import LastWriteWinsKv, SequentialKv, Service, Services, make_timestamp_oracle
+from splitbrain.harness.adapters.maelstrom.services import (
+    LastWriteWinsKv,
+    SequentialKv,
+    Service,
+    Services,
+    make_timestamp_oracle,
+)
 
 
 def error_code(response: dict[str, Any]) -> int:

@@ -14,7 +14,6 @@ from splitbrain.harness.adapters.api import Node, NotDone, System
 
 
 class CorrectQueue(System):
-
     port = Right.port
     command, is_leader, call = Right.command, Right.is_leader, Right.call
 

@@ -61,7 +61,9 @@ class SharesSocket(Right):
         return exchange_over_socket(self.stream, node.seconds, action, key, body)
 
 
-def exchange_over_socket(stream: socket.socket | None, seconds: float, action: str, key: str, body: dict[str, str]) -> Any:
+def exchange_over_socket(
+    stream: socket.socket | None, seconds: float, action: str, key: str, body: dict[str, str]
+) -> Any:
     """Sends a request, and returns the next response that arrives on the socket."""
     assert stream is not None
     stream.settimeout(seconds)
