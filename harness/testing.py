@@ -1,6 +1,6 @@
-"""A cluster and a history for tests: what the plugin for pytest hands out. See docs/pytest.md.
+"""Provides the cluster and the history that the pytest plugin gives to tests. docs/pytest.md describes the API.
 
-Every operation of the cluster is recorded, so that a test can ask at its end whether one correct machine could have answered so.
+Every operation on the cluster is recorded, so that a test can check at its end whether the history is linearizable.
 """
 
 from __future__ import annotations
@@ -21,43 +21,54 @@ import msgspec
 from splitbrain.checker import History, Model, check, make_model
 from splitbrain.harness.adapters.api import NotDone
 from splitbrain.harness.adapters.catalog import prepare_adapter
-from splitbrain.harness.cluster import NANOSECONDS, ClusterError, Completion, FaultProgress
+from splitbrain.harness.cluster import ClusterError, ClusterReport, Completion, Fault, FaultProgress
 from splitbrain.harness.clusters.node_control import NodeControl, ObservedNode
 from splitbrain.harness.clusters.real_cluster import RealCluster
 from splitbrain.harness.config.plan import FAULT_NAMES_BY_KIND, Plan, validate_node_count, with_workloads
 from splitbrain.harness.driver.loop import FIRST_LEADER_TIMEOUT_SECONDS, RECOVERY_PROBE_KEY
 from splitbrain.harness.driver.worker import Worker, build_request, classify_completion
+from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES, qualify_fault_name
 from splitbrain.harness.faults.crash import CRASH
 from splitbrain.harness.nodes.node_output import quote_output
 from splitbrain.harness.runner.cluster_lifecycle import CLUSTER_OPENERS
 from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.text import escape_for_terminal, join_with_and
+from splitbrain.harness.util.units import MILLISECOND, SECOND
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.generator import Op, is_read
 
-CLIENTS = 8  # beside each node
-LOOK = NANOSECONDS // 50
-FAULT_SECONDS = 60.0  # for a fault to take effect, or to recover
-LOOK_AROUND_SECONDS = 1.0  # for a node to answer a read while a fault is under way; one that is cut off may not
-RECOVERY_SECONDS = 30.0  # for the cluster to respond after a test has started a node
-RETRY_SECONDS = 0.1
-READ, UNSET = "read", object()  # a read has no value before its answer
-OPEN_END = 1 << 62
+CLIENTS_PER_NODE = 8
+POLL_INTERVAL_NS = 20 * MILLISECOND
+# A fault has this much time to take effect, and the cluster has as much time to recover after the heal.
+FAULT_PHASE_TIMEOUT_SECONDS = 60.0
+# Reads during a fault get a short timeout, because a partitioned node may never respond.
+READ_DURING_FAULT_TIMEOUT_SECONDS = 1.0
+# After a test has started a node, the cluster has this much time to serve a read.
+RECOVERY_TIMEOUT_SECONDS = 30.0
+RETRY_INTERVAL_SECONDS = 0.1
+# The test decides when its fault ends, so the fault's planned end is a time that is never reached.
+OPEN_END_NS = 1 << 62
+# After one of these phases, a test stops waiting for the fault to take effect or to heal.
+FAULT_FAILURE_PHASES = frozenset(
+    {FaultPhase.FAILED, FaultPhase.UNSUPPORTED, FaultPhase.NOT_REACHED, FaultPhase.NO_EFFECT, FaultPhase.HEAL_FAILED}
+)
+# This sentinel is the result of a read until the test sets one. None cannot serve, because a read may return None.
+NO_RESULT = object()
 
 
 class Unknown(Exception):
-    """Nobody knows whether the operation happened: it may still."""
+    """The outcome of the operation is unknown: it may have taken effect, or may still take effect later."""
 
 
 class Recorder:
-    """Records operations in the order in which they happen. Threads may share it; each is a client of its own."""
+    """Records operations in real-time order. Threads may share a recorder, and each thread counts as one client."""
 
     def __init__(self) -> None:
         self.events: list[dict[str, Any]] = []
         self._lock = threading.Lock()
-        self._processes = itertools.count()
-        self._local = threading.local()
+        self._client_numbers = itertools.count()
+        self._thread_state = threading.local()
 
     def add(self, **event: Any) -> None:
         with self._lock:
@@ -65,30 +76,31 @@ class Recorder:
 
     @contextmanager
     def call(self, f: str, key: Any = None, value: Any = None) -> Iterator[RecordedCall]:
-        """An operation of a client of yours: `with history.call("read", "x") as call: call.result = client.get("x")`.
+        """Records an operation of your own client.
 
-        If it raises `NotDone`, it certainly did not happen. After any other exception it may have: that is recorded, and the exception goes on.
+        Use it as in `with history.call("read", "x") as call: call.result = client.get("x")`. If the block raises
+        `NotDone`, the operation is recorded as failed. After any other exception, its outcome is recorded as unknown.
+        The exception propagates in both cases.
         """
-        process = getattr(self._local, "process", None)
+        process = getattr(self._thread_state, "process", None)
         if process is None:
-            process = self._local.process = f"client {next(self._processes)}"
-        called, about = (
-            RecordedCall(UNSET if f == READ and value is None else value),
-            {"process": process, "f": f, "key": key},
-        )
-        self.add(**about, type="invoke", value=value)
+            process = self._thread_state.process = f"client {next(self._client_numbers)}"
+        call = RecordedCall(NO_RESULT if f == "read" and value is None else value)
+        common_fields = {"process": process, "f": f, "key": key}
+        self.add(**common_fields, type="invoke", value=value)
         try:
-            yield called
+            yield call
         except NotDone as error:
-            self.add(**about, type="fail", value=value, error=str(error))
+            self.add(**common_fields, type="fail", value=value, error=str(error))
             raise
         except BaseException as error:
-            self._local.process = None  # a client that does not know what it did is never heard of again
-            self.add(**about, type="info", value=value, error=type(error).__name__)
+            # The operation may still be in flight, so the thread continues as a new process, as in Jepsen.
+            self._thread_state.process = None
+            self.add(**common_fields, type="info", value=value, error=type(error).__name__)
             raise
-        if called.result is UNSET:
-            raise UsageError(f"{f} {key} has no answer: set `result` of the call inside its `with` block")
-        self.add(**about, type="ok", value=called.result)
+        if call.result is NO_RESULT:
+            raise UsageError(f"{f} {key} has no result: set `result` of the call inside its `with` block")
+        self.add(**common_fields, type="ok", value=call.result)
 
     @property
     def history(self) -> History:
@@ -97,17 +109,22 @@ class Recorder:
 
 
 class RecordedCall:
-    """What became of an operation; `result` is what it was answered."""
+    """Represents an operation in progress. The test stores the operation's response in `result`."""
 
     def __init__(self, value: Any) -> None:
         self.result = value
 
 
 def assert_linearizable(history: Recorder | History | list[dict[str, Any]], model: str | Model = "register") -> None:
-    """Fails, in words, unless one correct machine could have given these answers. `model`: a name of `splitbrain list models`, or one of yours."""
-    __tracebackhide__ = True  # for pytest: what matters is the line of the test
-    history = history.history if isinstance(history, Recorder) else history
-    history = history if isinstance(history, History) else History.from_events(history)
+    """Raises `AssertionError` with an explanation unless the history is linearizable.
+
+    `model` is a name from `splitbrain list models`, or a model of your own.
+    """
+    __tracebackhide__ = True  # pytest omits this frame, so that a failure points to the user's test.
+    if isinstance(history, Recorder):
+        history = history.history
+    elif not isinstance(history, History):
+        history = History.from_events(history)
     if not len(history):
         raise AssertionError("the history is empty, so it proves nothing")
     verdict = check(history, make_model(model) if isinstance(model, str) else model)
@@ -116,282 +133,331 @@ def assert_linearizable(history: Recorder | History | list[dict[str, Any]], mode
 
 
 class ClusterUnderTest:
-    """A running cluster. It is driven by a thread of its own; operations may be asked from any thread."""
+    """Wraps a running cluster for one test. A background thread polls it, and any thread may run operations."""
 
-    def __init__(self, opened: RealCluster, workload: str, record: Recorder) -> None:
-        self.nodes = opened.node_ids
-        self._cluster, self._workload, self._record = opened, WORKLOADS[workload], record
-        self._workers = {node: queue.LifoQueue[Worker]() for node in self.nodes}
-        count = CLIENTS * len(self.nodes)
-        for number in reversed(range(count)):
-            self._workers[self.nodes[number % len(self.nodes)]].put(Worker(number, count))
-        self._asked: dict[str, Future[Completion]] = {}
-        self._used: list[tuple[str, Any]] = []  # the key and value of each operation
-        self._given: dict[str, Any] = {}  # each value that was asked with, by its text
-        self._phases: dict[str, set[str]] = {}
-        self._led = False
-        self._told = threading.Condition()
-        self._trouble = ""
-        self._numbers = itertools.count(1)
+    def __init__(self, cluster: RealCluster, workload: str, recorder: Recorder) -> None:
+        self.nodes = cluster.node_ids
+        self._cluster = cluster
+        self._workload = WORKLOADS[workload]
+        self._recorder = recorder
+        self._idle_workers = {node: queue.LifoQueue[Worker]() for node in self.nodes}
+        worker_count = CLIENTS_PER_NODE * len(self.nodes)
+        for number in reversed(range(worker_count)):
+            self._idle_workers[self.nodes[number % len(self.nodes)]].put(Worker(number, worker_count))
+        self._pending_operations: dict[str, Future[Completion]] = {}
+        self._used_keys_and_values: list[tuple[str, Any]] = []
+        self._original_values_by_text: dict[str, Any] = {}
+        self._phases_by_fault: dict[str, set[str]] = {}
+        self._has_elected_leader = False
+        self._error_message: str | None = None
+        self._state_changed = threading.Condition()
+        self._sequence_numbers = itertools.count(1)
         self._active_faults: set[str] = set()
-        self._observed = {name: ObservedNode(opened, name, self._raise_if_broken) for name in self.nodes}
+        self._observed_nodes = {name: ObservedNode(cluster, name, self._raise_if_cluster_failed) for name in self.nodes}
         self._closing = threading.Event()
-        self._thread = threading.Thread(target=self._drive, name="splitbrain cluster")
-        self._thread.start()
+        self._poll_thread = threading.Thread(target=self._poll_until_closed, name="splitbrain cluster")
+        self._poll_thread.start()
 
     def __getattr__(self, f: str) -> Callable[..., Any]:
-        """Each operation of the workload is a method: `cluster.write("x", 1)`, `cluster.read("x", node="n2")`."""
-        if f.startswith("_") or f.replace("_", "-") not in self._workload.kinds:
-            has_not = f"the workload {self._workload.name} has no operation {f!r}"
-            raise AttributeError(f"{has_not}, only {', '.join(self._workload.kinds)}")
-        return lambda key, value=None, node="": self.ask(f.replace("_", "-"), key, value, node=node)
+        """Provides a method for each operation of the workload, as in `cluster.read("x", node="n2")`."""
+        operation = f.replace("_", "-")
+        if f.startswith("_") or operation not in self._workload.kinds:
+            raise AttributeError(
+                f"the workload {self._workload.name} has no operation {f!r}, only {', '.join(self._workload.kinds)}"
+            )
+        return lambda key, value=None, node="": self.invoke(operation, key, value, node=node)
 
     @property
     def model(self) -> Model:
-        """The model of the workload, for `assert_linearizable(history, cluster.model)`."""
+        """Returns the workload's model, for `assert_linearizable(history, cluster.model)`."""
         return self._workload.judge()
 
     def node(self, name: str) -> NodeControl:
         """Returns a node that the test can kill, start, and hold at a crash point."""
-        return NodeControl(self._observed[require_known_name("node", name, self.nodes)], self._await_recovery)
+        return NodeControl(self._observed_nodes[require_known_name("node", name, self.nodes)], self._await_recovery)
 
-    def ask(self, f: str, key: str, value: Any = None, *, node: str = "", seconds: float = 2.0) -> Any:
-        """Asks an operation as a client that stands beside `node`, and returns the answer.
+    # --- Operations ---
+
+    def invoke(self, f: str, key: str, value: Any = None, *, node: str = "", seconds: float = 2.0) -> Any:
+        """Runs an operation through a client of `node`, with a timeout of `seconds`, and returns its result.
 
         Raises:
-            NotDone: it certainly did not happen.
-            Unknown: it may have happened, or may still.
-            ClusterError: a node has ended by itself.
+            NotDone: The operation certainly did not take effect.
+            Unknown: The operation may have taken effect, or may still take effect later.
+            ClusterError: A node has exited unexpectedly.
         """
-        beside = (
-            require_known_name("node", node, self.nodes) if node else self.nodes[next(self._numbers) % len(self.nodes)]
-        )
-        clients = self._workers[beside]
-        if self._trouble:  # nobody takes answers in any more
-            raise ClusterError(self._trouble)
-        worker, value = clients.get(), self._as_given(value)
+        if node:
+            client_node = require_known_name("node", node, self.nodes)
+        else:
+            client_node = self.nodes[next(self._sequence_numbers) % len(self.nodes)]
+        # After a failure, the polling thread has ended, so the operation would never complete.
+        self._raise_if_cluster_failed()
+        value = self._restore_original_value(value)
+        worker = self._idle_workers[client_node].get()
         try:
             op = worker.begin_operation(Op(self._workload.name, f, key, value))
-            self._used.append((key, value))
-            about = {"f": f, "key": key, "process": op.process}
-            self._record.add(**about, type="invoke", value=value)
-            future = self._asked[worker.op_id] = Future()
-            patience = round(seconds * NANOSECONDS)
-            if self._trouble:  # since a moment ago
-                raise ClusterError(self._trouble)
-            self._cluster.submit(build_request(worker, node, patience, patience))
-            done, error = classify_completion(op, future.result())
-            done = msgspec.structs.replace(done, value=self._as_given(done.value))
-            self._record.add(**about, type=done.type, value=done.value, **({"error": error[0]} if error else {}))
-            worker.end_operation(done)
+            self._used_keys_and_values.append((key, value))
+            common_fields = {"f": f, "key": key, "process": op.process}
+            self._recorder.add(**common_fields, type="invoke", value=value)
+            result, error = classify_completion(op, self._submit_and_wait(worker, node, round(seconds * SECOND)))
+            result = msgspec.structs.replace(result, value=self._restore_original_value(result.value))
+            error_fields = {"error": error[0]} if error else {}
+            self._recorder.add(**common_fields, type=result.type, value=result.value, **error_fields)
+            worker.end_operation(result)
         finally:
-            clients.put(worker)
-        if done.type == "ok":
-            return done.value
+            self._idle_workers[client_node].put(worker)
+        if result.type == "ok":
+            return result.value
         message = escape_for_terminal(f"{f} of {key}: {error[0]}: {error[1]}")
-        if done.type == "fail":
+        if result.type == "fail":
             raise NotDone(message)
         raise Unknown(message)
 
-    def _as_given(self, value: Any) -> Any:
-        """The value that was first asked with in these words: adapters get "5" for 5, and 5 may be an answer for "5"."""
-        if isinstance(value, list | tuple):  # lists in it are steps of a transaction
-            return [
-                [*each[:2], self._as_given(each[2])] if isinstance(each, list | tuple) else self._as_given(each)
-                for each in value
-            ]
-        return value if value is None or isinstance(value, dict) else self._given.setdefault(str(value), value)
+    # Earlier releases called this method `ask`.
+    ask = invoke
+
+    def _submit_and_wait(self, worker: Worker, preferred_node: str, timeout_ns: int) -> Completion:
+        future: Future[Completion] = Future()
+        self._pending_operations[worker.op_id] = future
+        # The polling thread may have failed just before the future was registered. It would then never resolve it.
+        self._raise_if_cluster_failed()
+        self._cluster.submit(build_request(worker, preferred_node, timeout_ns, timeout_ns))
+        return future.result()
+
+    def _restore_original_value(self, value: Any) -> Any:
+        """Returns the first value that the test has used with the same text.
+
+        Adapters receive the text "5" for the number 5, and the text "5" may come back as the number 5. Without this
+        mapping, the checker would see a read of a value that was never written.
+        """
+        if isinstance(value, list | tuple):
+            return [self._restore_original_element(element) for element in value]
+        if value is None or isinstance(value, dict):
+            return value
+        return self._original_values_by_text.setdefault(str(value), value)
+
+    def _restore_original_element(self, element: Any) -> Any:
+        if isinstance(element, list | tuple):
+            # A nested list is a step of a transaction, of the form [function, key, value].
+            return [*element[:2], self._restore_original_value(element[2])]
+        return self._restore_original_value(element)
+
+    # --- Faults ---
 
     @contextmanager
     def fault(self, name: str) -> Iterator[None]:
-        """A fault of `splitbrain list faults` while this lasts: `with cluster.fault("isolate-leader"):`.
+        """Keeps a fault from `splitbrain list faults` active during a block: `with cluster.fault("isolate-leader"):`.
 
-        It begins once the fault has taken effect, and ends once all has recovered. Before the fault is ended, what the test has used is read at
-        every node: a wrong answer mostly comes from a node that the test itself would no longer have asked.
+        The block starts once the fault has taken effect, and ends once the cluster has recovered. Before the heal, all
+        keys that the test has used are read at every node, because a wrong response usually comes from a node that the
+        test itself would no longer contact.
         """
-        family, _, card = qualify_fault_name(name).partition(":")
-        require_known_name("fault", family, (*FAULT_TYPES, *FAULT_NAMES_BY_KIND))
-        deck = FAULT_TYPES[family].schedule_policy if family in FAULT_TYPES else None
-        if deck is None:
-            families = " or ".join(FAULT_NAMES_BY_KIND.get(name, ()))
-            raise UsageError(f"several fault families have the kind {name!r}: choose {families}")
-        number = next(self._numbers)
-        order = tuple(Random(number).sample(self.nodes, len(self.nodes)))
-        if refusal := self._cluster.check_fault_support(family):
-            raise ClusterError(f"{family} faults do not work here: {refusal.reason}")
-        fault = deck.build_fault(family, number, card or deck.variants[0], order, Random(number), 0, OPEN_END)
+        fault = self._build_fault(name)
         self._cluster.inject(fault)
         self._active_faults.add(fault.id)
         try:
-            self._await(fault.id, "bitten")
+            self._await_fault_phase(fault.id, FaultPhase.TOOK_EFFECT, f"{fault.id} did not take effect")
             yield
-            self._look_around()
+            self._read_used_keys_at_all_nodes()
         finally:
             self._cluster.heal(fault.id)
             self._active_faults.discard(fault.id)
-            self._await(fault.id, "heal-shown")
-        self.record_crash_points()  # the fault may have replaced the traps, or cut the power
+            self._await_fault_phase(fault.id, FaultPhase.HEAL_CONFIRMED, f"the cluster did not recover from {fault.id}")
+        # The fault may have replaced the nodes' crash traps or cut their power, which ends the recording.
+        self.record_crash_points()
+
+    def _build_fault(self, name: str) -> Fault:
+        """Returns a fault without a planned end. Raises `UsageError`, or `ClusterError` if the fault is unsupported."""
+        fault_type, _, variant = qualify_fault_name(name).partition(":")
+        require_known_name("fault", fault_type, (*FAULT_TYPES, *FAULT_NAMES_BY_KIND))
+        policy = FAULT_TYPES[fault_type].schedule_policy if fault_type in FAULT_TYPES else None
+        if policy is None:
+            qualified_names = " or ".join(FAULT_NAMES_BY_KIND.get(name, ()))
+            raise UsageError(f"several fault types have the kind {name!r}: choose {qualified_names}")
+        number = next(self._sequence_numbers)
+        order = tuple(Random(number).sample(self.nodes, len(self.nodes)))
+        if unsupported := self._cluster.check_fault_support(fault_type):
+            raise ClusterError(f"{fault_type} faults do not work here: {unsupported.reason}")
+        variant = variant or policy.variants[0]
+        return policy.build_fault(fault_type, number, variant, order, Random(number), 0, OPEN_END_NS)
+
+    def _await_fault_phase(self, fault_id: str, phase: FaultPhase, failure_message: str) -> None:
+        """Waits until the fault reaches the phase. Raises `ClusterError` if it fails or times out first."""
+        final_phases = FAULT_FAILURE_PHASES | {phase}
+        with self._state_changed:
+            phases = self._phases_by_fault.setdefault(fault_id, set())
+            self._state_changed.wait_for(
+                lambda: bool(self._error_message or final_phases & phases), FAULT_PHASE_TIMEOUT_SECONDS
+            )
+        if phase not in phases:
+            self._raise_if_cluster_failed()
+            raise ClusterError(f"{failure_message} (phases seen: {', '.join(sorted(phases)) or 'none'})")
+
+    def _read_used_keys_at_all_nodes(self) -> None:
+        reads = [op for op in self._workload.final_ops(self._used_keys_and_values) if is_read(op.f, op.value)]
+
+        def read_keys_until_first_error(node: str) -> None:
+            with suppress(NotDone, Unknown):
+                for op in reads:
+                    self.invoke(op.f, op.key, op.value, node=node, seconds=READ_DURING_FAULT_TIMEOUT_SECONDS)
+
+        with ThreadPoolExecutor(len(self.nodes)) as executor:
+            list(executor.map(read_keys_until_first_error, self.nodes))
 
     def record_crash_points(self) -> None:
         """Records the nodes' crash points and syncs from now on, if the cluster observes their disks."""
         if self._cluster.context.optional_disks is not None:
-            for node in self._observed.values():
+            for node in self._observed_nodes.values():
                 node.start_recording()
 
-    def _raise_if_broken(self) -> None:
-        __tracebackhide__ = True
-        if self._trouble:
-            raise ClusterError(self._trouble)
+    # --- Waiting for the cluster ---
+
+    def await_leader(self, seconds: float) -> None:
+        """Waits for the first election, so that faults can target the leader. Raises `ClusterError` on a timeout."""
+        with self._state_changed:
+            self._state_changed.wait_for(lambda: bool(self._error_message or self._has_elected_leader), seconds)
+        if not self._has_elected_leader:
+            self._raise_if_cluster_failed()
+            raise ClusterError(f"no leader was elected within {seconds:g} s of the start")
 
     def _await_recovery(self, node: str) -> None:
-        """Waits until a client of a node that was just started gets a response, unless the test may prevent that.
+        """Waits until a read succeeds at a node that was just started, unless a fault or a hold may prevent that.
 
-        It reads a key that no test writes, so the history cannot become invalid through this read.
+        The read uses a key that no test writes, so it cannot make the history invalid.
         """
         __tracebackhide__ = True
-        if self._active_faults or not all(observed.is_undisturbed for observed in self._observed.values()):
+        if self._active_faults or not all(observed.is_undisturbed for observed in self._observed_nodes.values()):
             return
         workload = self._workload
         final_ops = workload.final_ops([(workload.key or RECOVERY_PROBE_KEY, workload.value(1))])
         probe = next((op for op in final_ops if is_read(op.f, op.value)), None)
-        seconds = RECOVERY_SECONDS * max(1.0, self._cluster.adapter.capabilities.time_scale)
-        deadline = time.monotonic() + seconds
-        while probe is not None:
+        if probe is None:
+            return
+        timeout_seconds = RECOVERY_TIMEOUT_SECONDS * max(1.0, self._cluster.adapter.capabilities.time_scale)
+        deadline = time.monotonic() + timeout_seconds
+        while True:
             try:
-                self.ask(probe.f, probe.key, probe.value, node=node)
+                self.invoke(probe.f, probe.key, probe.value, node=node)
             except (NotDone, Unknown) as error:
                 if time.monotonic() > deadline:
-                    message = f"no read succeeded within {seconds:g} s after {node} had started: {error}"
+                    message = f"no read succeeded within {timeout_seconds:g} s after {node} had started: {error}"
                     raise ClusterError(message) from None
-                time.sleep(RETRY_SECONDS)
+                time.sleep(RETRY_INTERVAL_SECONDS)
             else:
                 return
 
-    def _look_around(self) -> None:
-        """Reads what was used at every node, as far as these answer."""
-        reads = [op for op in self._workload.final_ops(self._used) if is_read(op.f, op.value)]
-
-        def read_all(node: str) -> None:
-            with suppress(NotDone, Unknown):  # one that does not answer a read is asked no other
-                for op in reads:
-                    self.ask(op.f, op.key, op.value, node=node, seconds=LOOK_AROUND_SECONDS)
-
-        with ThreadPoolExecutor(len(self.nodes)) as readers:
-            list(readers.map(read_all, self.nodes))
-
-    def await_leader(self, seconds: float) -> None:
-        """Until a node leads: what hits the leader would hit nobody before. Raises `ClusterError` if none does."""
-        with self._told:
-            self._told.wait_for(lambda: bool(self._trouble or self._led), seconds)
-        if not self._led:
-            raise ClusterError(self._trouble or f"no leader was elected within {seconds:g} s of the start")
+    def _raise_if_cluster_failed(self) -> None:
+        __tracebackhide__ = True
+        if self._error_message:
+            raise ClusterError(self._error_message)
 
     def close(self) -> None:
         self._closing.set()
-        self._thread.join()
+        self._poll_thread.join()
         self._cluster.close()
 
-    def _await(self, fault: str, phase: str) -> None:
-        """Until a fault has come so far. Raises `ClusterError` if it does not."""
-        ends = {phase, "failed", "refused", "not-reached", "not-bitten", "heal-failed"}
-        with self._told:
-            self._told.wait_for(lambda: bool(self._trouble or ends & self._phases.get(fault, set())), FAULT_SECONDS)
-            seen = self._phases.get(fault, set())
-        if phase not in seen:
-            what = f"{fault} did not take effect" if phase == "bitten" else f"the cluster did not recover from {fault}"
-            raise ClusterError(self._trouble or f"{what} (phases seen: {', '.join(sorted(seen)) or 'none'})")
+    # --- The polling thread ---
 
-    def _drive(self) -> None:
-        """Takes in what happens."""
+    def _poll_until_closed(self) -> None:
         try:
             while not self._closing.is_set():
-                for report in self._cluster.poll(self._cluster.now() + LOOK):
-                    if isinstance(report, Completion):
-                        self._asked.pop(report.op).set_result(report)
-                    elif isinstance(report, FaultProgress):
-                        with self._told:
-                            self._phases.setdefault(report.fault, set()).add(report.phase)
-                            self._told.notify_all()
-                    elif report.kind == "leader-elected":
-                        with self._told:
-                            self._led = True
-                            self._told.notify_all()
-                    elif report.kind == "process-exited":
-                        last = quote_output(report.fields) or "it wrote nothing"
-                        raise ClusterError(f"{report.node} ended by itself; {last}")
-        except Exception as error:  # noqa: BLE001 - handed on to whoever waits for an answer
+                for report in self._cluster.poll(self._cluster.now() + POLL_INTERVAL_NS):
+                    self._handle_cluster_report(report)
+        except Exception as error:  # noqa: BLE001 - Every thread that waits for the cluster raises the error.
             if isinstance(error, ClusterError):
-                error.args = (escape_for_terminal(str(error)),)  # pytest prints it, and it may quote a node
-            self._trouble = str(error)
-            for future in self._asked.values():
+                _escape_error_message(error)
+            self._error_message = str(error)
+            for future in self._pending_operations.values():
                 future.set_exception(error)
-            with self._told:
-                self._told.notify_all()
+            with self._state_changed:
+                self._state_changed.notify_all()
+
+    def _handle_cluster_report(self, report: ClusterReport) -> None:
+        if isinstance(report, Completion):
+            self._pending_operations.pop(report.op).set_result(report)
+        elif isinstance(report, FaultProgress):
+            with self._state_changed:
+                self._phases_by_fault.setdefault(report.fault, set()).add(report.phase)
+                self._state_changed.notify_all()
+        elif report.kind == "leader-elected":
+            with self._state_changed:
+                self._has_elected_leader = True
+                self._state_changed.notify_all()
+        elif report.kind == "process-exited":
+            output = quote_output(report.fields) or "it wrote nothing"
+            raise ClusterError(f"{report.node} exited unexpectedly; {output}")
 
 
-class ClusterRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """What a test asks for with `@pytest.mark.splitbrain(...)`."""
+def _escape_error_message(error: ClusterError) -> None:
+    """Escapes control characters in the error's message, which may quote a node's output and which pytest prints."""
+    error.args = (escape_for_terminal(str(error)),)
+
+
+class ClusterMarkArguments(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Holds the arguments of `@pytest.mark.splitbrain(...)`, which docs/pytest.md describes."""
 
     system: str = "splitbrain"
     build: str = "current"
     cluster: str = "local"
     nodes: int = 3
-    workload: str = "register"  # a name, FILE.py, or FILE.py:NAME
-    settings: dict[str, str | bool | int | float] = {}  # as `--set`
-    crash_points: bool = False  # whether the nodes' file system calls are intercepted
+    workload: str = "register"
+    settings: dict[str, str | bool | int | float] = {}
+    crash_points: bool = False
 
 
-def _load_workload(text: str) -> str:
-    """Returns the name of the workload, after loading its file if it has one. Raises `UsageError`."""
-    file, separator, name = text.partition(".py:")
+def _load_workload(name_or_file: str) -> str:
+    """Returns the workload's name for NAME, FILE.py or FILE.py:NAME, after loading the file. Raises `UsageError`."""
+    file, separator, name = name_or_file.partition(".py:")
     if separator:
         return require_known_name("workload", name, with_workloads(Plan(), [f"{file}.py"]).workloads)
-    names = with_workloads(Plan(), [text]).workloads
+    names = with_workloads(Plan(), [name_or_file]).workloads
     if len(names) > 1:
-        raise UsageError(
-            f"{text} has the workloads {join_with_and(names)}: choose one, as in {Path(text).name}:{names[0]}"
-        )
+        example = f"{Path(name_or_file).name}:{names[0]}"
+        raise UsageError(f"{name_or_file} has the workloads {join_with_and(names)}: choose one, as in {example}")
     return require_known_name("workload", names[0], WORKLOADS)
 
 
 def _format_setting(name: str, value: object) -> str:
-    """Returns the setting as `--set` takes it."""
+    """Returns the setting in the form NAME=VALUE that `--set` takes."""
     if isinstance(value, bool):
         return f"{name}={str(value).lower()}"
     return f"{name}={value}"
 
 
+def _discard_message(_message: str) -> None:
+    """Ignores a progress message, because a test shows no progress."""
+
+
 @contextmanager
-def open_test_cluster(wanted: dict[str, Any], folder: Path, record: Recorder) -> Iterator[ClusterUnderTest]:
-    """A cluster that is there for one test, and gone without a trace at its end."""
+def open_test_cluster(mark_arguments: dict[str, Any], folder: Path, recorder: Recorder) -> Iterator[ClusterUnderTest]:
+    """Starts the cluster that a test's mark describes, and removes the cluster at the end of the block."""
     try:
-        asked = msgspec.convert(wanted, ClusterRequest)
+        mark = msgspec.convert(mark_arguments, ClusterMarkArguments)
     except msgspec.ValidationError as error:
-        raise UsageError(f"{error}; it takes {', '.join(ClusterRequest.__struct_fields__)}") from error
-    require_known_name("cluster", asked.cluster, CLUSTER_OPENERS)
-    validate_node_count(asked.nodes, "nodes")
-    workload = _load_workload(asked.workload)
-    options = tuple(_format_setting(name, value) for name, value in asked.settings.items())
-    facts = {"cluster": asked.cluster, "seed": 1, "node_count": asked.nodes, "limits": {}}
-    said: list[str] = []
+        raise UsageError(f"{error}; it takes {', '.join(ClusterMarkArguments.__struct_fields__)}") from error
+    require_known_name("cluster", mark.cluster, CLUSTER_OPENERS)
+    validate_node_count(mark.nodes, "nodes")
+    workload = _load_workload(mark.workload)
+    options = tuple(_format_setting(name, value) for name, value in mark.settings.items())
+    run_settings = {"cluster": mark.cluster, "seed": 1, "node_count": mark.nodes, "limits": {}}
     try:
-        adapter = prepare_adapter(asked.system, asked.build, facts, said.append, options)
-        opened = CLUSTER_OPENERS[asked.cluster](
-            node_ids=Plan(nodes=asked.nodes).node_ids,
+        adapter = prepare_adapter(mark.system, mark.build, run_settings, _discard_message, options)
+        real_cluster = CLUSTER_OPENERS[mark.cluster](
+            node_ids=Plan(nodes=mark.nodes).node_ids,
             adapter=adapter.with_settings(workloads=[workload]),
             folder=folder,
-            workers=CLIENTS * asked.nodes,
-            say=said.append,
-            families=(CRASH.name,) if asked.crash_points else (),
+            workers=CLIENTS_PER_NODE * mark.nodes,
+            say=_discard_message,
+            families=(CRASH.name,) if mark.crash_points else (),
         )
     except ClusterError as error:
-        error.args = (escape_for_terminal(str(error)),)  # pytest prints it, and it may quote a node
+        _escape_error_message(error)
         raise
-    with closing(ClusterUnderTest(opened, workload, record)) as cluster:
+    with closing(ClusterUnderTest(real_cluster, workload, recorder)) as cluster:
         if adapter.capabilities.has_leader:
             cluster.await_leader(FIRST_LEADER_TIMEOUT_SECONDS * max(1.0, adapter.capabilities.time_scale))
-        if asked.crash_points:
-            if refusal := opened.check_fault_support(CRASH.name):
-                raise ClusterError(f"crash points do not work here: {refusal.reason}")
+        if mark.crash_points:
+            if unsupported := real_cluster.check_fault_support(CRASH.name):
+                raise ClusterError(f"crash points do not work here: {unsupported.reason}")
             cluster.record_crash_points()
         yield cluster

@@ -1,1 +1,1 @@
-"""Real clusters (local processes, Docker, external) and the nemesis that injects their faults."""
+"""Runs real clusters (local processes, Docker containers, external nodes) and injects their faults."""

@@ -1,4 +1,4 @@
-"""Runs every step of a clean-up, even if some fail: the end of a cluster, the heal of a fault."""
+"""Runs all steps of a clean-up, such as the shutdown of a cluster, even if some of the steps fail."""
 
 from __future__ import annotations
 
@@ -7,17 +7,17 @@ from collections.abc import Callable, Iterable
 from splitbrain.harness.cluster import ClusterError
 
 CleanupStep = tuple[str, Callable[[], object]]
-"""What to call it in a message, and how it is done."""
+"""A step consists of its description for error messages, and the function that performs the step."""
 
 
 def run_cleanup_steps(steps: Iterable[CleanupStep]) -> None:
-    """Does every step. Raises `ClusterError` after the last one if any of them failed, with the words of all that did."""
-    failed: list[tuple[str, Exception]] = []
-    for name, step in steps:
+    """Runs every step. If any steps failed, raises one `ClusterError` with all their messages at the end."""
+    failures: list[tuple[str, Exception]] = []
+    for description, perform in steps:
         try:
-            step()
-        except Exception as error:  # noqa: BLE001 - told at the end: what comes next must not depend on it
-            failed.append((name, error))
-    if failed:
-        told = "; ".join(f"{name}: {str(error) or type(error).__name__}" for name, error in failed)
-        raise ClusterError(told) from ExceptionGroup("steps that failed", [error for _, error in failed])
+            perform()
+        except Exception as error:  # noqa: BLE001 - The error is raised after the remaining steps have run.
+            failures.append((description, error))
+    if failures:
+        message = "; ".join(f"{description}: {str(error) or type(error).__name__}" for description, error in failures)
+        raise ClusterError(message) from ExceptionGroup("steps that failed", [error for _, error in failures])

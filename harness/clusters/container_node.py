@@ -1,16 +1,15 @@
-"""Nodes as containers: made, started, killed and started again, with what they print kept in files all the while.
+"""Runs a node in a Docker container: creates, starts, signals and removes it, and copies its output to files.
 
-A container keeps its address and its data through a restart. What it prints is read through streams attached before each
-start, so that nothing is missed or seen twice. Not here: which node is up (`harness/nodes/cluster_node.py`), and what is made of what they write.
+A container keeps its address and its data across restarts. The harness attaches to the container's streams before each
+start, so no output is lost or read twice. `ClusterNode` in `harness/nodes/` tracks whether the node is up.
 """
 
 from __future__ import annotations
 
 import os
 import signal
-import struct
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextlib import suppress
 from http import HTTPStatus
 from pathlib import Path
@@ -20,6 +19,8 @@ from docker.errors import APIError
 from requests.exceptions import RequestException
 
 from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.clusters.container_process import ContainerProcess
+from splitbrain.harness.clusters.container_streams import STREAM_STDOUT, attach_to_container, read_stream_frames
 from splitbrain.harness.clusters.process_node import terminate_last_line
 from splitbrain.harness.containers.docker_engine import (
     NAME_PREFIX,
@@ -36,302 +37,268 @@ from splitbrain.harness.nodes.node_output import STDERR
 from splitbrain.harness.process import tree
 from splitbrain.harness.util.errors import HostError
 
-STREAM_STDOUT = 1
-NOT_LOADED = 127  # the exit status of a shell without the program, and of a program without a library
-MAY_LACK = "the image {} lacks what is named above: add its Debian package to `packages` of the adapter, or name another image\n"
-OUT_OF_MEMORY = b"the kernel killed it for lack of memory\n"
+# A shell exits with this status if a command is missing, and the dynamic loader does so if a library is missing.
+EXIT_STATUS_NOT_FOUND = 127
+MISSING_PACKAGE_HINT = (
+    "the image {} lacks what is named above: add its Debian package to `packages` of the adapter,"
+    " or name another image\n"
+)
+OUT_OF_MEMORY_MESSAGE = "the kernel killed it for lack of memory\n"
 
-OF_ROOT = ["CHOWN", "DAC_OVERRIDE", "FOWNER", "KILL", "SETGID", "SETUID"]
-"""The rights by which a store's start script reads what others own, and goes on as another user: many refuse to run as root."""
+ROOT_CAPABILITIES = ["CHOWN", "DAC_OVERRIDE", "FOWNER", "KILL", "SETGID", "SETUID"]
+"""Many stores refuse to run as root. Their start scripts need these capabilities to fix ownership and switch users."""
 
-Move = Callable[[str, int], None]
-"""Told (address, process) whenever an address has another process behind it; 0: none."""
+PidChangeCallback = Callable[[str, int], None]
+"""The callback receives (address, pid) whenever a container starts, and (address, 0) when the container exits."""
 
 
 class ContainerSpec(msgspec.Struct, frozen=True):
-    """All that a node's container is made from."""
+    """Holds everything that is needed to create a node's container."""
 
     run_id: str
     image: Image
     network: DockerNetwork
     program: NodeProgram
-    disk_socket_folder: Path | None = None  # what it finds as `INSIDE` of `harness/disk/daemon_client.py`
+    # If the node's syncs are intercepted, this host folder is mounted at `CONTAINER_LAUNCHER_FOLDER`.
+    disk_socket_folder: Path | None = None
 
 
-class ContainerMachine:
-    """One node's container. See `Machine`; methods block for as long as the engine takes."""
+class ContainerNodeRuntime:
+    """Implements `NodeRuntime` with a Docker container. Its methods block until Docker responds."""
 
     def __init__(
-        self, engine: Engine, spec: ContainerSpec, broken: Callable[[BaseException], None], moved: Move
+        self,
+        engine: Engine,
+        spec: ContainerSpec,
+        on_error: Callable[[BaseException], None],
+        on_pid_change: PidChangeCallback,
     ) -> None:
-        """`broken` hears if what it prints cannot be kept."""
+        """Prepares the node without creating a container. `on_error` is called if the output cannot be saved."""
         self.spec = spec
-        self.node, self.address = spec.program.name, spec.program.address
-        self.pid = 0  # on the engine's machine; 0: none yet
-        self._process: ContainerProcess | None = None  # None: not running, or out of this machine's sight
-        self._engine, self._broken, self._moved = engine, broken, moved
-        self._read = threading.Event()  # all that its last process printed is
-        self._read.set()
-        self._code: int | None = None
-        self._id = ""
+        self.node = spec.program.name
+        self.address = spec.program.address
+        # This is the pid on Docker's host, or 0 before the first start.
+        self.pid = 0
+        self._engine = engine
+        self._on_error = on_error
+        self._on_pid_change = on_pid_change
+        # The handle is None if the container has not started, or if its process is not visible from this host.
+        self._process: ContainerProcess | None = None
+        self._output_drained = threading.Event()
+        self._output_drained.set()
+        self._exit_status: int | None = None
+        self._container_id: str | None = None
 
-    def set_program(self, program: NodeProgram) -> None:
-        """Another container takes its place, with the same data. Raises `ClusterError`."""
-        if program == self.spec.program:
-            return
-        self.remove_container()
-        self.spec = msgspec.structs.replace(self.spec, program=program, image=program.image or self.spec.image)
-
-    def create_container(self) -> None:
-        """Raises `APIError`."""
-        self._id = _made(self._engine, self.spec)
+    @property
+    def is_created(self) -> bool:
+        return self._container_id is not None
 
     @property
     def is_pid_visible(self) -> bool:
         return self._process is not None
 
+    def set_program(self, program: NodeProgram) -> None:
+        """Removes the container if the program changes. The next start creates a new one with the same data."""
+        if program == self.spec.program:
+            return
+        self.remove_container()
+        self.spec = msgspec.structs.replace(self.spec, program=program, image=program.image or self.spec.image)
+
+    def create_container(self) -> str:
+        """Creates the container without starting it, and returns its id. Raises `APIError`."""
+        self._container_id = _create_node_container(self._engine, self.spec)
+        return self._container_id
+
     def start(self) -> None:
-        """Raises `APIError` or `ClusterError`."""
-        if not self._id:
-            self.create_container()
-        self._let_go()
+        """Starts the container, and creates it first if necessary. Raises `APIError` or `ClusterError`."""
+        container_id = self._container_id or self.create_container()
+        self._close_process_handle()
         terminate_last_line(self.spec.program.folder / self.spec.program.output)
-        self._code, self._read = None, threading.Event()
-        printed = attach_to_container(self._engine, self._id)
-        threading.Thread(target=self._keep, args=(printed, self._read), name=f"log-{self.node}", daemon=True).start()
+        self._exit_status = None
+        self._output_drained = threading.Event()
+        output_fd = attach_to_container(self._engine, container_id)
+        threading.Thread(
+            target=self._copy_output_to_files,
+            args=(container_id, output_fd, self._output_drained),
+            name=f"log-{self.node}",
+            daemon=True,
+        ).start()
         try:
-            self._engine.api.start(self._id)
+            self._engine.api.start(container_id)
         except APIError as error:
-            raise ClusterError(
-                f"{self.node} could not be started: {_refusal(format_engine_error(error), self.spec)}"
-            ) from error
-        self.pid = int(self._engine.api.inspect_container(self._id)["State"]["Pid"])
+            reason = _explain_start_error(format_engine_error(error), self.spec)
+            raise ClusterError(f"{self.node} could not be started: {reason}") from error
+        self.pid = int(self._engine.api.inspect_container(container_id)["State"]["Pid"])
         if self.pid:
             with suppress(HostError):
-                self._process = ContainerProcess(self.pid, self._id)
-            self._moved(self.address, self.pid)
+                self._process = ContainerProcess(self.pid, container_id)
+            self._on_pid_change(self.address, self.pid)
 
-    def _let_go(self) -> None:
+    def _close_process_handle(self) -> None:
         if self._process:
             self._process.close()
         self._process = None
 
-    def _keep(self, printed: int, read: threading.Event) -> None:
-        """Writes what it prints to its files: a stream that nobody reads would stop it in the end."""
-        folder = self.spec.program.folder
+    def _copy_output_to_files(self, container_id: str, output_fd: int, drained: threading.Event) -> None:
+        """Copies the container's output until it exits. If nothing read the stream, the node would block eventually."""
+        program = self.spec.program
         try:
-            with (folder / self.spec.program.output).open("ab", 0) as output, (folder / STDERR).open("ab", 0) as errors:
-                for kind, content in read_stream_frames(printed):
-                    (output if kind == STREAM_STDOUT else errors).write(content)
-            self._note_end()
-            read.set()
+            with (
+                (program.folder / program.output).open("ab", 0) as stdout,
+                (program.folder / STDERR).open("ab", 0) as stderr,
+            ):
+                for stream, payload in read_stream_frames(output_fd):
+                    file = stdout if stream == STREAM_STDOUT else stderr
+                    file.write(payload)
+            self._record_exit(container_id)
+            drained.set()
         except OSError as error:
-            self._broken(ClusterError(f"what the nodes print cannot be kept: {error}"))
-        except BaseException as error:  # noqa: BLE001 - handed on to the run loop, which raises it
-            self._broken(error)
+            self._on_error(ClusterError(f"the output of the nodes cannot be saved: {error}"))
+        except BaseException as error:  # noqa: BLE001 - The main loop raises the error.
+            self._on_error(error)
 
-    def _note_end(self) -> None:
-        """Its streams have ended: it was killed, or it died."""
+    def _record_exit(self, container_id: str) -> None:
+        """Records the exit status after the container's streams have closed, and logs known causes of the exit."""
         try:
-            state = self._engine.api.inspect_container(self._id)["State"]
+            state = self._engine.api.inspect_container(container_id)["State"]
         except RequestException:
-            return  # it is being removed
+            # The container cannot be inspected because it is being removed.
+            return
         if not state.get("Running"):
-            self._code = _status(int(state.get("ExitCode") or 0))
-            self._moved(self.address, 0)
+            self._exit_status = _convert_exit_code(int(state.get("ExitCode") or 0))
+            self._on_pid_change(self.address, 0)
         if state.get("OOMKilled"):
-            self._add_words(OUT_OF_MEMORY)
-        if self._code == NOT_LOADED and not self.spec.image.folders:
-            self._add_words(MAY_LACK.format(self.spec.image.name).encode())
+            self._append_to_stderr(OUT_OF_MEMORY_MESSAGE)
+        if self._exit_status == EXIT_STATUS_NOT_FOUND and not self.spec.image.folders:
+            self._append_to_stderr(MISSING_PACKAGE_HINT.format(self.spec.image.name))
 
-    def _add_words(self, words: bytes) -> None:
-        """Adds to what the node wrote to its standard error."""
-        with (self.spec.program.folder / STDERR).open("ab") as errors:
-            errors.write(words)
+    def _append_to_stderr(self, message: str) -> None:
+        with (self.spec.program.folder / STDERR).open("ab") as stderr:
+            stderr.write(message.encode())
 
     def send_signal(self, number: signal.Signals) -> None:
-        """Raises `APIError`."""
-        if not self._id or self._code is not None:
+        """Signals the node directly if possible, or else through Docker. Raises `APIError`."""
+        if self._container_id is None or self._exit_status is not None:
             return
         if self._process:
             try:
                 self._process.send_signal(number)
+                # The other processes of a container die with its main process, but do not stop or continue with it.
                 if number in {signal.SIGSTOP, signal.SIGCONT}:
-                    tree.signal_tree(self.pid, number)  # all that it has started, which dies with it by itself
+                    tree.signal_tree(self.pid, number)
             except (HostError, PermissionError):
-                self._let_go()  # this user may not: the engine can
+                # This user may not signal the process, so Docker sends this signal and all later ones.
+                self._close_process_handle()
             else:
                 return
+        self._send_signal_through_docker(self._container_id, number)
+
+    def _send_signal_through_docker(self, container_id: str, number: signal.Signals) -> None:
         api = self._engine.api
-        by_engine = {signal.SIGSTOP: api.pause, signal.SIGCONT: api.unpause}.get(number)
+        uses_kill = number not in {signal.SIGSTOP, signal.SIGCONT}
         try:
-            if by_engine is None:
-                api.kill(self._id, number.name)
-            elif number is signal.SIGSTOP or self.is_stopped():
-                by_engine(self._id)
+            if uses_kill:
+                api.kill(container_id, number.name)
+            elif number is signal.SIGSTOP:
+                api.pause(container_id)
+            elif self.is_stopped():
+                api.unpause(container_id)
         except APIError as error:
-            # The container may have just exited. Docker and Podman word that differently for a kill, but both answer
-            # 409. For a pause they use the same words, but Podman answers 500.
-            kill_conflict = by_engine is None and error.status_code == HTTPStatus.CONFLICT
-            if not kill_conflict and "is not running" not in str(error):
+            # The container may have just exited. For a kill, Docker and Podman then use different messages, but both
+            # respond with 409. For a pause they use the same message, but Podman responds with 500.
+            is_kill_conflict = uses_kill and error.status_code == HTTPStatus.CONFLICT
+            if not is_kill_conflict and "is not running" not in str(error):
                 raise
 
     def is_stopped(self) -> bool:
-        """By the kernel's word, or the engine's where this machine cannot see the process. Raises `APIError`."""
+        """Reads the state from the kernel, or from Docker if the process is not visible. Raises `APIError`."""
         if self._process:
             return tree.is_tree_stopped(self.pid)
-        return bool(self._engine.api.inspect_container(self._id)["State"]["Paused"])
+        return bool(self._engine.api.inspect_container(self._container_id)["State"]["Paused"])
 
     def process_ids(self) -> set[int]:
-        if not self._process or self._code is not None:
+        if not self._process or self._exit_status is not None:
             return set()
-        return tree.descendant_pids(self.pid) or {self.pid}  # an image without Python has no first process of ours
+        # In an image without Python, Splitbrain's init cannot run, so the container's main process is the store itself.
+        return tree.descendant_pids(self.pid) or {self.pid}
 
     def exit_status(self) -> int | None:
-        return self._code
+        return self._exit_status
 
     def await_exit(self, seconds: float) -> int | None:
-        """All that it printed is read before it may print again."""
-        return self._code if self._read.wait(seconds) else None
+        """Waits until the container has exited and all its output is saved, so that a restart cannot mix outputs."""
+        return self._exit_status if self._output_drained.wait(seconds) else None
 
     def remove_container(self) -> None:
-        """Kills and removes it. May be called twice, and before it was made."""
-        if self._id:
-            try:
-                remove_container(self._engine, self._id)
-            except RequestException as error:
-                raise ClusterError(
-                    f"{self.node}'s container could not be removed: {format_engine_error(error)}"
-                ) from error
-            finally:
-                self._let_go()
-            self._id = ""
-
-    @property
-    def is_created(self) -> bool:
-        """Whether the engine has it."""
-        return bool(self._id)
+        """Kills and removes the container if it exists. Raises `ClusterError`."""
+        if self._container_id is None:
+            return
+        try:
+            remove_container(self._engine, self._container_id)
+        except RequestException as error:
+            raise ClusterError(f"{self.node}'s container could not be removed: {format_engine_error(error)}") from error
+        finally:
+            self._close_process_handle()
+        self._container_id = None
 
 
-def _made(engine: Engine, spec: ContainerSpec) -> str:
-    """Makes a container, and returns its id. Raises `APIError`."""
-    program = spec.program
-    data = str((program.folder / "data").absolute())
-    # Under the paths that they have here, so that a command line means the same here and there.
+def _create_node_container(engine: Engine, spec: ContainerSpec) -> str:
+    """Creates the container of a node, and returns its id. Raises `APIError`."""
+    program, api = spec.program, engine.api
+    data_folder = str((program.folder / "data").absolute())
+    # Host folders are mounted under their own paths, so a command line means the same inside and outside the container.
     binds = {folder: {"bind": folder, "mode": "ro"} for folder in spec.image.folders}
-    reports = (
-        {str(spec.disk_socket_folder): {"bind": CONTAINER_LAUNCHER_FOLDER, "mode": "rw,z"}}
-        if spec.disk_socket_folder
-        else {}
+    if spec.disk_socket_folder:
+        binds[str(spec.disk_socket_folder)] = {"bind": CONTAINER_LAUNCHER_FOLDER, "mode": "rw,z"}
+    binds[data_folder] = {"bind": data_folder, "mode": "rw,z"}
+    host_config = api.create_host_config(
+        network_mode=spec.network.name,
+        binds=binds,
+        # Docker mounts a tmpfs with noexec by default, but Java stores unpack JNI libraries there and load them.
+        tmpfs=dict.fromkeys(("/tmp", "/run", "/var/tmp"), "exec"),  # noqa: S108
+        # The harness saves the container's output itself, so Docker does not need to keep a copy.
+        log_config={"type": "none"},
+        cap_drop=["ALL"],
+        cap_add=ROOT_CAPABILITIES if os.getuid() == 0 else [],
+        read_only=True,
+        # SELinux would deny the container access to the mounted folders of the host.
+        security_opt=["label=disable"] if spec.image.folders else [],
+        # If Docker used `userns-remap`, the container's user would not be the owner of the data folder.
+        userns_mode="host",
     )
-    api = engine.api
-    made = api.create_container(
+    endpoints = {spec.network.name: api.create_endpoint_config(ipv4_address=program.address)}
+    container = api.create_container(
         image=spec.image.id,
         entrypoint=list(program.command[:1]),
         command=list(program.command[1:]),
         environment=dict(program.environment),
-        working_dir=data,
+        working_dir=data_folder,
         name=f"{NAME_PREFIX}{spec.run_id}-{program.name}",
         hostname=program.name,
-        user=f"{os.getuid()}:{os.getgid()}",  # what a node writes belongs to whoever runs the harness
+        # The files that the node writes must belong to the user who runs the harness.
+        user=f"{os.getuid()}:{os.getgid()}",
         labels=labels_for_run(spec.run_id),
-        host_config=api.create_host_config(
-            network_mode=spec.network.name,
-            binds={**binds, **reports, data: {"bind": data, "mode": "rw,z"}},
-            # The container's own. Libraries are unpacked there (JNI), which the engine would not let run.
-            tmpfs=dict.fromkeys(("/tmp", "/run", "/var/tmp"), "exec"),  # noqa: S108
-            log_config={"type": "none"},  # the streams are read here; the engine need not keep them too
-            cap_drop=["ALL"],
-            cap_add=OF_ROOT if os.getuid() == 0 else [],
-            read_only=True,
-            security_opt=["label=disable"] if binds else [],  # SELinux would hide this machine's files
-            userns_mode="host",  # an engine with `userns-remap` would take the data away from the user of above
-        ),
-        networking_config=api.create_networking_config(
-            {spec.network.name: api.create_endpoint_config(ipv4_address=program.address)}
-        ),
+        host_config=host_config,
+        networking_config=api.create_networking_config(endpoints),
     )
-    return str(made["Id"])
+    return str(container["Id"])
 
 
-def _refusal(words: str, spec: ContainerSpec) -> str:
-    """What an engine says that started nothing; most often the program is missing."""
-    program, image = spec.program.command[0], spec.image
-    if "not found" not in words and "no such file" not in words:
-        return words
+def _explain_start_error(docker_message: str, spec: ContainerSpec) -> str:
+    """Returns advice if a container failed to start because its program is missing, or else Docker's message."""
+    executable, image = spec.program.command[0], spec.image
+    if "not found" not in docker_message and "no such file" not in docker_message:
+        return docker_message
     if image.folders:
-        return f"there is no program {program} on this machine, or none that a container can see"
+        return f"there is no program {executable} on this machine, or none that a container can see"
     return (
-        f"the image {image.name} has no program {program}: name another image in the adapter, add its Debian package to"
-        " `packages`, or leave out `image`, `dockerfile` and `packages` to run what this machine has"
+        f"the image {image.name} has no program {executable}: name another image in the adapter, add its Debian"
+        " package to `packages`, or leave out `image`, `dockerfile` and `packages` to run what this machine has"
     )
 
 
-def _status(code: int) -> int:
-    """An exit status as processes have it: engines add 128 to the number of a signal."""
-    return 128 - code if 128 < code <= 128 + signal.NSIG else code
-
-
-def attach_to_container(engine: Engine, container: str, *, stdin: bool = False) -> int:
-    """A file descriptor from which what a container prints can be read, and with `stdin` it can be written to."""
-    parameters = {"stdin": int(stdin), "stdout": 1, "stderr": 1, "stream": 1, "logs": 0}
-    attached = engine.api.attach_socket(container, params=parameters)
-    file = os.dup(attached.fileno())
-    os.set_blocking(file, True)
-    # The SDK hands out a file over the socket of a connection of its own; closing the file alone keeps the socket.
-    below = getattr(attached, "_sock", None)
-    attached.close()
-    if below is not None:
-        below.close()
-    return file
-
-
-def read_stream_frames(file: int) -> Iterator[tuple[int, bytes]]:
-    """What an attached container prints until it ends: the engine's frames (one byte of kind, three of nothing, four of length)."""
-    with suppress(OSError), open(file, "rb") as stream:
-        while len(head := stream.read(8)) == 8:
-            kind, length = struct.unpack(">BxxxL", head)
-            yield kind, stream.read(length)
-
-
-class ContainerProcess:
-    """The process of a running container, as this machine sees it.
-
-    It is held by a pidfd, which can never refer to another process. Its control group proves that it is the container's: an
-    engine in another namespace of processes counts them differently than this machine.
-    """
-
-    def __init__(self, pid: int, container: str) -> None:
-        """Takes hold of the process. Raises `HostError` if it is gone, out of sight, or not proved to be the container's."""
-        try:
-            self._handle = os.pidfd_open(pid)
-        except (OSError, AttributeError) as error:  # a Python that was built on an old system does not have it
-            raise HostError(f"process {pid} cannot be reached from here: {error}") from error
-        self.pid = pid
-        if not _belongs(pid, container):
-            self.close()
-            raise HostError(f"process {pid} of this machine is not known to be that of container {container[:12]}")
-
-    def send_signal(self, number: signal.Signals) -> None:
-        """Sends a signal. Raises `HostError` if the kernel refuses; a process that has ended is no error."""
-        try:
-            signal.pidfd_send_signal(self._handle, number)
-        except ProcessLookupError:
-            return
-        except OSError as error:
-            raise HostError(f"{number.name} to process {self.pid}: {error.strerror}") from error
-
-    def close(self) -> None:
-        """Lets go of the process. May be called twice."""
-        if self._handle >= 0:
-            os.close(self._handle)
-            self._handle = -1
-
-
-def _belongs(pid: int, container: str) -> bool:
-    """Whether a process is in a container: Docker and Podman name its control group after the container's id."""
-    try:
-        groups = Path(f"/proc/{pid}/cgroup").read_text(encoding="utf-8", errors="replace")
-    except OSError:
-        return False
-    return bool(container) and container in groups
+def _convert_exit_code(docker_exit_code: int) -> int:
+    """Converts Docker's code for death by signal N, which is 128 + N, into -N as `subprocess` reports it."""
+    if 128 < docker_exit_code <= 128 + signal.NSIG:
+        return 128 - docker_exit_code
+    return docker_exit_code

@@ -1,6 +1,6 @@
-"""A cluster to play with: nodes as processes of this machine, without faults, until it is closed.
+"""Runs the dev cluster of `splitbrain node`: local node processes without faults, for trying out the built-in store.
 
-Its addresses are written to a file, so that `splitbrain kv` finds it.
+The cluster writes its addresses to an access file, where `splitbrain kv` finds them.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ import msgspec
 
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.clusters.dev_cluster_tls import create_certificate_authority, issue_node_certificate
-from splitbrain.harness.clusters.process_node import ChildProcessStarter, LocalMachine
+from splitbrain.harness.clusters.process_node import ChildProcessStarter, ProcessNodeRuntime
 from splitbrain.harness.clusters.reap_orphans import reap_all_orphans
 from splitbrain.harness.net.interface import is_port_open
 from splitbrain.harness.nodes.cluster_node import EVENTS_FILE, ClusterNode, NodeProgram
@@ -25,16 +25,21 @@ from splitbrain.harness.process.orphans import ProcessLedger, RecordedProcess, c
 from splitbrain.harness.util.signals import defer_interrupts
 
 HOST = "127.0.0.1"
-READY_SECONDS = 20.0
-STOP_SECONDS = 2.0
-FOUNDED_MARKER_FILE = "founded"  # the file that says that all nodes of the cluster have begun
+START_TIMEOUT_SECONDS = 20.0
+START_POLL_SECONDS = 0.02
+CONNECT_TIMEOUT_SECONDS = 0.2
+STOP_GRACE_SECONDS = 2.0
+MAX_PORTS_TO_TRY = 1000
+# This file is created in the cluster's folder once all of the initial nodes have started.
+FOUNDED_MARKER_FILE = "founded"
 
 
 class PortReservation:
-    """A port of this machine that only a process which we tell may listen on, through all its restarts.
+    """Reserves a local port for one node, across all restarts of that node.
 
-    The socket is bound and never listens: others cannot take the port, neither on purpose nor as the near end of a
-    connection (which could even connect to itself), but whoever sets SO_REUSEADDR, as nodes do, may listen on it.
+    The reserving socket is bound but never listens. So the kernel does not give the port to another program, not even
+    as the source port of a connection, which could then connect to itself. The node can still listen on the port,
+    because it sets SO_REUSEADDR.
     """
 
     def __init__(self) -> None:
@@ -48,7 +53,7 @@ class PortReservation:
 
 
 class DevClusterAccess(msgspec.Struct, frozen=True):
-    """How to talk to a cluster: node id -> URL, the token to bring, and the file of who signed the nodes' certificates."""
+    """Holds what a client needs to connect: each node's URL, and with TLS the token and the CA certificate's path."""
 
     urls: dict[str, str] = {}
     token: str = ""
@@ -56,188 +61,207 @@ class DevClusterAccess(msgspec.Struct, frozen=True):
 
 
 class DevNodeConfig(msgspec.Struct, frozen=True):
-    """What a node is told of the cluster that it starts in."""
+    """Holds the settings from which the command line of one node is built.
+
+    Attributes:
+        client_address: The HOST:PORT on which the node listens for clients.
+        peer_address: The HOST:PORT on which the node listens for the other nodes.
+        peer_addresses: The peer addresses of the other nodes.
+        urls: The client URLs of all nodes.
+        founders: The initial members. This is empty for a node that waits to be added to an existing cluster.
+        secret_files: The paths of the certificate, key, authority and token. This is empty without TLS.
+    """
 
     node: str
     data_folder: Path
-    client_address: str  # HOST:PORT, where it listens for clients
-    peer_address: str  # and for the other nodes
-    peer_addresses: dict[str, str]  # where those listen
-    urls: dict[str, str]  # of all nodes, for clients
-    founders: tuple[str, ...]  # () for a node that waits until the cluster takes it in
-    secret_files: dict[str, Path]  # the files of its certificate, key, authority and token; {} without TLS
+    client_address: str
+    peer_address: str
+    peer_addresses: dict[str, str]
+    urls: dict[str, str]
+    founders: tuple[str, ...]
+    secret_files: dict[str, Path]
 
 
-class _Announced(msgspec.Struct, frozen=True):
-    """What the address file holds. The cluster dies with its owner, who may have had no time to remove the file."""
+class _AccessFile(msgspec.Struct, frozen=True):
+    """Holds the access data and its owner. If the owner is killed, the cluster dies but the stale file remains."""
 
     access: DevClusterAccess
     owner: RecordedProcess
 
 
 def access_file_path() -> Path:
-    """Where stands how to talk to the running playground."""
     return cache_folder() / "playground.json"
 
 
 def read_dev_cluster_access() -> DevClusterAccess:
-    """How to talk to the running playground; without an address if none runs."""
+    """Returns the access data of the running dev cluster. The result has no URLs if no dev cluster is running."""
     try:
-        told = msgspec.json.decode(access_file_path().read_bytes(), type=_Announced)
+        content = msgspec.json.decode(access_file_path().read_bytes(), type=_AccessFile)
     except (FileNotFoundError, msgspec.DecodeError):
         return DevClusterAccess()
-    return told.access if process_start_ticks(told.owner.pid) == told.owner.start_ticks else DevClusterAccess()
+    is_owner_alive = process_start_ticks(content.owner.pid) == content.owner.start_ticks
+    return content.access if is_owner_alive else DevClusterAccess()
 
 
 def write_access_file(access: DevClusterAccess) -> None:
-    """Tells `known_access` of a cluster that runs for as long as this process."""
-    file = access_file_path()
-    file.parent.mkdir(parents=True, exist_ok=True)
-    file.touch(0o600)  # it holds the token
+    """Publishes the access data of a dev cluster, which stays valid for as long as this process lives."""
+    path = access_file_path()
+    path.parent.mkdir(parents=True, exist_ok=True)
+    # The access file contains the token, so only its owner may read it.
+    path.touch(0o600)
     owner = RecordedProcess(os.getpid(), process_start_ticks(os.getpid()), "playground")
-    file.write_bytes(msgspec.json.encode(_Announced(access, owner)))
+    path.write_bytes(msgspec.json.encode(_AccessFile(access, owner)))
 
 
-def _ids(nodes: int) -> list[str]:
-    return [f"n{number + 1}" for number in range(nodes)]
+def _remove_access_file(access: DevClusterAccess) -> None:
+    """Removes the access file, unless another dev cluster has overwritten it."""
+    if read_dev_cluster_access() == access:
+        access_file_path().unlink(missing_ok=True)
 
 
-def find_joining_nodes(folder: Path, nodes: int) -> list[str]:
-    """Those of so many nodes that have no data, while the cluster whose data is in the folder was begun before.
+def _make_node_ids(node_count: int) -> list[str]:
+    return [f"n{number}" for number in range(1, node_count + 1)]
 
-    They wait until that cluster takes them in: as founders they could elect a leader among themselves, and begin another one.
+
+def find_joining_nodes(folder: Path, node_count: int) -> list[str]:
+    """Returns the nodes that have no data although the folder holds the data of an existing cluster.
+
+    Such nodes must wait until the existing cluster adds them. If they started as founders, they could elect a leader
+    among themselves and form a second cluster.
     """
     if not (folder / FOUNDED_MARKER_FILE).exists():
         return []
-    new = [node for node in _ids(nodes) if not any((folder / node / "data").glob("*"))]
-    return new if len(new) < nodes else []  # nothing is left of the old one
+    empty_nodes = [node for node in _make_node_ids(node_count) if not any((folder / node / "data").glob("*"))]
+    if len(empty_nodes) == node_count:
+        # No node has data of the earlier cluster, so all nodes found a new cluster together.
+        return []
+    return empty_nodes
 
 
 @contextlib.contextmanager
 def run_dev_cluster(
-    nodes: int,
-    command: Callable[[DevNodeConfig], Sequence[str]],
+    node_count: int,
+    build_command: Callable[[DevNodeConfig], Sequence[str]],
     environment: Mapping[str, str],
     folder: Path,
     first_port: int,
     *,
     secure: bool = False,
 ) -> Iterator[tuple[DevClusterAccess, list[ClusterNode]]]:
-    """Runs a cluster whose data is kept below `folder`; gives how to talk to it, and its nodes. `secure`: with TLS and a token.
+    """Runs a cluster with its data in `folder`, and yields its access data and nodes. `secure` enables TLS and a token.
 
     Raises:
-        ClusterError: it does not start.
-        UsageError: certificates cannot be made here.
+        ClusterError: The cluster does not start.
+        UsageError: The certificates cannot be created.
     """
     reap_all_orphans()
-    ids = _ids(nodes)
-    ports = dict(zip(ids, _free_ports(nodes, first_port), strict=True))
-    peers = {node: PortReservation() for node in ids}
+    node_ids = _make_node_ids(node_count)
+    client_ports = dict(zip(node_ids, _find_free_ports(node_count, first_port), strict=True))
+    reservations = {node: PortReservation() for node in node_ids}
     scheme = "https" if secure else "http"
-    urls = {node: f"{scheme}://{HOST}:{ports[node]}" for node in ids}
-    access = _secured(folder / "secrets", ids, urls) if secure else DevClusterAccess(urls)
-    seats = _seats(folder, urls, {node: peers[node].port for node in ids}, secure=secure)
+    urls = {node: f"{scheme}://{HOST}:{client_ports[node]}" for node in node_ids}
+    access = _create_credentials(folder / "secrets", urls) if secure else DevClusterAccess(urls)
+    peer_ports = {node: reservation.port for node, reservation in reservations.items()}
+    configs = _build_node_configs(folder, urls, peer_ports, secure=secure)
     ledger = ProcessLedger(f"playground-{os.getpid()}")
-    children = ChildProcessStarter()
-    with contextlib.closing(children), contextlib.ExitStack() as stack:
+    starter = ChildProcessStarter()
+    with contextlib.closing(starter), contextlib.ExitStack() as stack:
         stack.callback(ledger.delete_file)
-        for reservation in peers.values():
+        for reservation in reservations.values():
             stack.callback(reservation.close)
-        processes = []
-        for seat in seats:
-            home = folder / seat.node
-            program = NodeProgram(
-                seat.node, HOST, tuple(command(seat)), {**os.environ, **environment}, home, EVENTS_FILE
-            )
-            processes.append(ClusterNode(seat.node, HOST, home, LocalMachine(program, children, ledger)))
-        stack.callback(_stop, processes)
-        for each in processes:
-            each.start()
-        for each in processes:
-            _await(each, ports[each.name])
+        nodes = []
+        for config in configs:
+            node_folder = folder / config.node
+            command = tuple(build_command(config))
+            program = NodeProgram(config.node, HOST, command, {**os.environ, **environment}, node_folder, EVENTS_FILE)
+            nodes.append(ClusterNode(config.node, HOST, node_folder, ProcessNodeRuntime(program, starter, ledger)))
+        stack.callback(_stop_nodes, nodes)
+        for node in nodes:
+            node.start()
+        for node in nodes:
+            _await_client_port(node, client_ports[node.name])
         (folder / FOUNDED_MARKER_FILE).touch()
         write_access_file(access)
-        stack.callback(_forget, access)
-        yield access, processes
+        stack.callback(_remove_access_file, access)
+        yield access, nodes
 
 
-def _seats(folder: Path, urls: dict[str, str], peer_ports: dict[str, int], *, secure: bool) -> list[DevNodeConfig]:
-    """What each node is told."""
-    ids = tuple(urls)
-    joining = find_joining_nodes(folder, len(ids))
-    peers = {node: f"{HOST}:{port}" for node, port in peer_ports.items()}
+def _build_node_configs(
+    folder: Path, urls: dict[str, str], peer_ports: dict[str, int], *, secure: bool
+) -> list[DevNodeConfig]:
+    node_ids = tuple(urls)
+    joining_nodes = find_joining_nodes(folder, len(node_ids))
+    peer_addresses = {node: f"{HOST}:{port}" for node, port in peer_ports.items()}
     return [
         DevNodeConfig(
             node=node,
             data_folder=folder / node / "data",
             client_address=urls[node].partition("//")[2],
-            peer_address=peers[node],
-            peer_addresses={other: address for other, address in peers.items() if other != node},
+            peer_address=peer_addresses[node],
+            peer_addresses={other: address for other, address in peer_addresses.items() if other != node},
             urls=urls,
-            founders=() if node in joining else ids,
-            secret_files=_secrets(folder / "secrets", node) if secure else {},
+            founders=() if node in joining_nodes else node_ids,
+            secret_files=_secret_file_paths(folder / "secrets", node) if secure else {},
         )
-        for node in ids
+        for node in node_ids
     ]
 
 
-def _secured(folder: Path, ids: list[str], urls: dict[str, str]) -> DevClusterAccess:
-    """Makes certificates and a token, new ones each time."""
-    folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-    authority = create_certificate_authority(folder)
-    for node in ids:
-        issue_node_certificate(folder, node)
+def _create_credentials(secrets_folder: Path, urls: dict[str, str]) -> DevClusterAccess:
+    """Creates new certificates and a new token, and returns the access data that refers to them."""
+    secrets_folder.mkdir(parents=True, exist_ok=True, mode=0o700)
+    authority = create_certificate_authority(secrets_folder)
+    for node in urls:
+        issue_node_certificate(secrets_folder, node)
     token = secrets.token_urlsafe(32)
-    file = folder / "token"
-    file.touch(0o600)
-    file.write_text(token, encoding="ascii")
+    token_file = secrets_folder / "token"
+    token_file.touch(0o600)
+    token_file.write_text(token, encoding="ascii")
     return DevClusterAccess(urls, token, str(authority))
 
 
-def _secrets(folder: Path, node: str) -> dict[str, Path]:
-    """The files that a node of a secure cluster needs."""
-    names = {"certificate": f"{node}.pem", "key": f"{node}.key", "authority": "authority.pem", "token": "token"}
-    return {what: folder / name for what, name in names.items()}
+def _secret_file_paths(secrets_folder: Path, node: str) -> dict[str, Path]:
+    return {
+        "certificate": secrets_folder / f"{node}.pem",
+        "key": secrets_folder / f"{node}.key",
+        "authority": secrets_folder / "authority.pem",
+        "token": secrets_folder / "token",
+    }
 
 
-def _free_ports(count: int, first: int) -> list[int]:
-    """The first free ports from `first` on: one that is in use is passed over."""
-    found: list[int] = []
-    for port in range(first, min(first + 1000, 65536)):
+def _find_free_ports(count: int, first_port: int) -> list[int]:
+    """Returns the lowest `count` free ports, starting at `first_port`. Raises `ClusterError` if there are too few."""
+    free_ports: list[int] = []
+    for port in range(first_port, min(first_port + MAX_PORTS_TO_TRY, 65536)):
         with socket.socket() as probe:
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             try:
                 probe.bind((HOST, port))
             except OSError:
                 continue
-        found.append(port)
-        if len(found) == count:
-            return found
-    raise ClusterError(f"there are no {count} free ports from {first} on; choose another place with --port")
+        free_ports.append(port)
+        if len(free_ports) == count:
+            return free_ports
+    raise ClusterError(f"fewer than {count} ports are free from {first_port} upwards; choose others with --port")
 
 
-def _await(process: ClusterNode, port: int) -> None:
-    """Waits until a node's client port can be connected to."""
-    end = time.monotonic() + READY_SECONDS
-    while time.monotonic() < end and process.runtime.exit_status() is None:
-        if is_port_open(f"{HOST}:{port}", 0.2):
+def _await_client_port(node: ClusterNode, port: int) -> None:
+    """Waits until the node accepts connections on its client port. Raises `ClusterError` otherwise."""
+    deadline = time.monotonic() + START_TIMEOUT_SECONDS
+    while time.monotonic() < deadline and node.runtime.exit_status() is None:
+        if is_port_open(f"{HOST}:{port}", CONNECT_TIMEOUT_SECONDS):
             return
-        time.sleep(0.02)
-    what = f"was not ready in {READY_SECONDS:g} s" if process.runtime.exit_status() is None else "did not start"
-    said = process.output.last_lines()[1][-1:] or ["it wrote nothing"]
-    raise ClusterError(f"{process.name} {what}: {said[0]}")
+        time.sleep(START_POLL_SECONDS)
+    is_still_running = node.runtime.exit_status() is None
+    problem = f"was not ready in {START_TIMEOUT_SECONDS:g} s" if is_still_running else "did not start"
+    _, lines = node.output.last_lines()
+    raise ClusterError(f"{node.name} {problem}: {lines[-1] if lines else 'it wrote nothing'}")
 
 
-def _stop(processes: list[ClusterNode]) -> None:
+def _stop_nodes(nodes: list[ClusterNode]) -> None:
     with defer_interrupts():
-        for each in processes:
-            each.terminate()
-        for each in processes:
-            if each.await_exit(STOP_SECONDS) is None:
-                each.kill()
-
-
-def _forget(access: DevClusterAccess) -> None:
-    """Removes the address file, unless another playground has written it since."""
-    if read_dev_cluster_access() == access:
-        access_file_path().unlink(missing_ok=True)
+        for node in nodes:
+            node.terminate()
+        for node in nodes:
+            if node.await_exit(STOP_GRACE_SECONDS) is None:
+                node.kill()

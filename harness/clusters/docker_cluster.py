@@ -1,8 +1,7 @@
-"""A cluster of containers on a network of their own.
+"""Runs a cluster as Docker containers on a dedicated bridge network.
 
-Every node has a fixed address there, every group of clients (those with the same home node) one of its own on the host's
-side of the bridge, and so does the harness: whatever is cut is cut between addresses. Not here: what a container is
-(`container_node.py`), where images come from (`harness/containers/`).
+Every node has a fixed address on that network. The client process of each node, and the harness itself, have addresses
+on the host's side of the bridge. So every partition can be expressed as a set of blocked address pairs.
 """
 
 from __future__ import annotations
@@ -19,11 +18,12 @@ from requests.exceptions import RequestException
 from splitbrain.harness.adapters.catalog import PreparedAdapter
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.clusters.cleanup_steps import CleanupStep
-from splitbrain.harness.clusters.container_node import ContainerMachine, ContainerSpec
+from splitbrain.harness.clusters.cluster_backend import ClusterBackend
+from splitbrain.harness.clusters.container_node import ContainerNodeRuntime, ContainerSpec
 from splitbrain.harness.clusters.docker_sidecar import SidecarNetwork
 from splitbrain.harness.clusters.first_start_crash import FirstStart
 from splitbrain.harness.clusters.process_node import ChildProcessStarter
-from splitbrain.harness.clusters.real_cluster import ClusterBackend, RealCluster
+from splitbrain.harness.clusters.real_cluster import RealCluster
 from splitbrain.harness.clusters.reap_orphans import reap_all_orphans, reap_docker_orphans
 from splitbrain.harness.clusters.report_queue import ReportQueue
 from splitbrain.harness.containers.docker_engine import (
@@ -50,149 +50,165 @@ from splitbrain.harness.util.errors import HostError
 from splitbrain.harness.util.signals import defer_interrupts
 from splitbrain.harness.util.threads import map_in_threads
 
-ASK_SECONDS = 20.0
-FIRST_PROCESS = Path(init.__file__).read_text(encoding="utf-8")
-OTHER_USER = Path(setuid.__file__).read_text(encoding="utf-8")
-FROM_ADDRESS = "splitbrain.harness.net.proxy.bind_source"
+PYTHON_PROBE_TIMEOUT_SECONDS = 20.0
+# A store's image does not contain the harness, so these two launchers are passed to `python -c` as source code.
+INIT_SOURCE = Path(init.__file__).read_text(encoding="utf-8")
+SETUID_SOURCE = Path(setuid.__file__).read_text(encoding="utf-8")
+BIND_SOURCE_MODULE = "splitbrain.harness.net.proxy.bind_source"
 
 
 class DockerBackend(ClusterBackend):
-    """See `Backend`. The processes of clients are this machine's, which has addresses on the run's bridge."""
+    """Runs nodes as containers, and client processes on the host with addresses on the run's bridge."""
 
     network: BridgeNetwork | SidecarNetwork | None = None
     disks: DiskDaemonClient | None = None
-    python = ""  # that of the image, which holds together what a node starts
+    # This interpreter runs Splitbrain's init process inside the containers. It is None if the image has no Python.
+    container_python: str | None = None
 
     def __init__(
-        self, engine: Engine, image: Image, folder: Path, reports: ReportQueue, say: Callable[[str], None]
+        self, engine: Engine, image: Image, run_folder: Path, reports: ReportQueue, print_message: Callable[[str], None]
     ) -> None:
-        """Nothing is made yet; `make` does."""
-        super().__init__(folder)
-        self.engine, self.image = engine, image
-        self._say, self._reports = say, reports
-        self.containers: list[ContainerMachine] = []
-        self.starter = self._children = ChildProcessStarter()
+        super().__init__(run_folder)
+        self.engine = engine
+        self.image = image
+        self.containers: list[ContainerNodeRuntime] = []
+        self.starter = self._child_starter = ChildProcessStarter()
+        self._print_message = print_message
+        self._reports = reports
         self._ledger = ProcessLedger(self.run_id, uses_containers=True)
-        self._network_made = False
-        self._keeper = ""  # the container that keeps the bridge; Docker needs none
+        self._docker_network_exists = False
+        # Podman's bridge exists only while a container is attached, so an idle container keeps the bridge alive.
+        self._placeholder_id: str | None = None
 
-    def set_up_infrastructure(self, nodes: int) -> None:
-        """Makes the network, and takes control of it where that is allowed. Raises `ClusterError`."""
-        with defer_interrupts():  # what the engine was asked for is known here before anybody may want it removed
+    def set_up_infrastructure(self, node_count: int) -> None:
+        """Creates the Docker network, and takes control of its bridge if permitted. Raises `ClusterError`."""
+        # Ctrl-C must wait until each new resource is recorded here. Otherwise the clean-up would miss that resource.
+        with defer_interrupts():
             self.bridge = create_network(self.engine, self.run_id)
-            self._network_made = True
+            self._docker_network_exists = True
             if not is_bridge_on_host(self.bridge):
-                self._keeper = start_bridge_placeholder(self.engine, self._tools(), self.run_id, self.bridge)
+                tools_image = self._ensure_tools_image()
+                self._placeholder_id = start_bridge_placeholder(self.engine, tools_image, self.run_id, self.bridge)
             if not is_bridge_on_host(self.bridge):
                 raise ClusterError(
                     "the Docker engine's networks are not on this machine: it serves another machine or a virtual one,"
                     " runs without root, or is a Podman older than 4.2. Use a local Linux engine that runs as root, or"
                     " --cluster local"
                 )
-            self._take_control([self.address_of_host(FIRST_CLIENT_OCTET + number) for number in range(nodes)])
+            client_addresses = [self.address_of_host(FIRST_CLIENT_OCTET + index) for index in range(node_count)]
+            self._take_control_of_bridge(client_addresses)
 
-    def _take_control(self, addresses: list[str]) -> None:
-        """By the first way that works."""
+    def _take_control_of_bridge(self, client_addresses: list[str]) -> None:
+        """Controls the bridge from this process or else through a sidecar, and records why if both ways fail."""
         try:
-            self.network = BridgeNetwork(f"{NAME_PREFIX}{self.run_id}", self.bridge.interface, addresses)
-        except HostError as here:
+            self.network = BridgeNetwork(f"{NAME_PREFIX}{self.run_id}", self.bridge.interface, client_addresses)
+        except HostError as direct_error:
             try:
                 self.network = SidecarNetwork(
                     self.engine,
-                    self._tools(),
+                    self._ensure_tools_image(),
                     self.run_id,
                     self.bridge.interface,
-                    addresses,
+                    client_addresses,
                     self._reports.report_error,
                 )
-            except HostError as by_helper:
-                self.no_network_reason = f"by this process: {here}; by a helper container: {by_helper}"
+            except HostError as sidecar_error:
+                self.no_network_reason = f"by this process: {direct_error}; by a helper container: {sidecar_error}"
 
-    def _tools(self) -> str:
-        """An image with what containers of our own need, which those of a store may lack: a shell, and Python with msgspec."""
-        return ensure_node_image(PROJECT_ROOT, self._say, self.engine)
+    def _ensure_tools_image(self) -> str:
+        """Returns an image with a shell, Python and msgspec for helper containers. A store's image may lack these."""
+        return ensure_node_image(PROJECT_ROOT, self._print_message, self.engine)
 
-    def address_of_host(self, last: int) -> str:
-        return self.bridge.address(last)
+    def address_of_host(self, last_octet: int) -> str:
+        return self.bridge.address(last_octet)
 
     def wrap_program(self, program: NodeProgram) -> NodeProgram:
-        if (program.image or self.image).folders:  # with this machine's programs goes what they find here
+        if (program.image or self.image).folders:
+            # The container runs programs from mounted host folders, and these programs expect the host's environment.
             program = msgspec.structs.replace(program, environment={**os.environ, **program.environment})
-        command = program.command
-        if self.run_as and not os.getuid():
-            if not self.python:
+        command, python = program.command, self.container_python
+        if self.run_as and os.getuid() == 0:
+            if not python:
                 raise ClusterError(f"the image {self.image.name} has no python3, which `run_as` of the adapter needs")
-            command = (self.python, "-I", "-S", "-c", OTHER_USER, self.run_as, *command)
-        command = wrap_in_container_launcher(command) if self.disks else command
-        if self.python:
-            command = (self.python, "-I", "-S", "-c", FIRST_PROCESS, *command)
+            command = (python, "-I", "-S", "-c", SETUID_SOURCE, self.run_as, *command)
+        if self.disks:
+            command = wrap_in_container_launcher(command)
+        if python:
+            command = (python, "-I", "-S", "-c", INIT_SOURCE, *command)
         return msgspec.structs.replace(program, command=command)
 
-    def create_machine(self, program: NodeProgram) -> NodeRuntime:
-        syncs = self.disks.create_launcher_folder(program.name, program.folder / "data") if self.disks else None
-        spec = ContainerSpec(self.run_id, program.image or self.image, self.bridge, program, syncs)
-        container = ContainerMachine(self.engine, spec, self._reports.report_error, self._moved)
+    def create_runtime(self, program: NodeProgram) -> NodeRuntime:
+        socket_folder = self.disks.create_launcher_folder(program.name, program.folder / "data") if self.disks else None
+        spec = ContainerSpec(self.run_id, program.image or self.image, self.bridge, program, socket_folder)
+        container = ContainerNodeRuntime(self.engine, spec, self._reports.report_error, self._update_probe_address)
         self.containers.append(container)
         return container
 
-    def _moved(self, address: str, pid: int) -> None:
-        """Probes need a socket where the address is now; a process that is gone again is told by its streams."""
+    def _update_probe_address(self, address: str, pid: int) -> None:
+        """Tells the network which process has the address now, because probes need a socket in that process's netns."""
         if self.network is None:
             return
+        if not pid:
+            self.network.unregister_address(address)
+            return
         try:
-            if pid:
-                self.network.register_address(address, pid)
-                return
+            self.network.register_address(address, pid)
         except HostError:
-            pass
-        self.network.unregister_address(address)
+            # The process has already exited again. The end of the container's streams reports that exit.
+            self.network.unregister_address(address)
 
-    def start_client_process(self, address: str, words: Sequence[str], streams: tuple[int, int, int]) -> ProcessHandle:
-        *options, module = words
-        if self.network:  # else this machine has none of these addresses
-            options += [FROM_ADDRESS, address, self.bridge.subnet]
-        return super().start_client_process(address, (*options, module), streams)
+    def start_client_process(
+        self, address: str, python_arguments: Sequence[str], streams: tuple[int, int, int]
+    ) -> ProcessHandle:
+        *arguments, client_module = python_arguments
+        # Without control of the bridge, the host does not have the client addresses, so clients cannot bind to them.
+        if self.network:
+            arguments += [BIND_SOURCE_MODULE, address, self.bridge.subnet]
+        return super().start_client_process(address, (*arguments, client_module), streams)
 
     def teardown_steps(self) -> Iterator[CleanupStep]:
-        yield "removing the containers", partial(map_in_threads, ContainerMachine.remove_container, self.containers)
-        if self._keeper:
-            yield "removing the keeper of the bridge", partial(remove_container, self.engine, self._keeper)
-        if self._network_made:
-            yield "removing the run's network", self._remove_network
+        yield "removing the containers", partial(map_in_threads, ContainerNodeRuntime.remove_container, self.containers)
+        if self._placeholder_id:
+            yield "removing the placeholder container", partial(remove_container, self.engine, self._placeholder_id)
+        if self._docker_network_exists:
+            yield "removing the run's network", self._remove_docker_network
         if self.network:
-            yield "releasing the network", self._close_control
-        yield "ending the starter", self._children.close
+            yield "releasing the bridge", self._release_bridge
+        yield "stopping the process starter", self._child_starter.close
         if self.disks:
-            yield "releasing the disks", self.disks.close
-        yield "removing the list of the run's processes", self._forget
+            yield "stopping the disk daemon", self.disks.close
+        yield "removing the list of the run's processes", self._delete_ledger_if_clean
         yield "closing the connection to the engine", self.engine.close
 
-    def _remove_network(self) -> None:
+    def _remove_docker_network(self) -> None:
         try:
             remove_network(self.engine, self.bridge.id)
         except RequestException as error:
             raise ClusterError(format_engine_error(error)) from error
-        self._network_made = False
+        self._docker_network_exists = False
 
-    def _close_control(self) -> None:
+    def _release_bridge(self) -> None:
         assert self.network is not None
         self.network.close()
         self.network = None
 
-    def _forget(self) -> None:
-        """Unless something is left: then a later start must look for it."""
-        if not (self._network_made or self.network or any(each.is_created for each in self.containers)):
+    def _delete_ledger_if_clean(self) -> None:
+        """Deletes the run's ledger unless a resource is left. The ledger makes a later run remove the leftovers."""
+        has_containers = any(container.is_created for container in self.containers)
+        if not (self._docker_network_exists or self.network or has_containers):
             self._ledger.delete_file()
 
 
-def _python_in(engine: Engine, image: Image) -> str:
-    """The Python in containers of an image; "" if it has none. This machine's own programs include one."""
+def _find_python_in_image(engine: Engine, image: Image) -> str | None:
+    """Returns the command that starts Python in containers of the image, or None if the image has no usable Python."""
     if image.folders:
+        # The mounted host folders include the host's Python.
         return sys.executable
+    arguments = ["-c", "import ctypes; print('python3')"]
     try:
-        return run_in_image(engine, image.id, ["-c", "import ctypes; print('python3')"], ASK_SECONDS, "python3").strip()
+        return run_in_image(engine, image.id, arguments, PYTHON_PROBE_TIMEOUT_SECONDS, "python3").strip() or None
     except RequestException:
-        return ""
+        return None
 
 
 def open_docker_cluster(
@@ -205,23 +221,23 @@ def open_docker_cluster(
     families: Collection[str] = (),
     first_start: FirstStart | None = None,
 ) -> RealCluster:
-    """Brings up a cluster whose nodes all listen; `families`: the faults for which it has to be ready.
+    """Starts a cluster of containers that is prepared for the fault types in `families`, and waits until it serves.
 
-    Raises `ClusterError`, with everything removed again, where there is no engine, it refuses, or a node does not start.
+    Cleans up and raises `ClusterError` if Docker is unavailable or refuses, or if a node does not start.
     """
     engine = connect_to_engine()
-    for gone in [*reap_all_orphans(), *reap_docker_orphans(engine)]:
-        say(f"removed {gone}, left behind by an earlier run")
-    assert adapter.image is not None, "it was made ready for other clusters"
+    for orphan in [*reap_all_orphans(), *reap_docker_orphans(engine)]:
+        say(f"removed {orphan}, left behind by an earlier run")
+    assert adapter.image is not None, "the adapter was not prepared for a Docker cluster"
     reports = ReportQueue()
     backend = DockerBackend(engine, adapter.image, folder, reports, say)
     backend.run_as = adapter.capabilities.run_as
-    backend.python = _python_in(engine, adapter.image)
-    if any_needs_sync_tracking(families) and backend.python:
-        with (folder / "disks.log").open("ab") as errors:
-            backend.disks = DiskDaemonClient(errors, reports.report_error)
-    elif not backend.python:
+    backend.container_python = _find_python_in_image(engine, adapter.image)
+    if backend.container_python is None:
         backend.no_disks_reason = (
             f"the image {adapter.image.name} has no python3, which Splitbrain needs to observe the disks of its nodes"
         )
+    elif any_needs_sync_tracking(families):
+        with (folder / "disks.log").open("ab") as daemon_log:
+            backend.disks = DiskDaemonClient(daemon_log, reports.report_error)
     return RealCluster(node_ids, adapter, backend, reports, workers, first_start)

@@ -1,7 +1,7 @@
-"""Control of a run's network through a helper container, for a harness that may use Docker but is not root.
+"""Controls a run's Docker network through a sidecar container, for a harness that may use Docker but is not root.
 
-The container has the host's network and processes, and the few capabilities that cuts and probes need. It ends with its
-standard input, and so with this process. The other end is `harness/net/netns/sidecar.py`.
+The sidecar shares the host's network and PID namespaces, and has only the capabilities that partitions and probes
+need. It exits when its stdin closes, so it ends with the harness. It runs `harness/net/netns/sidecar.py`.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from pathlib import Path
 from requests.exceptions import RequestException
 
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.clusters.container_node import STREAM_STDOUT, attach_to_container, read_stream_frames
+from splitbrain.harness.clusters.container_streams import STREAM_STDOUT, attach_to_container, read_stream_frames
 from splitbrain.harness.containers.docker_engine import (
     NAME_PREFIX,
     Engine,
@@ -28,34 +28,35 @@ from splitbrain.harness.process.rpc_client import RpcClient
 from splitbrain.harness.process.rpc_server import RpcCall, RpcReply, decode_line, encode_line
 from splitbrain.harness.util.errors import HostError
 
-PACKAGE = Path(__file__).resolve().parents[1]
-CAPABILITIES = ["NET_ADMIN", "NET_RAW", "SYS_ADMIN", "SYS_PTRACE"]
+HARNESS_FOLDER = Path(__file__).resolve().parents[1]
+SIDECAR_CAPABILITIES = ["NET_ADMIN", "NET_RAW", "SYS_ADMIN", "SYS_PTRACE"]
 
 
 class SidecarNetwork(RemoteNetwork):
-    """See `HostNetwork`."""
+    """Forwards network calls to a `BridgeNetwork` that runs in the sidecar container."""
 
     def __init__(
         self,
         engine: Engine,
         image: str,
-        run: str,
-        interface: str,
-        addresses: Sequence[str],
-        broken: Callable[[BaseException], None],
+        run_id: str,
+        bridge_interface: str,
+        client_addresses: Sequence[str],
+        on_error: Callable[[BaseException], None],
     ) -> None:
-        """Starts the helper, from the image of a node: it holds a Python and msgspec.
+        """Starts the sidecar from `image`, which must contain Python and msgspec. Raises `HostError`.
 
-        `broken` hears if it ends later, before it was closed: what is cut then may stay cut, through no fault of the nodes.
-        Raises `HostError`, in the words of whoever refused.
+        `on_error` is called if the sidecar exits before `close`. Partitions can then no longer be healed, and the nodes
+        must not be blamed for that.
         """
-        super().__init__(RpcClient("the helper container", self._send))
-        self._broken, self._engine = broken, engine
-        self._id = ""
-        self._sending = threading.Lock()
-        self._channel = open(os.devnull, "wb")  # noqa: SIM115 - replaced by the attached one
+        super().__init__(RpcClient("the helper container", self._send_call))
+        self._engine = engine
+        self._on_error = on_error
+        self._container_id: str | None = None
+        self._send_lock = threading.Lock()
+        self._stdin = open(os.devnull, "wb")  # noqa: SIM115 - The sidecar's stdin replaces this placeholder.
         try:
-            self._start(image, run, [f"{NAME_PREFIX}{run}", interface, *addresses])
+            self._start_sidecar(image, run_id, [f"{NAME_PREFIX}{run_id}", bridge_interface, *client_addresses])
             self.mechanism = f"{self.rpc.await_reply(self.rpc.startup_reply)}, by a helper container"
         except RequestException as error:
             self.close()
@@ -64,14 +65,14 @@ class SidecarNetwork(RemoteNetwork):
             self.close()
             raise
 
-    def _start(self, image: str, run: str, arguments: list[str]) -> None:
+    def _start_sidecar(self, image: str, run_id: str, arguments: list[str]) -> None:
         api = self._engine.api
-        made = api.create_container(
+        container = api.create_container(
             image=image,
             entrypoint=["python3", "-m", "splitbrain.harness.net.netns.sidecar"],
             command=arguments,
-            name=f"{NAME_PREFIX}{run}-helper",
-            labels=labels_for_run(run),
+            name=f"{NAME_PREFIX}{run_id}-helper",
+            labels=labels_for_run(run_id),
             user="0:0",
             stdin_open=True,
             environment={"PYTHONPATH": "/splitbrain/libraries:/splitbrain/beside"},
@@ -80,47 +81,51 @@ class SidecarNetwork(RemoteNetwork):
                 pid_mode="host",
                 userns_mode="host",
                 cap_drop=["ALL"],
-                cap_add=CAPABILITIES,
+                cap_add=SIDECAR_CAPABILITIES,
                 security_opt=["apparmor=unconfined", "label=disable"],
-                binds={str(PACKAGE): {"bind": "/splitbrain/beside/splitbrain/harness", "mode": "ro"}},
+                binds={str(HARNESS_FOLDER): {"bind": "/splitbrain/beside/splitbrain/harness", "mode": "ro"}},
                 log_config={"type": "none"},
             ),
         )
-        self._id = made["Id"]
-        channel = attach_to_container(self._engine, self._id, stdin=True)
-        threading.Thread(target=self._read, args=(os.dup(channel),), name="network-helper", daemon=True).start()
-        self._channel.close()
-        self._channel = open(channel, "wb")  # noqa: SIM115 - closed with the helper
-        api.start(self._id)
+        container_id = self._container_id = str(container["Id"])
+        stream_fd = attach_to_container(self._engine, container_id, stdin=True)
+        threading.Thread(target=self._read_replies, args=(os.dup(stream_fd),), name="sidecar", daemon=True).start()
+        self._stdin.close()
+        self._stdin = open(stream_fd, "wb")  # noqa: SIM115 - The method `close` closes this file.
+        api.start(container_id)
 
-    def _read(self, printed: int) -> None:
-        """Hands on answers until the helper ends; then whoever waits, or asks later, is told so."""
-        said, rest = "it wrote nothing", b""
-        for kind, content in read_stream_frames(printed):
-            if kind != STREAM_STDOUT:
-                said = content.decode(errors="replace").strip().splitlines()[-1]
+    def _read_replies(self, stream_fd: int) -> None:
+        """Delivers RPC replies until the sidecar exits, and then fails all pending and future calls."""
+        last_error_line = "it wrote nothing"
+        partial_line = b""
+        for stream, payload in read_stream_frames(stream_fd):
+            if stream != STREAM_STDOUT:
+                last_error_line = payload.decode(errors="replace").strip().splitlines()[-1]
                 continue
-            *lines, rest = (rest + content).split(b"\n")
+            *lines, partial_line = (partial_line + payload).split(b"\n")
             for line in lines:
                 self.rpc.deliver_reply(decode_line(line, RpcReply))
-        words = f"the helper container has ended: {said}"
-        if self.mechanism and self._id:  # it had begun, and nobody has closed it
-            self._broken(ClusterError(words))
-        self.rpc.fail_all_calls(words)
+        message = f"the helper container has ended: {last_error_line}"
+        # The exit is an error only if the sidecar had finished starting and `close` has not removed it.
+        if self.mechanism and self._container_id is not None:
+            self._on_error(ClusterError(message))
+        self.rpc.fail_all_calls(message)
 
-    def _send(self, call: RpcCall) -> None:
-        with self._sending:
-            self._channel.write(encode_line(call))
-            self._channel.flush()
+    def _send_call(self, call: RpcCall) -> None:
+        with self._send_lock:
+            self._stdin.write(encode_line(call))
+            self._stdin.flush()
 
     def close(self) -> None:
-        """Ends the helper, and what it had under control. May be called twice."""
-        if self._id:
-            container_id, self._id = self._id, ""
-            try:
-                remove_container(self._engine, container_id)
-            except RequestException as error:
-                raise HostError(f"the helper container could not be removed: {format_engine_error(error)}") from error
-            finally:
-                with suppress(OSError):  # it did not read all
-                    self._channel.close()
+        """Removes the sidecar, which ends its partitions and delays. It is safe to call this method twice."""
+        if self._container_id is None:
+            return
+        container_id, self._container_id = self._container_id, None
+        try:
+            remove_container(self._engine, container_id)
+        except RequestException as error:
+            raise HostError(f"the helper container could not be removed: {format_engine_error(error)}") from error
+        finally:
+            # Closing stdin flushes its buffer, which fails if the sidecar has exited without reading every call.
+            with suppress(OSError):
+                self._stdin.close()

@@ -1,7 +1,8 @@
-"""A cluster of nodes that already run, on machines that their owner has named twice; nothing is started here, and nothing ended.
+"""Tests a cluster that is already running on other hosts, which the user has confirmed to own.
 
-Faults go as far as the adapter has methods for them: kill and start, pause and resume, cut and heal with `hears` to show it.
-Whatever they did is undone at the end. Clients are processes of this machine, so no fault cuts them off.
+Splitbrain neither starts nor stops such a cluster. It injects only the faults for which the adapter has methods: kill
+and start, pause and resume, and cut and heal with a reachability probe. All faults are undone at the end. Clients run
+on this host, so partitions never affect them.
 """
 
 from __future__ import annotations
@@ -16,62 +17,76 @@ from typing import Any
 from splitbrain.harness.adapters.catalog import PreparedAdapter
 from splitbrain.harness.adapters.loader import AdapterError
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.clusters.cleanup_steps import run_cleanup_steps
+from splitbrain.harness.clusters.cleanup_steps import CleanupStep, run_cleanup_steps
+from splitbrain.harness.clusters.cluster_backend import ClusterBackend
 from splitbrain.harness.clusters.first_start_crash import FirstStart
 from splitbrain.harness.clusters.process_node import ChildProcessStarter
-from splitbrain.harness.clusters.real_cluster import ClusterBackend, RealCluster
+from splitbrain.harness.clusters.real_cluster import RealCluster
 from splitbrain.harness.clusters.report_queue import ReportQueue
 from splitbrain.harness.net.interface import FIRST_NODE_OCTET, AddressPair, Impairment, is_port_open
 from splitbrain.harness.nodes.cluster_node import NodeProgram, NodeRuntime
 from splitbrain.harness.util.errors import HostError
 
-ACT_SECONDS = 60.0  # for a machine elsewhere to do what it is asked
-LOOK_SECONDS = 1.0
-AGAIN_SECONDS = 0.1
-KILLED = -signal.SIGKILL
+ACTION_TIMEOUT_SECONDS = 60.0
+PROBE_TIMEOUT_SECONDS = 1.0
+EXIT_POLL_SECONDS = 0.1
+ADAPTER_METHOD_BY_SIGNAL = {signal.SIGKILL: "kill", signal.SIGSTOP: "pause", signal.SIGCONT: "resume"}
+PARTITION_METHODS = frozenset({"cut", "heal", "hears"})
 
-Ask = Callable[[str, str, Sequence[Any], float], Any]
-"""(node, method, arguments, seconds) -> what the adapter's method returned. Raises `ClusterError` with its words."""
+AdapterCaller = Callable[[str, str, Sequence[Any], float], Any]
+"""The function takes (node, method, arguments, timeout in seconds), calls the adapter, and raises `ClusterError`."""
 
 
-class ExternalMachine:
-    """A node elsewhere. See `Machine`; its `pid` only tells one life from the next."""
+class ExternalNodeRuntime:
+    """Implements `NodeRuntime` by calling the adapter. `pid` is only a counter that distinguishes the node's starts."""
 
     is_pid_visible = False
 
-    def __init__(self, node: str, address: str, ask: Ask) -> None:
-        """`address`: HOST:PORT of its clients."""
-        self._node, self._address, self._ask = node, address, ask
-        self._killed = self._paused = self._leaving = False  # what was asked for, whether or not the answer came
+    def __init__(self, node: str, host_and_port: str, call_adapter: AdapterCaller) -> None:
         self.pid = 0
+        self._node = node
+        self._host_and_port = host_and_port
+        self._call_adapter = call_adapter
+        # These flags are set before the adapter is called, because a call can take effect even if it then fails.
+        self._kill_requested = False
+        self._pause_requested = False
+        self._is_detached = False
 
     def set_program(self, program: NodeProgram) -> None:
-        raise ClusterError(f"{program.name} runs elsewhere, where Splitbrain cannot start another program")
+        raise ClusterError(f"{program.name} is an external node, so Splitbrain cannot start another program on it")
 
     def start(self) -> None:
-        """The first time it runs already."""
+        """Restarts the node through the adapter. The first call only counts the start: the node is already running."""
         if self.pid:
-            self._ask(self._node, "start", (), ACT_SECONDS)
+            self._call_adapter(self._node, "start", (), ACTION_TIMEOUT_SECONDS)
         self.pid += 1
-        self._killed = self._paused = False
+        self._kill_requested = self._pause_requested = False
 
     def send_signal(self, number: signal.Signals) -> None:
-        """A node is never ended for good: once it is asked to stop, it is left alone."""
-        self._leaving = self._leaving or number == signal.SIGTERM
-        if self._leaving or (number == signal.SIGCONT and not self._paused):
+        """Calls the adapter's method for the signal.
+
+        SIGTERM means that the run is over. An external node must keep running then, so this signal and all later ones
+        are ignored.
+        """
+        if number == signal.SIGTERM:
+            self._is_detached = True
+        if self._is_detached or (number == signal.SIGCONT and not self._pause_requested):
             return
-        method = {signal.SIGKILL: "kill", signal.SIGSTOP: "pause", signal.SIGCONT: "resume"}[number]
-        self._killed = self._killed or number == signal.SIGKILL
-        self._paused = self._paused or number == signal.SIGSTOP
-        self._ask(self._node, method, (), ACT_SECONDS)
-        self._paused = self._paused and number != signal.SIGCONT
+        method = ADAPTER_METHOD_BY_SIGNAL[number]
+        if number == signal.SIGKILL:
+            self._kill_requested = True
+        elif number == signal.SIGSTOP:
+            self._pause_requested = True
+        self._call_adapter(self._node, method, (), ACTION_TIMEOUT_SECONDS)
+        if number == signal.SIGCONT:
+            self._pause_requested = False
 
     def is_stopped(self) -> bool:
-        """Whether it was paused, and gives no answer."""
-        if not self._paused:
+        """Returns whether the node was paused and no longer responds."""
+        if not self._pause_requested:
             return False
         try:
-            self._ask(self._node, "leads", (), LOOK_SECONDS)
+            self._call_adapter(self._node, "leads", (), PROBE_TIMEOUT_SECONDS)
         except ClusterError:
             return True
         return False
@@ -80,130 +95,145 @@ class ExternalMachine:
         return set()
 
     def exit_status(self) -> int | None:
-        """Killed is who was to be killed and listens no more: the adapter's word alone proves nothing."""
-        return KILLED if self._killed and not is_port_open(self._address, LOOK_SECONDS) else None
+        """Reports a kill only once the node's port is closed, because the adapter's success alone proves nothing."""
+        if self._kill_requested and not is_port_open(self._host_and_port, PROBE_TIMEOUT_SECONDS):
+            return -signal.SIGKILL
+        return None
 
     def await_exit(self, seconds: float) -> int | None:
-        end = time.monotonic() + seconds
-        while (code := self.exit_status()) is None and self._killed and time.monotonic() < end:
-            time.sleep(AGAIN_SECONDS)
-        return code
+        deadline = time.monotonic() + seconds
+        while (exit_status := self.exit_status()) is None and self._kill_requested and time.monotonic() < deadline:
+            time.sleep(EXIT_POLL_SECONDS)
+        return exit_status
 
-    def restore(self) -> None:
-        """It runs again as it was found."""
-        if self._killed:
-            self._ask(self._node, "start", (), ACT_SECONDS)
-        elif self._paused:
-            self._ask(self._node, "resume", (), ACT_SECONDS)
+    def undo_kill_or_pause(self) -> None:
+        if self._kill_requested:
+            self._call_adapter(self._node, "start", (), ACTION_TIMEOUT_SECONDS)
+        elif self._pause_requested:
+            self._call_adapter(self._node, "resume", (), ACTION_TIMEOUT_SECONDS)
 
 
 class ExternalNetwork:
-    """Cuts between nodes by the adapter's methods. See `Network`."""
+    """Implements `Network` with the adapter's methods. It ignores client addresses, which are never partitioned."""
 
     mechanism = "the adapter's method cut"
 
-    def __init__(self, nodes: dict[str, str], ask: Ask) -> None:
-        """`nodes`: address -> name; other addresses are those of clients, which are never cut off."""
-        self._nodes, self._ask = nodes, ask
-        self._cut: set[AddressPair] = set()
+    def __init__(self, nodes_by_address: dict[str, str], call_adapter: AdapterCaller) -> None:
+        self._nodes_by_address = nodes_by_address
+        self._call_adapter = call_adapter
+        self._possibly_blocked_pairs: set[AddressPair] = set()
         self._lock = threading.Lock()
 
-    def _between_nodes(self, pairs: Collection[AddressPair]) -> list[AddressPair]:
-        return [(source, target) for source, target in pairs if source in self._nodes and target in self._nodes]
+    def _select_node_pairs(self, pairs: Collection[AddressPair]) -> list[AddressPair]:
+        return [pair for pair in pairs if all(address in self._nodes_by_address for address in pair)]
 
-    def _tell(self, method: str, pairs: Collection[AddressPair]) -> None:
-        """Asks for all pairs, whatever comes of one. Raises `HostError` with what was refused."""
-        refusals = []
-        for source, target in self._between_nodes(pairs):
+    def _call_adapter_for_pair(self, method: str, pair: AddressPair, timeout_seconds: float) -> Any:
+        """Calls the adapter's method on the pair's target node, with the name of the source node as the argument."""
+        source, target = (self._nodes_by_address[address] for address in pair)
+        return self._call_adapter(target, method, (source,), timeout_seconds)
+
+    def _cut_or_heal_pairs(self, method: str, pairs: Collection[AddressPair]) -> None:
+        """Calls "cut" or "heal" for every pair, even if some calls fail. Raises `HostError` with all the errors."""
+        errors = []
+        for pair in self._select_node_pairs(pairs):
+            # A call that fails may still have taken effect, so a pair counts as blocked until a heal succeeds.
             with self._lock:
-                self._cut.add((source, target))
+                self._possibly_blocked_pairs.add(pair)
             try:
-                self._ask(self._nodes[target], method, (self._nodes[source],), ACT_SECONDS)
+                self._call_adapter_for_pair(method, pair, ACTION_TIMEOUT_SECONDS)
             except ClusterError as error:
-                refusals.append(str(error))
-            else:
-                with self._lock:
-                    (self._cut.add if method == "cut" else self._cut.discard)((source, target))
-        if refusals:
-            raise HostError("; ".join(refusals))
+                errors.append(str(error))
+                continue
+            with self._lock:
+                if method == "cut":
+                    self._possibly_blocked_pairs.add(pair)
+                else:
+                    self._possibly_blocked_pairs.discard(pair)
+        if errors:
+            raise HostError("; ".join(errors))
 
     def install_partition(self, pairs: Collection[AddressPair]) -> None:
-        self._tell("cut", pairs)
+        self._cut_or_heal_pairs("cut", pairs)
 
     def heal_partition(self, pairs: Collection[AddressPair]) -> None:
-        self._tell("heal", pairs)
+        self._cut_or_heal_pairs("heal", pairs)
 
     def dropped_packet_counts(self) -> dict[AddressPair, int]:
         return {}
 
-    def add_impairment(self, pairs: Collection[AddressPair], damage: Impairment) -> None:
-        raise HostError("Splitbrain cannot delay messages between nodes that run elsewhere")
+    def add_impairment(self, pairs: Collection[AddressPair], impairment: Impairment) -> None:
+        raise HostError("Splitbrain cannot delay messages between external nodes")
 
     remove_impairment = add_impairment
 
     def probe_reachability(self, pairs: Collection[AddressPair]) -> dict[AddressPair, bool]:
-        """By the word of the adapter's method `hears`; nothing of a node that does not answer."""
-        found = {}
-        for source, target in self._between_nodes(pairs):
+        """Probes each pair through the adapter, and omits the pairs whose target node does not respond."""
+        reachability = {}
+        for pair in self._select_node_pairs(pairs):
             try:
-                hears = self._ask(self._nodes[target], "hears", (self._nodes[source],), LOOK_SECONDS)
+                reachability[pair] = bool(self._call_adapter_for_pair("hears", pair, PROBE_TIMEOUT_SECONDS))
             except ClusterError:
                 continue
-            found[source, target] = bool(hears)
-        return found
+        return reachability
 
     def probe_latencies_ms(self, pairs: Collection[AddressPair], seconds: float) -> dict[AddressPair, float]:
         return {}
 
     def can_connect(self, source: str, target: str, port: int) -> bool | None:
-        return is_port_open(target if ":" in target else f"{target}:{port}", LOOK_SECONDS)
+        return is_port_open(target if ":" in target else f"{target}:{port}", PROBE_TIMEOUT_SECONDS)
 
     def close(self) -> None:
         with self._lock:
-            left = list(self._cut)
-        self.heal_partition(left)
+            remaining_pairs = list(self._possibly_blocked_pairs)
+        self.heal_partition(remaining_pairs)
 
 
 class ExternalBackend(ClusterBackend):
-    """See `Backend`."""
+    """Connects to nodes that are already running, and starts only the client processes."""
 
     starts_nodes = False
     network: ExternalNetwork | None = None
-    no_disks_reason = "Splitbrain cannot observe the disks of nodes that run elsewhere"
+    no_disks_reason = "Splitbrain cannot observe the disks of external nodes"
 
-    def __init__(self, addresses: Sequence[str], adapter: PreparedAdapter, folder: Path) -> None:
-        """`addresses`: HOST:PORT of each node."""
-        super().__init__(folder)
-        self.key_prefix = f"sb{self.run_id}"  # letters and digits only, which every store accepts
+    def __init__(self, addresses: Sequence[str], adapter: PreparedAdapter, run_folder: Path) -> None:
+        """Creates the backend for the nodes at `addresses`, each of which has the form HOST:PORT."""
+        super().__init__(run_folder)
+        # The key prefix has only letters and digits, which every store accepts in keys.
+        self.key_prefix = f"sb{self.run_id}"
         self._addresses = tuple(addresses)
-        self._machines: list[ExternalMachine] = []
-        self.starter = children = ChildProcessStarter()
-        self.cleanup_stack.append(("ending the starter", children.close))
-        if missing := {"cut", "heal", "hears"} - set(adapter.capabilities.methods):
-            self.no_network_reason = f"the adapter has no method {' or '.join(sorted(missing))}"
+        self._runtimes: list[ExternalNodeRuntime] = []
+        self.starter = child_starter = ChildProcessStarter()
+        self.cleanup_stack.append(("stopping the process starter", child_starter.close))
+        if missing_methods := PARTITION_METHODS - set(adapter.capabilities.methods):
+            self.no_network_reason = f"the adapter has no method {' or '.join(sorted(missing_methods))}"
         else:
-            names = {address: f"n{number}" for number, address in enumerate(addresses, start=1)}
-            self.network = ExternalNetwork(names, self._ask)
+            nodes_by_address = {address: f"n{number}" for number, address in enumerate(addresses, start=1)}
+            self.network = ExternalNetwork(nodes_by_address, self._call_adapter)
 
-    def _ask(self, node: str, method: str, arguments: Sequence[Any], seconds: float) -> Any:
+    def _call_adapter(self, node: str, method: str, arguments: Sequence[Any], timeout_seconds: float) -> Any:
         try:
-            return self.client_processes.call_adapter(node, method, *arguments, seconds=seconds)
+            return self.client_processes.call_adapter(node, method, *arguments, seconds=timeout_seconds)
         except AdapterError as error:
             raise ClusterError(f"{method} of {node}: {error}") from error
 
-    def address_of_host(self, last: int) -> str:
-        """HOST:PORT of a node; clients have no addresses of their own."""
-        place = last - FIRST_NODE_OCTET
-        return self._addresses[place] if 0 <= place < len(self._addresses) else f"clients-{last}"
+    def address_of_host(self, last_octet: int) -> str:
+        """Returns HOST:PORT for a node. Client processes have no addresses of their own, and get a placeholder."""
+        node_index = last_octet - FIRST_NODE_OCTET
+        if 0 <= node_index < len(self._addresses):
+            return self._addresses[node_index]
+        return f"clients-{last_octet}"
 
-    def create_machine(self, program: NodeProgram) -> NodeRuntime:
-        machine = ExternalMachine(program.name, program.address, self._ask)
-        self._machines.append(machine)
-        return machine
+    def create_runtime(self, program: NodeProgram) -> NodeRuntime:
+        runtime = ExternalNodeRuntime(program.name, program.address, self._call_adapter)
+        self._runtimes.append(runtime)
+        return runtime
 
     def restore_external_nodes(self) -> None:
-        cuts = [("ending the cuts", self.network.close)] if self.network else []
-        run_cleanup_steps([*cuts, *(("starting a node again", each.restore) for each in self._machines)])
+        steps: list[CleanupStep] = []
+        if self.network:
+            steps.append(("healing the partitions", self.network.close))
+        steps += [("restarting or resuming a node", runtime.undo_kill_or_pause) for runtime in self._runtimes]
+        run_cleanup_steps(steps)
 
 
 def open_external_cluster(
@@ -214,11 +244,10 @@ def open_external_cluster(
     folder: Path,
     workers: int,
     say: Callable[[str], None],
-    families: Collection[str] = (),  # noqa: ARG001 - nothing can be made ready there
+    families: Collection[str] = (),  # noqa: ARG001 - External nodes cannot be prepared for faults.
     first_start: FirstStart | None = None,
 ) -> RealCluster:
-    """A cluster of nodes that run already. Raises `ClusterError` where one does not answer."""
+    """Connects to nodes that are already running. Raises `ClusterError` if one of them does not respond."""
     say(f"using the nodes that run at {', '.join(addresses)}")
-    return RealCluster(
-        node_ids, adapter, ExternalBackend(addresses, adapter, folder), ReportQueue(), workers, first_start
-    )
+    backend = ExternalBackend(addresses, adapter, folder)
+    return RealCluster(node_ids, adapter, backend, ReportQueue(), workers, first_start)

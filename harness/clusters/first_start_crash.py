@@ -1,10 +1,10 @@
-"""Kills a node at a crash point of its very first start, before the cluster has formed.
+"""Kills a node at a crash point during its very first start, before the cluster has formed.
 
-This happens while the cluster is being opened, so the run loop cannot do it. Afterwards the crash is added to the
-schedule as a fault with the phase `first-start`. The loop only reports that fault, and a replay finds it there.
+The crash happens while the cluster is being opened, so the main loop cannot inject it. Afterwards the crash is added to
+the schedule as a fault with the phase `first-start`. The loop only reports that fault, and a replay finds it there.
 
-A node that cannot start after this crash is accused. So a search first lets one first start run to its end: that shows
-the points, and that the node starts without a crash.
+If the node cannot start after the crash, that counts as a failure of the store. So a search first lets one first start
+finish undisturbed. That run reveals the crash points, and shows that the node starts when it is not crashed.
 """
 
 from __future__ import annotations
@@ -15,7 +15,6 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from random import Random
-from typing import Any
 
 import msgspec
 
@@ -24,6 +23,7 @@ from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.disk.crash_coverage import CoverageRecord, CrashAttempt, CrashChoice, CrashCoverage, NodePhase
 from splitbrain.harness.disk.interface import Disks, TrapMode
+from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.context import FaultContext
 from splitbrain.harness.faults.crash import CRASH
 from splitbrain.harness.faults.crash_parameters import validate_crash_parameters
@@ -32,65 +32,77 @@ from splitbrain.harness.faults.describe_crash import FIRST_START_ADVICE, Crash, 
 from splitbrain.harness.faults.fault_type import shuffled_copy
 from splitbrain.harness.faults.targets import resolve_targets
 from splitbrain.harness.nodes.cluster_node import ClusterNode, NodeProgram
+from splitbrain.harness.outcome import Check
 from splitbrain.harness.util.errors import HostError
 
 FAULT_ID = f"{CRASH.name}-0"
-KIND = "kill"  # what a node writes during its first start, perhaps through the adapter's scripts, need not be synced
-REPEAT_SHARE = 1 / 4  # of the runs, once every point was tried
-POLL_SECONDS = 0.05
-START_SECONDS = 20.0
-QUIET_SECONDS = 1.0  # a node that listens and has reached no new point for this long has started
-MAX_STARTS = 3  # a node may clean up after the crash and exit, and count on its supervisor
+# The crash is a kill rather than a power cut, because the files of a first start, which the adapter's scripts may
+# write, do not have to be synced.
+CRASH_KIND = "kill"
+# Once every crash point of the first start has been tried, only this share of the runs crashes a first start.
+REPEAT_SHARE = 1 / 4
+POLL_INTERVAL_SECONDS = 0.05
+START_TIMEOUT_SECONDS = 20.0
+# A node has finished starting if it accepts connections and has reached no new crash point for this long.
+QUIET_SECONDS = 1.0
+# After the crash, a node may clean up, exit, and rely on its supervisor to start it again.
+MAX_START_ATTEMPTS = 3
 SHELLS = frozenset({"sh", "ash", "bash", "busybox", "csh", "dash", "fish", "ksh", "mksh", "tcsh", "zsh"})
-SHEBANG_BYTES = 256
+MAX_SHEBANG_BYTES = 256
 
 
 class FirstStart:
-    """A first start without a crash.
+    """Provides the hooks around a cluster's first start. This base class does nothing, so no node is crashed.
 
-    The cluster calls `inspect` and `arm` before it starts its nodes, and `strike` while they are starting.
+    The cluster calls `inspect_program` and `arm_crash_trap` before it starts its nodes, and `crash_and_restart_node`
+    while the nodes are starting.
     """
 
     def __init__(self) -> None:
-        self.crash_coverage = CrashCoverage()  # the faults of the run continue it
+        # The crash faults of the rest of the run continue with the same coverage.
+        self.crash_coverage = CrashCoverage()
 
     def inspect_program(self, program: NodeProgram) -> None:
-        """Looks at the program of a node."""
+        """Decides from a node's program whether the crash should be skipped."""
 
     def arm_crash_trap(self, disks: Disks | None) -> None:
-        """Sets the trap."""
+        """Arms the trap that stops the node at the chosen crash point."""
 
     def crash_and_restart_node(self, context: FaultContext) -> None:
-        """Waits for the point, kills the node there, and starts it again."""
+        """Waits until the node reaches the crash point, kills the node there, and starts it again."""
 
     def add_to_schedule(self, log: RunLog) -> None:
-        """Adds the crash as a fault with its point."""
+        """Adds the crash to the run's schedule, as a fault that names the crash point."""
 
     def record_failed_opening(self, log: RunLog) -> None:
-        """Records the crash if the run has ended before the loop could report it."""
+        """Records the crash if the run has ended before the main loop could report the crash."""
 
 
 class FirstStartCrash(FirstStart):
-    """A first start in which one node is watched, and killed if it reaches a point of `choice`."""
+    """Watches the first start of one node, and kills the node if it reaches a crash point of `choice`."""
 
     def __init__(self, fault: Fault, choice: CrashChoice, plan: Plan, *, is_scheduled: bool = False) -> None:
+        """Prepares the crash. `is_scheduled` means that the user or a replay requested it, rather than the search."""
         super().__init__()
-        self._fault, self._choice, self._tempo = fault, choice, max(1.0, plan.time_scale)
+        self._fault = fault
+        self._choice = choice
+        self._time_scale = max(1.0, plan.time_scale)
         self._node = resolve_targets(fault, "", plan.node_ids)[0]
-        self._is_scheduled = is_scheduled  # by the user or a replay, and not chosen by the search
+        self._is_scheduled = is_scheduled
         self._is_skipped = False
         self._is_armed = False
         self._crash: Crash | None = None
-        self._exit: dict[str, Any] | None = None  # of the last start, if none succeeded
+        # If every start after the crash has failed, this is the exit of the last attempt.
+        self._failed_start: NodeExit | None = None
 
     def inspect_program(self, program: NodeProgram) -> None:
-        """Keeps a search from crashing a shell: its set-up steps are usually the adapter's, not the store's."""
+        """Keeps a search from crashing a shell, whose set-up steps usually belong to the adapter, not the store."""
         if program.name == self._node and not self._is_scheduled:
             self._is_skipped = runs_shell(program.command, program.environment)
 
     def arm_crash_trap(self, disks: Disks | None) -> None:
         if disks is not None and not self._is_skipped:
-            disks.arm_trap(self._node, build_crash_trap(self._choice, KIND))
+            disks.arm_trap(self._node, build_crash_trap(self._choice, CRASH_KIND))
             self._is_armed = True
 
     def crash_and_restart_node(self, context: FaultContext) -> None:
@@ -98,124 +110,139 @@ class FirstStartCrash(FirstStart):
             return
         node, disks = context.nodes[self._node], context.disks
         try:
-            self._await_start(node, disks)
+            self._await_trap_or_startup(node, disks)
         except HostError:
-            return  # the kernel does not report calls, which the check of the fault family is going to say
-        point, seen = disks.close_trap(self._node), disks.trap_state(self._node).seen
+            # The kernel cannot intercept system calls here. The support check for crash faults reports that later.
+            return
+        point = disks.close_trap(self._node)
+        seen_points = disks.trap_state(self._node).seen
         method = self._choice.method_at(point) if point else None
         if point is not None and method is not None:
             self._crash = Crash(NodePhase.FIRST_START, method, point)
-            context.crash_coverage.add_attempt(CrashAttempt(NodePhase.FIRST_START, method, point, seen))
-            if CRASH_METHODS[KIND][method] is TrapMode.AFTER:
+            context.crash_coverage.add_attempt(CrashAttempt(NodePhase.FIRST_START, method, point, seen_points))
+            if CRASH_METHODS[CRASH_KIND][method] is TrapMode.AFTER:
                 _wait_until(lambda: disks.trap_state(self._node).has_stopped, SYSCALL_TIMEOUT_SECONDS)
             node.kill()
             node.await_exit()
-            self._restart(node, context)
+            self._restart_after_crash(node, context)
         elif node.is_serving:
-            visit = CrashAttempt(
-                NodePhase.FIRST_START, next(iter(CRASH_METHODS[KIND])), None, seen, self._choice.wanted
-            )
-            context.crash_coverage.add_attempt(visit)
+            default_method = next(iter(CRASH_METHODS[CRASH_KIND]))
+            missed = CrashAttempt(NodePhase.FIRST_START, default_method, None, seen_points, self._choice.wanted)
+            context.crash_coverage.add_attempt(missed)
         disks.disarm_trap(self._node)
 
     def add_to_schedule(self, log: RunLog) -> None:
         if self._crash is not None:
             parameters = {**self._fault.parameters, **crashes_to_parameters([self._crash])}
-            pinned = msgspec.structs.replace(self._fault, parameters=parameters)
-            log.schedule = (pinned, *(other for other in log.schedule if other.id != pinned.id))
+            pinned_fault = msgspec.structs.replace(self._fault, parameters=parameters)
+            log.schedule = (pinned_fault, *(other for other in log.schedule if other.id != pinned_fault.id))
 
     def record_failed_opening(self, log: RunLog) -> None:
         if self._crash is None or log.fault_steps:
             return
         self.add_to_schedule(log)
         resolved = {"nodes": [self._node]}
-        log.fault_steps.append(FaultProgress(self._fault.id, "requested", 0, resolved))
-        log.fault_steps.append(FaultProgress(self._fault.id, "bitten", 0, resolved, {"point": self._crash.point}))
-        if self._exit is not None:
-            log.failed_starts[self._node] = NodeExit(0, self._exit)
+        evidence = {"point": self._crash.point}
+        log.fault_steps.append(FaultProgress(self._fault.id, FaultPhase.REQUESTED, 0, resolved))
+        log.fault_steps.append(FaultProgress(self._fault.id, FaultPhase.TOOK_EFFECT, 0, resolved, evidence))
+        if self._failed_start is not None:
+            log.failed_starts[self._node] = self._failed_start
             log.unresponsive_nodes = [(workload, self._node) for workload in log.plan.workloads]
-        elif log.findings_of_checks("trouble"):
+        elif log.findings_of_checks(Check.INFRASTRUCTURE_ERROR):
             cause = describe_crashes(self._node, crashes_to_parameters([self._crash]))
             log.add_infrastructure_error(f"before that, {cause}; {FIRST_START_ADVICE}")
 
-    def _restart(self, node: ClusterNode, context: FaultContext) -> None:
+    def _restart_after_crash(self, node: ClusterNode, context: FaultContext) -> None:
         node.allow_exit(self._fault.id, excuse_log=False)
-        for _ in range(MAX_STARTS):
-            context.disks.arm_trap(self._node, build_crash_trap(CrashChoice(NodePhase.FIRST_START, {}), KIND))
+        for _ in range(MAX_START_ATTEMPTS):
+            # This trap has no crash points, so it never fires. It only shows when the node's startup has finished.
+            context.disks.arm_trap(self._node, build_crash_trap(CrashChoice(NodePhase.FIRST_START, {}), CRASH_KIND))
             node.start()
-            self._await_start(node, context.disks)
+            self._await_trap_or_startup(node, context.disks)
             if node.runtime.exit_status() is None:
                 break
             node.mark_down()
         node.forbid_exit(self._fault.id)
         if node.is_down:
-            self._exit = {"code": node.runtime.exit_status(), **node.output.exit_details()}
+            self._failed_start = NodeExit(0, {"code": node.runtime.exit_status(), **node.output.exit_details()})
             context.on_unexpected_exit(node)
 
-    def _await_start(self, node: ClusterNode, disks: Disks) -> None:
+    def _await_trap_or_startup(self, node: ClusterNode, disks: Disks) -> None:
         """Waits until the trap has fired, the node has exited, or the node has finished starting."""
-        points, changed_at = 0, time.monotonic()
+        point_count = 0
+        last_activity = time.monotonic()
 
-        def is_done() -> bool:
-            nonlocal points, changed_at
+        def is_startup_over() -> bool:
+            nonlocal point_count, last_activity
             state = disks.trap_state(self._node)
-            if len(state.seen) > points or not node.is_serving:
-                points, changed_at = len(state.seen), time.monotonic()
-            is_quiet = time.monotonic() - changed_at > QUIET_SECONDS * self._tempo
+            if len(state.seen) > point_count or not node.is_serving:
+                point_count = len(state.seen)
+                last_activity = time.monotonic()
+            is_quiet = time.monotonic() - last_activity > QUIET_SECONDS * self._time_scale
             return state.fired_at is not None or node.runtime.exit_status() is not None or is_quiet
 
-        _wait_until(is_done, START_SECONDS * self._tempo)
+        _wait_until(is_startup_over, START_TIMEOUT_SECONDS * self._time_scale)
 
 
 def plan_first_start(log: RunLog, earlier_runs: CoverageRecord | None) -> FirstStart:
-    """Returns the crash that the schedule asks for, or else the one that a search tries next, if any.
+    """Returns the first-start crash that the schedule contains, or else the one that a search tries next, if any.
 
     `earlier_runs` is given if the run is part of a search that may kill nodes at crash points. Raises `ClusterError`.
     """
-    coverage, methods = CrashCoverage(), list(CRASH_METHODS[KIND])
     for fault in log.schedule:
         if fault.family == CRASH.name and fault.parameters.get("phase") == NodePhase.FIRST_START:
-            validate_crash_parameters(fault)
-            methods = [fault.parameters.get("method", methods[0])]
-            choice = coverage.choose_next_crash([NodePhase.FIRST_START], methods)
-            if "point" in fault.parameters:
-                choice = CrashChoice(NodePhase.FIRST_START, {fault.parameters["point"]: methods[0]})
-            return FirstStartCrash(fault, choice, log.plan, is_scheduled=True)
+            return _plan_scheduled_crash(fault, log.plan)
     if earlier_runs is None:
         return FirstStart()
-    rng = Random(f"{log.plan.seed}/nemesis/first-start")  # noqa: S311 - a schedule, not a secret
+    rng = Random(f"{log.plan.seed}/nemesis/first-start")  # noqa: S311 - A schedule needs no secure randomness.
     parameters = {"order": shuffled_copy(rng, log.plan.node_ids)}
-    fault = Fault(FAULT_ID, CRASH.name, KIND, ("one",), parameters, log.baseline_end_ns, log.baseline_end_ns + 1)
-    record = earlier_runs.phases.get(NodePhase.FIRST_START)
-    if record is None:
+    fault = Fault(FAULT_ID, CRASH.name, CRASH_KIND, ("one",), parameters, log.baseline_end_ns, log.baseline_end_ns + 1)
+    phase_record = earlier_runs.phases.get(NodePhase.FIRST_START)
+    if phase_record is None:
         return FirstStartCrash(fault, CrashChoice(NodePhase.FIRST_START, {}), log.plan)
-    if not record.has_untried_points and rng.random() >= REPEAT_SHARE:
+    if not phase_record.has_untried_points and rng.random() >= REPEAT_SHARE:
         return FirstStart()
+    coverage = CrashCoverage()
     coverage.resume_from(earlier_runs)
-    return FirstStartCrash(fault, coverage.choose_next_crash([NodePhase.FIRST_START], methods), log.plan)
+    choice = coverage.choose_next_crash([NodePhase.FIRST_START], list(CRASH_METHODS[CRASH_KIND]))
+    return FirstStartCrash(fault, choice, log.plan)
+
+
+def _plan_scheduled_crash(fault: Fault, plan: Plan) -> FirstStartCrash:
+    validate_crash_parameters(fault)
+    method = fault.parameters.get("method", next(iter(CRASH_METHODS[CRASH_KIND])))
+    if "point" in fault.parameters:
+        choice = CrashChoice(NodePhase.FIRST_START, {fault.parameters["point"]: method})
+    else:
+        choice = CrashCoverage().choose_next_crash([NodePhase.FIRST_START], [method])
+    return FirstStartCrash(fault, choice, plan, is_scheduled=True)
 
 
 def runs_shell(command: Sequence[str], environment: Mapping[str, str]) -> bool:
     """Returns whether a command starts a shell or a shell script, directly or through `env`."""
-    program = _program_of(command)
-    if program is None:
+    executable = _find_executable_after_env(command)
+    if executable is None:
         return False
-    if Path(program).name in SHELLS or Path(program).suffix == ".sh":
+    if Path(executable).name in SHELLS or Path(executable).suffix == ".sh":
         return True
     try:
-        with Path(shutil.which(program, path=environment.get("PATH")) or program).open("rb") as file:
-            first_line = file.readline(SHEBANG_BYTES).decode(errors="replace")
+        with Path(shutil.which(executable, path=environment.get("PATH")) or executable).open("rb") as file:
+            first_line = file.readline(MAX_SHEBANG_BYTES).decode(errors="replace")
     except OSError:
-        return False  # the program may exist only in an image
-    return first_line.startswith("#!") and Path(_program_of(first_line[2:].split()) or "").name in SHELLS
+        # The executable may exist only inside a container image, where its shebang cannot be read.
+        return False
+    if not first_line.startswith("#!"):
+        return False
+    interpreter = _find_executable_after_env(first_line[2:].split())
+    return interpreter is not None and Path(interpreter).name in SHELLS
 
 
-def _program_of(command: Sequence[str]) -> str | None:
-    """Returns the first word that is not `env`, or an option or an assignment of `env`."""
-    return next((word for word in command if not re.fullmatch(r"(.*/)?env|-.*|\w+=.*", word)), None)
+def _find_executable_after_env(command: Sequence[str]) -> str | None:
+    """Returns the first argument that is neither `env` itself, nor one of its options or variable assignments."""
+    return next((argument for argument in command if not re.fullmatch(r"(.*/)?env|-.*|\w+=.*", argument)), None)
 
 
-def _wait_until(condition: Callable[[], bool], seconds: float) -> None:
-    deadline = time.monotonic() + seconds
+def _wait_until(condition: Callable[[], bool], timeout_seconds: float) -> None:
+    deadline = time.monotonic() + timeout_seconds
     while not condition() and time.monotonic() < deadline:
-        time.sleep(POLL_SECONDS)
+        time.sleep(POLL_INTERVAL_SECONDS)

@@ -1,4 +1,4 @@
-"""A cluster of processes of this machine, each with an address of its own on a network that can be cut."""
+"""Runs a cluster as processes on this host, each with its own IP address on a network that can be partitioned."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import shutil
 import sys
 import tempfile
 from collections.abc import Callable, Collection
+from functools import partial
 from pathlib import Path
 from typing import IO
 
@@ -14,9 +15,10 @@ import msgspec
 
 from splitbrain.harness.adapters.catalog import PreparedAdapter
 from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.clusters.cluster_backend import ClusterBackend
 from splitbrain.harness.clusters.first_start_crash import FirstStart
-from splitbrain.harness.clusters.process_node import LocalMachine
-from splitbrain.harness.clusters.real_cluster import ClusterBackend, RealCluster
+from splitbrain.harness.clusters.process_node import ProcessNodeRuntime
+from splitbrain.harness.clusters.real_cluster import RealCluster
 from splitbrain.harness.clusters.reap_orphans import reap_all_orphans
 from splitbrain.harness.clusters.report_queue import ReportQueue
 from splitbrain.harness.disk.daemon_client import DiskDaemonClient
@@ -30,92 +32,111 @@ from splitbrain.harness.util.files import is_traversable_by_all_users
 
 
 class LocalBackend(ClusterBackend):
-    """See `Backend`."""
+    """Runs nodes and client processes in network namespaces, or behind a TCP proxy where namespaces are forbidden."""
 
     disks: DiskDaemonClient | None = None
-    _outside = ""  # the folder of data that would be out of reach for other users than root
 
     def __init__(
-        self, folder: Path, reports: ReportQueue, say: Callable[[str], None], *, with_disks: bool, as_others: bool
+        self,
+        run_folder: Path,
+        reports: ReportQueue,
+        print_message: Callable[[str], None],
+        *,
+        needs_sync_tracking: bool,
+        nodes_may_drop_root: bool,
     ) -> None:
-        """`as_others`: whether a node may give up the rights of root."""
-        super().__init__(folder)
-        self._broken, self._say, self._with_disks, self._as_others = reports.report_error, say, with_disks, as_others
+        super().__init__(run_folder)
+        self._on_error = reports.report_error
+        self._print_message = print_message
+        self._needs_sync_tracking = needs_sync_tracking
+        self._nodes_may_drop_root = nodes_may_drop_root
+        self._temporary_data_root: Path | None = None
 
-    def set_up_infrastructure(self, nodes: int) -> None:
-        """Raises `ClusterError` where no network can be had."""
+    def set_up_infrastructure(self, node_count: int) -> None:
+        """Starts the network daemon, and the disk daemon if faults need it. Raises `ClusterError`."""
         self._ledger = ProcessLedger(self.run_id)
         self.cleanup_stack.append(("removing the list of the run's processes", self._ledger.delete_file))
         try:
-            with (self.folder / "network.log").open("ab") as errors:
-                self._local = self._open_network(errors)
-                self.cleanup_stack.append(("ending the network", self._local.close))
-                if self._with_disks and not self.no_disks_reason:
-                    self.disks = DiskDaemonClient(errors, self._broken)
-                    self.cleanup_stack.append(("releasing the disks", self.disks.close))
+            with (self.folder / "network.log").open("ab") as daemon_log:
+                self._local_network = self._open_network(daemon_log)
+                self.cleanup_stack.append(("stopping the network daemon", self._local_network.close))
+                if self._needs_sync_tracking and self.no_disks_reason is None:
+                    self.disks = DiskDaemonClient(daemon_log, self._on_error)
+                    self.cleanup_stack.append(("stopping the disk daemon", self.disks.close))
         except (HostError, OSError) as error:
             raise ClusterError(f"no network for local nodes can be set up: {error}") from error
-        self.starter, self.network = self._local, self._local.network
+        self.starter = self._local_network
+        self.network = self._local_network.network
 
-    def _open_network(self, errors: IO[bytes]) -> LocalNetwork:
-        """Uses network namespaces, or relays where namespaces are forbidden, as on Ubuntu 24.04 and in containers."""
+    def _open_network(self, daemon_log: IO[bytes]) -> LocalNetwork:
+        """Uses network namespaces, or a proxy where namespaces are forbidden, as on Ubuntu 24.04 and in containers."""
         try:
-            return NamespaceNetwork(errors, self._broken)
+            return NamespaceNetwork(daemon_log, self._on_error)
         except HostError as namespace_error:
-            self._say(f"connections between nodes go through relays, since {namespace_error}")
-            # A process can have only one seccomp listener. The relays need it for connect(), so none is left for syncs.
+            self._print_message(f"connections between nodes go through relays, since {namespace_error}")
+            # A process can have only one seccomp listener. The proxy needs it for connect(), so none is left for syncs.
             self.no_disks_reason = f"disk faults need namespaces, and {namespace_error}"
             try:
-                return ProxyNetwork(errors, self._broken)
-            except HostError as relay_error:
-                message = f"{namespace_error}; nor can connections be redirected: {relay_error}"
-                raise HostError(message) from relay_error
+                return ProxyNetwork(daemon_log, self._on_error)
+            except HostError as proxy_error:
+                message = f"{namespace_error}; nor can connections be redirected: {proxy_error}"
+                raise HostError(message) from proxy_error
 
     def create_data_folder(self, node: str) -> Path:
-        """Where other users may not pass, the data lies elsewhere until the end of the run: a store may refuse to run as root."""
-        elsewhere = Path(tempfile.gettempdir())
-        if (
-            not self._as_others
-            or os.geteuid()
-            or is_traversable_by_all_users(self.folder)
-            or not is_traversable_by_all_users(elsewhere)
-        ):
+        """Creates the node's data folder, in a temporary folder if the node could not reach the run's folder.
+
+        A store that refuses to run as root switches to another user, who may not be able to traverse the run's folder.
+        The run's folder then has a symlink to the data, until the data is moved there at the end of the run.
+        """
+        if not self._needs_temporary_data_folder():
             return super().create_data_folder(node)
-        if not self._outside:
-            self._outside = tempfile.mkdtemp(prefix=temp_folder_prefix())
-            Path(self._outside).chmod(0o711)
-            self.cleanup_stack.insert(0, ("bringing the nodes' data home", self._bring_home))
-        data = Path(self._outside, node, "data")
-        data.mkdir(parents=True)
-        known = self.folder / "nodes" / node / "data"
-        known.parent.mkdir(parents=True, exist_ok=True)
-        known.symlink_to(data)
-        return data
+        if self._temporary_data_root is None:
+            self._temporary_data_root = Path(tempfile.mkdtemp(prefix=temp_folder_prefix()))
+            self._temporary_data_root.chmod(0o711)
+            move_data = partial(self._move_data_to_run_folder, self._temporary_data_root)
+            self.cleanup_stack.insert(0, ("moving the nodes' data to the run's folder", move_data))
+        data_folder = self._temporary_data_root / node / "data"
+        data_folder.mkdir(parents=True)
+        symlink = self.folder / "nodes" / node / "data"
+        symlink.parent.mkdir(parents=True, exist_ok=True)
+        symlink.symlink_to(data_folder)
+        return data_folder
 
-    def _bring_home(self) -> None:
-        for place in Path(self._outside).glob("*/*"):  # adapters may write beside the data
-            known = self.folder / "nodes" / place.parent.name / place.name
-            known.unlink(missing_ok=True)
-            shutil.move(place, known)
-        shutil.rmtree(self._outside)
+    def _needs_temporary_data_folder(self) -> bool:
+        return (
+            self._nodes_may_drop_root
+            and os.geteuid() == 0
+            and not is_traversable_by_all_users(self.folder)
+            and is_traversable_by_all_users(Path(tempfile.gettempdir()))
+        )
 
-    def address_of_host(self, last: int) -> str:
-        return self._local.address(last)
+    def _move_data_to_run_folder(self, temporary_root: Path) -> None:
+        # An adapter may have written files next to a node's data folder, so those files are moved as well.
+        for source in temporary_root.glob("*/*"):
+            destination = self.folder / "nodes" / source.parent.name / source.name
+            destination.unlink(missing_ok=True)
+            shutil.move(source, destination)
+        shutil.rmtree(temporary_root)
+
+    def address_of_host(self, last_octet: int) -> str:
+        return self._local_network.address(last_octet)
 
     def wrap_program(self, program: NodeProgram) -> NodeProgram:
         environment = {**os.environ, **program.environment}
-        # Nodes start often: compile them once, and leave the tree as it is.
+        # Python nodes restart often, so they need cached bytecode. If the user forbids bytecode in the source tree,
+        # the bytecode goes into Splitbrain's cache folder instead.
         if environment.pop("PYTHONDONTWRITEBYTECODE", ""):
             environment["PYTHONPYCACHEPREFIX"] = str(cache_folder() / "bytecode")
         command = program.command
-        if self.run_as and not os.geteuid() and shutil.which(command[0], path=environment.get("PATH")):
+        if self.run_as and os.geteuid() == 0 and shutil.which(command[0], path=environment.get("PATH")):
             command = (sys.executable, "-I", "-S", setuid.__file__, self.run_as, *command)
         return msgspec.structs.replace(program, environment=environment, command=command)
 
-    def create_machine(self, program: NodeProgram) -> NodeRuntime:
-        # Otherwise a node that starts before its peers would wait for its connections to them to time out.
-        self._local.add_address(program.address)
-        return LocalMachine(program, self._local, self._ledger, self.disks)
+    def create_runtime(self, program: NodeProgram) -> NodeRuntime:
+        # All addresses exist before any node starts. Otherwise an early node's connections to its peers would time out
+        # slowly instead of being refused at once.
+        self._local_network.add_address(program.address)
+        return ProcessNodeRuntime(program, self._local_network, self._ledger, self.disks)
 
 
 def open_local_cluster(
@@ -128,15 +149,20 @@ def open_local_cluster(
     families: Collection[str] = (),
     first_start: FirstStart | None = None,
 ) -> RealCluster:
-    """Brings up a cluster whose nodes all listen; `families`: the faults for which it has to be ready.
+    """Starts a cluster of processes that is prepared for the fault types in `families`, and waits until it serves.
 
-    Raises `ClusterError`, with everything ended again, where that cannot be.
+    Cleans up and raises `ClusterError` if the cluster cannot be started.
     """
-    for gone in reap_all_orphans():
-        say(f"removed {gone}, left behind by an earlier run")
+    for orphan in reap_all_orphans():
+        say(f"removed {orphan}, left behind by an earlier run")
     reports = ReportQueue()
     backend = LocalBackend(
-        folder, reports, say, with_disks=any_needs_sync_tracking(families), as_others=not adapter.capabilities.events
+        folder,
+        reports,
+        say,
+        needs_sync_tracking=any_needs_sync_tracking(families),
+        # Only the built-in store writes protocol events, and that store never switches to another user.
+        nodes_may_drop_root=not adapter.capabilities.events,
     )
     backend.run_as = adapter.capabilities.run_as
     return RealCluster(node_ids, adapter, backend, reports, workers, first_start)

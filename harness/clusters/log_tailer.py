@@ -1,6 +1,6 @@
-"""Reads what nodes write while they run, notes when the lines of their logs come, and sees when a node ends by itself.
+"""Follows the output of running nodes: delivers their events, timestamps their logs, and detects unexpected exits.
 
-Nodes write to files, not to pipes: no node ever waits for the harness.
+Nodes write to files instead of pipes, so a node never has to wait for the harness.
 """
 
 from __future__ import annotations
@@ -20,102 +20,113 @@ from splitbrain.harness.clusters.report_queue import ReportQueue
 from splitbrain.harness.nodes.cluster_node import ClusterNode
 from splitbrain.harness.nodes.log_timestamps import LOG_TIMES_START_EVENT, LogSizeRecorder
 
-TAIL_SECONDS = 0.001  # between two looks at what nodes have written: triggers of faults act on it
-CHECK_SECONDS = 0.05  # between two checks for logs that have grown, and for nodes that were started
-EXIT_WAIT_SECONDS = 10.0  # between two checks whether a running node is still watched
+# Event files are polled this often because fault triggers react to the events.
+EVENT_POLL_SECONDS = 0.001
+# The tailer checks at this interval whether logs have grown and whether nodes have been started.
+LOG_POLL_SECONDS = 0.05
+# A thread that waits for a node's exit wakes up at this interval, to check whether the tailer was closed.
+EXIT_WAIT_SECONDS = 10.0
 READ_BYTES = 1 << 18
-UNTOLD = b'"kind":"appended"'  # there are as many of these as of all others together, and hardly anybody listens
+# Half of all events are appends, and few runs need them, so the tailer normally skips their lines without decoding.
+APPEND_EVENT_MARKER = b'"kind":"appended"'
 
 
 class LogTailer:
-    """A thread that looks up to a thousand times a second. For each node, another thread wakes it at an exit."""
+    """Reads the nodes' output in one thread. One more thread per node wakes that thread when the node exits."""
 
     def __init__(
         self,
         nodes: Iterable[ClusterNode],
-        written: Mapping[str, Path],
-        deliver: Callable[[list[tuple[str, dict[str, Any]]]], None],
-        died: Callable[[ClusterNode], None],
+        event_files: Mapping[str, Path],
+        on_events: Callable[[list[tuple[str, dict[str, Any]]]], None],
+        on_unexpected_exit: Callable[[ClusterNode], None],
         reports: ReportQueue,
     ) -> None:
-        """`written`: the files of those that write events.
+        """Starts the threads. `event_files` is empty if the nodes write no protocol events.
 
-        `died` is called once for each end that nobody asked for, after the events before it.
+        `on_unexpected_exit` is called once for each exit that no fault has caused, after the node's last events.
         """
         self._nodes = list(nodes)
-        self._deliver, self._died, self._broken = deliver, died, reports.report_error
-        # What nodes that write events keep with their data are no logs for people.
-        self._logs = LogSizeRecorder([each.folder for each in self._nodes], reports.now, with_data=not written)
-        # By which pages know the clock of these notes from that of the run, which begins later.
-        reports.add(NodeEvent(node="", kind=LOG_TIMES_START_EVENT, at=(at := reports.now()), fields={"clock": at}))
+        self._on_events = on_events
+        self._on_unexpected_exit = on_unexpected_exit
+        self._on_error = reports.report_error
+        # If nodes write protocol events, the log files in their data folders are Raft logs rather than text logs.
+        self._log_sizes = LogSizeRecorder([node.folder for node in self._nodes], reports.now, with_data=not event_files)
+        # Log timestamps use the cluster's clock, but the run's clock starts later. This event relates the two clocks.
+        now_ns = reports.now()
+        reports.add(NodeEvent(node="", kind=LOG_TIMES_START_EVENT, at=now_ns, fields={"clock": now_ns}))
         self._decoder = msgspec.json.Decoder(dict[str, Any])
-        self._rest = dict.fromkeys(written, b"")
-        self._files = {node: os.open(path, os.O_RDONLY | os.O_CREAT, 0o644) for node, path in written.items()}
-        self._untold = UNTOLD
+        self._partial_lines = dict.fromkeys(event_files, b"")
+        self._event_fds = {node: os.open(path, os.O_RDONLY | os.O_CREAT, 0o644) for node, path in event_files.items()}
+        self._skips_append_events = True
         self._closing = threading.Event()
-        self._exits: queue.SimpleQueue[ClusterNode | None] = queue.SimpleQueue()  # None only wakes the thread
-        self._thread = threading.Thread(target=self._run, name="node-events", daemon=True)
+        # A None in this queue only wakes up the reader thread.
+        self._exited_nodes: queue.SimpleQueue[ClusterNode | None] = queue.SimpleQueue()
+        self._thread = threading.Thread(target=self._tail_until_closed, name="node-events", daemon=True)
         self._thread.start()
         for node in self._nodes:
-            threading.Thread(target=self._await_exits, args=(node,), name=f"exits-{node.name}", daemon=True).start()
+            threading.Thread(target=self._watch_for_exits, args=(node,), name=f"exits-{node.name}", daemon=True).start()
 
     def include_append_events(self) -> None:
-        """From now on the events that nobody listens to otherwise are told as well."""
-        self._untold = b""
+        """Delivers the frequent `appended` events from now on, too."""
+        self._skips_append_events = False
 
-    def _run(self) -> None:
-        pause = TAIL_SECONDS if self._files else CHECK_SECONDS
-        next_check = 0.0
+    def _tail_until_closed(self) -> None:
+        poll_seconds = EVENT_POLL_SECONDS if self._event_fds else LOG_POLL_SECONDS
+        next_log_check = 0.0
         try:
             while not self._closing.is_set():
                 try:
-                    exited = self._exits.get(timeout=pause)
+                    exited_node = self._exited_nodes.get(timeout=poll_seconds)
                 except queue.Empty:
-                    exited = None
-                if exited is not None or time.monotonic() >= next_check:
-                    next_check = time.monotonic() + CHECK_SECONDS
-                    self._logs.record_sizes()
-                self._look()
-                if exited is not None and exited.claim_unexpected_exit():
-                    self._died(exited)
-        except BaseException as error:  # noqa: BLE001 - handed on to the run loop, which raises it
-            self._broken(error)
+                    exited_node = None
+                if exited_node is not None or time.monotonic() >= next_log_check:
+                    next_log_check = time.monotonic() + LOG_POLL_SECONDS
+                    self._log_sizes.record_sizes()
+                self._deliver_new_events()
+                if exited_node is not None and exited_node.claim_unexpected_exit():
+                    self._on_unexpected_exit(exited_node)
+        except BaseException as error:  # noqa: BLE001 - The main loop raises the error.
+            self._on_error(error)
 
-    def _await_exits(self, node: ClusterNode) -> None:
+    def _watch_for_exits(self, node: ClusterNode) -> None:
         try:
             while not self._closing.is_set():
-                if not node.is_down and node.runtime.await_exit(EXIT_WAIT_SECONDS) is not None and not node.is_down:
-                    self._exits.put(node)
-                self._closing.wait(CHECK_SECONDS)
-        except BaseException as error:  # noqa: BLE001 - as above
-            self._broken(error)
+                has_exited = not node.is_down and node.runtime.await_exit(EXIT_WAIT_SECONDS) is not None
+                # If the node was marked as down during the wait, a fault has killed it on purpose.
+                if has_exited and not node.is_down:
+                    self._exited_nodes.put(node)
+                self._closing.wait(LOG_POLL_SECONDS)
+        except BaseException as error:  # noqa: BLE001 - The main loop raises the error.
+            self._on_error(error)
 
-    def _look(self) -> None:
-        found: list[tuple[str, dict[str, Any]]] = []
-        for node, file in self._files.items():
-            while read := os.read(file, READ_BYTES):
-                *lines, self._rest[node] = (self._rest[node] + read).split(b"\n")
-                found += [
-                    (node, event)
-                    for line in lines
-                    if not (self._untold and self._untold in line) and (event := self._event(line))
-                ]
-        if found:
-            self._deliver(found)
+    def _deliver_new_events(self) -> None:
+        events: list[tuple[str, dict[str, Any]]] = []
+        for node, fd in self._event_fds.items():
+            while chunk := os.read(fd, READ_BYTES):
+                *lines, self._partial_lines[node] = (self._partial_lines[node] + chunk).split(b"\n")
+                for line in lines:
+                    if self._skips_append_events and APPEND_EVENT_MARKER in line:
+                        continue
+                    if event := self._decode_event(line):
+                        events.append((node, event))
+        if events:
+            self._on_events(events)
 
-    def _event(self, line: bytes) -> dict[str, Any] | None:
+    def _decode_event(self, line: bytes) -> dict[str, Any] | None:
+        """Returns the event in a line, or None if the line is empty, was torn by a kill, or is other output."""
         try:
             event = self._decoder.decode(line)
         except msgspec.DecodeError:
-            return None  # empty, or torn by a kill
-        return event if "t" in event and "kind" in event else None  # else somebody printed
+            return None
+        return event if "t" in event and "kind" in event else None
 
     def close(self) -> None:
-        """Stops reading. May be called twice."""
+        """Stops reading the nodes' output. It is safe to call this method twice."""
         self._closing.set()
-        self._exits.put(None)
+        self._exited_nodes.put(None)
         self._thread.join()
-        self._logs.record_sizes()
-        for file in self._files.values():
-            os.close(file)
-        self._files.clear()
+        self._log_sizes.record_sizes()
+        for fd in self._event_fds.values():
+            os.close(fd)
+        self._event_fds.clear()

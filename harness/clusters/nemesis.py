@@ -1,6 +1,7 @@
-"""Does faults to real nodes: each is requested, installed, shown to take effect, healed and shown to have recovered.
+"""Injects faults into real nodes and heals them.
 
-Each fault has a thread of its own, and reports step by step. Not here: what a fault is and whom it hits (`harness/faults/`).
+Each fault runs in its own thread and reports its phases: requested, installed, took effect, healed, heal confirmed.
+`harness/faults/` defines what each type of fault does.
 """
 
 from __future__ import annotations
@@ -13,111 +14,130 @@ from typing import Any
 
 from splitbrain.harness.cluster import ClusterError, Fault, LeaderHistory
 from splitbrain.harness.containers.docker_engine import format_engine_error
+from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES, resolve_edges
 from splitbrain.harness.faults.context import FaultContext, FaultTargets
 from splitbrain.harness.faults.lifecycle import FaultLifecycle, FaultProgressCallback
 from splitbrain.harness.faults.targets import resolve_targets
+from splitbrain.harness.nodes.cluster_node import ClusterNode
 from splitbrain.harness.util.errors import HostError
 
 INFRASTRUCTURE_ERRORS = (HostError, ClusterError, OSError)
-"""What the kernel and the machine may refuse with, and the engine, whose errors are `OSError`s."""
+"""These errors come from the kernel, the host or Docker, whose errors derive from `OSError`. They are not bugs."""
 
-ABANDON_SECONDS = 1.0
-FAILURE_PHASES = frozenset({"failed", "not-bitten", "heal-failed", "heal-not-shown"})
+ABANDON_TIMEOUT_SECONDS = 1.0
+FAILURE_PHASES = frozenset(
+    {FaultPhase.FAILED, FaultPhase.NO_EFFECT, FaultPhase.HEAL_FAILED, FaultPhase.HEAL_UNCONFIRMED}
+)
 
 
 class Nemesis:
-    """Does faults: `inject` and `heal` return at once, the rest happens in threads and is told."""
+    """Runs faults in background threads. `inject` and `heal` return at once, and a callback receives the progress."""
 
     def __init__(
         self,
         context: FaultContext,
-        tell: FaultProgressCallback,
-        broken: Callable[[BaseException], None],
-        tempo: float = 1.0,
+        on_progress: FaultProgressCallback,
+        on_error: Callable[[BaseException], None],
+        time_scale: float = 1.0,
     ) -> None:
-        """`broken` hears of a mistake of our own that ended a fault; `tempo` is the store's."""
-        self._context, self._tell, self._broken, self._tempo = context, tell, broken, max(1.0, tempo)
-        self._lives: dict[str, FaultLifecycle] = {}
+        """Creates the nemesis. `on_error` receives any bug of the harness that ends a fault's thread."""
+        self._context = context
+        self._on_progress = on_progress
+        self._on_error = on_error
+        self._time_scale = max(1.0, time_scale)
+        self._lifecycles: dict[str, FaultLifecycle] = {}
         self._threads: list[threading.Thread] = []
 
-    def unsupported_reason(self, family: str) -> str:
-        """Why faults of a family cannot be done here, found by trying; "" if they can."""
-        on_nodes = FAULT_TYPES[family].real
-        if on_nodes is None:
+    def unsupported_reason(self, fault_type: str) -> str | None:
+        """Probes whether this cluster supports a fault type. Returns the reason if it does not, or else None."""
+        implementation = FAULT_TYPES[fault_type].real
+        if implementation is None:
             return "clusters of real nodes have no such faults"
-        if on_nodes.needs_sync_tracking and not self._context.optional_disks:
-            return self._context.no_disks_reason
+        if implementation.needs_sync_tracking and not self._context.optional_disks:
+            return self._context.no_disks_reason or None
         try:
-            if on_nodes.needs_sync_tracking:
+            if implementation.needs_sync_tracking:
                 for node in self._context.nodes:
-                    self._context.disks.sync_counts(node)  # refused where the kernel does not report them
-            return on_nodes.unsupported_reason(self._context)
+                    # This call raises an error if the kernel cannot intercept the node's syncs.
+                    self._context.disks.sync_counts(node)
+            return implementation.unsupported_reason(self._context) or None
         except INFRASTRUCTURE_ERRORS as error:
             return format_engine_error(error)
 
-    def preparation_steps(self, families: Collection[str]) -> list[Callable[[FaultContext], None]]:
-        """Returns the steps that these families need just before the load starts; shared steps appear once."""
-        implementations = [FAULT_TYPES[family].real for family in families]
+    def preparation_steps(self, fault_types: Collection[str]) -> list[Callable[[FaultContext], None]]:
+        """Returns the steps that these fault types need just before the load starts. Shared steps appear once."""
+        implementations = [FAULT_TYPES[name].real for name in fault_types]
         return list(dict.fromkeys(real.before_load for real in implementations if real and real.before_load))
 
-    def _report(self, fault_id: str, phase: str, resolved: dict[str, Any], evidence: dict[str, Any]) -> None:
-        """Reports a step of a fault. If the step is a failure, its reason includes the adapter's recent errors."""
-        on_nodes = FAULT_TYPES[self._lives[fault_id].fault.family].real
-        if (
-            phase in FAILURE_PHASES
-            and on_nodes
-            and (errors := self._context.admin.recent_errors(on_nodes.adapter_methods))
-        ):
-            reasons = [*errors, evidence["reason"]] if "reason" in evidence else errors
-            evidence = {**evidence, "reason": "; ".join(reasons)}
-        self._tell(fault_id, phase, dict(resolved), evidence)
-
     def inject(self, fault: Fault, leaders: LeaderHistory) -> None:
-        """Starts a fault. Never raises for what the engine or the kernel refuse: that is told."""
-        family, nodes = FAULT_TYPES[fault.family], self._context.nodes
-        life = self._lives[fault.id] = FaultLifecycle(
-            fault, self._report, leader=leaders.current, time_scale=self._tempo
-        )
-        if family.real is None or (family.select_edges and not self._context.optional_partitions):
-            life.report_phase("requested")
-            life.report_phase("refused", reason=self.unsupported_reason(fault.family))
+        """Starts a fault. Errors of the kernel or of Docker are reported as phases of the fault, and not raised."""
+        fault_type = FAULT_TYPES[fault.family]
+        lifecycle = FaultLifecycle(fault, self._report_progress, leader=leaders.current, time_scale=self._time_scale)
+        self._lifecycles[fault.id] = lifecycle
+        if fault_type.real is None or (fault_type.select_edges and not self._context.optional_partitions):
+            lifecycle.report_phase(FaultPhase.REQUESTED)
+            lifecycle.report_phase(FaultPhase.UNSUPPORTED, reason=self.unsupported_reason(fault.family) or "")
             return
-        there = family.real.can_target or (lambda node: node.is_serving)
-        order = [node for node in fault.parameters["order"] if node in nodes]
-        running = [node for node in order if there(nodes[node])]
-        leader = leaders.current
-        if running and leader not in running:
-            leader = running[0]  # the known leader is held down: another node stands in for the one to come
-            life.resolved["stands_in_for_leader"] = leader
-        edges = resolve_edges(fault, leader, tuple(nodes), leaders.previous)
-        chosen: tuple[str, ...] = ()
-        if family.targets_nodes:
-            # Of the nodes that are there to be hit; if none is, they will be, since kills end.
-            among = running or order if family.real.can_target else tuple(nodes)
-            chosen = resolve_targets(fault, leader, among)
-            life.resolved["nodes"] = list(chosen)
-        if edges:
-            life.resolved["edges"] = edges
-        life.report_phase("requested")
-        act = partial(family.real.run, life, self._context, FaultTargets(chosen, tuple(edges)))
+        targets = self._resolve_fault_targets(lifecycle, leaders, fault_type.real.can_target)
+        lifecycle.report_phase(FaultPhase.REQUESTED)
+        run_fault = partial(fault_type.real.run, lifecycle, self._context, targets)
         thread = threading.Thread(
-            target=life.run_and_report_errors,
-            args=(act, INFRASTRUCTURE_ERRORS, format_engine_error, self._broken),
+            target=lifecycle.run_and_report_errors,
+            args=(run_fault, INFRASTRUCTURE_ERRORS, format_engine_error, self._on_error),
             name=f"fault-{fault.id}",
             daemon=True,
         )
         self._threads.append(thread)
         thread.start()
 
+    def _resolve_fault_targets(
+        self, lifecycle: FaultLifecycle, leaders: LeaderHistory, can_target: Callable[[ClusterNode], bool] | None
+    ) -> FaultTargets:
+        """Turns symbolic targets such as "leader" into nodes and links, and records them in `lifecycle.resolved`."""
+        fault, nodes = lifecycle.fault, self._context.nodes
+        is_available = can_target or (lambda node: node.is_serving)
+        ordered_nodes = [name for name in fault.parameters["order"] if name in nodes]
+        available_nodes = [name for name in ordered_nodes if is_available(nodes[name])]
+        leader = leaders.current
+        if available_nodes and leader not in available_nodes:
+            # The last known leader is down, so another node takes the place of the leader that is yet to be elected.
+            leader = available_nodes[0]
+            lifecycle.resolved["stands_in_for_leader"] = leader
+        edges = resolve_edges(fault, leader, tuple(nodes), leaders.previous)
+        target_nodes: tuple[str, ...] = ()
+        if FAULT_TYPES[fault.family].targets_nodes:
+            candidates = list(nodes)
+            if can_target:
+                # If no node is available now, all nodes are candidates, because killed nodes are restarted eventually.
+                candidates = available_nodes or ordered_nodes
+            target_nodes = resolve_targets(fault, leader, candidates)
+            lifecycle.resolved["nodes"] = list(target_nodes)
+        if edges:
+            lifecycle.resolved["edges"] = edges
+        return FaultTargets(target_nodes, tuple(edges))
+
+    def _report_progress(
+        self, fault_id: str, phase: FaultPhase, resolved: dict[str, Any], evidence: dict[str, Any]
+    ) -> None:
+        """Reports a phase of a fault. If the phase is a failure, its reason includes the adapter's recent errors."""
+        implementation = FAULT_TYPES[self._lifecycles[fault_id].fault.family].real
+        if phase in FAILURE_PHASES and implementation:
+            reasons = list(self._context.admin.recent_errors(implementation.adapter_methods))
+            if reasons:
+                if "reason" in evidence:
+                    reasons.append(evidence["reason"])
+                evidence = {**evidence, "reason": "; ".join(reasons)}
+        self._on_progress(fault_id, phase, dict(resolved), evidence)
+
     def heal(self, fault_id: str) -> None:
-        """Ends a fault that was injected."""
-        self._lives[fault_id].request_heal()
+        """Requests the heal of a fault that was injected earlier."""
+        self._lifecycles[fault_id].request_heal()
 
     def abandon_faults(self) -> None:
-        """Stops every fault where it is: what they act on is about to be removed."""
-        for life in self._lives.values():
-            life.request_heal(abandon=True)
-        end = time.monotonic() + ABANDON_SECONDS
+        """Stops all faults without healing them, because their nodes and network are about to be removed."""
+        for lifecycle in self._lifecycles.values():
+            lifecycle.request_heal(abandon=True)
+        deadline = time.monotonic() + ABANDON_TIMEOUT_SECONDS
         for thread in self._threads:
-            thread.join(timeout=max(0.0, end - time.monotonic()))
+            thread.join(timeout=max(0.0, deadline - time.monotonic()))

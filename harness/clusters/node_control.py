@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from functools import partial
 
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.clusters.real_cluster import READY_SECONDS, RealCluster
+from splitbrain.harness.clusters.real_cluster import NODE_START_TIMEOUT_SECONDS, RealCluster
 from splitbrain.harness.disk.crash_coverage import WRITE_CALL
 from splitbrain.harness.disk.file_syscalls import SYSCALL_SIGNATURES, generalize_path
 from splitbrain.harness.disk.interface import Disks, TrapMode, TrapSpec
@@ -17,26 +17,31 @@ from splitbrain.harness.nodes.node_output import quote_output
 from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.text import escape_for_terminal
 
-POLL_SECONDS = 0.01
-POINT_SECONDS = 20.0  # the default wait for a crash point
-# An open counts as create or truncate. Plain writes are not intercepted, because that slows down every request.
-KINDS = {signature.kind for signature in SYSCALL_SIGNATURES.values()} - {"open", WRITE_CALL}
-RECORD_ONLY = TrapSpec(TrapMode.BEFORE, only="")  # no point has this name
-FAILED_CALL = "a call that the test has failed"  # the reason why a node may exit
+POLL_INTERVAL_SECONDS = 0.01
+CRASH_POINT_TIMEOUT_SECONDS = 20.0
+# An open() counts as a create or a truncate. Plain writes are not intercepted, because that slows down every request.
+CALL_KINDS = {signature.kind for signature in SYSCALL_SIGNATURES.values()} - {"open", WRITE_CALL}
+# No crash point has an empty name, so this trap never fires and only records the points that the node passes.
+RECORD_ONLY_TRAP = TrapSpec(TrapMode.BEFORE, only="")
+# A node may exit after `Hold.fail`. This text takes the place of the id of the fault that excuses the exit.
+FAILED_CALL_EXCUSE = "a call that the test has failed"
 
 
 class ObservedNode:
-    """A node with its trap, which records crash points all the time and fires only during a hold."""
+    """Manages a node's crash trap, which records crash points all the time but fires only while a test holds it."""
 
-    def __init__(self, cluster: RealCluster, name: str, raise_if_broken: Callable[[], None]) -> None:
-        """`raise_if_broken` raises `ClusterError` once any node has exited by itself."""
-        self.name, self.process = name, cluster.nodes[name]
-        self.tempo = max(1.0, cluster.adapter.capabilities.time_scale)
-        self.raise_if_broken = raise_if_broken
+    def __init__(self, cluster: RealCluster, name: str, raise_if_cluster_failed: Callable[[], None]) -> None:
+        """Wraps a node. `raise_if_cluster_failed` raises `ClusterError` once any node has exited unexpectedly."""
+        self.name = name
+        self.process = cluster.nodes[name]
+        self.time_scale = max(1.0, cluster.adapter.capabilities.time_scale)
+        self.raise_if_cluster_failed = raise_if_cluster_failed
         self._context = cluster.context
-        self._trap: TrapSpec | None = None  # from the start of a hold until the node is released or killed
-        self._has_hold = False  # until the end of the hold's block
-        self._seen: dict[str, None] = {}  # an ordered set
+        # The trap is set from the start of a hold until the node is released or killed.
+        self._trap: TrapSpec | None = None
+        self._is_in_hold_block = False
+        # The keys of this dict serve as a set that keeps the order of insertion.
+        self._seen_points: dict[str, None] = {}
 
     @property
     def disks(self) -> Disks:
@@ -46,7 +51,7 @@ class ObservedNode:
 
     @property
     def is_trapped(self) -> bool:
-        """Whether the node is held, or will be once it reaches the point."""
+        """Returns whether the node is stopped at a crash point, or will be once it reaches that point."""
         return self._trap is not None
 
     @property
@@ -54,27 +59,28 @@ class ObservedNode:
         return self.process.is_up and not self.is_trapped and not self.process.may_exit
 
     def start_recording(self) -> None:
-        """Records syncs from now on, and crash points unless a hold does so already."""
+        """Starts recording the node's syncs and crash points. The trap of an active hold stays in place."""
         self.disks.prepare_power_cut(self.name)
-        if not self._has_hold:
-            self._arm(RECORD_ONLY)
+        if not self._is_in_hold_block:
+            self._arm_trap(RECORD_ONLY_TRAP)
 
-    def collect_points(self) -> list[str]:
-        self._seen.update(dict.fromkeys(self.disks.trap_state(self.name).seen))
-        return list(self._seen)
+    def collect_crash_points(self) -> list[str]:
+        self._seen_points.update(dict.fromkeys(self.disks.trap_state(self.name).seen))
+        return list(self._seen_points)
 
     @contextmanager
-    def trapped_by(self, trap: TrapSpec) -> Iterator[None]:
-        if self._has_hold:
+    def use_trap(self, trap: TrapSpec) -> Iterator[None]:
+        if self._is_in_hold_block:
             raise UsageError(f"{self.name} has a hold already; a node can have only one at a time")
-        self._arm(trap)
-        self._trap, self._has_hold = trap, True
+        self._arm_trap(trap)
+        self._trap = trap
+        self._is_in_hold_block = True
         try:
             yield
         finally:
             self.release()
-            self._has_hold = False
-            self._arm(RECORD_ONLY)
+            self._is_in_hold_block = False
+            self._arm_trap(RECORD_ONLY_TRAP)
 
     def is_held(self) -> bool:
         return self.is_trapped and self.disks.trap_state(self.name).fired_at is not None
@@ -89,12 +95,13 @@ class ObservedNode:
             self.process.runtime.send_signal(signal.SIGCONT)
 
     def kill(self) -> None:
-        self.raise_if_broken()
+        self.raise_if_cluster_failed()
         if self.process.kill_if_running() or self.process.may_exit:
             self.process.mark_down()
         if self.process.await_exit() is None:
             raise ClusterError(f"{self.name} did not exit after SIGKILL")
-        self.process.forbid_exit(FAILED_CALL)  # a failed call does not excuse a crash during the recovery
+        # A system call that failed before the kill does not excuse a crash during the node's recovery.
+        self.process.forbid_exit(FAILED_CALL_EXCUSE)
         if self.is_held():
             self.release()
 
@@ -106,38 +113,39 @@ class ObservedNode:
 
     def wait_until(self, condition: Callable[[], bool], seconds: float) -> bool:
         """Polls until the condition holds, and returns whether it does."""
-        __tracebackhide__ = True  # for pytest: what matters is the line of the test
+        __tracebackhide__ = True  # pytest omits this frame, so that a failure points to the user's test.
         deadline = time.monotonic() + seconds
         while True:
             is_met = condition()
-            self.raise_if_broken()
+            self.raise_if_cluster_failed()
             if is_met or time.monotonic() >= deadline:
                 return is_met
-            time.sleep(POLL_SECONDS)
+            time.sleep(POLL_INTERVAL_SECONDS)
 
-    def _arm(self, trap: TrapSpec) -> None:
-        self.collect_points()  # a new trap forgets what the last one has seen
+    def _arm_trap(self, trap: TrapSpec) -> None:
+        # Arming a trap discards the crash points that the previous trap has seen, so they are saved first.
+        self.collect_crash_points()
         self.disks.arm_trap(self.name, trap)
 
 
 class NodeControl:
-    """One node of a test's cluster, as `cluster.node("n1")` returns it."""
+    """Controls one node of a test's cluster. `cluster.node("n1")` returns an instance."""
 
     def __init__(self, node: ObservedNode, await_recovery: Callable[[str], None]) -> None:
-        """`await_recovery` is called with the node's name after each start."""
+        """Wraps a node. `await_recovery` is called with the node's name after each start."""
         self.name = node.name
         self._node, self._await_recovery = node, await_recovery
 
     def crash_points(self) -> list[str]:
         """Returns the crash points that the node has passed since the test began, in the order of their first call."""
-        return self._node.collect_points()
+        return self._node.collect_crash_points()
 
     def kill(self) -> None:
-        """Kills the node with SIGKILL, if it runs. All that it has written stays."""
+        """Kills the node with SIGKILL, if it runs. Everything that the node has written stays on disk."""
         self._node.kill()
 
     def cut_power(self, seed: int = 0) -> None:
-        """Kills the node and removes what it has not synced. With a seed other than 0, a random part survives."""
+        """Kills the node and discards its unsynced data. With a seed other than 0, a random part of it survives."""
         self._node.cut_power(seed)
 
     def start(self) -> None:
@@ -145,7 +153,7 @@ class NodeControl:
         __tracebackhide__ = True
         node, process = self._node, self._node.process
         process.start()
-        seconds = READY_SECONDS * node.tempo
+        seconds = NODE_START_TIMEOUT_SECONDS * node.time_scale
         if not node.wait_until(lambda: process.is_serving or node.is_held(), seconds):
             output = quote_output(process.output.exit_details()) or "it wrote nothing"
             raise ClusterError(escape_for_terminal(f"{self.name} did not serve within {seconds:g} s; {output}"))
@@ -165,18 +173,19 @@ class NodeControl:
         started again if it is down. Raises `AssertionError` if the node never reached the point.
         """
         __tracebackhide__ = True
-        trap = _trap_for(before, after)
+        trap = _build_hold_trap(before, after)
         hold = Hold(self._node, trap)
-        with self._node.trapped_by(trap):
+        with self._node.use_trap(trap):
             yield hold
             hold.wait()
-        if self._node.process.may_exit:  # a store may take any time to exit after a failed call
+        # After a failed system call, a store may exit at any later time, so the node is restarted in any case.
+        if self._node.process.may_exit:
             self.kill()
         self.start()
 
 
 class Hold:
-    """A node's stop at a crash point. Every method first waits until the node is there."""
+    """Controls a node that is stopped at a crash point. Every method first waits until the node has reached it."""
 
     def __init__(self, node: ObservedNode, trap: TrapSpec) -> None:
         self._node, self._trap = node, trap
@@ -189,11 +198,11 @@ class Hold:
             return self._point
         node = self._node
         if seconds is None:
-            seconds = POINT_SECONDS * node.tempo
+            seconds = CRASH_POINT_TIMEOUT_SECONDS * node.time_scale
         node.wait_until(lambda: node.is_held() or node.process.is_down, seconds)
         state = node.disks.trap_state(node.name)
         if state.fired_at is None:
-            raise AssertionError(self._explain_miss(state.seen, seconds))
+            raise AssertionError(self._explain_unreached_point(state.seen, seconds))
         if self._trap.mode is TrapMode.AFTER:
             node.wait_until(lambda: node.disks.trap_state(node.name).has_stopped, seconds)
         self._point = state.fired_at
@@ -214,7 +223,7 @@ class Hold:
         if not node.is_trapped:
             raise UsageError(f"{node.name} is not held any more, so its call cannot fail")
         self.wait()
-        node.process.allow_exit(FAILED_CALL)
+        node.process.allow_exit(FAILED_CALL_EXCUSE)
         node.disks.fail_trap(node.name)
         node.release()
 
@@ -230,30 +239,30 @@ class Hold:
         self.wait()
         self._node.cut_power(seed)
 
-    def _explain_miss(self, seen: tuple[str, ...], seconds: float) -> str:
+    def _explain_unreached_point(self, seen_points: tuple[str, ...], seconds: float) -> str:
         name, pattern = self._node.name, self._trap.pattern
         if self._node.process.is_down:
             lines = [f"{name} is down, so it cannot reach `{pattern}`: call start() inside the hold"]
         else:
             lines = [f"{name} did not reach `{pattern}` within {seconds:g} s"]
-        if seen:
-            lines += ["During the hold it passed:", *(f"  {point}" for point in seen)]
+        if seen_points:
+            lines += ["During the hold it passed:", *(f"  {point}" for point in seen_points)]
         else:
             lines.append("During the hold it passed no crash point.")
-        if earlier := [point for point in self._node.collect_points() if point not in seen]:
+        if earlier := [point for point in self._node.collect_crash_points() if point not in seen_points]:
             lines += ["Before the hold it passed:", *(f"  {point}" for point in earlier)]
         return "\n".join(map(escape_for_terminal, lines))
 
 
-def _trap_for(before: str | None, after: str | None) -> TrapSpec:
-    """Returns the trap for the arguments of `hold`. Raises `UsageError`."""
+def _build_hold_trap(before: str | None, after: str | None) -> TrapSpec:
+    """Returns the trap that the arguments of `NodeControl.hold` describe. Raises `UsageError`."""
     point = before or after
     if not isinstance(point, str) or (before and after):
         raise UsageError('hold() takes either before or after, as in hold(before="sync wal/*.wal")')
     kind, _, path = point.partition(" ")
     if not path or path.startswith("/"):
         raise UsageError(f"a crash point is a call and a path in the data folder, like 'sync wal/*.wal', not {point!r}")
-    require_known_name("kind of call", kind, KINDS)
+    require_known_name("kind of call", kind, CALL_KINDS)
     mode = TrapMode.BEFORE if before else TrapMode.AFTER
-    # Points have `*` in place of numbers, so a name that was copied from the data folder needs the same change.
+    # The names of crash points have `*` in place of numbers, so a path copied from the data folder needs that too.
     return TrapSpec(mode, pattern=f"{kind} {generalize_path(path)}")

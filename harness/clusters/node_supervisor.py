@@ -1,4 +1,4 @@
-"""Starts nodes again that have ended by themselves, as init systems and container engines do: soon, and later if they do not stay."""
+"""Restarts nodes that have exited unexpectedly, with exponential backoff, as init systems and container engines do."""
 
 from __future__ import annotations
 
@@ -9,33 +9,40 @@ from collections.abc import Callable
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.nodes.cluster_node import ClusterNode
 
-FIRST_PAUSE, LONGEST_PAUSE = 0.3, 5.0  # seconds
-LOOK_SECONDS = 0.05
+MIN_BACKOFF_SECONDS = 0.3
+MAX_BACKOFF_SECONDS = 5.0
+POLL_INTERVAL_SECONDS = 0.05
 
 
 class NodeSupervisor:
-    """Each start has a thread of its own: a busy engine takes seconds for it."""
+    """Restarts each node in a separate thread, because a busy container engine can take seconds for one start."""
 
-    def __init__(self, closed: threading.Event, back: Callable[[ClusterNode], None]) -> None:
-        """Nothing is started any more once `closed` is set; `back` hears of nodes that serve again."""
-        self._closed, self._back = closed, back
-        self._in_vain: Counter[str] = Counter()  # node -> how often it has ended since it last served
+    def __init__(self, closed: threading.Event, on_serving_again: Callable[[ClusterNode], None]) -> None:
+        """Creates a supervisor that restarts nodes until `closed` is set."""
+        self._closed = closed
+        self._on_serving_again = on_serving_again
+        self._failed_starts_in_a_row: Counter[str] = Counter()
 
-    def schedule_restart(self, node: ClusterNode, *, served: bool) -> None:
-        """A node has ended; `served`: it had accepted connections before."""
-        self._in_vain[node.name] = 0 if served else self._in_vain[node.name] + 1
-        pause = min(FIRST_PAUSE * 2 ** self._in_vain[node.name], LONGEST_PAUSE)
-        threading.Thread(target=self._start, args=(node, node.pid, pause), name="supervisor", daemon=True).start()
+    def schedule_restart(self, node: ClusterNode, *, has_served: bool) -> None:
+        """Restarts an exited node after a delay. The delay doubles each time that the node exits without serving."""
+        if has_served:
+            self._failed_starts_in_a_row[node.name] = 0
+        else:
+            self._failed_starts_in_a_row[node.name] += 1
+        delay_seconds = min(MIN_BACKOFF_SECONDS * 2 ** self._failed_starts_in_a_row[node.name], MAX_BACKOFF_SECONDS)
+        arguments = (node, node.pid, delay_seconds)
+        threading.Thread(target=self._restart_after_delay, args=arguments, name="supervisor", daemon=True).start()
 
-    def _start(self, node: ClusterNode, ended: int, pause: float) -> None:
-        while not self._closed.wait(pause):
+    def _restart_after_delay(self, node: ClusterNode, exited_pid: int, delay_seconds: float) -> None:
+        while not self._closed.wait(delay_seconds):
             try:
-                node.restart_unless_replaced(ended)
+                node.restart_unless_replaced(exited_pid)
             except ClusterError:
-                pause = LONGEST_PAUSE  # this machine or its engine could not do it just now
+                # The host or the container engine could not start the node just now, so the supervisor retries later.
+                delay_seconds = MAX_BACKOFF_SECONDS
             else:
                 break
-        while not self._closed.wait(LOOK_SECONDS) and node.runtime.exit_status() is None:
+        while not self._closed.wait(POLL_INTERVAL_SECONDS) and node.runtime.exit_status() is None:
             if node.is_serving:
-                self._back(node)
+                self._on_serving_again(node)
                 return

@@ -1,6 +1,6 @@
-"""Nodes as processes of this machine: how they are started, and what is known of them.
+"""Runs nodes and other helpers as processes on this host.
 
-Not here: which node is up (`harness/nodes/cluster_node.py`), and what they write (`log_tailer.py`).
+`ClusterNode` in `harness/nodes/` tracks whether a node is up, and `log_tailer.py` reads the node's output.
 """
 
 from __future__ import annotations
@@ -27,12 +27,11 @@ from splitbrain.harness.process import init, pdeathsig, tree
 from splitbrain.harness.process.orphans import ProcessLedger
 from splitbrain.harness.util.errors import HostError
 
-AGAIN_SECONDS = 0.002
-PARENT_DEATH = Path(pdeathsig.__file__)
+EXIT_POLL_SECONDS = 0.002
 
 
-class LocalMachine:
-    """A program that runs on this machine. See `Machine`."""
+class ProcessNodeRuntime:
+    """Implements `NodeRuntime` with a process tree on this host."""
 
     is_pid_visible = True
 
@@ -43,10 +42,14 @@ class LocalMachine:
         ledger: ProcessLedger,
         disks: DiskDaemonClient | None = None,
     ) -> None:
-        """`disks`: who is to hear of its syncs."""
-        self._program, self._starter, self._ledger, self._disks = program, starter, ledger, disks
+        """Prepares the node without starting it. If `disks` is given, its daemon intercepts the node's syncs."""
+        self._program = program
+        self._starter = starter
+        self._ledger = ledger
+        self._disks = disks
         self._process: ProcessHandle | None = None
-        self._killed: set[int] = set()  # all of the node, when it was last killed
+        # The node has exited only when all the processes that received the last SIGKILL have exited.
+        self._killed_pids: set[int] = set()
 
     @property
     def pid(self) -> int:
@@ -56,60 +59,68 @@ class LocalMachine:
         self._program = program
 
     def start(self) -> None:
-        """Raises `ClusterError` if it cannot be started."""
+        """Starts the node's program under an init process. Raises `ClusterError` if that fails."""
         program = self._program
-        data = (program.folder / "data").resolve()
-        name, places = program.command[0], program.environment.get("PATH")
-        if not shutil.which(name, path=places) and not (data / name).exists():
-            raise ClusterError(f"{program.name} could not be started: {name}: No such file or directory")
+        data_folder = (program.folder / "data").resolve()
+        executable = program.command[0]
+        is_on_path = shutil.which(executable, path=program.environment.get("PATH")) is not None
+        if not is_on_path and not (data_folder / executable).exists():
+            raise ClusterError(f"{program.name} could not be started: {executable}: No such file or directory")
         command = wrap_in_seccomp_launcher(program.command) if self._disks else program.command
         try:
-            data.mkdir(parents=True, exist_ok=True)
+            data_folder.mkdir(parents=True, exist_ok=True)
             terminate_last_line(program.folder / program.output)
             with (
-                (program.folder / program.output).open("ab") as output,
-                (program.folder / STDERR).open("ab") as errors,
-                self._input(data) as source,
+                (program.folder / program.output).open("ab") as stdout,
+                (program.folder / STDERR).open("ab") as stderr,
+                self._open_stdin(data_folder) as stdin,
             ):
                 self._process = self._starter.start(
                     program.address,
                     (sys.executable, "-I", "-S", init.__file__, *command),
                     program.environment,
-                    data,
-                    (source.fileno(), output.fileno(), errors.fileno()),
+                    data_folder,
+                    (stdin.fileno(), stdout.fileno(), stderr.fileno()),
                 )
         except (OSError, HostError) as error:
             raise ClusterError(f"{program.name} could not be started: {error}") from error
-        self._killed = set()  # the kernel may reuse these ids
+        # The pids of the last kill must be forgotten, because the kernel may reuse them for other processes.
+        self._killed_pids = set()
         self._ledger.record_process(self.pid, program.name)
 
-    def _input(self, data: Path) -> AbstractContextManager[IO[bytes] | socket.socket]:
-        return self._disks.open_launcher_socket(self._program.name, data) if self._disks else open(os.devnull, "rb")
+    def _open_stdin(self, data_folder: Path) -> AbstractContextManager[IO[bytes] | socket.socket]:
+        """Opens the socket that connects the seccomp launcher to the disk daemon, or /dev/null without a daemon."""
+        if self._disks:
+            return self._disks.open_launcher_socket(self._program.name, data_folder)
+        return open(os.devnull, "rb")
 
     def send_signal(self, number: signal.Signals) -> None:
         if self._process and self._process.poll() is None:
-            reached = tree.signal_tree(self.pid, number)
-            self._killed = reached if number == signal.SIGKILL else self._killed
+            signalled_pids = tree.signal_tree(self.pid, number)
+            if number == signal.SIGKILL:
+                self._killed_pids = signalled_pids
 
     def is_stopped(self) -> bool:
         return tree.is_tree_stopped(self.pid)
 
     def process_ids(self) -> set[int]:
-        return tree.descendant_pids(self.pid) if self.pid and self.exit_status() is None else set()
+        if not self.pid or self.exit_status() is not None:
+            return set()
+        return tree.descendant_pids(self.pid)
 
     def exit_status(self) -> int | None:
         return self._process.poll() if self._process else None
 
     def await_exit(self, seconds: float) -> int | None:
-        end = time.monotonic() + seconds
-        code = self._process.wait(seconds) if self._process else None
-        while not tree.have_all_exited(self._killed) and time.monotonic() < end:
-            time.sleep(AGAIN_SECONDS)
-        return code
+        deadline = time.monotonic() + seconds
+        exit_status = self._process.wait(seconds) if self._process else None
+        while not tree.have_all_exited(self._killed_pids) and time.monotonic() < deadline:
+            time.sleep(EXIT_POLL_SECONDS)
+        return exit_status
 
 
 def terminate_last_line(path: Path) -> None:
-    """Ends the line that a kill may have torn, so that the next process's first event is not glued to it."""
+    """Appends a newline if a kill has torn the file's last line, so that the next event starts on its own line."""
     with path.open("a+b") as file:
         if file.tell():
             file.seek(-1, os.SEEK_END)
@@ -118,7 +129,7 @@ def terminate_last_line(path: Path) -> None:
 
 
 class ChildProcess:
-    """A process that this one has started, at this machine's own addresses. See `Process`."""
+    """Implements `ProcessHandle` for a direct child of this process."""
 
     def __init__(self, popen: subprocess.Popen[bytes]) -> None:
         self._popen = popen
@@ -135,11 +146,12 @@ class ChildProcess:
 
 
 class ChildProcessStarter:
-    """Starts processes at this machine's own addresses, which the kernel kills when this one dies. See `Starter`."""
+    """Implements `ProcessStarter` with children that use the host's network and die with this process."""
 
     def __init__(self) -> None:
-        # The kernel takes the thread that started a process for its parent: this one outlives them all.
-        self._starter = ThreadPoolExecutor(1, thread_name_prefix="starter")
+        # PR_SET_PDEATHSIG kills a child when the thread that started it ends, not when the parent process ends.
+        # So one long-lived thread starts all children.
+        self._spawn_thread = ThreadPoolExecutor(1, thread_name_prefix="starter")
 
     def start(
         self,
@@ -149,22 +161,23 @@ class ChildProcessStarter:
         folder: Path,
         streams: tuple[int, int, int],
     ) -> ChildProcess:
-        """See `Starter`. Raises `OSError`."""
-        source, output, errors = streams
+        """Starts a child process, and ignores `address`. Raises `OSError`."""
+        stdin, stdout, stderr = streams
 
-        def spawn() -> subprocess.Popen[bytes]:
+        def spawn_child() -> subprocess.Popen[bytes]:
             return subprocess.Popen(
-                [sys.executable, "-I", "-S", str(PARENT_DEATH), str(os.getpid()), *command],
+                [sys.executable, "-I", "-S", pdeathsig.__file__, str(os.getpid()), *command],
                 env=dict(environment),
-                stdin=source,
-                stdout=output,
-                stderr=errors,
+                stdin=stdin,
+                stdout=stdout,
+                stderr=stderr,
                 cwd=folder,
-                start_new_session=True,  # Ctrl-C at a terminal is for the harness alone
+                # In its own session the child does not receive Ctrl-C from the terminal. Only the harness handles that.
+                start_new_session=True,
             )
 
-        return ChildProcess(self._starter.submit(spawn).result())
+        return ChildProcess(self._spawn_thread.submit(spawn_child).result())
 
     def close(self) -> None:
-        """Ends the thread; may be called twice. Processes that still run are killed by the kernel."""
-        self._starter.shutdown()
+        """Ends the starter thread, which makes the kernel kill all remaining children. It is safe to call twice."""
+        self._spawn_thread.shutdown()

@@ -1,7 +1,7 @@
-"""Removes what earlier runs left behind if their harness is gone (kill -9); every start does this, on any cluster.
+"""Removes the processes, containers, networks and nftables tables of runs whose harness was killed.
 
-The engine is asked only if a run that used it left its note, or if it is at hand anyway. Not here: how leftovers are
-found (`harness/process/orphans.py`: processes; `harness/containers/docker_engine.py`: containers and networks; `harness/net/netns/nftables.py`: tables).
+Every cluster does this when it starts. Docker is contacted only if the ledger of a dead run says that the run used
+containers, or if the new run uses Docker itself.
 """
 
 from __future__ import annotations
@@ -24,25 +24,27 @@ from splitbrain.harness.process.orphans import kill_orphaned_processes, remove_l
 
 
 def reap_all_orphans() -> list[str]:
-    """Says what was removed. What an engine holds that does not answer, or refuses, waits for a later start."""
-    gone, in_engine = kill_orphaned_processes()
-    gone += remove_orphaned_temp_folders()
-    if in_engine:
+    """Removes everything that dead runs have left behind, and returns a description of each removed item.
+
+    If Docker is unreachable or refuses, the ledgers of the container runs are kept, so that a later run tries again.
+    """
+    removed, container_ledgers = kill_orphaned_processes()
+    removed += remove_orphaned_temp_folders()
+    if container_ledgers:
         try:
             with contextlib.closing(connect_to_engine()) as engine:
-                gone += reap_docker_orphans(engine)
+                removed += reap_docker_orphans(engine)
         except ClusterError:
-            return gone
-        remove_ledgers(in_engine)
-    return gone
+            return removed
+        remove_ledgers(container_ledgers)
+    return removed
 
 
 def reap_docker_orphans(engine: Engine) -> list[str]:
-    """Removes containers, networks and packet filters of runs that are gone. Raises `ClusterError` where that is refused."""
+    """Removes the containers, networks and nftables tables of dead runs. Raises `ClusterError` if Docker refuses."""
     try:
-        gone = remove_orphaned_resources(engine)
-        return gone + remove_orphaned_tables(NAME_PREFIX, list_runs_with_network(engine))
+        removed = remove_orphaned_resources(engine)
+        return removed + remove_orphaned_tables(NAME_PREFIX, list_runs_with_network(engine))
     except RequestException as error:
-        raise ClusterError(
-            f"what earlier runs left behind could not be removed: {format_engine_error(error)}"
-        ) from error
+        message = f"the leftovers of earlier runs could not be removed: {format_engine_error(error)}"
+        raise ClusterError(message) from error

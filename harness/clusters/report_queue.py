@@ -1,6 +1,6 @@
-"""What happens in a cluster, gathered from many threads and pipes for the one thread that polls.
+"""Collects a real cluster's reports from many threads and pipes, for the single thread that polls the cluster.
 
-Also the cluster's clock, by which reports are stamped. Not here: what is reported.
+The queue also provides the cluster's clock, which all timestamps of reports refer to.
 """
 
 from __future__ import annotations
@@ -13,66 +13,70 @@ from collections import deque
 from collections.abc import Callable, Collection
 from functools import partial
 
-from splitbrain.harness.cluster import NANOSECONDS, ClusterReport
+from splitbrain.harness.cluster import ClusterReport
+from splitbrain.harness.util.units import SECOND
 
-FD_SETSIZE = 1024  # select(2) accepts only file descriptors below this
+# select(2) accepts only file descriptors below this limit.
+FD_SETSIZE = 1024
 
 
 class ReportQueue:
-    """A queue of reports; `now`, `add` and `broken` may be called from any thread."""
+    """Queues reports until `poll` returns them. Any thread may call `now`, `add` and `report_error`."""
 
     def __init__(self) -> None:
-        self.start_ns = time.monotonic_ns()  # by the host's monotonic clock, which nodes stamp their events by
+        # Nodes take the timestamps of their events from the same monotonic clock of the host.
+        self.start_ns = time.monotonic_ns()
         self._reports: deque[ClusterReport] = deque()
-        self._mistakes: deque[BaseException] = deque()
-        self._is_waiting = False  # whether `poll` needs a wake-up to notice a new report
+        self._errors: deque[BaseException] = deque()
+        self._poll_needs_wakeup = False
         self._wakeup_fd = os.eventfd(0, os.EFD_CLOEXEC)
-        # Threads may still add reports after the cluster is closed.
+        # Threads may still add reports after the cluster is closed, so the eventfd lives as long as the queue.
         weakref.finalize(self, os.close, self._wakeup_fd)
         self._readers: dict[int, Callable[[], object]] = {self._wakeup_fd: partial(os.eventfd_read, self._wakeup_fd)}
 
     def now(self) -> int:
-        """Nanoseconds since the start."""
+        """Returns the nanoseconds since the cluster was created."""
         return time.monotonic_ns() - self.start_ns
 
     def add(self, *reports: ClusterReport) -> None:
-        """Something happened."""
+        """Queues the reports, and wakes up the polling thread."""
         self._reports.extend(reports)
-        if self._is_waiting:
+        if self._poll_needs_wakeup:
             os.eventfd_write(self._wakeup_fd, 1)
 
     def report_error(self, error: BaseException) -> None:
-        """A mistake of our own ended a thread: whoever polls raises it."""
-        self._mistakes.append(error)
+        """Passes an error from a background thread to `poll`, which raises the error."""
+        self._errors.append(error)
         os.eventfd_write(self._wakeup_fd, 1)
 
     def watch_fd(self, fd: int, read: Callable[[], object]) -> Callable[[], object]:
-        """Lets `poll` call `read` whenever a file is readable, until `read` returns False.
+        """Makes `poll` call `read` whenever the file descriptor is readable, until `read` returns False.
 
-        This saves a thread, and a wake-up for each report. Returns the function that ends the watch, which
-        has to be called before the file is closed, and not during a `poll`.
+        This saves a reader thread, and a wake-up for each report. Returns a function that ends the watch. The caller
+        must call that function before it closes the file descriptor, and not during a `poll`.
         """
         self._readers[fd] = read
         return partial(self._readers.pop, fd, None)
 
-    def poll(self, until: int) -> list[ClusterReport]:
-        """Waits for a report, or until the clock shows `until`; all reports so far."""
+    def poll(self, until_ns: int) -> list[ClusterReport]:
+        """Waits until there is a report or the clock reaches `until_ns`, and returns all queued reports."""
         while True:
-            self._is_waiting = True  # before the look at the queue, so that no report goes unnoticed
-            timeout_ns = 0 if self._reports or self._mistakes else max(0, until - self.now())
-            readable = _wait_for_input(self._readers, timeout_ns / NANOSECONDS)
-            self._is_waiting = False
-            for fd in readable:
+            # The flag is set before the queue is checked, so that a report added in between still causes a wake-up.
+            self._poll_needs_wakeup = True
+            timeout_ns = 0 if self._reports or self._errors else max(0, until_ns - self.now())
+            readable_fds = _wait_until_readable(self._readers, timeout_ns / SECOND)
+            self._poll_needs_wakeup = False
+            for fd in readable_fds:
                 if not self._readers[fd]():
                     del self._readers[fd]
-            if self._mistakes:
-                raise self._mistakes.popleft()
-            if self._reports or self.now() >= until:
+            if self._errors:
+                raise self._errors.popleft()
+            if self._reports or self.now() >= until_ns:
                 return [self._reports.popleft() for _ in range(len(self._reports))]
 
 
-def _wait_for_input(fds: Collection[int], timeout_seconds: float) -> list[int]:
-    """Returns the readable files. Prefers select(2), because poll(2) rounds the timeout up to milliseconds."""
+def _wait_until_readable(fds: Collection[int], timeout_seconds: float) -> list[int]:
+    """Returns the readable file descriptors. Prefers select(2), because poll(2) rounds timeouts up to milliseconds."""
     if max(fds) < FD_SETSIZE:
         return select.select(fds, (), (), timeout_seconds)[0]
     poller = select.poll()

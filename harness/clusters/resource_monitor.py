@@ -1,6 +1,6 @@
-"""Measures from outside, once a second, what each node takes: memory, disk and processor time.
+"""Samples each node's memory, disk usage and CPU time once a second, from outside the node.
 
-Not here: how much is too much (`harness/analysis/resource_growth.py`).
+`harness/analysis/` decides whether the usage is excessive.
 """
 
 from __future__ import annotations
@@ -10,70 +10,82 @@ import os
 import threading
 from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import Any
+
+import msgspec
 
 from splitbrain.harness.nodes.cluster_node import ClusterNode
 from splitbrain.harness.process.memory_limits import resident_bytes
 
-EVERY_SECONDS = 1.0
+SAMPLE_INTERVAL_SECONDS = 1.0
+
+
+class ResourceSample(msgspec.Struct, frozen=True):
+    """Holds the resource usage of all processes of one node. The field names are the keys of a `resources` event."""
+
+    rss_bytes: int
+    data_bytes: int
+    cpu_seconds: float
+    written_bytes: int
 
 
 class ResourceMonitor:
-    """A thread that tells (node, {rss_bytes, data_bytes, cpu_seconds, written_bytes}) of every node that runs, and that this machine can see."""
+    """Runs a thread that samples every running node whose processes are visible from this host."""
 
-    def __init__(self, nodes: Mapping[str, ClusterNode], tell: Callable[[str, dict[str, Any]], None]) -> None:
-        self._nodes, self._tell = dict(nodes), tell
+    def __init__(self, nodes: Mapping[str, ClusterNode], on_sample: Callable[[str, ResourceSample], None]) -> None:
+        self._nodes = dict(nodes)
+        self._on_sample = on_sample
         self._closing = threading.Event()
-        self._thread = threading.Thread(target=self._run, name="meter", daemon=True)
+        self._thread = threading.Thread(target=self._sample_until_closed, name="resource-monitor", daemon=True)
         self._thread.start()
 
-    def _run(self) -> None:
-        while not self._closing.wait(EVERY_SECONDS):
+    def _sample_until_closed(self) -> None:
+        while not self._closing.wait(SAMPLE_INTERVAL_SECONDS):
             for name, node in self._nodes.items():
-                processes = node.runtime.process_ids()
-                if memory := sum(map(resident_bytes, processes)):
-                    taken = {
-                        "cpu_seconds": sum(map(read_cpu_seconds, processes)),
-                        "written_bytes": sum(map(read_written_bytes, processes)),
-                    }
-                    self._tell(
-                        name, {"rss_bytes": memory, "data_bytes": folder_size_bytes(node.folder / "data"), **taken}
+                pids = node.runtime.process_ids()
+                if rss_bytes := sum(map(resident_bytes, pids)):
+                    sample = ResourceSample(
+                        rss_bytes=rss_bytes,
+                        cpu_seconds=sum(map(read_cpu_seconds, pids)),
+                        written_bytes=sum(map(read_written_bytes, pids)),
+                        data_bytes=folder_size_bytes(node.folder / "data"),
                     )
+                    self._on_sample(name, sample)
 
     def close(self) -> None:
-        """Stops measuring. May be called twice."""
+        """Stops sampling. It is safe to call this method twice."""
         self._closing.set()
         self._thread.join()
 
 
 def read_cpu_seconds(pid: int) -> float:
-    """The seconds of processor time that a process has taken so far; 0 if it is gone."""
+    """Returns the CPU time that a process has used so far, or 0 if the process has exited."""
     with contextlib.suppress(FileNotFoundError, ProcessLookupError):
-        fields = _read(f"/proc/{pid}/stat").rpartition(b")")[2].split()
-        return sum(map(int, fields[11:13])) / os.sysconf("SC_CLK_TCK")
+        fields_after_name = _read_proc_file(pid, "stat").rpartition(b")")[2].split()
+        # These two fields are utime and stime; see proc_pid_stat(5).
+        return sum(map(int, fields_after_name[11:13])) / os.sysconf("SC_CLK_TCK")
     return 0.0
 
 
 def read_written_bytes(pid: int) -> int:
-    """The bytes that it has sent to the disk so far; 0 if it is gone, or belongs to somebody else."""
+    """Returns the bytes that a process has written to disk, or 0 if it has exited or belongs to another user."""
     with contextlib.suppress(FileNotFoundError, ProcessLookupError, PermissionError):
-        return int(_read(f"/proc/{pid}/io").partition(b"\nwrite_bytes:")[2].split()[0])
+        return int(_read_proc_file(pid, "io").partition(b"\nwrite_bytes:")[2].split()[0])
     return 0
 
 
-def _read(path: str) -> bytes:
-    with open(path, "rb", buffering=0) as file:
+def _read_proc_file(pid: int, name: str) -> bytes:
+    with open(f"/proc/{pid}/{name}", "rb", buffering=0) as file:
         return file.read()
 
 
 def folder_size_bytes(folder: Path | str) -> int:
-    """The bytes of all files below a folder; they may come and go meanwhile."""
-    total = 0
+    """Returns the total size of all files below a folder. Ignores files that disappear during the scan."""
+    total_bytes = 0
     with contextlib.suppress(OSError), os.scandir(folder) as entries:
         for entry in entries:
             if entry.is_dir(follow_symlinks=False):
-                total += folder_size_bytes(entry.path)
+                total_bytes += folder_size_bytes(entry.path)
                 continue
             with contextlib.suppress(FileNotFoundError):
-                total += entry.stat(follow_symlinks=False).st_size
-    return total
+                total_bytes += entry.stat(follow_symlinks=False).st_size
+    return total_bytes

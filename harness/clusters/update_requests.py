@@ -1,4 +1,4 @@
-"""Tells updates from reads by their requests, so that faults can wait for acknowledged updates."""
+"""Classifies requests as updates or reads, so that faults can wait for acknowledged updates."""
 
 from __future__ import annotations
 
@@ -8,7 +8,10 @@ from splitbrain.workloads.generator import is_read
 
 
 def is_update(request: OperationRequest) -> bool:
-    """A request is named after the adapter's method, so a list read is `elements` here, and not `read`."""
+    """Returns whether the request may change the store.
+
+    A request is named after the adapter's method, so the read of a list is called `elements` here instead of `read`.
+    """
     if request.f.replace("-", "_") in {*READ_OPERATIONS, "peek"}:
         return False
     return not is_read("txn" if request.f == "transact" else request.f, request.value)

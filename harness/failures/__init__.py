@@ -1,1 +1,1 @@
-"""What can be done with a failure: find it, replay it, shrink it, tell it and take it to real clusters."""
+"""Replays, shrinks and summarizes a failing run, and exports a simulated failure to real clusters."""

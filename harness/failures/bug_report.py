@@ -1,4 +1,4 @@
-"""Writes what one sends to whoever can mend a store: a scenario that repeats its failure, a test, a page, and ten lines for a tracker."""
+"""Writes a bug report folder for the maintainers of a store: a scenario, a pytest file, a report and an issue text."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import platform
 import re
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 from splitbrain.checker.printable import escape_controls
 from splitbrain.harness.adapters.catalog import DEFAULT_BUILD
@@ -21,7 +20,7 @@ from splitbrain.harness.failures.replay import (
     rebase_file_paths,
 )
 from splitbrain.harness.failures.shrink_passes import replace_scenario_fields
-from splitbrain.harness.failures.shrink_real import primary_violation
+from splitbrain.harness.failures.suspect_faults import primary_violation
 from splitbrain.harness.faults.catalog import describe_fault
 from splitbrain.harness.reports.format_findings import describe_signature
 from splitbrain.harness.reports.headline import explain_outcome
@@ -32,85 +31,129 @@ from splitbrain.harness.util.program import PROGRAM_NAME, VERSION
 from splitbrain.harness.util.stats import DEFAULT_RUNS_TO_REPRODUCE, runs_needed_to_reproduce
 from splitbrain.harness.util.text import escape_markdown, format_count, join_with_and
 
-PAGE, TEXT = "report.html", "issue.md"
-MAX_NAME_LENGTH = 60
-MOST_FAULTS = 3  # that are named
-# To files of the run, which stay behind.
-LINK = re.compile(r'<a [^>]*href="(?![a-z]+:|#)[^"]*"[^>]*>(.*?)</a>', re.DOTALL)
-TEST = """# {title}
+REPORT_FILE = "report.html"
+ISSUE_FILE = "issue.md"
+MAX_FOLDER_NAME_LENGTH = 60
+MAX_LISTED_FAULTS = 3
+# This pattern matches links to other files of the run. Those files are not copied, so the links are removed.
+RELATIVE_LINK_PATTERN = re.compile(r'<a [^>]*href="(?![a-z]+:|#)[^"]*"[^>]*>(.*?)</a>', re.DOTALL)
+TEST_TEMPLATE = """# {title}
 # By hand: {command}
 
 
 def test_{name}(replay):
-{story}    # {rate}
-    replay("{scenario}", times={times})
+{comments}    replay("{scenario}", times={times})
 """
 
 
 def adapter_folder(plan: Plan) -> Path:
-    """The folder of the adapter; of one that ships, where the user is."""
+    """Returns the folder of the adapter's file, or the current folder for an adapter that ships with Splitbrain."""
     file = plan.system.partition(":")[0]
     return Path(file).parent if file.endswith(".py") else Path()
 
 
-def write_bug_report(scenario: Scenario, run: Path, folder: Path | None) -> Path:
-    """Writes the folder and returns it. `run`: one in which the scenario failed; `folder` None: beside the adapter, with a name of its own."""
-    found, build = read_run(run), ""
-    if scenario.plan.build.startswith("git:"):  # who repairs the store tests what is there then
-        revision = (found.metadata.get("build") or {}).get("revision")
-        build = f" --build {f'git:{revision}' if revision else scenario.plan.build}"
+def write_bug_report(scenario: Scenario, failed_run: Path, folder: Path | None) -> Path:
+    """Writes the bug report for a scenario and one of its failed runs, and returns the report's folder.
+
+    If `folder` is None, a new folder is created next to the adapter, and named after the store and the violation.
+    """
+    run = read_run(failed_run)
+    build_option = ""
+    if scenario.plan.build.startswith("git:"):
+        # The test must run against the current checkout. If it were pinned to the failing revision, no fix could pass.
+        revision = (run.metadata.get("build") or {}).get("revision")
+        build_option = f" --build git:{revision}" if revision else f" --build {scenario.plan.build}"
         scenario = replace_scenario_fields(scenario, build=DEFAULT_BUILD)
-    plan, store = scenario.plan, scenario.plan.target_name
-    cause = primary_violation(found.findings)
+    plan = scenario.plan
+    violation = primary_violation(run.findings)
     if folder is None:
-        folder = create_unique_folder(adapter_folder(plan) / _folder_name(store, cause))
+        folder = create_unique_folder(adapter_folder(plan) / _make_folder_name(plan.target_name, violation))
     folder.mkdir(parents=True, exist_ok=True)
+
     (folder / SCENARIO_FILE).write_bytes(encode_portable_scenario(scenario, folder))
-    page = LINK.sub(r"\1", ensure_report_page(run).read_text(encoding="utf-8"))
-    (folder / PAGE).write_text(page, encoding="utf-8")
-    title = " ".join(escape_controls(describe_signature(f"{store}: {finding_signature(cause)}")).split())
-    failed, tried = scenario.recurrence
-    times = runs_needed_to_reproduce(failed, tried) if failed else DEFAULT_RUNS_TO_REPRODUCE
-    rate = "It failed, and nobody knows how often it does."
-    if failed:
-        rate = f"It failed in {failed} of {format_count(tried, 'run')}, so that {times} show it in 99 % of all cases."
-    command = f"{PROGRAM_NAME} replay {SCENARIO_FILE} --cluster {plan.cluster} --times {times}"
-    name = re.sub(r"\W+", "_", folder.resolve().name)
-    story = "".join(f"    # {' '.join(escape_controls(line).split())}\n" for line in scenario.summary)
-    test = TEST.format(
-        title=title, command=command, name=name, story=story, rate=rate, times=times, scenario=SCENARIO_FILE
-    )
-    (folder / f"test_{name}.py").write_text(test, encoding="utf-8")
-    adapter = f"; its adapter is {rebase_file_paths(plan.system, Path(), folder)}" if ".py" in plan.system else ""
-    facts = _facts(found, scenario, rate, f"`{command}{build}` in this folder{escape_markdown(adapter)}")
-    lines = [f"# {escape_markdown(title)}", *(f"**{what}**: {says}" for what, says in facts)]
-    (folder / TEXT).write_text("\n\n".join(lines) + "\n", encoding="utf-8")
+    page = ensure_report_page(failed_run).read_text(encoding="utf-8")
+    (folder / REPORT_FILE).write_text(RELATIVE_LINK_PATTERN.sub(r"\1", page), encoding="utf-8")
+    title = _collapse_to_one_line(describe_signature(f"{plan.target_name}: {finding_signature(violation)}"))
+    _write_pytest_file(folder, title, scenario)
+
+    instructions = f"`{_format_replay_command(scenario)}{build_option}` in this folder"
+    if ".py" in plan.system:
+        instructions += escape_markdown(f"; its adapter is {rebase_file_paths(plan.system, Path(), folder)}")
+    paragraphs = [f"# {escape_markdown(title)}"]
+    paragraphs += [f"**{label}**: {text}" for label, text in _build_issue_sections(run, scenario, instructions)]
+    (folder / ISSUE_FILE).write_text("\n\n".join(paragraphs) + "\n", encoding="utf-8")
     return folder
 
 
-def _folder_name(store: str, cause: Finding) -> str:
+def _make_folder_name(store: str, violation: Finding) -> str:
     """Returns a name such as etcd-lost-update. The rule of a finding may be a long error message of the store."""
-    name = re.sub(r"[^\w.-]+", "-", f"{store}-{cause.rule or cause.check}")
-    return name[:MAX_NAME_LENGTH].rstrip("-.")
+    name = re.sub(r"[^\w.-]+", "-", f"{store}-{violation.rule or violation.check}")
+    return name[:MAX_FOLDER_NAME_LENGTH].rstrip("-.")
 
 
-def _facts(run: RunFiles, scenario: Scenario, rate: str, repeat: str) -> Iterator[tuple[str, str]]:
-    """What somebody has to know who has never seen this store, or Splitbrain."""
-    plan, rule = scenario.plan, find_violated_rule(run.findings)
-    if rule:
+def _collapse_to_one_line(text: str) -> str:
+    return " ".join(escape_controls(text).split())
+
+
+def _count_replays_needed(scenario: Scenario) -> int:
+    failed, tried = scenario.recurrence
+    return runs_needed_to_reproduce(failed, tried) if failed else DEFAULT_RUNS_TO_REPRODUCE
+
+
+def _describe_failure_rate(scenario: Scenario) -> str:
+    failed, tried = scenario.recurrence
+    if not failed:
+        return "It failed, but its failure rate is unknown."
+    times = _count_replays_needed(scenario)
+    return f"It failed in {failed} of {format_count(tried, 'run')}, so {times} runs reproduce it with 99 % probability."
+
+
+def _format_replay_command(scenario: Scenario) -> str:
+    times = _count_replays_needed(scenario)
+    return f"{PROGRAM_NAME} replay {SCENARIO_FILE} --cluster {scenario.plan.cluster} --times {times}"
+
+
+def _write_pytest_file(folder: Path, title: str, scenario: Scenario) -> None:
+    name = re.sub(r"\W+", "_", folder.resolve().name)
+    comment_lines = [*map(_collapse_to_one_line, scenario.summary), _describe_failure_rate(scenario)]
+    source = TEST_TEMPLATE.format(
+        title=title,
+        command=_format_replay_command(scenario),
+        name=name,
+        comments="".join(f"    # {line}\n" for line in comment_lines),
+        scenario=SCENARIO_FILE,
+        times=_count_replays_needed(scenario),
+    )
+    (folder / f"test_{name}.py").write_text(source, encoding="utf-8")
+
+
+def _build_issue_sections(run: RunFiles, scenario: Scenario, instructions: str) -> Iterator[tuple[str, str]]:
+    """Yields (label, Markdown) for each section of the issue, for a reader who does not know Splitbrain."""
+    plan = scenario.plan
+    if rule := find_violated_rule(run.findings):
         yield "Promised", escape_markdown(f"{rule.statement} ({rule.source})")
     yield "Happened", escape_markdown(" ".join(explain_outcome(run)[:3]))
-    faults = join_with_and(
-        [f"{fault.family} ({describe_fault(fault, has_leader=plan.has_leader)})" for fault in scenario.faults]
-    )
-    faults = faults if 0 < len(scenario.faults) <= MOST_FAULTS else format_count(len(scenario.faults), "fault")
-    clients = f"{format_count(plan.nodes, 'node')}, {format_count(plan.concurrency, 'client')}"
-    settings = f", with {join_with_and(plan.varied_options)}" if plan.varied_options else ""
-    yield "When", escape_markdown(f"{clients}, {faults}, {plan.seconds:g} s{settings}. {rate}")
+    yield "When", escape_markdown(f"{_describe_setup(scenario)}. {_describe_failure_rate(scenario)}")
     if plan.skip_adapter_check:
         yield "Caution", ADAPTER_CHECK_SKIPPED_WARNING
-    yield "Repeat", repeat
-    facts: dict[str, Any] = {**(run.metadata.get("system") or {}), **(run.metadata.get("build") or {})}
-    known = [plan.target_name, *(str(facts[name]) for name in ("version", "revision") if facts.get(name))]
-    yield "Versions", escape_markdown(f"{' '.join(known)}, Splitbrain {VERSION}, {platform.platform()}")
-    yield "More", f"{PAGE} shows such a run, and the test in this folder fails until the store is repaired"
+    yield "Repeat", instructions
+    metadata = {**(run.metadata.get("system") or {}), **(run.metadata.get("build") or {})}
+    versions = [str(metadata[key]) for key in ("version", "revision") if metadata.get(key)]
+    store = " ".join([plan.target_name, *versions])
+    yield "Versions", escape_markdown(f"{store}, Splitbrain {VERSION}, {platform.platform()}")
+    yield "More", f"{REPORT_FILE} shows such a run, and the test in this folder fails until the store is repaired"
+
+
+def _describe_setup(scenario: Scenario) -> str:
+    """Returns the scenario's nodes, clients, faults, duration and varied settings as one phrase."""
+    plan = scenario.plan
+    if 0 < len(scenario.faults) <= MAX_LISTED_FAULTS:
+        faults = join_with_and(
+            [f"{fault.family} ({describe_fault(fault, has_leader=plan.has_leader)})" for fault in scenario.faults]
+        )
+    else:
+        faults = format_count(len(scenario.faults), "fault")
+    parts = [format_count(plan.nodes, "node"), format_count(plan.concurrency, "client"), faults, f"{plan.seconds:g} s"]
+    if plan.varied_options:
+        parts.append(f"with {join_with_and(plan.varied_options)}")
+    return ", ".join(parts)

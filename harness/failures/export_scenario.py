@@ -1,12 +1,14 @@
-"""Makes a failing simulated run ready for a real cluster: its faults follow events instead of times.
+"""Converts a failing simulated run into a scenario for a real cluster, whose faults follow events instead of times.
 
-Times mean nothing in another world; "3 ms after the 2nd leader is elected" does (`harness/failures/trigger_candidates.py`). Of the possible
-keys of a fault, the one is taken with which the failure comes most often in worlds like the real cluster's (slow starts, TCP), and the best
-guess if that makes no difference. The failure is judged as on a real cluster, by histories and the nodes' own
-events (`harness/analysis/raft/invariants.py`), not by the simulator's steps.
+A fixed time hits another protocol state on another cluster, but "3 ms after the 2nd leader is elected" hits the same
+state (see `trigger_candidates.py`). For each fault, the export picks the trigger that reproduces the failure most often
+in simulations that resemble the real cluster, with slow starts and TCP. If the triggers are equally good, it keeps its
+first guess. These simulations are analyzed as a real run is: by the history and the nodes' events, and not by the
+simulator's checks after each step.
 
-The result is a scenario of such a world, in which it fails. Shrink it there and export it again: the result then needs nothing that only
-the simulator can do or see. A scenario that was shrunk by the simulator's steps ends at a violation that nobody outside would notice yet.
+The result still fails in such a simulation. If it is shrunk and exported once more, it needs nothing that only the
+simulator can do or observe. That matters because a scenario that was shrunk with the simulator's checks ends at the
+first internal violation, before a client could notice anything.
 """
 
 from __future__ import annotations
@@ -19,133 +21,141 @@ from splitbrain.harness.analysis.findings import Failure, extract_failures
 from splitbrain.harness.cluster import Fault, FaultTime, Trigger
 from splitbrain.harness.driver.scenario import Scenario, scenario_as_run
 from splitbrain.harness.failures.failure_summary import simulate_with_events, summarize_scenario
+from splitbrain.harness.failures.scenario_metrics import FailureRate
 from splitbrain.harness.failures.shrink_passes import replace_scenario_fields
-from splitbrain.harness.failures.shrink_sim import FailureRate
 from splitbrain.harness.failures.sim_to_real import is_failure_reproduced, translate_faults
 from splitbrain.harness.failures.trigger_candidates import generate_trigger_variants
 from splitbrain.harness.faults.catalog import describe_fault
 from splitbrain.harness.faults.description_helpers import describe_trigger
-from splitbrain.harness.sim.env.config import MILLISECOND, Conditions, DiskConditions, HostConditions, NetworkConditions
+from splitbrain.harness.sim.env.config import Conditions, DiskConditions, HostConditions, NetworkConditions
 from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import ProgressReporter
+from splitbrain.harness.util.units import MILLISECOND
 
-SALTS = range(1, 21)
-# From the end of a kill until the node listens again (medians of 412 and 34 kills on a busy machine of two cores).
+MEASUREMENT_SALTS = range(1, 21)
+# A restarted node takes this long to listen again. The values are medians of 412 and 34 kills on a busy 2-core machine.
 NODE_START_NS = {"local": 600 * MILLISECOND, "docker": 2_700 * MILLISECOND}
-SLACK = {"local": 2.0, "docker": 5.0}  # seconds more for what takes longer there
-FEW = 8  # faults, for all keys of each to be tried
+# An exported run lasts this much longer than the simulated one, because real nodes are slower.
+EXTRA_RUN_SECONDS = {"local": 2.0, "docker": 5.0}
+# With more faults than this, trying every trigger would take too long, so each fault keeps its first guess.
+MAX_FAULTS_TO_OPTIMIZE = 8
 
 
 class ExportResult(msgspec.Struct, frozen=True):
-    """A scenario for a real cluster, and what the simulator says of its chance there."""
+    """Holds a scenario for a real cluster, and how often it fails in simulations that resemble that cluster.
+
+    Attributes:
+        fault_timings: One message for each fault that has a new trigger or keeps a fixed time.
+        changed: Messages about faults that the real cluster runs differently.
+        left_out: Messages about faults that the real cluster cannot run.
+        is_reproduced: True if the scenario fails with its salt. If it is False, no salt reproduced the failure.
+    """
 
     scenario: Scenario
-    fault_timings: tuple[str, ...] = msgspec.field(name="keyed")  # a sentence on each fault that follows an event now
-    changed: tuple[str, ...]  # what the cluster cannot do as it was asked
+    fault_timings: tuple[str, ...] = msgspec.field(name="keyed")
+    changed: tuple[str, ...]
     left_out: tuple[str, ...]
-    is_reproduced: bool = msgspec.field(
-        name="fails"
-    )  # in the world that it was exported to; else in none that was tried
-    rate_with_fixed_times: FailureRate = msgspec.field(
-        name="before"
-    )  # at its times, in worlds like the real cluster's, by what can be judged there
-    rate_with_triggers: FailureRate = msgspec.field(name="chance")  # the same, keyed to events
+    is_reproduced: bool = msgspec.field(name="fails")
+    rate_with_fixed_times: FailureRate = msgspec.field(name="before")
+    rate_with_triggers: FailureRate = msgspec.field(name="chance")
 
 
 def export_scenario(scenario: Scenario, cluster: str, progress: ProgressReporter) -> ExportResult:
-    """The scenario for `cluster` (local or docker).
+    """Returns the scenario for a cluster of the type "local" or "docker".
 
     Raises:
-        UsageError: it does not fail in the simulator, so there is nothing to look for.
-        ClusterError: its build cannot be simulated.
+        UsageError: The scenario does not fail in the simulator, so there is no failure to reproduce.
+        ClusterError: The scenario's build cannot be simulated.
     """
-    told = simulate_with_events(scenario)
-    failure = told.simulated.failure
+    simulation = simulate_with_events(scenario)
+    failure = simulation.run.failure
     if failure is None:
         raise UsageError(
-            f"when it was repeated, the run ended as {told.simulated.outcome} and did not fail: there is nothing to export"
+            f"when it was repeated, the run ended as {simulation.run.outcome} and did not fail:"
+            " there is nothing to export"
         )
-    scenario = scenario_as_run(scenario, told.simulated.log, failure)
-    possible = translate_faults(scenario.faults, scenario.plan.nodes)
-    plain = with_real_cluster_conditions(scenario, cluster, possible.faults)
-    keys = [list(generate_trigger_variants(fault, told)) for fault in possible.faults]
-    best = replace_scenario_fields(plain, faults=tuple(each[0] for each in keys))
-    before, chance = measure_failure_rate(plain, failure), measure_failure_rate(best, failure)
-    for place, each in enumerate(keys if len(keys) <= FEW else []):
-        for choice in each[1:]:
-            progress.print_message(
-                f"{choice.id}: {chance.failed} of {chance.tried} so far; trying {describe_fault(choice)}"
-            )
-            candidate = replace_scenario_fields(best, faults=(*best.faults[:place], choice, *best.faults[place + 1 :]))
-            if (rate := measure_failure_rate(candidate, failure)).failed > chance.failed:
-                best, chance = candidate, rate
-    settled = _settled(best, failure)
+    scenario = scenario_as_run(scenario, simulation.run.log, failure)
+    schedule = translate_faults(scenario.faults, scenario.plan.nodes)
+    with_fixed_times = with_real_cluster_conditions(scenario, cluster, schedule.faults)
+    rate_with_fixed_times = measure_failure_rate(with_fixed_times, failure)
+    variants_per_fault = [list(generate_trigger_variants(fault, simulation)) for fault in schedule.faults]
+    with_triggers, rate_with_triggers = _choose_best_triggers(with_fixed_times, variants_per_fault, failure, progress)
+    failing_scenario = _find_failing_salt(with_triggers, failure)
     return ExportResult(
-        scenario=settled or best,
-        fault_timings=tuple(_keys(plain.faults, best.faults)),
-        changed=possible.changed,
-        left_out=possible.left_out,
-        is_reproduced=settled is not None,
-        rate_with_fixed_times=before,
-        rate_with_triggers=chance,
+        scenario=failing_scenario or with_triggers,
+        fault_timings=tuple(_describe_fault_timings(with_fixed_times.faults, with_triggers.faults)),
+        changed=schedule.changed,
+        left_out=schedule.left_out,
+        is_reproduced=failing_scenario is not None,
+        rate_with_fixed_times=rate_with_fixed_times,
+        rate_with_triggers=rate_with_triggers,
     )
 
 
 def with_real_cluster_conditions(scenario: Scenario, cluster: str, faults: tuple[Fault, ...]) -> Scenario:
-    """The scenario in a world like a machine's own processes or containers: in order, quick, slow to start; same limits.
+    """Returns a black-box scenario that resembles a real cluster: a fast, ordered network, and slow node starts.
 
-    `faults` are what such a cluster can do of its faults (`translated`). It is judged by what can be seen there.
+    The nodes keep their limits. `faults` must already be translated with `translate_faults`.
     """
-    limits = scenario.conditions.limits
-    there = Conditions(limits, NetworkConditions(), DiskConditions(), HostConditions(start=NODE_START_NS[cluster]))
-    seconds = scenario.plan.seconds + SLACK[cluster]
-    return replace_scenario_fields(scenario, conditions=there, faults=faults, seconds=seconds, by_lines=True)
+    host = HostConditions(start=NODE_START_NS[cluster])
+    conditions = Conditions(scenario.conditions.limits, NetworkConditions(), DiskConditions(), host)
+    seconds = scenario.plan.seconds + EXTRA_RUN_SECONDS[cluster]
+    return replace_scenario_fields(scenario, conditions=conditions, faults=faults, seconds=seconds, black_box=True)
 
 
-def _settled(scenario: Scenario, failure: Failure) -> Scenario | None:
-    """The scenario in the first world in which it comes to a failure of this sort; None if there is none."""
-    for salt in (scenario.salt, *SALTS):
-        settled = replace_scenario_fields(scenario, salt=salt)
-        found = _simulate_for_failures(settled)
-        if is_failure_reproduced(failure, found):
-            settled = replace_scenario_fields(settled, failure=found[0])
-            return replace_scenario_fields(settled, story=summarize_scenario(settled))
+def _choose_best_triggers(
+    scenario: Scenario, variants_per_fault: list[list[Fault]], failure: Failure, progress: ProgressReporter
+) -> tuple[Scenario, FailureRate]:
+    """Starts with the first variant of each fault, and switches to any variant that raises the failure rate."""
+    best = replace_scenario_fields(scenario, faults=tuple(variants[0] for variants in variants_per_fault))
+    best_rate = measure_failure_rate(best, failure)
+    if len(variants_per_fault) > MAX_FAULTS_TO_OPTIMIZE:
+        return best, best_rate
+    for index, variants in enumerate(variants_per_fault):
+        for variant in variants[1:]:
+            progress.print_message(f"{variant.id}: {best_rate} so far; trying {describe_fault(variant)}")
+            candidate = replace_scenario_fields(best, faults=(*best.faults[:index], variant, *best.faults[index + 1 :]))
+            rate = measure_failure_rate(candidate, failure)
+            if rate.failed > best_rate.failed:
+                best, best_rate = candidate, rate
+    return best, best_rate
+
+
+def _find_failing_salt(scenario: Scenario, failure: Failure) -> Scenario | None:
+    """Returns the scenario with the first salt that reproduces the failure, and with its summary, or else None."""
+    for salt in (scenario.salt, *MEASUREMENT_SALTS):
+        candidate = replace_scenario_fields(scenario, salt=salt)
+        failures = _simulate_for_failures(candidate)
+        if is_failure_reproduced(failure, failures):
+            candidate = replace_scenario_fields(candidate, failure=failures[0])
+            return replace_scenario_fields(candidate, summary=summarize_scenario(candidate))
     return None
 
 
-# --- chances ---------------------------------------------------------------------------------------------------------------
-
-
 def measure_failure_rate(scenario: Scenario, failure: Failure) -> FailureRate:
-    """In how many worlds a failure of this sort is seen by what can be seen on a real cluster."""
-    return FailureRate(
-        sum(
-            is_failure_reproduced(failure, _simulate_for_failures(replace_scenario_fields(scenario, salt=salt)))
-            for salt in SALTS
-        ),
-        len(SALTS),
-    )
+    """Counts the salts with which the scenario shows the failure, or its counterpart on a real cluster."""
+    variants = (replace_scenario_fields(scenario, salt=salt) for salt in MEASUREMENT_SALTS)
+    failed = sum(is_failure_reproduced(failure, _simulate_for_failures(variant)) for variant in variants)
+    return FailureRate(failed, len(MEASUREMENT_SALTS))
 
 
 def _simulate_for_failures(scenario: Scenario) -> list[Failure]:
     try:
-        done = simulate(scenario)
-    except Exception:  # noqa: BLE001 - a cluster that never elects a leader, a wrong node that nothing holds back
+        run = simulate(scenario)
+    except Exception:  # noqa: BLE001 - The cluster may never elect a leader, or a buggy node may raise any exception.
         return []
-    return extract_failures(done.judgement.findings)
+    return extract_failures(run.judgement.findings)
 
 
-# --- words -------------------------------------------------------------------------------------------------------------------
+def _describe_fault_timings(original_faults: Sequence[Fault], exported_faults: Sequence[Fault]) -> Iterator[str]:
+    for original, fault in zip(original_faults, exported_faults, strict=True):
+        end = _describe_fault_time(fault.until)
+        if isinstance(fault.at, int):
+            yield f"{fault.id}: {describe_fault(fault)} stays at {_describe_fault_time(fault.at)}, until {end}"
+        elif fault != original:
+            yield f"{fault.id}: {describe_fault(fault)}, until {end}"
 
 
-def _keys(before: Sequence[Fault], after: Sequence[Fault]) -> Iterator[str]:
-    for was, fault in zip(before, after, strict=True):
-        if fault != was and isinstance(fault.at, Trigger):
-            yield f"{fault.id}: {describe_fault(fault)}, until {_moment(fault.until)}"
-        elif isinstance(fault.at, int):
-            yield f"{fault.id}: {describe_fault(fault)} stays at {fault.at / MILLISECOND:g} ms, until {_moment(fault.until)}"
-
-
-def _moment(moment: FaultTime) -> str:
-    return describe_trigger(moment) if isinstance(moment, Trigger) else f"{moment / MILLISECOND:g} ms"
+def _describe_fault_time(time: FaultTime) -> str:
+    return describe_trigger(time) if isinstance(time, Trigger) else f"{time / MILLISECOND:g} ms"

@@ -1,21 +1,23 @@
-"""Tells a simulated run in at most twelve lines: what clients asked, what failed, what the nodes did, what went wrong.
+"""Summarizes a failing simulated run in at most twelve lines: operations, faults, node events and the violation.
 
-The lines come from the nodes' protocol events, the history and the steps of the faults, in their order. Each kind of line
-has a weight, more if it names a node, a term or an index of the sentence on the violation; the lightest are left out
-until the rest fits, and consecutive lines of a kind are merged.
+The lines come from the nodes' protocol events, the history and the phases of the faults, in chronological order. Each
+kind of event has a weight, which increases if the event mentions a node, term or index of the violation. The lightest
+events are dropped until the rest fits, and consecutive events of the same kind are merged into one line.
 """
 
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import groupby
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 
 from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.driver.scenario import Scenario
+from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES, describe_fault
 from splitbrain.harness.faults.description_helpers import is_or_are
 from splitbrain.harness.reports.format_findings import format_reason
@@ -23,255 +25,302 @@ from splitbrain.harness.sim.run import SimulatedRun, simulate
 from splitbrain.harness.util.text import join_with_and
 from splitbrain.workloads.catalog import WORKLOADS
 
-MOST_LINES = 12
-MOST_TOLD = 3  # of the same kind in one line
-PLURALS = {"is": "are", "goes": "go"}  # others lose their s
+MAX_SUMMARY_LINES = 12
+MAX_PHRASES_PER_LINE = 3
+# The plural of any other verb is formed by dropping its final "s".
+IRREGULAR_PLURAL_VERBS = {"is": "are", "goes": "go"}
+TRIGGER_KIND_BY_HISTORY_TYPE = {"invoke": "op-invoked", "ok": "op-ok"}
+
+# An event gains this much weight if it mentions a node, or a term or index, that the violation also mentions.
+SHARED_NODE_BONUS = 12
+SHARED_NUMBER_BONUS = 10
+# A leader's append gains this much weight, because it creates new entries, while a follower only copies them.
+LEADER_APPEND_BONUS = 8
+
+# Events with the same timestamp are listed in this order.
+NODE_EVENT_RANK, COMPLETION_RANK, FAULT_RANK, INVOCATION_RANK = range(4)
+FAULT_EVENT_KIND = "fault"
 
 
 class SummaryEvent(msgspec.Struct, frozen=True):
-    """One thing that came to pass, with how much it matters.
+    """Describes one event as subject, verb and details, so that events with the same verb can share a phrase."""
 
-    `verb` and `rest` are told once for all neighbours that share them; `who` of each is named.
-    """
-
-    at: int  # ns from the start of the run
-    order: int  # among those of the same time
+    at_ns: int
+    rank: int
     kind: str
-    who: str
+    subject: str
     verb: str
-    rest: str
+    details: str
     weight: int
 
 
 class TracedSimulation(msgspec.Struct):
-    """A run and what was seen of it."""
+    """Holds a simulated run and its nodes' protocol events. They are sorted by `t`, the time since the run's start."""
 
-    simulated: SimulatedRun
-    events: list[dict[str, Any]]  # of the nodes, in order; `t` from the start of the run
+    run: SimulatedRun
+    events: list[dict[str, Any]]
 
     @property
-    def moments(self) -> list[tuple[int, str]]:
-        """What triggers can wait for, in order, but for the election that the run begins with."""
-        told = [(event["t"], event["kind"]) for event in self.events if event["t"] > 0]
-        for event in self.simulated.history:
-            if event["type"] in {"invoke", "ok"}:
-                told.append((event["t"], "op-invoked" if event["type"] == "invoke" else "op-ok"))
-        return sorted(told, key=lambda each: each[0])
+    def trigger_events(self) -> list[tuple[int, str]]:
+        """Returns (time, kind) for all events that triggers can wait for, in order. The first election is excluded."""
+        events = [(event["t"], event["kind"]) for event in self.events if event["t"] > 0]
+        for event in self.run.history:
+            if kind := TRIGGER_KIND_BY_HISTORY_TYPE.get(event["type"]):
+                events.append((event["t"], kind))
+        return sorted(events, key=lambda event: event[0])
 
 
 def simulate_with_events(scenario: Scenario) -> TracedSimulation:
-    """Runs a scenario and keeps what the nodes tell of themselves."""
+    """Simulates a scenario, and keeps the protocol events that its nodes write."""
     lines: list[bytes] = []
-    simulated = simulate(scenario, save_events=lambda _, text: lines.extend(text.splitlines()))
+    run = simulate(scenario, save_events=lambda _, text: lines.extend(text.splitlines()))
     events = [msgspec.json.decode(line) for line in lines]
-    # The run counts from the moment at which its first leader was known.
-    start = min((event["t"] for event in events if event["kind"] == "leader-elected"), default=0)
+    # The run's clock starts at the first election, but the nodes' clocks start earlier.
+    start_ns = min((event["t"] for event in events if event["kind"] == "leader-elected"), default=0)
     for event in events:
-        event["t"] -= start
-    return TracedSimulation(simulated, sorted(events, key=lambda event: event["t"]))
+        event["t"] -= start_ns
+    return TracedSimulation(run, sorted(events, key=lambda event: event["t"]))
 
 
 def summarize_scenario(scenario: Scenario) -> tuple[str, ...]:
-    """The story of a run that fails, its last line the promise that was broken; () for one that does not."""
+    """Simulates the scenario and returns its summary, which ends with the violation. A passing run has no summary."""
     return summarize_simulation(scenario.faults, simulate_with_events(scenario))
 
 
-def summarize_simulation(faults: Sequence[Fault], told: TracedSimulation) -> tuple[str, ...]:
-    if told.simulated.failure is None:
+def summarize_simulation(faults: Sequence[Fault], simulation: TracedSimulation) -> tuple[str, ...]:
+    run = simulation.run
+    if run.failure is None:
         return ()
-    end = _sentence(told.simulated)
-    happened = sorted(
-        [
-            *_protocol(told.events),
-            *_clients(told.simulated.history),
-            *_faults(faults, told.simulated.log.fault_steps),
-        ],
-        key=lambda each: (each.at, each.order),
-    )
-    named = _named(end)
-    weighed = [msgspec.structs.replace(each, weight=_weight(each, named)) for each in happened]
-    return (*_fitting(weighed, MOST_LINES - 1), end)
+    violation = format_reason(run.judgement.findings[0]).removeprefix("safety: ").splitlines()[0]
+    events = [
+        *_summarize_node_events(simulation.events),
+        *_summarize_operations(run.history),
+        *_summarize_fault_steps(faults, run.log.fault_steps),
+    ]
+    events.sort(key=lambda event: (event.at_ns, event.rank))
+    weighted_events = _boost_events_related_to(violation, events)
+    return (*_format_heaviest_events(weighted_events, MAX_SUMMARY_LINES - 1), violation)
 
 
-def _sentence(simulated: SimulatedRun) -> str:
-    """The first reason of the violation, as a last line."""
-    return format_reason(simulated.judgement.findings[0]).removeprefix("safety: ").splitlines()[0]
+# --- Choosing and merging events ---
 
 
-def _named(sentence: str) -> tuple[set[str], set[str]]:
-    """The nodes, and the numbers of terms and indexes, that a sentence speaks of."""
-    return set(re.findall(r"\bn\d+\b", sentence)), set(re.findall(r"(?<![\w.])\d+(?![\w.])", sentence))
+def _extract_nodes_and_numbers(text: str) -> tuple[set[str], set[str]]:
+    return set(re.findall(r"\bn\d+\b", text)), set(re.findall(r"(?<![\w.])\d+(?![\w.])", text))
 
 
-def _weight(each: SummaryEvent, named: tuple[set[str], set[str]]) -> int:
-    nodes, numbers = _named(f"{each.who} {each.verb} {each.rest}")
-    return each.weight + 12 * bool(nodes & named[0]) + 10 * bool(numbers & named[1])
-
-
-def _fitting(happened: Sequence[SummaryEvent], most: int) -> list[str]:
-    """The lines of what matters most, as many as fit."""
-    for least in sorted({0, *(each.weight for each in happened)}):
-        lines = list(_lines([each for each in happened if each.weight >= least]))
-        if len(lines) <= most:
-            return lines
-    heaviest = max(each.weight for each in happened)
-    lines = list(_lines([each for each in happened if each.weight == heaviest]))
-    head = most // 2
-    return [*lines[:head], f"({len(lines) - most + 1} similar)", *lines[len(lines) - most + head + 1 :]]
-
-
-def _lines(happened: Sequence[SummaryEvent]) -> Iterator[str]:
-    """Neighbours of one kind as one line."""
-    for _, group in groupby(happened, key=lambda each: each.kind):
-        yield from _told(list(group))
-
-
-def _told(group: list[SummaryEvent]) -> Iterator[str]:
-    """What several did alike is told of all of them; different things of a kind stand beside each other."""
-    if not group[0].kind:
-        yield from (_phrase([each.who], each.verb, each.rest) for each in group)
-        return
-    if group[0].kind == "committed":  # of each node the last one tells it all
-        group = list({each.who: each for each in group}.values())
-    acts: dict[tuple[str, str], list[str]] = {}  # who does it -> what
-    for each in group:
-        rests = acts.setdefault((each.who, each.verb), [])
-        rests += [] if each.rest in rests else [each.rest]
-    alike: dict[tuple[str, str], list[str]] = {}  # what is done -> who all do it
-    for (who, verb), rests in acts.items():
-        alike.setdefault((verb, _some(rests)), []).append(who)
-    phrases = [_phrase(sorted(who), verb, rest) for (verb, rest), who in alike.items()]
-    if len(phrases) > MOST_TOLD:
-        phrases = [phrases[0], f"{len(phrases) - 2} similar", phrases[-1]]
-    yield "; ".join(phrases)
-
-
-def _some(rests: Sequence[str]) -> str:
-    return join_with_and(rests if len(rests) <= MOST_TOLD + 1 else [rests[0], f"{len(rests) - 2} more", rests[-1]])
-
-
-def _phrase(who: Sequence[str], verb: str, rest: str) -> str:
-    if len(who) > 1:
-        first, space, more = verb.partition(" ")
-        verb = PLURALS.get(first, first.removesuffix("s")) + space + more
-    return " ".join(part for part in (join_with_and(who), verb, rest) if part)
-
-
-# --- the nodes ----------------------------------------------------------------------------------------------------------
-
-
-def _protocol(events: Sequence[Mapping[str, Any]]) -> Iterator[SummaryEvent]:
-    lives: dict[str, int] = {}
-    leaders: dict[str, int] = {}
+def _boost_events_related_to(violation: str, events: Sequence[SummaryEvent]) -> list[SummaryEvent]:
+    """Raises the weight of the events that mention a node, term or index of the violation."""
+    violation_nodes, violation_numbers = _extract_nodes_and_numbers(violation)
+    boosted_events = []
     for event in events:
-        node, kind = event["node"], event["kind"]
-        if kind == "started":
-            lives[node] = lives.get(node, 0) + 1
-            leaders.pop(node, None)
-            if lives[node] == 1:
-                continue
-        elif kind == "leader-elected":
-            leaders[node] = event["term"]
-        elif kind == "resigned":
-            leaders.pop(node, None)
-        elif kind == "role" and event["role"] != "candidate":
-            continue
-        if kind in _NODE_LINES:
-            verb, rest, weight = _NODE_LINES[kind](event)
-            if kind == "appended" and leaders.get(node) == event["term"]:
-                weight += 8  # a leader takes something new in
-            yield SummaryEvent(event["t"], 0, kind, node, verb, rest, weight)
+        nodes, numbers = _extract_nodes_and_numbers(f"{event.subject} {event.verb} {event.details}")
+        weight = event.weight
+        if nodes & violation_nodes:
+            weight += SHARED_NODE_BONUS
+        if numbers & violation_numbers:
+            weight += SHARED_NUMBER_BONUS
+        boosted_events.append(msgspec.structs.replace(event, weight=weight))
+    return boosted_events
 
 
-Line = tuple[str, str, int]
+def _format_heaviest_events(events: Sequence[SummaryEvent], max_lines: int) -> list[str]:
+    """Raises the minimum weight until the remaining events fit into `max_lines`, and returns their lines."""
+    lines: list[str] = []
+    for min_weight in sorted({0, *(event.weight for event in events)}):
+        lines = _format_event_lines([event for event in events if event.weight >= min_weight])
+        if len(lines) <= max_lines:
+            return lines
+    # Even the heaviest events alone need too many lines, so the lines in the middle are replaced by their count.
+    head_count = max_lines // 2
+    omitted_count = len(lines) - max_lines + 1
+    return [*lines[:head_count], f"({omitted_count} similar)", *lines[head_count + omitted_count :]]
 
 
-def _span(event: Mapping[str, Any]) -> str:
+def _format_event_lines(events: Sequence[SummaryEvent]) -> list[str]:
+    """Returns one line for each fault event, and one line for each sequence of other events of the same kind."""
+    lines = []
+    for kind, group in groupby(events, key=lambda event: event.kind):
+        if kind == FAULT_EVENT_KIND:
+            lines += [_format_phrase([event.subject], event.verb, event.details) for event in group]
+        else:
+            lines.append(_merge_events_into_line(list(group)))
+    return lines
+
+
+def _merge_events_into_line(events: list[SummaryEvent]) -> str:
+    """Merges events of one kind. Subjects that did the same share a phrase, and semicolons separate the phrases."""
+    if events[0].kind == "committed":
+        # A node's last commit implies all of its earlier commits.
+        events = list({event.subject: event for event in events}.values())
+    details_by_actor: dict[tuple[str, str], list[str]] = {}
+    for event in events:
+        details = details_by_actor.setdefault((event.subject, event.verb), [])
+        if event.details not in details:
+            details.append(event.details)
+    subjects_by_action: dict[tuple[str, str], list[str]] = {}
+    for (subject, verb), details in details_by_actor.items():
+        subjects_by_action.setdefault((verb, _join_abbreviated(details)), []).append(subject)
+    phrases = [_format_phrase(sorted(subjects), *action) for action, subjects in subjects_by_action.items()]
+    if len(phrases) > MAX_PHRASES_PER_LINE:
+        phrases = [phrases[0], f"{len(phrases) - 2} similar", phrases[-1]]
+    return "; ".join(phrases)
+
+
+def _join_abbreviated(items: Sequence[str]) -> str:
+    """Joins the items with "and". A long list is reduced to its first item, a count, and its last item."""
+    if len(items) > MAX_PHRASES_PER_LINE + 1:
+        items = [items[0], f"{len(items) - 2} more", items[-1]]
+    return join_with_and(items)
+
+
+def _format_phrase(subjects: Sequence[str], verb: str, details: str) -> str:
+    if len(subjects) > 1:
+        first_word, space, other_words = verb.partition(" ")
+        verb = IRREGULAR_PLURAL_VERBS.get(first_word, first_word.removesuffix("s")) + space + other_words
+    return " ".join(part for part in (join_with_and(subjects), verb, details) if part)
+
+
+# --- Node events ---
+
+
+class _NodeEventTemplate(NamedTuple):
+    verb: str
+    format_details: Callable[[Mapping[str, Any]], str]
+    weight: int
+
+
+def _format_index_range(event: Mapping[str, Any]) -> str:
     first, last = event["first"], event["last"]
     return f"index {first}" if first == last else f"indexes {first} to {last}"
 
 
-_NODE_LINES: dict[str, Callable[[Mapping[str, Any]], Line]] = {
-    "started": lambda event: ("starts", f"again in term {event['term']}, its log up to index {event['last']}", 60),
-    "role": lambda event: ("stands", f"for election in term {event['term']}", 28),
-    "leader-elected": lambda event: ("is", f"elected in term {event['term']}", 70),
-    "vote-granted": lambda event: ("votes", f"for {event['candidate']} in term {event['term']}", 30),
-    "resigned": lambda event: ("resigns", f"from term {event['term']}: {event['why']}", 40),
-    "appended": lambda event: ("appends", f"{_span(event)} of term {event['term']}", 20),
-    "cut": lambda event: ("cuts", f"its log from index {event['from']} on", 55),
-    "committed": lambda event: ("commits", f"up to index {event['index']}", 35),
+_NODE_EVENT_TEMPLATES = {
+    "started": _NodeEventTemplate("starts", "again in term {term}, its log up to index {last}".format_map, 60),
+    "role": _NodeEventTemplate("stands", "for election in term {term}".format_map, 28),
+    "leader-elected": _NodeEventTemplate("is", "elected in term {term}".format_map, 70),
+    "vote-granted": _NodeEventTemplate("votes", "for {candidate} in term {term}".format_map, 30),
+    "resigned": _NodeEventTemplate("resigns", "from term {term}: {why}".format_map, 40),
+    "appended": _NodeEventTemplate(
+        "appends", lambda event: f"{_format_index_range(event)} of term {event['term']}", 20
+    ),
+    "cut": _NodeEventTemplate("cuts", "its log from index {from} on".format_map, 55),
+    "committed": _NodeEventTemplate("commits", "up to index {index}".format_map, 35),
 }
 
 
-# --- clients ------------------------------------------------------------------------------------------------------------
-
-
-def _clients(history: Sequence[Mapping[str, Any]]) -> Iterator[SummaryEvent]:
-    """What was asked, by what became of it: one line an operation, and one more for what a read was answered."""
-    ends = {event["op"]: event for event in history if event["type"] != "invoke"}
-    for event in history:
-        if event["type"] != "invoke":
+def _summarize_node_events(events: Sequence[Mapping[str, Any]]) -> Iterator[SummaryEvent]:
+    start_counts: Counter[str] = Counter()
+    term_by_leader: dict[str, int] = {}
+    for event in events:
+        node, kind = event["node"], event["kind"]
+        if kind == "started":
+            start_counts[node] += 1
+            term_by_leader.pop(node, None)
+            if start_counts[node] == 1:
+                continue
+        elif kind == "leader-elected":
+            term_by_leader[node] = event["term"]
+        elif kind == "resigned":
+            term_by_leader.pop(node, None)
+        elif kind == "role" and event["role"] != "candidate":
             continue
-        client, end = f"c{event['worker']}", ends.get(event["op"])
-        final = bool(event.get("final"))
-        to = _asked_first(end)
-        yield SummaryEvent(event["t"], 3, "asked", client, f"asks {to}".strip(), _wish(event), 15 if final else 45)
-        if end is not None and end["type"] == "ok" and end["f"] in WORKLOADS[end["workload"]].answers:
-            answer = f"{_value(end['value'])} for {end['key']} from {end['node']}"
-            yield SummaryEvent(end["t"], 1, "answered", client, "gets", answer, 10 if final else 25)
-        elif end is not None and end["type"] == "fail":
-            why = str(end.get("error", "")).partition(":")[0]
-            yield SummaryEvent(end["t"], 1, "denied", client, "is", f"told that it failed ({why})", 20)
-        elif end is not None and end["type"] == "ok":
-            yield SummaryEvent(end["t"], 1, "done", client, "is", f"told by {end['node']} that it is done", 18)
+        if template := _NODE_EVENT_TEMPLATES.get(kind):
+            weight = template.weight
+            if kind == "appended" and term_by_leader.get(node) == event["term"]:
+                weight += LEADER_APPEND_BONUS
+            details = template.format_details(event)
+            yield SummaryEvent(event["t"], NODE_EVENT_RANK, kind, node, template.verb, details, weight)
 
 
-def _asked_first(end: Mapping[str, Any] | None) -> str:
-    if end is None:
+# --- Client operations ---
+
+
+def _summarize_operations(history: Sequence[Mapping[str, Any]]) -> Iterator[SummaryEvent]:
+    """Yields an event for each invocation, and another one for its completion if the outcome is known."""
+    completions = {event["op"]: event for event in history if event["type"] != "invoke"}
+    for invocation in history:
+        if invocation["type"] != "invoke":
+            continue
+        client = f"c{invocation['worker']}"
+        completion = completions.get(invocation["op"])
+        is_final_read = bool(invocation.get("final"))
+        verb = f"asks {_first_contacted_node(completion)}".strip()
+        weight = 15 if is_final_read else 45
+        yield SummaryEvent(
+            invocation["t"], INVOCATION_RANK, "invoked", client, verb, _describe_operation(invocation), weight
+        )
+        if completion is not None and completion["type"] in {"ok", "fail"}:
+            yield _summarize_completion(client, completion, is_final_read=is_final_read)
+
+
+def _summarize_completion(client: str, completion: Mapping[str, Any], *, is_final_read: bool) -> SummaryEvent:
+    at_ns = completion["t"]
+    if completion["type"] == "fail":
+        error = str(completion.get("error", "")).partition(":")[0]
+        return SummaryEvent(at_ns, COMPLETION_RANK, "failed", client, "is", f"told that it failed ({error})", 20)
+    node = completion["node"]
+    if completion["f"] in WORKLOADS[completion["workload"]].answers:
+        details = f"{_format_value(completion['value'])} for {completion['key']} from {node}"
+        return SummaryEvent(at_ns, COMPLETION_RANK, "returned", client, "gets", details, 10 if is_final_read else 25)
+    return SummaryEvent(at_ns, COMPLETION_RANK, "acknowledged", client, "is", f"told by {node} that it is done", 18)
+
+
+def _first_contacted_node(completion: Mapping[str, Any] | None) -> str:
+    if completion is None:
         return ""
-    attempts = end.get("attempts", ())
-    return str(attempts[0]["node"] if attempts else end["node"])
+    attempts = completion.get("attempts", ())
+    return str(attempts[0]["node"] if attempts else completion["node"])
 
 
-def _wish(event: Mapping[str, Any]) -> str:
-    key, value = event["key"], event["value"]
-    match event["f"]:
+def _describe_operation(invocation: Mapping[str, Any]) -> str:
+    """Returns an infinitive phrase such as "to append 5 to a1"."""
+    key, value = invocation["key"], invocation["value"]
+    match invocation["f"]:
         case "append":
-            return f"to append {_value(value)} to {key}"
+            return f"to append {_format_value(value)} to {key}"
         case "write":
-            return f"to write {_value(value)} to {key}"
+            return f"to write {_format_value(value)} to {key}"
         case "cas":
-            return f"to turn {key} from {_value(value[0])} to {_value(value[1])}"
+            return f"to turn {key} from {_format_value(value[0])} to {_format_value(value[1])}"
         case "read":
             return f"to read {key}"
         case "transfer":
             return f"to move {value['amount']} from {value['from']} to {value['to']}"
         case "txn":
-            steps = [{"f": {"r": "read", "w": "write"}.get(f, f), "key": at, "value": new} for f, at, new in value]
-            return join_with_and([_wish(step) for step in steps])
-        case other:
-            return f"to {other} {key}" + (f" ({_value(value)})" if value is not None else "")
+            return join_with_and([_describe_transaction_step(*step) for step in value])
+        case function if value is None:
+            return f"to {function} {key}"
+        case function:
+            return f"to {function} {key} ({_format_value(value)})"
 
 
-def _value(value: Any) -> str:
+def _describe_transaction_step(function: str, key: str, value: Any) -> str:
+    return _describe_operation({"f": {"r": "read", "w": "write"}.get(function, function), "key": key, "value": value})
+
+
+def _format_value(value: Any) -> str:
     return msgspec.json.encode(value).decode().replace(",", ", ")
 
 
-# --- faults -------------------------------------------------------------------------------------------------------------
+# --- Faults ---
 
 
-def _faults(faults: Sequence[Fault], progress: Sequence[FaultProgress]) -> Iterator[SummaryEvent]:
-    of = {fault.id: fault for fault in faults}
-    resolved: dict[str, dict[str, Any]] = {}
-    for step in progress:
-        fault = of[step.fault]
-        family, nodes = FAULT_TYPES[fault.family], list(step.resolved.get("nodes", ()))
-        if step.phase == "installed":
-            resolved[fault.id] = step.resolved
-            begins = family.describe_start(fault, nodes, step.resolved)
-            begins = begins or f"{join_with_and(nodes)} {is_or_are(nodes)} hit by {describe_fault(fault)}"
-            yield SummaryEvent(step.at, 2, "", begins, "", "", 90)
-        elif step.phase == "healed":
-            hit = resolved.get(fault.id, {})
-            if ends := family.describe_end(fault, list(hit.get("nodes", ())), hit):
-                yield SummaryEvent(step.at, 2, "", ends, "", "", 50)
+def _summarize_fault_steps(faults: Sequence[Fault], steps: Sequence[FaultProgress]) -> Iterator[SummaryEvent]:
+    """Yields an event for the start and the end of each fault. The whole description is in the event's subject."""
+    faults_by_id = {fault.id: fault for fault in faults}
+    resolved_by_id: dict[str, dict[str, Any]] = {}
+    for step in steps:
+        fault = faults_by_id[step.fault]
+        fault_type = FAULT_TYPES[fault.family]
+        if step.phase == FaultPhase.INSTALLED:
+            resolved_by_id[fault.id] = step.resolved
+            nodes = list(step.resolved.get("nodes", ()))
+            description = fault_type.describe_start(fault, nodes, step.resolved)
+            if not description:
+                description = f"{join_with_and(nodes)} {is_or_are(nodes)} hit by {describe_fault(fault)}"
+            yield SummaryEvent(step.at, FAULT_RANK, FAULT_EVENT_KIND, description, "", "", 90)
+        elif step.phase == FaultPhase.HEALED:
+            resolved = resolved_by_id.get(fault.id, {})
+            if description := fault_type.describe_end(fault, list(resolved.get("nodes", ())), resolved):
+                yield SummaryEvent(step.at, FAULT_RANK, FAULT_EVENT_KIND, description, "", "", 50)

@@ -1,7 +1,7 @@
-"""What can be removed from a scenario or made simpler in it: each reduction returns a scenario. Pure.
+"""Generates smaller or simpler variants of a scenario, as pure functions.
 
-Whether the result still fails is decided by `harness/failures/shrink_sim.py`. Everything in a scenario is data, and randomness
-belongs to entities, so a removal changes as little as possible of the rest.
+`shrink_sim.py` decides whether a variant still fails. Everything in a scenario is data, and each simulated link, disk
+and client has its own random stream. So removing one part changes the rest of the run as little as possible.
 """
 
 from __future__ import annotations
@@ -16,29 +16,32 @@ from msgspec.structs import replace
 from splitbrain.harness.cluster import Fault, FaultTime, Trigger
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario
-from splitbrain.harness.sim.env.config import MILLISECOND, Conditions
+from splitbrain.harness.sim.env.config import Conditions
+from splitbrain.harness.util.units import MILLISECOND, SECOND
 from splitbrain.workloads.scripted import PlannedOp
 
-Edit = Callable[[Scenario], Scenario]
-Change = Callable[[Fault], Fault]
+ScenarioEdit = Callable[[Scenario], Scenario]
+FaultEdit = Callable[[Fault], Fault]
 
-MOST_SUBSETS = 12  # of nodes of one size that are tried
-# What a fault can be keyed to, the rarest and so the most telling first.
-MOMENTS = (
+DEFAULT_PLAN = Plan()
+MAX_NODE_SUBSETS_PER_SIZE = 12
+RUN_LENGTH_FRACTIONS = (0.05, 0.1, 0.2, 0.3, 0.4, 0.5, 0.6, 0.7, 0.8, 0.9, 0.95)
+SHORTER_DURATIONS_NS = tuple(ms * MILLISECOND for ms in (1, 20, 200, 1_000))
+ROUNDING_STEPS_NS = tuple(ms * MILLISECOND for ms in (500, 100, 10, 1))
+# Each function lowers the `nth` of a trigger, so that the fault starts at an earlier event of the same kind.
+EVENT_COUNT_REDUCTIONS: tuple[Callable[[int], int], ...] = (lambda _nth: 1, lambda nth: nth // 2, lambda nth: nth - 1)
+OPTIONAL_FAULT_PARAMETERS = ("effects", "stagger_ns", "hold", "room")
+IMPAIRMENT_PARAMETERS = ("loss", "double", "late", "jitter_ms")
+MULTI_NODE_TARGETS = frozenset({"minority", "majority", "all", "followers"})
+SINGLE_NODE_TARGETS = ("one", "leader")
+
+# A fault can be triggered by these kinds of events. Rare events come first, because they explain a failure best.
+TRIGGER_EVENT_KINDS = (
     *("leader-elected", "resigned", "started", "cut", "vote-granted"),
     *("committed", "appended", "op-ok", "op-invoked"),
 )
-FARTHEST = 1_000 * MILLISECOND  # what happened longer before a fault has nothing to do with it
-SHARES = (0.05, 0.1, 0.2, 0.3, 0.4, 0.5, 0.6, 0.7, 0.8, 0.9, 0.95)
-# Events that a fault still waits for, of so many.
-FEWER: tuple[Callable[[int], int], ...] = (lambda _nth: 1, lambda nth: nth // 2, lambda nth: nth - 1)
-DURATIONS = tuple(time * MILLISECOND for time in (1, 20, 200, 1_000))
-GRIDS = tuple(time * MILLISECOND for time in (500, 100, 10, 1))
-PLAN = Plan()
-PATIENCE = (PLAN.operation_timeout_ms, PLAN.attempt_timeout_ms)
-OPTIONAL = ("effects", "stagger_ns", "hold", "room")  # parameters of faults that may be absent
-# A simpler way to say it -> what it may stand for.
-SYMBOLS = {"one": ("minority", "majority", "all", "followers"), "leader": ("minority", "majority", "all", "followers")}
+# An event that happened longer than this before a fault is considered unrelated to the fault.
+MAX_TRIGGER_DELAY_NS = SECOND
 
 
 def planned_operations(scenario: Scenario) -> tuple[PlannedOp, ...]:
@@ -46,332 +49,381 @@ def planned_operations(scenario: Scenario) -> tuple[PlannedOp, ...]:
 
 
 def active_workers(scenario: Scenario) -> list[int]:
-    """The clients that ask anything."""
-    return sorted({each.worker for each in planned_operations(scenario)})
+    """Returns the numbers of the workers that have at least one operation."""
+    return sorted({operation.worker for operation in planned_operations(scenario)})
 
 
 def fault_types_by_count(scenario: Scenario) -> list[str]:
-    """Those with the most faults last."""
+    """Returns the scenario's fault types, with the most frequent type last."""
     names = [fault.family for fault in scenario.faults]
     return sorted(dict.fromkeys(names), key=names.count)
 
 
 def replace_scenario_fields(scenario: Scenario, **changes: Any) -> Scenario:
-    """The scenario with some fields of itself or of its plan changed."""
-    own = {name: changes.pop(name) for name in tuple(changes) if name in Scenario.__struct_fields__}
-    if changes:
-        own["plan"] = replace(scenario.plan, **changes)
-    return replace(scenario, **own)
+    """Returns a copy with the given fields replaced. A name that is not a field of `Scenario` refers to its plan."""
+    scenario_changes = {name: value for name, value in changes.items() if name in Scenario.__struct_fields__}
+    plan_changes = {name: value for name, value in changes.items() if name not in scenario_changes}
+    if plan_changes:
+        scenario_changes["plan"] = replace(scenario.plan, **plan_changes)
+    return replace(scenario, **scenario_changes)
 
 
 def remove_unused_parts(scenario: Scenario) -> Scenario:
-    """Without what a run of it never comes to: operations after its end, faults after theirs, clients that ask nothing."""
+    """Removes operations and faults that start too late to run, and unused parameters, workloads and clients."""
     plan = scenario.plan
-    asked = tuple(each for each in planned_operations(scenario) if each.at < plan.end_ns)
+    operations = tuple(operation for operation in planned_operations(scenario) if operation.at < plan.end_ns)
     faults = []
     for fault in scenario.faults:
         if isinstance(fault.at, int) and fault.at >= plan.faults_end_ns:
             continue
         if isinstance(fault.until, int) and fault.until > plan.faults_end_ns:
             fault = replace(fault, until=plan.faults_end_ns)
-        for name in OPTIONAL:
-            fault = fault if fault.parameters.get(name) else _without(name, fault)
+        for name in OPTIONAL_FAULT_PARAMETERS:
+            if not fault.parameters.get(name):
+                fault = _remove_parameter(name, fault)
         faults.append(fault)
-    used = {each.workload for each in asked}
-    workloads = tuple(name for name in plan.workloads if name in used) or plan.workloads[:1]
-    left = replace_scenario_fields(
-        scenario, operations=asked, faults=tuple(faults), workloads=workloads, rate=PLAN.rate, strategy=""
+    used_workloads = {operation.workload for operation in operations}
+    workloads = tuple(name for name in plan.workloads if name in used_workloads) or plan.workloads[:1]
+    reduced = replace_scenario_fields(
+        scenario, operations=operations, faults=tuple(faults), workloads=workloads, rate=DEFAULT_PLAN.rate, strategy=""
     )
-    return _with_workers(left, plan.nodes, {worker: worker % plan.nodes for worker in active_workers(left)})
+    return _renumber_workers(reduced, {worker: worker % plan.nodes for worker in active_workers(reduced)})
 
 
-def _with_workers(scenario: Scenario, nodes: int, homes: dict[int, int]) -> Scenario:
-    """Numbers the clients anew, as low as can be, so that each stands beside the node of that place (`homes`)."""
-    numbers: dict[int, int] = {}
-    for worker, home in homes.items():
-        number = home
-        while number in numbers.values():
-            number += nodes
-        numbers[worker] = number
-    asked = tuple(replace(each, worker=numbers[each.worker]) for each in planned_operations(scenario))
-    return replace_scenario_fields(scenario, operations=asked, concurrency=max(numbers.values(), default=0) + 1)
+def _renumber_workers(scenario: Scenario, node_index_by_worker: dict[int, int]) -> Scenario:
+    """Gives each worker the lowest free number that assigns it to its node. Worker W belongs to node W mod N."""
+    new_numbers: dict[int, int] = {}
+    for worker, node_index in node_index_by_worker.items():
+        number = node_index
+        while number in new_numbers.values():
+            number += scenario.plan.nodes
+        new_numbers[worker] = number
+    operations = tuple(replace(op, worker=new_numbers[op.worker]) for op in planned_operations(scenario))
+    concurrency = max(new_numbers.values(), default=0) + 1
+    return replace_scenario_fields(scenario, operations=operations, concurrency=concurrency)
 
 
-# --- what is taken away -------------------------------------------------------------------------------------------------
+# --- Removing time, faults, operations, clients and nodes ---
 
 
 def shorter_run_candidates(scenario: Scenario) -> Iterator[Scenario]:
-    """Shorter runs, the shortest first; tenths of a second are enough."""
-    for share in SHARES:
-        seconds = max(0.2, round(scenario.plan.seconds * share, 1))
-        if seconds < scenario.plan.seconds:
+    """Yields shorter runs, starting with the shortest. Their durations are rounded to tenths of a second."""
+    current_seconds = scenario.plan.seconds
+    for fraction in RUN_LENGTH_FRACTIONS:
+        seconds = max(0.2, round(current_seconds * fraction, 1))
+        if seconds < current_seconds:
             yield remove_unused_parts(replace_scenario_fields(scenario, seconds=seconds))
-    if scenario.plan.seconds != round(scenario.plan.seconds, 1):
-        yield remove_unused_parts(replace_scenario_fields(scenario, seconds=round(scenario.plan.seconds + 0.05, 1)))
+    if current_seconds != round(current_seconds, 1):
+        yield remove_unused_parts(replace_scenario_fields(scenario, seconds=round(current_seconds + 0.05, 1)))
 
 
-def keep_fault_types(scenario: Scenario, left: Sequence[str]) -> Scenario:
-    return replace_scenario_fields(scenario, faults=tuple(fault for fault in scenario.faults if fault.family in left))
+def keep_fault_types(scenario: Scenario, fault_types: Sequence[str]) -> Scenario:
+    return keep_faults(scenario, [fault for fault in scenario.faults if fault.family in fault_types])
 
 
-def keep_workers(scenario: Scenario, left: Sequence[int]) -> Scenario:
-    return remove_unused_parts(
-        replace_scenario_fields(
-            scenario, operations=tuple(each for each in planned_operations(scenario) if each.worker in left)
-        )
-    )
+def keep_faults(scenario: Scenario, faults: Sequence[Fault]) -> Scenario:
+    return replace_scenario_fields(scenario, faults=tuple(faults))
+
+
+def keep_operations(scenario: Scenario, operations: Sequence[PlannedOp]) -> Scenario:
+    return remove_unused_parts(replace_scenario_fields(scenario, operations=tuple(operations)))
+
+
+def keep_workers(scenario: Scenario, workers: Sequence[int]) -> Scenario:
+    return keep_operations(scenario, [op for op in planned_operations(scenario) if op.worker in workers])
 
 
 def client_merge_candidates(scenario: Scenario) -> Iterator[Scenario]:
-    """Clients whose operations another one asks as well."""
-    for gone in active_workers(scenario)[::-1]:
-        for heir in active_workers(scenario):
-            if heir != gone:
-                asked = tuple(
-                    replace(each, worker=heir) if each.worker == gone else each for each in planned_operations(scenario)
-                )
-                yield remove_unused_parts(replace_scenario_fields(scenario, operations=asked))
+    """Yields a scenario for each pair of clients, in which one client takes over the operations of the other."""
+    workers = active_workers(scenario)
+    for removed_worker in reversed(workers):
+        for receiving_worker in workers:
+            if receiving_worker == removed_worker:
+                continue
+            operations = [
+                replace(op, worker=receiving_worker) if op.worker == removed_worker else op
+                for op in planned_operations(scenario)
+            ]
+            yield keep_operations(scenario, operations)
 
 
 def smaller_cluster_candidates(scenario: Scenario) -> Iterator[Scenario]:
-    """Fewer nodes, the fewest first; some choices of which ones stay for each size, all of them for one node less."""
-    ids = scenario.plan.node_ids
-    for size in range(1, len(ids)):
-        most = len(ids) if size == len(ids) - 1 else MOST_SUBSETS
-        for kept in islice(combinations(ids, size), most):
-            yield keep_nodes(scenario, kept)
+    """Yields smaller clusters, smallest first. It tries all ways to remove one node, but only some to remove more."""
+    node_ids = scenario.plan.node_ids
+    for size in range(1, len(node_ids)):
+        subset_limit = len(node_ids) if size == len(node_ids) - 1 else MAX_NODE_SUBSETS_PER_SIZE
+        for kept_nodes in islice(combinations(node_ids, size), subset_limit):
+            yield keep_nodes(scenario, kept_nodes)
 
 
-def keep_nodes(scenario: Scenario, kept: Sequence[str]) -> Scenario:
-    """The nodes that are kept get new names in their order, and keep their clients; the others' clients go to them in turn."""
-    ids = scenario.plan.node_ids
-    names = {node: f"n{place + 1}" for place, node in enumerate(kept)}
-    faults = tuple(each for fault in scenario.faults if (each := _among(fault, ids, names)) is not None)
-    homes = {}
+def keep_nodes(scenario: Scenario, kept_nodes: Sequence[str]) -> Scenario:
+    """Returns the scenario with only these nodes, renamed to n1, n2 and so on.
+
+    The kept nodes keep their clients. The clients of the removed nodes are distributed over the kept nodes.
+    """
+    node_ids = scenario.plan.node_ids
+    new_names = {node: f"n{number}" for number, node in enumerate(kept_nodes, start=1)}
+    adapted_faults = [_restrict_fault_to_nodes(fault, node_ids, new_names) for fault in scenario.faults]
+    faults = tuple(fault for fault in adapted_faults if fault is not None)
+    node_index_by_worker = {}
     for worker in active_workers(scenario):
-        home = ids[worker % len(ids)]
-        homes[worker] = kept.index(home) if home in names else worker % len(kept)
-    own = scenario.conditions.own_limits and tuple(scenario.conditions.own_limits[ids.index(node)] for node in kept)
-    conditions = replace(scenario.conditions, own_limits=own)
-    left = replace_scenario_fields(scenario, nodes=len(kept), faults=faults, conditions=conditions)
-    left = _with_workers(left, len(kept), homes)
-    return remove_unused_parts(left)
+        node = node_ids[worker % len(node_ids)]
+        node_index_by_worker[worker] = kept_nodes.index(node) if node in new_names else worker % len(kept_nodes)
+    conditions = scenario.conditions
+    if conditions.own_limits:
+        kept_limits = tuple(conditions.own_limits[node_ids.index(node)] for node in kept_nodes)
+        conditions = replace(conditions, own_limits=kept_limits)
+    reduced = replace_scenario_fields(scenario, nodes=len(kept_nodes), faults=faults, conditions=conditions)
+    return remove_unused_parts(_renumber_workers(reduced, node_index_by_worker))
 
 
-def _among(fault: Fault, ids: Sequence[str], names: dict[str, str]) -> Fault | None:
-    """A fault without the nodes that are gone; None where it named nobody else."""
-    targets = tuple(names.get(target, target) for target in fault.targets if target in names or target not in ids)
-    moments = [moment for moment in (fault.at, fault.until) if isinstance(moment, Trigger) and moment.node]
-    if (fault.targets and not targets) or any(moment.node not in names for moment in moments):
+def _restrict_fault_to_nodes(fault: Fault, old_node_ids: Sequence[str], new_names: dict[str, str]) -> Fault | None:
+    """Renames the fault's nodes. Returns None if all its targets, or the node of a trigger, have been removed."""
+    targets = tuple(
+        new_names.get(target, target) for target in fault.targets if target in new_names or target not in old_node_ids
+    )
+    trigger_nodes = [time.node for time in (fault.at, fault.until) if isinstance(time, Trigger) and time.node]
+    if (fault.targets and not targets) or any(node not in new_names for node in trigger_nodes):
         return None
-    order = tuple(names[node] for node in fault.parameters["order"] if node in names)
+    order = tuple(new_names[node] for node in fault.parameters["order"] if node in new_names)
     return replace(
         fault,
         targets=targets,
         parameters={**fault.parameters, "order": order},
-        at=_renamed(fault.at, names),
-        until=_renamed(fault.until, names),
+        at=_rename_trigger_node(fault.at, new_names),
+        until=_rename_trigger_node(fault.until, new_names),
     )
 
 
-def _renamed(moment: FaultTime, names: dict[str, str]) -> FaultTime:
-    if isinstance(moment, Trigger) and moment.node:
-        return replace(moment, node=names[moment.node])
-    return moment
+def _rename_trigger_node(time: FaultTime, new_names: dict[str, str]) -> FaultTime:
+    if isinstance(time, Trigger) and time.node:
+        return replace(time, node=new_names[time.node])
+    return time
 
 
-# --- what is made simpler -----------------------------------------------------------------------------------------------
+# --- Simplifying the simulated conditions ---
 
 
-def default_condition_edits(scenario: Scenario) -> list[Edit]:
-    """Each field of the world back to what it is by default; the two ends of the election timeout together.
+def default_condition_edits(scenario: Scenario) -> list[ScenarioEdit]:
+    """Returns an edit for each condition that differs from its default, which resets that condition.
 
-    All nodes alike come first, and then one after the other like those that have no limits of their own.
-
-    Of a world that stands for a real cluster only the limits can be chosen.
+    Per-node limits are first reset for all nodes together, and then for one node at a time. The minimum and maximum of
+    the election timeout are reset together. A black-box scenario imitates a real cluster, where only the nodes' limits
+    can be chosen, so its network, disks and hosts stay as they are.
     """
-    defaults = Conditions()
-    edits: list[Edit] = []
+    defaults, conditions = Conditions(), scenario.conditions
+    edits: list[ScenarioEdit] = []
     for name in ("founders", "lost_disks", "own_limits", "by_turns"):
-        if getattr(scenario.conditions, name):
-            edits.append(partial(_under, **{name: getattr(defaults, name)}))
-    edits += [partial(_alike, place) for place in range(len(scenario.conditions.own_limits))]
-    for part in ("limits",) if scenario.black_box else ("limits", "network", "disk", "host"):
-        usual, drawn = getattr(defaults, part), getattr(scenario.conditions, part)
-        odd = [name for name in usual.__struct_fields__ if getattr(usual, name) != getattr(drawn, name)]
-        groups = [[name] for name in odd if not name.startswith("election_")]
-        elections = [name for name in odd if name.startswith("election_")]
-        for group in [*groups, *([elections] if elections else [])]:
-            edits.append(partial(_usual, part, {name: getattr(usual, name) for name in group}))
+        if getattr(conditions, name):
+            edits.append(partial(_replace_conditions, **{name: getattr(defaults, name)}))
+    edits += [partial(_use_shared_limits_for_node, index) for index in range(len(conditions.own_limits))]
+    sections = ["limits"]
+    if not scenario.black_box:
+        sections += ["network", "disk", "host"]
+    for section in sections:
+        default_values, values = getattr(defaults, section), getattr(conditions, section)
+        changed = [name for name in values.__struct_fields__ if getattr(values, name) != getattr(default_values, name)]
+        field_groups = [[name] for name in changed if not name.startswith("election_")]
+        if election_fields := [name for name in changed if name.startswith("election_")]:
+            field_groups.append(election_fields)
+        for fields in field_groups:
+            resets = {name: getattr(default_values, name) for name in fields}
+            edits.append(partial(_replace_in_conditions_section, section, resets))
     return edits
 
 
-def _under(scenario: Scenario, **changes: Any) -> Scenario:
-    """The scenario under other conditions."""
+def _replace_conditions(scenario: Scenario, **changes: Any) -> Scenario:
     return replace_scenario_fields(scenario, conditions=replace(scenario.conditions, **changes))
 
 
-def _alike(place: int, scenario: Scenario) -> Scenario:
-    own = list(scenario.conditions.own_limits)
-    own[place : place + 1] = [scenario.conditions.limits] if own else []
-    return _under(scenario, own_limits=tuple(own))
+def _use_shared_limits_for_node(node_index: int, scenario: Scenario) -> Scenario:
+    node_limits = list(scenario.conditions.own_limits)
+    # An earlier edit may already have removed all per-node limits.
+    if node_limits:
+        node_limits[node_index] = scenario.conditions.limits
+    return _replace_conditions(scenario, own_limits=tuple(node_limits))
 
 
-def _usual(part: str, values: dict[str, Any], scenario: Scenario) -> Scenario:
-    return _under(scenario, **{part: replace(getattr(scenario.conditions, part), **values)})
+def _replace_in_conditions_section(section: str, changes: dict[str, Any], scenario: Scenario) -> Scenario:
+    return _replace_conditions(scenario, **{section: replace(getattr(scenario.conditions, section), **changes)})
 
 
-def simpler_fault_edits(scenario: Scenario) -> list[Edit]:
-    """Faults with plainer parameters: at once, whole, lossy rather than late, named by what they do."""
-    return _fault_edits(scenario, [*_PLAINER, *(partial(_without, name) for name in OPTIONAL)])
+# --- Simplifying faults ---
 
 
-def shorter_fault_edits(scenario: Scenario) -> list[list[Edit]]:
-    """Faults at earlier events of a kind, at once, and for less long: one list a step, the largest step first."""
-    changes = [*(partial(_sooner, fewer) for fewer in FEWER), partial(_follows, after=0)]
-    return [_fault_edits(scenario, [each]) for each in (*changes, *(partial(_lasting, time) for time in DURATIONS))]
+def simpler_fault_edits(scenario: Scenario) -> list[ScenarioEdit]:
+    """Returns edits that each simplify one aspect of one fault, such as its targets or an optional parameter."""
+    fault_edits: list[FaultEdit] = [
+        # Without a limit of its own, a trigger may fire until the end of the run's fault period.
+        partial(_replace_in_start_trigger, within=0),
+        _sort_node_order,
+        _replace_power_cut_with_kill,
+        *(partial(_set_parameter_to_zero, name) for name in IMPAIRMENT_PARAMETERS),
+        *(partial(_narrow_to_single_target, target) for target in SINGLE_NODE_TARGETS),
+        *(partial(_remove_parameter, name) for name in OPTIONAL_FAULT_PARAMETERS),
+    ]
+    return _edits_for_each_fault(scenario, fault_edits)
 
 
-def _fault_edits(scenario: Scenario, changes: Sequence[Change]) -> list[Edit]:
-    """Those of the changes to each fault that change anything."""
+def shorter_fault_edits(scenario: Scenario) -> list[list[ScenarioEdit]]:
+    """Returns rounds of edits that make faults start earlier or end sooner. Larger reductions come first."""
+    fault_edits: list[FaultEdit] = [
+        *(partial(_trigger_on_earlier_event, reduce_count) for reduce_count in EVENT_COUNT_REDUCTIONS),
+        partial(_replace_in_start_trigger, after=0),
+        *(partial(_limit_fault_duration, duration_ns) for duration_ns in SHORTER_DURATIONS_NS),
+    ]
+    return [_edits_for_each_fault(scenario, [fault_edit]) for fault_edit in fault_edits]
+
+
+def _edits_for_each_fault(scenario: Scenario, fault_edits: Sequence[FaultEdit]) -> list[ScenarioEdit]:
+    """Returns a scenario edit for each pair of a fault and a fault edit, unless the edit leaves the fault unchanged."""
     return [
-        partial(_with_fault, fault.id, change)
+        partial(_apply_edit_to_fault, fault.id, fault_edit)
         for fault in scenario.faults
-        for change in changes
-        if change(fault) != fault
+        for fault_edit in fault_edits
+        if fault_edit(fault) != fault
     ]
 
 
-def _with_fault(name: str, change: Change, scenario: Scenario) -> Scenario:
-    return replace_scenario_fields(
-        scenario, faults=tuple(change(fault) if fault.id == name else fault for fault in scenario.faults)
-    )
+def _apply_edit_to_fault(fault_id: str, fault_edit: FaultEdit, scenario: Scenario) -> Scenario:
+    return keep_faults(scenario, [fault_edit(fault) if fault.id == fault_id else fault for fault in scenario.faults])
 
 
-def _without(name: str, fault: Fault) -> Fault:
+def _remove_parameter(name: str, fault: Fault) -> Fault:
     if name == "room" and fault.kind == "full":
-        return fault  # it is full once so much has been written
+        # A full-disk fault requires `room`, which is the number of bytes after which the disk is full.
+        return fault
     return replace(fault, parameters={key: value for key, value in fault.parameters.items() if key != name})
 
 
-def _killed(fault: Fault) -> Fault:
-    """A killed process in place of a power cut."""
-    return replace(fault, family="kill", kind="kill") if fault.family == "power" else fault
+def _replace_power_cut_with_kill(fault: Fault) -> Fault:
+    if fault.family != "power":
+        return fault
+    return replace(fault, family="kill", kind="kill")
 
 
-def _in_order(fault: Fault) -> Fault:
+def _sort_node_order(fault: Fault) -> Fault:
     return replace(fault, parameters={**fault.parameters, "order": tuple(sorted(fault.parameters["order"]))})
 
 
-def _without_rate(name: str, fault: Fault) -> Fault:
-    return replace(fault, parameters={**fault.parameters, name: 0}) if fault.parameters.get(name) else fault
+def _set_parameter_to_zero(name: str, fault: Fault) -> Fault:
+    if not fault.parameters.get(name):
+        return fault
+    return replace(fault, parameters={**fault.parameters, name: 0})
 
 
-def _aimed(name: str, fault: Fault) -> Fault:
-    return replace(fault, targets=(name,)) if set(fault.targets) & set(SYMBOLS[name]) else fault
+def _narrow_to_single_target(target: str, fault: Fault) -> Fault:
+    if MULTI_NODE_TARGETS.isdisjoint(fault.targets):
+        return fault
+    return replace(fault, targets=(target,))
 
 
-def _follows(fault: Fault, **changes: int) -> Fault:
-    """The fault with another trigger; itself where it begins at a time."""
-    return replace(fault, at=replace(fault.at, **changes)) if isinstance(fault.at, Trigger) else fault
+def _replace_in_start_trigger(fault: Fault, **changes: int) -> Fault:
+    """Changes fields of the fault's start trigger. A fault that starts at a fixed time stays unchanged."""
+    if not isinstance(fault.at, Trigger):
+        return fault
+    return replace(fault, at=replace(fault.at, **changes))
 
 
-_PLAINER: tuple[Change, ...] = (
-    partial(_follows, within=0),  # as late as the run lets it come
-    _in_order,
-    _killed,
-    *(partial(_without_rate, name) for name in ("loss", "double", "late", "jitter_ms")),
-    *(partial(_aimed, name) for name in SYMBOLS),
-)
-
-
-def _sooner(fewer: Callable[[int], int], fault: Fault) -> Fault:
-    """At an earlier event of the kind that it follows."""
-    return _follows(fault, nth=max(1, fewer(fault.at.nth))) if isinstance(fault.at, Trigger) else fault
+def _trigger_on_earlier_event(reduce_count: Callable[[int], int], fault: Fault) -> Fault:
+    if not isinstance(fault.at, Trigger):
+        return fault
+    return _replace_in_start_trigger(fault, nth=max(1, reduce_count(fault.at.nth)))
 
 
 def fault_duration_ns(fault: Fault) -> int:
-    """How long a fault lasts (ns); 0 where an event ends it, or where it begins at an event and ends at a time."""
+    """Returns the fault's planned duration, or 0 if the duration depends on when an event happens."""
     if isinstance(fault.until, Trigger):
         return fault.until.after if fault.until.on == "installed" else 0
     return fault.until - fault.at if isinstance(fault.at, int) else 0
 
 
-def _lasting(time: int, fault: Fault) -> Fault:
-    if fault_duration_ns(fault) <= time:
+def _limit_fault_duration(max_duration_ns: int, fault: Fault) -> Fault:
+    if fault_duration_ns(fault) <= max_duration_ns:
         return fault
     if isinstance(fault.at, int) and not isinstance(fault.until, Trigger):
-        return replace(fault, until=fault.at + time)
-    return replace(fault, until=Trigger(on="installed", after=time))
+        return replace(fault, until=fault.at + max_duration_ns)
+    return replace(fault, until=Trigger(on="installed", after=max_duration_ns))
 
 
-def time_rounding_edits(scenario: Scenario) -> list[list[Edit]]:
-    """Times on grids, the coarsest first: of operations, of faults, and of what follows events."""
-    steps: list[list[Edit]] = []
-    for grid in GRIDS:
-        asked = [
-            partial(_asked_on, place, grid) for place, each in enumerate(planned_operations(scenario)) if each.at % grid
+# --- Simplifying times and timeouts ---
+
+
+def time_rounding_edits(scenario: Scenario) -> list[list[ScenarioEdit]]:
+    """Returns rounds of edits that round the times of operations, faults and triggers. Coarser steps come first."""
+    rounds: list[list[ScenarioEdit]] = []
+    for step_ns in ROUNDING_STEPS_NS:
+        operation_edits = [
+            partial(_round_operation_time, index, step_ns)
+            for index, operation in enumerate(planned_operations(scenario))
+            if operation.at % step_ns
         ]
-        steps.append([*asked, *_fault_edits(scenario, [partial(_moment_on, name, grid) for name in ("at", "until")])])
-    return steps
+        fault_edits = [partial(_round_fault_time, field, step_ns) for field in ("at", "until")]
+        rounds.append([*operation_edits, *_edits_for_each_fault(scenario, fault_edits)])
+    return rounds
 
 
-def _with_operation(place: int, scenario: Scenario, **changes: int) -> Scenario:
-    asked = list(planned_operations(scenario))
-    asked[place] = replace(asked[place], **changes)
-    return replace_scenario_fields(scenario, operations=tuple(asked))
+def _replace_in_operation(index: int, scenario: Scenario, **changes: int) -> Scenario:
+    operations = list(planned_operations(scenario))
+    operations[index] = replace(operations[index], **changes)
+    return replace_scenario_fields(scenario, operations=tuple(operations))
 
 
-def _asked_on(place: int, grid: int, scenario: Scenario) -> Scenario:
-    return _with_operation(place, scenario, at=_on(planned_operations(scenario)[place].at, grid))
+def _round_operation_time(index: int, step_ns: int, scenario: Scenario) -> Scenario:
+    rounded_ns = _round_to_multiple(planned_operations(scenario)[index].at, step_ns)
+    return _replace_in_operation(index, scenario, at=rounded_ns)
 
 
-def _on(time: int, grid: int) -> int:
-    return (time + grid // 2) // grid * grid
+def _round_to_multiple(time_ns: int, step_ns: int) -> int:
+    return (time_ns + step_ns // 2) // step_ns * step_ns
 
 
-def _moment_on(name: str, grid: int, fault: Fault) -> Fault:
-    moment = getattr(fault, name)
-    if isinstance(moment, Trigger):
-        # What is to follow at once follows at once, and what is to last lasts.
-        time = _on(moment.after, grid)
-        changed = replace(fault, **{name: replace(moment, after=time) if time else moment})
+def _round_fault_time(field: str, step_ns: int, fault: Fault) -> Fault:
+    """Rounds the fault's `at` or `until`, unless the fault would then end before or when it starts."""
+    time = getattr(fault, field)
+    if isinstance(time, Trigger):
+        delay_ns = _round_to_multiple(time.after, step_ns)
+        # A trigger's delay is never rounded down to zero, because a fault that has a duration must keep one.
+        if not delay_ns:
+            return fault
+        rounded = replace(fault, **{field: replace(time, after=delay_ns)})
     else:
-        changed = replace(fault, **{name: _on(moment, grid)})
-    at, until = changed.at, changed.until
-    return fault if isinstance(at, int) and isinstance(until, int) and at >= until else changed
+        rounded = replace(fault, **{field: _round_to_multiple(time, step_ns)})
+    if isinstance(rounded.at, int) and isinstance(rounded.until, int) and rounded.at >= rounded.until:
+        return fault
+    return rounded
 
 
-def default_timeout_edits(scenario: Scenario) -> list[Edit]:
-    """Clients that wait as long as clients do by default."""
+def default_timeout_edits(scenario: Scenario) -> list[ScenarioEdit]:
+    """Returns an edit for each operation with unusual timeouts, which resets them to the defaults."""
+    deadline_ms, attempt_ms = DEFAULT_PLAN.operation_timeout_ms, DEFAULT_PLAN.attempt_timeout_ms
     return [
-        partial(_with_operation, place, deadline_ms=PATIENCE[0], attempt_ms=PATIENCE[1])
-        for place, each in enumerate(planned_operations(scenario))
-        if (each.deadline_ms, each.attempt_ms) != PATIENCE
+        partial(_replace_in_operation, index, deadline_ms=deadline_ms, attempt_ms=attempt_ms)
+        for index, operation in enumerate(planned_operations(scenario))
+        if (operation.deadline_ms, operation.attempt_ms) != (deadline_ms, attempt_ms)
     ]
 
 
-# --- moments of the protocol in place of times ----------------------------------------------------------------------------
+# --- Replacing fixed times with event triggers ---
 
 
 def faults_with_fixed_start(scenario: Scenario) -> list[Fault]:
-    """Faults that begin at a time, but for those of the very start."""
+    """Returns the faults that start at a fixed time, except those that start with the run."""
     return [fault for fault in scenario.faults if isinstance(fault.at, int) and fault.at > 0]
 
 
-def event_trigger_candidates(scenario: Scenario, fault: Fault, seen: Sequence[tuple[int, str]]) -> Iterator[Scenario]:
-    """The scenario with one fault keyed to what happened before it, to the nearest event of each kind.
+def event_trigger_candidates(scenario: Scenario, fault: Fault, events: Sequence[tuple[int, str]]) -> Iterator[Scenario]:
+    """Yields scenarios in which the fault is triggered by the last event of each kind before the fault's start.
 
-    `seen`: what happened in a run of it, as (ns from its start, kind), in order.
+    `events` lists (nanoseconds since the start, kind) for the events of one run of the scenario, in order.
     """
-    assert isinstance(fault.at, int), "only those that begin at a time are keyed"
+    assert isinstance(fault.at, int), "the fault must start at a fixed time"
     until: FaultTime = fault.until
     if isinstance(until, int):
         until = Trigger(on="installed", after=until - fault.at)
-    for kind in MOMENTS:
-        times = [at for at, name in seen if name == kind and at <= fault.at]
-        if times and fault.at - times[-1] <= FARTHEST:
-            at = Trigger(on=kind, nth=len(times), after=fault.at - times[-1])
-            moved = replace(fault, at=at, until=until)
-            faults = tuple(moved if each.id == fault.id else each for each in scenario.faults)
-            yield replace_scenario_fields(scenario, faults=faults)
+    for kind in TRIGGER_EVENT_KINDS:
+        times_ns = [at_ns for at_ns, event_kind in events if event_kind == kind and at_ns <= fault.at]
+        if times_ns and fault.at - times_ns[-1] <= MAX_TRIGGER_DELAY_NS:
+            trigger = Trigger(on=kind, nth=len(times_ns), after=fault.at - times_ns[-1])
+            triggered = replace(fault, at=trigger, until=until)
+            yield keep_faults(scenario, [triggered if other.id == fault.id else other for other in scenario.faults])

@@ -1,14 +1,18 @@
-"""Makes a failing scenario smaller while it keeps the same failure, and its chance of failing in other worlds.
+"""Shrinks a failing simulated scenario, while keeping the same failure and its probability under other salts.
 
-Plain delta debugging (Zeller and Hildebrandt, 2002) overfits to one random network: the result fails under one
-seed and no other. So a candidate counts only if it fails in at least as many of the first 12 and of the first 36 other worlds (`salt`) as the
-original did. Twelve alone are not enough: a run that failed in a quarter of all worlds became one of 8 faults that fails in 6 %; with 36 it
-became one of 4 faults that still fails in a quarter. A candidate may move to another world: insisting on the
-original one would rule out most of them. The result is 1-minimal by this rule if no single removal passes any more.
+A scenario's salt selects its random delays, disk timings, clocks and timeouts. Plain delta debugging (Zeller and
+Hildebrandt, 2002) overfits to one salt: the result fails with that salt and no other. So a candidate is accepted only
+if it fails with at least as many of the first 12 salts, and of the first 36 salts, as the original scenario.
 
-The fate of each message need not be recorded: what a removal shifts in one world, the others make up for. Candidates are tried
-on all cores and taken in order, so that the result depends on the scenario alone, unless the time is over or somebody interrupts:
-then it is the best so far.
+Twelve salts alone are not enough. With them, a run that failed with a quarter of all salts was shrunk to 8 faults that
+fail with 6 %. With 36 salts it was shrunk to 4 faults that still fail with a quarter.
+
+A candidate may switch to another salt, because insisting on the original salt would rule out most candidates. The
+result is 1-minimal under this rule if no single removal is accepted any more. The delay of each message does not have
+to be recorded: a removal may shift the timing under one salt, but the other salts make up for that.
+
+Candidates are simulated on all cores, but accepted in a fixed order. So the result depends only on the scenario, unless
+the time budget runs out or the user interrupts. In those cases the result is the best scenario so far.
 """
 
 from __future__ import annotations
@@ -16,18 +20,20 @@ from __future__ import annotations
 import os
 import time
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, wait
-from hashlib import blake2b
-from typing import Self, TypeVar
+from enum import StrEnum
+from typing import NamedTuple, Self, TypeVar
 
 import msgspec
 
 from splitbrain.harness.analysis.findings import Failure
 from splitbrain.harness.driver.scenario import Scenario, scenario_as_run
 from splitbrain.harness.failures import shrink_passes
+from splitbrain.harness.failures.acceptance_rule import AcceptanceRule
 from splitbrain.harness.failures.failure_summary import simulate_with_events, summarize_scenario
-from splitbrain.harness.failures.shrink_passes import Edit, remove_unused_parts, replace_scenario_fields
+from splitbrain.harness.failures.scenario_metrics import FailureRate, ScenarioSize, scenario_digest, scenario_size
+from splitbrain.harness.failures.shrink_passes import ScenarioEdit, remove_unused_parts, replace_scenario_fields
 from splitbrain.harness.failures.validate_scenario import explain_unsurvivable_faults
 from splitbrain.harness.failures.worker_pool import create_worker_pool
 from splitbrain.harness.faults.triggers import remove_dangling_references
@@ -36,399 +42,364 @@ from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import ProgressReporter
 from splitbrain.harness.util.text import format_count
 
-# Worlds that a candidate is tried in: most that are no good are found out by the first few, and more are needed so that
-# not the luck of those few decides (measured: a scenario that failed in 5 of 12, and in truth in a quarter, was made one that
-# still failed in 5 of those 12, and in 6 % of others).
-WORLDS = (12, 36)
-SELDOM = 0.25  # below this share of worlds a scenario is fragile
-# Worlds that nothing was chosen by: how often the failure comes in them is an honest figure.
-FRESH_SALTS = range(1001, 1051)
+# The first 12 salts reject most bad candidates cheaply. All 36 salts keep luck with those 12 from deciding.
+SALT_COUNTS = (12, 36)
+ACCEPTANCE_SALTS = range(1, max(SALT_COUNTS) + 1)
+# No candidate is chosen by these salts, so they give an unbiased estimate of the result's failure rate.
+HELD_OUT_SALTS = range(1001, 1051)
+# A scenario is called fragile if it fails with less than this share of the salts.
+FRAGILE_BELOW_SHARE = 0.25
 
-AHEAD = 4  # candidates for each core that are tried before it is known whether an earlier one passes
-PART = 3  # worlds that a core takes at once: a run takes some ten milliseconds
+# Each worker simulates up to this many candidates speculatively, before an earlier candidate is accepted or rejected.
+CANDIDATES_AHEAD_PER_WORKER = 4
+# One simulation takes only some tens of milliseconds, so each task of a worker covers several salts.
+SALTS_PER_TASK = 3
+PROGRESS_INTERVAL_SECONDS = 0.5
 
-Thing = TypeVar("Thing")
+Item = TypeVar("Item")
 Result = TypeVar("Result")
 
 
 class ShrinkBudgetExceeded(Exception):
-    """The time is over."""
+    """The time budget for shrinking has run out."""
 
 
-class ScenarioSize(msgspec.Struct, frozen=True):
-    """What a scenario is made of."""
+class ShrinkEnd(StrEnum):
+    """Says why shrinking has ended. `shrink --json` prints the values."""
 
-    faults: int
-    operations: int
-    nodes: int
-    clients: int
-    seconds: float
-
-    def __str__(self) -> str:
-        return (
-            f"{format_count(self.faults, 'fault')}, {format_count(self.operations, 'operation')}, {format_count(self.clients, 'client')},"
-            f" {format_count(self.nodes, 'node')}, {self.seconds:.1f} s"
-        )
-
-
-class FailureRate(msgspec.Struct, frozen=True):
-    """In how many of how many worlds it fails in the same way."""
-
-    failed: int
-    tried: int
-
-    def __str__(self) -> str:
-        return f"{self.failed} of {self.tried}"
-
-    @property
-    def share(self) -> float:
-        return self.failed / self.tried if self.tried else 0.0
+    COMPLETED = ""
+    BUDGET = "budget"
+    INTERRUPT = "interrupt"
 
 
 class ShrinkResult(msgspec.Struct):
-    """The smallest scenario that was found, and how it was found."""
+    """Holds the smallest scenario that shrinking has found. The field names are the keys of `shrink --json`.
+
+    Attributes:
+        minimal: True if removing any single fault, operation, node or client gives a candidate that is rejected.
+        asked: The failure rates of the original scenario, which every candidate had to reach.
+        rate: The result's failure rate in runs that played no part in choosing the result.
+        candidates: The number of candidates that were tried.
+        runs: The number of runs that decided on the candidates.
+    """
 
     scenario: Scenario
     before: ScenarioSize
     after: ScenarioSize
-    minimal: bool  # no single removal of a fault, an operation, a node or a client passes any more
-    ended_by: str  # "": by itself; budget; interrupt
-    asked: tuple[FailureRate, ...]  # what every candidate had to reach: the original's own, in few worlds and in more
-    rate: FailureRate = FailureRate(0, 0)  # in worlds that played no part in the shrinking
+    minimal: bool
+    ended_by: ShrinkEnd
+    asked: tuple[FailureRate, ...]
+    rate: FailureRate = FailureRate(0, 0)
     candidates: int = 0
-    runs: int = 0  # that what was found rests on
+    runs: int = 0
     wall_seconds: float = 0.0
 
     @property
     def fragile(self) -> bool:
-        return self.rate.share < SELDOM
-
-
-def scenario_size(scenario: Scenario) -> ScenarioSize:
-    plan, asked = scenario.plan, len(shrink_passes.planned_operations(scenario))
-    clients = len(shrink_passes.active_workers(scenario))
-    if scenario.operations is None:  # they are drawn
-        asked, clients = round(plan.rate * plan.seconds), plan.concurrency
-    return ScenarioSize(len(scenario.faults), asked, plan.nodes, clients, plan.seconds)
+        return self.rate.share < FRAGILE_BELOW_SHARE
 
 
 def reproduces_failure(scenario: Scenario, failure: Failure, salt: int | None = None) -> bool:
-    """Whether a run of the scenario (in another world, if a salt is given) comes to this very failure."""
+    """Returns whether the scenario ends in exactly this failure, with the given salt or else with its own."""
     if salt is not None:
         scenario = replace_scenario_fields(scenario, salt=salt)
     try:
         return simulate(scenario).failure == failure
-    except Exception:  # noqa: BLE001 - what cannot be run, a cluster without a leader for one, does not fail as asked
+    except Exception:  # noqa: BLE001 - A candidate may be impossible to run, for example if it never elects a leader.
         return False
 
 
 def reproduces_per_salt(scenario: Scenario, failure: Failure, salts: Sequence[int]) -> list[bool]:
-    """For each of these worlds whether it fails in it."""
+    """Returns for each salt whether the scenario reproduces the failure with that salt."""
     return [reproduces_failure(scenario, failure, salt) for salt in salts]
 
 
-class AcceptanceRule:
-    """The acceptance rule, fed with what comes of a candidate in one world after the other.
-
-    It passes if it fails in at least as many of the first worlds as asked, for each number of worlds. `order` is that in
-    which worlds are tried, among the first few and among those that follow: whatever it is, the rule is the same, but where
-    those come first that will probably fail, fewer need to be tried.
-    """
-
-    def __init__(self, asked: Sequence[FailureRate], order: Sequence[int] = ()) -> None:
-        self._asked = asked
-        self._order = order or range(1, max((rate.tried for rate in asked), default=0) + 1)
-        self._failed = self.tried = 0
-        self.salt: int | None = None  # of the first world in which it fails
-
-    def next_salts(self) -> Sequence[int]:
-        """The worlds that the next decision takes at least; none: it is decided."""
-        for rate in self._asked:
-            missing = rate.failed - self._failed
-            if missing <= 0:
-                continue
-            if missing > rate.tried - self.tried:
-                return ()
-            return self._order[self.tried : self.tried + missing]
-        return ()
-
-    def record_results(self, failed: Sequence[bool]) -> None:
-        """What came of it in the next worlds."""
-        for each in failed:
-            if each and self.salt is None:
-                self.salt = self._order[self.tried]
-            self._failed += each
-            self.tried += 1
-
-    @property
-    def passed(self) -> bool:
-        """Of one that is decided. Nobody asks for more failures in fewer worlds than were tried."""
-        return self._failed >= max((rate.failed for rate in self._asked), default=0)
+def _simulate_with_all_salts(scenario: Scenario, failure: Failure) -> list[bool] | None:
+    """Returns the result for each acceptance salt, or None if the scenario does not even fail with its own salt."""
+    if not reproduces_failure(scenario, failure):
+        return None
+    return reproduces_per_salt(scenario, failure, ACCEPTANCE_SALTS)
 
 
-def chances(scenario: Scenario, failure: Failure) -> list[bool]:
-    """For each of the worlds whether it fails in it; none where it does not in its own."""
-    return (
-        reproduces_per_salt(scenario, failure, range(1, max(WORLDS) + 1))
-        if reproduces_failure(scenario, failure)
-        else []
-    )
+def normalize_candidate(scenario: Scenario) -> Scenario | None:
+    """Removes references to faults that are gone. Returns None if Raft does not have to survive the candidate."""
+    if explain_unsurvivable_faults(scenario):
+        return None
+    faults = remove_dangling_references(scenario.faults, scenario.plan.faults_end_ns)
+    return replace_scenario_fields(scenario, faults=faults)
 
 
 def shrink_simulated_run(
-    scenario: Scenario, budget: float, progress: ProgressReporter, processes: int = 0
+    scenario: Scenario, budget_seconds: float, progress: ProgressReporter, processes: int = 0
 ) -> ShrinkResult:
-    """The smallest scenario that is found within `budget` seconds of wall clock; `processes` 0: one a core.
+    """Returns the smallest scenario that is found within the budget. By default, it uses one process per core.
 
     Raises:
-        UsageError: the scenario does not fail as it says, or no Raft needs to survive it.
-        ClusterError: its build cannot be simulated.
+        UsageError: The scenario does not fail as recorded, or Raft does not have to survive its faults.
+        ClusterError: The scenario's build cannot be simulated.
     """
-    if sentence := explain_unsurvivable_faults(scenario):
-        raise UsageError(f"Raft does not guarantee anything here: {sentence}; so this failure shows no bug")
-    begun = time.monotonic()
-    done = simulate(scenario)
-    if done.failure is None or scenario.failure not in {None, done.failure}:
-        told = f"{scenario.failure}" if scenario.failure else "a violation"
+    if reason := explain_unsurvivable_faults(scenario):
+        raise UsageError(f"Raft does not guarantee anything here: {reason}; so this failure shows no bug")
+    start_time = time.monotonic()
+    first_run = simulate(scenario)
+    failure = first_run.failure
+    if failure is None or scenario.failure not in {None, failure}:
         raise UsageError(
-            f"when it was repeated, the run ended as {done.failure or done.outcome}, not as {told}: was it recorded with another revision?"
+            f"when it was repeated, the run ended as {failure or first_run.outcome},"
+            f" not as {scenario.failure or 'a violation'}: was it recorded with another revision?"
         )
-    original = scenario_as_run(scenario, done.log, done.failure)
-    with _Cores(begun + budget, progress, processes or os.cpu_count() or 1) as cores:
-        search = _Search(original, done.failure, cores)
-        ended_by = ""
+    original = scenario_as_run(scenario, first_run.log, failure)
+    with _SimulationPool(start_time + budget_seconds, progress, processes or os.cpu_count() or 1) as pool:
+        shrinker = _SimulatedShrinker(original, failure, pool)
+        ended_by = ShrinkEnd.COMPLETED
         try:
-            search.to_the_end()
+            shrinker.run_all_passes()
         except ShrinkBudgetExceeded:
-            ended_by = "budget"
+            ended_by = ShrinkEnd.BUDGET
         except KeyboardInterrupt:
-            ended_by = "interrupt"
-        found = ShrinkResult(
-            scenario=replace_scenario_fields(search.best, story=summarize_scenario(search.best)),
+            ended_by = ShrinkEnd.INTERRUPT
+        result = ShrinkResult(
+            scenario=replace_scenario_fields(shrinker.best, summary=summarize_scenario(shrinker.best)),
             before=scenario_size(original),
-            after=scenario_size(search.best),
-            minimal=not ended_by,
+            after=scenario_size(shrinker.best),
+            minimal=ended_by == ShrinkEnd.COMPLETED,
             ended_by=ended_by,
-            asked=search.asked,
-            candidates=search.tried,
-            runs=search.runs,
+            asked=shrinker.required_rates,
+            candidates=shrinker.candidate_count,
+            runs=shrinker.run_count,
         )
-        if ended_by != "interrupt":
-            found.rate = cores.rate(search.best, done.failure, FRESH_SALTS)
-    found.wall_seconds = time.monotonic() - begun
-    return found
+        if ended_by != ShrinkEnd.INTERRUPT:
+            result.rate = pool.measure_failure_rate(shrinker.best, failure, HELD_OUT_SALTS)
+    result.wall_seconds = time.monotonic() - start_time
+    return result
 
 
-class _Cores:
-    """Runs under way on all cores, of which the first that was handed out is waited for until the time is over."""
+class _SimulationPool:
+    """Runs simulations in worker processes, and enforces the time budget while the shrinker waits for results."""
 
-    def __init__(self, deadline: float, progress: ProgressReporter, processes: int) -> None:
-        self.processes = processes
-        self._begun, self._deadline, self._progress = time.monotonic(), deadline, progress
-        self._pool = create_worker_pool(processes)
-        self.submit = self._pool.submit
+    def __init__(self, deadline: float, progress: ProgressReporter, process_count: int) -> None:
+        self.process_count = process_count
+        self._start_time = time.monotonic()
+        self._deadline = deadline
+        self._progress = progress
+        self._executor = create_worker_pool(process_count)
+        self.submit = self._executor.submit
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._pool.shutdown(wait=True, cancel_futures=True)
+        self._executor.shutdown(wait=True, cancel_futures=True)
 
-    def result(self, future: Future[Result], state: str) -> Result:
-        """What a run came to; `state` is told meanwhile. Raises BudgetOver."""
+    def await_result(self, future: Future[Result], status: str) -> Result:
+        """Waits for a task, and shows `status` in the progress display meanwhile. Raises `ShrinkBudgetExceeded`."""
         while True:
             now = time.monotonic()
-            self._progress.update_progress(now - self._begun, self._deadline - self._begun, state)
+            self._progress.update_progress(now - self._start_time, self._deadline - self._start_time, status)
             if now >= self._deadline:
                 raise ShrinkBudgetExceeded
-            if wait([future], timeout=0.5, return_when=FIRST_COMPLETED).done:
+            if wait([future], timeout=PROGRESS_INTERVAL_SECONDS, return_when=FIRST_COMPLETED).done:
                 return future.result()
 
-    def rate(self, scenario: Scenario, failure: Failure, salts: Sequence[int]) -> FailureRate:
-        """In how many of these worlds it fails, however long that takes."""
-        runs = [self.submit(reproduces_failure, scenario, failure, salt) for salt in salts]
-        return FailureRate(sum(run.result() for run in runs), len(runs))
+    def measure_failure_rate(self, scenario: Scenario, failure: Failure, salts: Sequence[int]) -> FailureRate:
+        """Simulates the scenario with each salt, regardless of the time budget."""
+        futures = [self.submit(reproduces_failure, scenario, failure, salt) for salt in salts]
+        return FailureRate(sum(future.result() for future in futures), len(futures))
 
 
-class _Search:
-    """The candidates of one shrinking, the best so far, and what is known of those that were tried."""
+class _PendingCandidate(NamedTuple):
+    position: int
+    scenario: Scenario
+    digest: bytes
+    # This task simulates the candidate with its own salt. It is None if the candidate was evaluated before.
+    own_salt_result: Future[bool] | None
 
-    def __init__(self, original: Scenario, failure: Failure, cores: _Cores) -> None:
+
+class _SimulatedShrinker:
+    """Applies the shrink passes to one scenario, and keeps the best scenario so far."""
+
+    def __init__(self, original: Scenario, failure: Failure, pool: _SimulationPool) -> None:
         self.best = original
-        self.failure = failure
-        self.asked: tuple[FailureRate, ...] = ()
-        self.tried = self.runs = 0
-        self._cores = cores
-        self._known: dict[tuple[bool, bytes], int | None] = {}  # the salt of those that passed
-        self._own = True
-        self._order: Sequence[int] = range(1, max(WORLDS) + 1)
+        self.required_rates: tuple[FailureRate, ...] = ()
+        self.candidate_count = 0
+        self.run_count = 0
+        self._failure = failure
+        self._pool = pool
+        self._must_keep_salt = True
+        # This cache maps (`_must_keep_salt`, digest) to the salt of an accepted candidate, or to None if rejected.
+        self._salt_by_candidate: dict[tuple[bool, bytes], int | None] = {}
+        self._salt_order: Sequence[int] = ACCEPTANCE_SALTS
 
-    # --- passes ---------------------------------------------------------------------------------------------------
+    # --- Passes ---
 
-    def to_the_end(self) -> None:
-        """All passes, the largest cuts first, again and again until none finds anything: the last round is the proof.
+    def run_all_passes(self) -> None:
+        """Repeats all passes until none of them changes the scenario. The last round proves that it is minimal.
 
-        At first every candidate has to fail in the very world of the original, which most that are no good do not: that is
-        found out by one run. In the end any world will do.
+        At first a candidate must also fail with the original salt. Most bad candidates do not, so one simulation is
+        enough to reject them. In the later rounds a candidate may switch to any salt.
         """
-        failed = self._in_worlds(self.best, self._order, "measuring how often it fails with other delays and disks")
-        self.asked = tuple(FailureRate(sum(failed[:worlds]), worlds) for worlds in WORLDS)
-        self._order = sorted(self._order, key=lambda salt: (salt > WORLDS[0], not failed[salt - 1]))
-        self._first([remove_unused_parts(self.best)])
-        self._remove()
-        self._own = False
-        self._repeat(self._simplify)
+        status = "measuring how often it fails with other delays and disks"
+        results = self._simulate_salts(self.best, ACCEPTANCE_SALTS, status)
+        self.required_rates = tuple(FailureRate(sum(results[:count]), count) for count in SALT_COUNTS)
+        # Within each of the two groups of salts, those with which the original has failed are tried first.
+        self._salt_order = sorted(ACCEPTANCE_SALTS, key=lambda salt: (salt > SALT_COUNTS[0], not results[salt - 1]))
+        self._accept_first_candidate([remove_unused_parts(self.best)])
+        self._run_removal_passes()
+        self._must_keep_salt = False
+        self._repeat_until_unchanged(self._run_removal_and_simplification_passes)
 
-    def _remove(self) -> None:
-        """Less of everything, the largest cuts first."""
-        self._choose(shrink_passes.shorter_run_candidates)
-        self._thin(shrink_passes.fault_types_by_count(self.best), shrink_passes.keep_fault_types)
-        self._thin(self.best.faults, lambda start, left: replace_scenario_fields(start, faults=tuple(left)))
-        self._choose(shrink_passes.smaller_cluster_candidates)
-        self._thin(shrink_passes.active_workers(self.best), shrink_passes.keep_workers)
-        self._choose(shrink_passes.client_merge_candidates)
-        self._thin(
-            shrink_passes.planned_operations(self.best),
-            lambda start, left: remove_unused_parts(replace_scenario_fields(start, operations=tuple(left))),
-        )
+    def _run_removal_passes(self) -> None:
+        """Removes time, faults, nodes, clients and operations, starting with the largest reductions."""
+        self._accept_candidates_repeatedly(shrink_passes.shorter_run_candidates)
+        self._minimize_items(shrink_passes.fault_types_by_count(self.best), shrink_passes.keep_fault_types)
+        self._minimize_items(self.best.faults, shrink_passes.keep_faults)
+        self._accept_candidates_repeatedly(shrink_passes.smaller_cluster_candidates)
+        self._minimize_items(shrink_passes.active_workers(self.best), shrink_passes.keep_workers)
+        self._accept_candidates_repeatedly(shrink_passes.client_merge_candidates)
+        self._minimize_items(shrink_passes.planned_operations(self.best), shrink_passes.keep_operations)
 
-    def _simplify(self) -> None:
-        """What is left when nothing more can be removed, made plainer."""
-        self._repeat(self._remove)
-        self._settle(shrink_passes.default_condition_edits(self.best))
-        self._settle(shrink_passes.simpler_fault_edits(self.best))
+    def _run_removal_and_simplification_passes(self) -> None:
+        """Removes as much as possible, and then simplifies the conditions, faults and operations that remain."""
+        self._repeat_until_unchanged(self._run_removal_passes)
+        self._apply_acceptable_edits(shrink_passes.default_condition_edits(self.best))
+        self._apply_acceptable_edits(shrink_passes.simpler_fault_edits(self.best))
         for edits in shrink_passes.shorter_fault_edits(self.best):
-            self._settle(edits)
-        # Faults that follow events recur in other worlds, those at times do not (27 % against 4 %).
+            self._apply_acceptable_edits(edits)
+        # Faults that follow events reproduce a failure with more salts than faults at fixed times (27 % against 4 %).
         for fault in shrink_passes.faults_with_fixed_start(self.best):
-            self._best_of(
-                shrink_passes.event_trigger_candidates(self.best, fault, simulate_with_events(self.best).moments)
-            )
-        self._settle(shrink_passes.default_timeout_edits(self.best))
+            events = simulate_with_events(self.best).trigger_events
+            self._accept_most_reliable_candidate(shrink_passes.event_trigger_candidates(self.best, fault, events))
+        self._apply_acceptable_edits(shrink_passes.default_timeout_edits(self.best))
         for edits in shrink_passes.time_rounding_edits(self.best):
-            self._settle(edits)
+            self._apply_acceptable_edits(edits)
 
-    def _repeat(self, step: Callable[[], None]) -> None:
-        """Again and again, until nothing changes any more."""
-        before = b""
-        while before != (before := scenario_digest(self.best)):
-            step()
+    # --- Search strategies ---
 
-    def _thin(self, things: Sequence[Thing], without: Callable[[Scenario, list[Thing]], Scenario]) -> None:
-        """Takes away as many of `things` as it can, in chunks from the last one on, and at the end one by one.
-
-        `without(start, left)` is the scenario that it starts with, with only those things left.
-        """
-        start, left, size = self.best, list(things), max(1, len(things))
-        while left:
-            place, removed = len(left), False
-            while place > 0:
-                chunks = [(max(0, end - size), end) for end in range(place, 0, -size)]
-                found = self._first(without(start, left[:first] + left[end:]) for first, end in chunks)
-                if found is None:
-                    break
-                place, end = chunks[found]
-                left, removed = left[:place] + left[end:], True
-            if size == 1 and not removed:
+    def _repeat_until_unchanged(self, run_passes: Callable[[], None]) -> None:
+        while True:
+            digest_before = scenario_digest(self.best)
+            run_passes()
+            if scenario_digest(self.best) == digest_before:
                 return
-            size = max(1, size // 2)
 
-    def _settle(self, edits: Sequence[Edit]) -> None:
-        """Applies as many of the edits as it can."""
+    def _minimize_items(self, items: Sequence[Item], keep_only: Callable[[Scenario, list[Item]], Scenario]) -> None:
+        """Removes as many items as possible by delta debugging: in ever smaller chunks, starting with the last items.
 
-        def applied(scenario: Scenario, left: list[Edit]) -> Scenario:
+        `keep_only(scenario, remaining)` must return the scenario with only the remaining items.
+        """
+        base = self.best
+        remaining = list(items)
+        chunk_size = max(1, len(items))
+        while remaining:
+            untried_end = len(remaining)
+            has_removed = False
+            while untried_end > 0:
+                chunks = [(max(0, end - chunk_size), end) for end in range(untried_end, 0, -chunk_size)]
+                candidates = (keep_only(base, remaining[:start] + remaining[end:]) for start, end in chunks)
+                accepted_position = self._accept_first_candidate(candidates)
+                if accepted_position is None:
+                    break
+                chunk_start, chunk_end = chunks[accepted_position]
+                remaining = remaining[:chunk_start] + remaining[chunk_end:]
+                untried_end = chunk_start
+                has_removed = True
+            if chunk_size == 1 and not has_removed:
+                return
+            chunk_size = max(1, chunk_size // 2)
+
+    def _apply_acceptable_edits(self, edits: Sequence[ScenarioEdit]) -> None:
+        """Applies as many of the edits as possible, by minimizing the list of edits that are skipped."""
+
+        def apply_all_edits_except(scenario: Scenario, skipped_edits: list[ScenarioEdit]) -> Scenario:
             for edit in edits:
-                if edit not in left:
+                if edit not in skipped_edits:
                     scenario = edit(scenario)
             return scenario
 
-        self._thin(edits, applied)
+        self._minimize_items(edits, apply_all_edits_except)
 
-    def _choose(self, candidates: Callable[[Scenario], Iterable[Scenario]]) -> None:
-        """The first candidate that passes, and of that again, until none does."""
-        while self._first(candidates(self.best)) is not None:
+    def _accept_candidates_repeatedly(self, generate_candidates: Callable[[Scenario], Iterable[Scenario]]) -> None:
+        """Accepts the first good candidate and generates new candidates from it, until all candidates are rejected."""
+        while self._accept_first_candidate(generate_candidates(self.best)) is not None:
             pass
 
-    def _best_of(self, candidates: Iterable[Scenario]) -> None:
-        """The candidate that fails in the most worlds, if it passes; of equals the first."""
-        tried = [each for candidate in candidates if (each := normalize_candidate(candidate)) is not None]
-        self.tried += len(tried)
-        runs = [self._cores.submit(chances, each, self.failure) for each in tried]
-        best, most = self.best, -1
-        for each, run in zip(tried, runs, strict=True):
-            failed = self._cores.result(run, self._state())
-            if sum(failed) > most and failed and all(sum(failed[: rate.tried]) >= rate.failed for rate in self.asked):
-                best, most = each, sum(failed)
-        self.best = best
+    def _accept_most_reliable_candidate(self, candidates: Iterable[Scenario]) -> None:
+        """Accepts the candidate that fails with the most salts, if it is acceptable. The first one wins a tie."""
+        scenarios = [scenario for scenario in map(normalize_candidate, candidates) if scenario is not None]
+        self.candidate_count += len(scenarios)
+        futures = [self._pool.submit(_simulate_with_all_salts, scenario, self._failure) for scenario in scenarios]
+        winner, most_failures = self.best, -1
+        for scenario, future in zip(scenarios, futures, strict=True):
+            results = self._pool.await_result(future, self._format_status())
+            if results is None or sum(results) <= most_failures:
+                continue
+            if all(sum(results[: rate.tried]) >= rate.failed for rate in self.required_rates):
+                winner, most_failures = scenario, sum(results)
+        self.best = winner
 
-    def _first(self, candidates: Iterable[Scenario]) -> int | None:
-        """The place of the first candidate that passes; it is the best from now on. One that changes nothing is none."""
-        same = scenario_digest(self.best)
-        sound = ((place, normalize_candidate(each)) for place, each in enumerate(candidates))
-        coming = (
-            (place, each, key) for place, each in sound if each is not None and (key := scenario_digest(each)) != same
-        )
-        window: deque[tuple[int, Scenario, bytes, Future[bool] | None]] = deque()
+    def _accept_first_candidate(self, candidates: Iterable[Scenario]) -> int | None:
+        """Makes the first acceptable candidate the best scenario, and returns its position, or else None."""
+        upcoming = self._submit_candidates_lazily(candidates)
+        window: deque[_PendingCandidate] = deque()
+        window_size = CANDIDATES_AHEAD_PER_WORKER * self._pool.process_count
         try:
             while True:
-                while len(window) < AHEAD * self._cores.processes and (following := next(coming, None)) is not None:
-                    place, scenario, key = following
-                    scenario = replace_scenario_fields(scenario, salt=self.best.salt)
-                    window.append((place, scenario, key, self._submitted(scenario, key)))
+                while len(window) < window_size and (submitted := next(upcoming, None)) is not None:
+                    window.append(submitted)
                 if not window:
                     return None
-                place, scenario, key, own = window[0]
-                if own is not None:
-                    self.runs += 1
-                    self._known[self._own, key] = self._tried(scenario, self._cores.result(own, self._state()))
-                window.popleft()
-                salt = self._known[self._own, key]
+                salt = self._evaluate_candidate(window[0])
+                candidate = window.popleft()
                 if salt is not None:
-                    self.best = replace_scenario_fields(scenario, salt=salt)
-                    return place
+                    self.best = replace_scenario_fields(candidate.scenario, salt=salt)
+                    return candidate.position
         finally:
-            for *_, future in window:
-                if future is not None:
-                    future.cancel()
+            for unused in window:
+                if unused.own_salt_result is not None:
+                    unused.own_salt_result.cancel()
 
-    def _submitted(self, scenario: Scenario, key: bytes) -> Future[bool] | None:
-        """Whether it fails in its own world, to be known later; None where all is known already."""
-        if (self._own, key) in self._known:
+    # --- Evaluating candidates ---
+
+    def _submit_candidates_lazily(self, candidates: Iterable[Scenario]) -> Iterator[_PendingCandidate]:
+        """Starts the first simulation of each candidate on demand. Skips invalid candidates and unchanged scenarios."""
+        best_digest = scenario_digest(self.best)
+        for position, scenario in enumerate(map(normalize_candidate, candidates)):
+            if scenario is None or (digest := scenario_digest(scenario)) == best_digest:
+                continue
+            scenario = replace_scenario_fields(scenario, salt=self.best.salt)
+            future = None
+            if (self._must_keep_salt, digest) not in self._salt_by_candidate:
+                self.candidate_count += 1
+                future = self._pool.submit(reproduces_failure, scenario, self._failure)
+            yield _PendingCandidate(position, scenario, digest, future)
+
+    def _evaluate_candidate(self, candidate: _PendingCandidate) -> int | None:
+        """Returns a salt with which the candidate fails if the candidate is acceptable, or else None."""
+        cache_key = self._must_keep_salt, candidate.digest
+        if candidate.own_salt_result is not None:
+            self.run_count += 1
+            fails_with_own_salt = self._pool.await_result(candidate.own_salt_result, self._format_status())
+            salt = self._apply_acceptance_rule(candidate.scenario, fails_with_own_salt=fails_with_own_salt)
+            self._salt_by_candidate[cache_key] = salt
+        return self._salt_by_candidate[cache_key]
+
+    def _apply_acceptance_rule(self, scenario: Scenario, *, fails_with_own_salt: bool) -> int | None:
+        """Returns the salt that an accepted scenario keeps or switches to, or None if the scenario is rejected."""
+        if self._must_keep_salt and not fails_with_own_salt:
             return None
-        self.tried += 1
-        return self._cores.submit(reproduces_failure, scenario, self.failure)
-
-    def _tried(self, scenario: Scenario, own: bool) -> int | None:  # noqa: FBT001 - whether it fails in its own world
-        """The salt of the world that a candidate gets if it passes."""
-        if self._own and not own:
+        rule = AcceptanceRule(self.required_rates, self._salt_order)
+        while salts := rule.next_salts():
+            rule.record_results(self._simulate_salts(scenario, salts, self._format_status()))
+        self.run_count += rule.run_count
+        if not rule.is_accepted:
             return None
-        trial = AcceptanceRule(self.asked, self._order)
-        while worlds := trial.next_salts():
-            trial.record_results(self._in_worlds(scenario, worlds, self._state()))
-        self.runs += trial.tried
-        if not trial.passed:
-            return None
-        return scenario.salt if own else trial.salt
+        return scenario.salt if fails_with_own_salt else rule.first_failing_salt
 
-    def _in_worlds(self, scenario: Scenario, salts: Sequence[int], state: str) -> list[bool]:
-        """For each world whether it fails in it, on all cores."""
-        parts = [salts[start : start + PART] for start in range(0, len(salts), PART)]
-        runs = [self._cores.submit(reproduces_per_salt, scenario, self.failure, part) for part in parts]
-        return [failed for run in runs for failed in self._cores.result(run, state)]
+    def _simulate_salts(self, scenario: Scenario, salts: Sequence[int], status: str) -> list[bool]:
+        """Returns for each salt whether the scenario reproduces the failure. Uses all worker processes."""
+        batches = [salts[start : start + SALTS_PER_TASK] for start in range(0, len(salts), SALTS_PER_TASK)]
+        futures = [self._pool.submit(reproduces_per_salt, scenario, self._failure, batch) for batch in batches]
+        return [has_failed for future in futures for has_failed in self._pool.await_result(future, status)]
 
-    def _state(self) -> str:
-        return f"{scenario_size(self.best)} after {format_count(self.tried, 'candidate')}"
-
-
-def normalize_candidate(scenario: Scenario) -> Scenario | None:
-    """The candidate without references to faults that are gone; None where no Raft needs to survive it."""
-    if explain_unsurvivable_faults(scenario):
-        return None
-    return replace_scenario_fields(
-        scenario, faults=remove_dangling_references(scenario.faults, scenario.plan.faults_end_ns)
-    )
-
-
-def scenario_digest(scenario: Scenario) -> bytes:
-    """Of everything but the world."""
-    return blake2b(msgspec.json.encode(replace_scenario_fields(scenario, salt=0)), digest_size=16).digest()
+    def _format_status(self) -> str:
+        return f"{scenario_size(self.best)} after {format_count(self.candidate_count, 'candidate')}"

@@ -1,14 +1,11 @@
-"""What real clusters can do of a schedule that was made for the simulator: the same, something like it, or nothing.
+"""Translates the faults and the failure of a simulated run into their counterparts on a real cluster.
 
-| in the simulator | on processes and containers | why |
-|---|---|---|
-| partition that holds messages back | partition that drops them | TCP sends again after the heal what nobody acknowledged |
-| power | kill | what was written but not yet synced survives: lost writes are not shown |
-| kill in the midst of a step | kill | which effect of a step was the last cannot be chosen |
-| disk full, failing sync | kill | a node must stop at the next write; to the others that is a death, as a kill is |
-| slow, stall, clock, rot | nothing | disks, processors and clocks are the machine's own |
+A simulated fault may run unchanged on processes and containers, be replaced by a similar fault, or be left out. Each
+fault type decides that in its `to_real_fault` function; see `harness/faults/`. Two examples:
 
-Each family says what stands for it (`stand_in` in `harness/faults/`).
+- A partition that holds messages back becomes a partition that drops them. That has the same effect, because TCP
+  retransmits all unacknowledged data after the heal.
+- A kill in the middle of a Raft step becomes a plain kill, because the step's last effect cannot be chosen.
 """
 
 from __future__ import annotations
@@ -20,94 +17,120 @@ import msgspec
 from splitbrain.harness.analysis.findings import Failure, Finding
 from splitbrain.harness.cluster import Fault, Trigger
 from splitbrain.harness.faults.catalog import FAULT_TYPES
+from splitbrain.harness.outcome import Check, Outcome
 
-# An invariant of the simulator that nodes' own events cannot show -> the one that they show in its place.
-SHOWN_AS = {"match-is-true": "commit-on-quorum", "release-order": "promise-kept"}
-# The invariants without which clients are answered wrongly, so that a history can show it, of whatever workload.
-SEEN_BY_CLIENTS = frozenset(("election-safety", "one-vote-a-term", "up-to-date-vote", "vote-quorum")).union(
-    ("leader-append-only", "leader-completeness", "log-matching", "state-machine-safety", "commit-on-quorum"),
-    ("match-is-true", "promise-kept", "release-order", "read-safety", "same-state", "exactly-once", "rot-noticed"),
+MAX_LISTED_FAULT_IDS = 3
+
+# The events of real nodes cannot reveal a violation of these simulator invariants, but show the mapped one instead.
+REAL_INVARIANT_BY_SIMULATED = {"match-is-true": "commit-on-quorum", "release-order": "promise-kept"}
+# Breaking one of these invariants can give clients wrong responses, so the history of any workload may reveal it.
+CLIENT_VISIBLE_INVARIANTS = frozenset(
+    {
+        *("election-safety", "one-vote-a-term", "up-to-date-vote", "vote-quorum"),
+        *("leader-append-only", "leader-completeness", "log-matching", "state-machine-safety", "commit-on-quorum"),
+        *("match-is-true", "promise-kept", "release-order", "read-safety", "same-state", "exactly-once", "rot-noticed"),
+    }
 )
 
 
 class TranslatedSchedule(msgspec.Struct, frozen=True):
-    """A schedule for a real cluster, and in a sentence each what is not as it was."""
+    """Holds the faults for a real cluster, and messages about the faults that were changed or left out."""
 
     faults: tuple[Fault, ...]
     changed: tuple[str, ...]
     left_out: tuple[str, ...]
 
 
-def translate_faults(faults: Sequence[Fault], nodes: int) -> TranslatedSchedule:
-    """The faults that a real cluster of so many nodes can do; what depends on others goes with them."""
-    kept: list[Fault] = []
-    changed: dict[str, list[str]] = {}
-    left_out: dict[str, list[str]] = {}
+def translate_faults(faults: Sequence[Fault], node_count: int) -> TranslatedSchedule:
+    """Returns the faults that a real cluster can run. A fault that depends on an omitted fault is omitted as well."""
+    real_faults: list[Fault] = []
+    changed_ids_by_reason: dict[str, list[str]] = {}
+    omitted_ids_by_reason: dict[str, list[str]] = {}
     for fault in faults:
-        family = FAULT_TYPES[fault.family]
-        counterpart, why = (
-            (None, family.single_node_unsupported_reason)
-            if nodes < 2 and family.single_node_unsupported_reason
-            else family.to_real_fault(fault)
-        )
-        if counterpart is None:
-            left_out.setdefault(f"{fault.family}: {why}", []).append(fault.id)
+        real_fault, reason = _translate_fault(fault, node_count)
+        if real_fault is None:
+            omitted_ids_by_reason.setdefault(f"{fault.family}: {reason}", []).append(fault.id)
             continue
-        kept.append(counterpart)
-        if why:
-            changed.setdefault(why, []).append(fault.id)
-    while orphans := _orphans(kept, faults):
-        for name, needed in orphans.items():
-            left_out.setdefault(f"waits for {needed}, which is left out", []).append(name)
-        kept = [fault for fault in kept if fault.id not in orphans]
-    return TranslatedSchedule(tuple(kept), _told(changed), _told(left_out))
+        real_faults.append(real_fault)
+        if reason:
+            changed_ids_by_reason.setdefault(reason, []).append(fault.id)
+    while missing_dependencies := _find_missing_dependencies(real_faults, faults):
+        for fault_id, dependency_id in missing_dependencies.items():
+            omitted_ids_by_reason.setdefault(f"waits for {dependency_id}, which is left out", []).append(fault_id)
+        real_faults = [fault for fault in real_faults if fault.id not in missing_dependencies]
+    return TranslatedSchedule(
+        tuple(real_faults),
+        _format_reasons_with_ids(changed_ids_by_reason),
+        _format_reasons_with_ids(omitted_ids_by_reason),
+    )
 
 
-def is_failure_reproduced(expected: Failure | None, found: Sequence[Failure]) -> bool:
-    """Whether the expected failure of a simulated run is among those of one on a real cluster; any, where none is expected.
+def _translate_fault(fault: Fault, node_count: int) -> tuple[Fault | None, str | None]:
+    """Returns the real counterpart of a fault, if there is one, and the reason for a change or an omission."""
+    fault_type = FAULT_TYPES[fault.family]
+    if node_count < 2 and fault_type.single_node_unsupported_reason:
+        return None, fault_type.single_node_unsupported_reason
+    return fault_type.to_real_fault(fault)
 
-    An invariant is the same one there, judged from nodes' events, or a wrong history that comes of it; which workload's is
-    chance. What a healed real cluster does not come to shows in its reads only.
+
+def _find_missing_dependencies(kept_faults: Sequence[Fault], original_faults: Sequence[Fault]) -> dict[str, str]:
+    """Maps the id of each kept fault that refers to an omitted fault to the id of that omitted fault."""
+    omitted_ids = {fault.id for fault in original_faults} - {fault.id for fault in kept_faults}
+    return {
+        fault.id: dependency_id
+        for fault in kept_faults
+        for dependency_id in _referenced_fault_ids(fault)
+        if dependency_id in omitted_ids
+    }
+
+
+def _referenced_fault_ids(fault: Fault) -> list[str]:
+    """Returns the ids of the faults that this fault waits for (`ID:healed`) or takes its targets from (`$ID`)."""
+    triggers = [time for time in (fault.at, fault.until) if isinstance(time, Trigger)]
+    awaited_ids = [trigger.on.partition(":")[0] for trigger in triggers if ":" in trigger.on]
+    return [*awaited_ids, *(target[1:] for target in fault.targets if target.startswith("$"))]
+
+
+def _format_reasons_with_ids(ids_by_reason: dict[str, list[str]]) -> tuple[str, ...]:
+    """Returns one line for each reason, which starts with the ids of the first few faults that it applies to."""
+    lines = []
+    for reason, fault_ids in ids_by_reason.items():
+        listed_ids = ", ".join(fault_ids[:MAX_LISTED_FAULT_IDS])
+        if len(fault_ids) > MAX_LISTED_FAULT_IDS:
+            listed_ids += f" and {len(fault_ids) - MAX_LISTED_FAULT_IDS} more"
+        lines.append(f"{listed_ids}: {reason}")
+    return tuple(lines)
+
+
+def is_failure_reproduced(expected: Failure | None, actual_failures: Sequence[Failure]) -> bool:
+    """Returns whether a run's failures include the expected failure or its counterpart on a real cluster.
+
+    If no failure is expected, any failure counts. A broken invariant counts if the nodes' events show it, or if it can
+    cause an invalid history and there is one. An invalid history counts for any workload, because chance decides which
+    workload is affected. Any liveness failure counts for any other, because a real cluster shows it only in its reads.
     """
     if expected is None:
-        return bool(found)
-    if expected.check == "invariant":
-        names = {expected.kind, SHOWN_AS.get(expected.kind, expected.kind)}
-        seen = expected.kind in SEEN_BY_CLIENTS
-        return any(
-            (each.check == "invariant" and each.kind in names) or (each.check == "history" and seen) for each in found
-        )
-    if expected.check in {"history", "liveness"}:
-        return any(each.check == expected.check for each in found)
-    return expected in found
+        return bool(actual_failures)
+    actual_checks = {failure.check for failure in actual_failures}
+    if expected.check == Check.INVARIANT:
+        if expected.kind in CLIENT_VISIBLE_INVARIANTS and Check.HISTORY in actual_checks:
+            return True
+        invariants = {expected.kind, REAL_INVARIANT_BY_SIMULATED.get(expected.kind, expected.kind)}
+        return any(failure.check == Check.INVARIANT and failure.kind in invariants for failure in actual_failures)
+    if expected.check in {Check.HISTORY, Check.LIVENESS}:
+        return expected.check in actual_checks
+    return expected in actual_failures
 
 
 def node_error_signature(finding: Finding) -> str | None:
-    """Returns the signature of the error that a node has logged or exited with.
+    """Returns the signature of the error that a node has logged or exited with, if the finding is about one.
 
-    The same panic may end a node in one run, and appear only in its log in the next, where a fault kills it first.
+    The same panic may end a node in one run, and appear only in its log in the next run, where a fault kills it first.
     """
-    if finding.outcome != "violation":
+    if finding.outcome != Outcome.VIOLATION:
         return None
-    return {"log": finding.rule, "exit": finding.part}.get(finding.check) or None
-
-
-def _orphans(kept: Sequence[Fault], before: Sequence[Fault]) -> dict[str, str]:
-    """The ids of faults that wait for, or act on whom was hit by, one that was there and is not any more; with that one's id."""
-    gone = {fault.id for fault in before} - {fault.id for fault in kept}
-    return {fault.id: needed for fault in kept for needed in _needed(fault) if needed in gone}
-
-
-def _needed(fault: Fault) -> list[str]:
-    """The other faults that it refers to."""
-    triggers = [moment for moment in (fault.at, fault.until) if isinstance(moment, Trigger)]
-    waited = [trigger.on.partition(":")[0] for trigger in triggers if ":" in trigger.on]
-    return [*waited, *(target[1:] for target in fault.targets if target.startswith("$"))]
-
-
-def _told(found: dict[str, list[str]]) -> tuple[str, ...]:
-    """Each reason with whom it concerns."""
-    return tuple(
-        f"{', '.join(ids[:3])}{f' and {len(ids) - 3} more' if len(ids) > 3 else ''}: {why}"
-        for why, ids in found.items()
-    )
+    if finding.check == Check.LOG:
+        return finding.rule or None
+    if finding.check == Check.EXIT:
+        return finding.part or None
+    return None

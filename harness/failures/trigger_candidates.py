@@ -1,122 +1,146 @@
-"""Which events can stand in for the moments of a fault, so that it comes at the same moment in another world.
+"""Finds events that can trigger a fault in place of its fixed times, so that the fault hits the same protocol state.
 
-A key must mean the same on every cluster. Rare events of nodes do (the 2nd leader is elected), and so do clients' operations,
-which are data (the 7th operation is asked). The number of appended or committed entries does not, because it depends on batches
-and on when clients open their sessions (measured: "the 10th commit" never came on local, "the 2nd leader" in each run); a fault that
-follows such an event gets a new key. The key is the nearest usable event
-before the moment, at most 50 ms; a node's event counts only if the fault hits that node, so that it is in its causal past.
+A trigger must mean the same on every kind of cluster. That holds for rare node events ("the 2nd leader is elected"),
+and for client operations, which are part of the scenario ("the 7th operation is invoked"). It does not hold for counts
+of appended or committed entries, which depend on batching and on when clients open their sessions. In measurements on
+local clusters, "the 10th commit" never occurred, but "the 2nd leader" did in every run. So a fault that waits for such
+a count gets a new trigger.
+
+The new trigger is the last usable event in the 50 ms before the fault. A node's event is usable only if the fault
+targets that node, so that the event is in the fault's causal past.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Iterator, Sequence
+from typing import NamedTuple
 
 import msgspec
 
 from splitbrain.harness.cluster import Fault, FaultTime, Trigger
-from splitbrain.harness.failures.failure_summary import TracedSimulation
+from splitbrain.harness.failures.failure_summary import TRIGGER_KIND_BY_HISTORY_TYPE, TracedSimulation
+from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.targets import affected_nodes
-from splitbrain.harness.sim.env.config import MILLISECOND
+from splitbrain.harness.util.units import MILLISECOND
 
-NEAR = 50 * MILLISECOND
-RARE = ("leader-elected", "vote-granted", "started", "resigned", "cut")
-FREQUENT = ("appended", "committed", "durable")
-ASKED = (("op-invoked", "invoke"), ("op-ok", "ok"))  # triggers, and what the history calls them
+MAX_TRIGGER_DELAY_NS = 50 * MILLISECOND
+PORTABLE_NODE_EVENTS = frozenset({"leader-elected", "vote-granted", "started", "resigned", "cut"})
+BATCH_DEPENDENT_EVENTS = frozenset({"appended", "committed", "durable"})
 
 
-class Moments(msgspec.Struct, frozen=True):
-    """When a fault started and ended, and whom it hit; ns from the start of the run."""
+class _ObservedFault(NamedTuple):
+    """Holds the times at which a fault started and ended in one run, and the nodes that it affected."""
 
-    start: int
-    end: int
+    start_ns: int
+    end_ns: int
     nodes: tuple[str, ...]
 
 
-def generate_trigger_variants(fault: Fault, told: TracedSimulation) -> Iterator[Fault]:
-    """The fault under every key that it may have, the best guess first and its time last; itself if it has a key that stays."""
-    moments = moments_of(fault, told)
-    if moments is None:
+class _NodeEventTriggers(NamedTuple):
+    """Names the same event twice: by counting only the events of its node, and by counting the events of all nodes."""
+
+    on_that_node: Trigger
+    on_any_node: Trigger
+
+
+def generate_trigger_variants(fault: Fault, simulation: TracedSimulation) -> Iterator[Fault]:
+    """Yields the fault with each possible start and end. The best guess comes first, and the fixed time comes last.
+
+    A portable trigger is kept. A fault that was never installed in the simulation is yielded unchanged.
+    """
+    observed = _observe_fault(fault, simulation)
+    if observed is None:
         yield fault
         return
-    ends = list(_ends(fault, moments, told))
-    for at, targets in _starts(fault, moments, told):
+    ends = list(_generate_end_triggers(fault, observed, simulation))
+    for at, targets in _generate_starts_with_targets(fault, observed, simulation):
         for until in ends:
             yield msgspec.structs.replace(fault, at=at, until=until, targets=targets)
 
 
-def moments_of(fault: Fault, told: TracedSimulation) -> Moments | None:
-    """None if it never came."""
-    steps = {step.phase: step for step in told.simulated.log.fault_steps if step.fault == fault.id}
-    if "installed" not in steps:
+def _observe_fault(fault: Fault, simulation: TracedSimulation) -> _ObservedFault | None:
+    steps = {step.phase: step for step in simulation.run.log.fault_steps if step.fault == fault.id}
+    installed = steps.get(FaultPhase.INSTALLED)
+    if installed is None:
         return None
-    start = steps["installed"].at
-    end = steps["healed"].at if "healed" in steps else start
-    return Moments(start, end, affected_nodes(steps["installed"].resolved))
+    healed = steps.get(FaultPhase.HEALED, installed)
+    return _ObservedFault(installed.at, healed.at, affected_nodes(installed.resolved))
 
 
-def _stays(moment: FaultTime) -> bool:
-    return isinstance(moment, Trigger) and moment.on not in FREQUENT
+def _is_portable_trigger(time: FaultTime) -> bool:
+    return isinstance(time, Trigger) and time.on not in BATCH_DEPENDENT_EVENTS
 
 
-def _starts(fault: Fault, moments: Moments, told: TracedSimulation) -> Iterator[tuple[FaultTime, tuple[str, ...]]]:
-    if _stays(fault.at):
+def _generate_starts_with_targets(
+    fault: Fault, observed: _ObservedFault, simulation: TracedSimulation
+) -> Iterator[tuple[FaultTime, tuple[str, ...]]]:
+    if _is_portable_trigger(fault.at):
         yield fault.at, fault.targets
         return
-    named = _without_actor(fault, moments, told)
-    for trigger, of_anybody in _rare(moments.start, moments.nodes, told):
-        if set(named) <= {trigger.node, "leader"} and named:  # whoever it is there
-            yield of_anybody, ("actor",)
-        yield trigger, named
-    for trigger in _asked(moments.start, told):
-        yield trigger, named
-    yield moments.start, named
+    targets = _replace_actor_target(fault, observed, simulation)
+    if triggers := _find_node_event_triggers(observed.start_ns, observed.nodes, simulation):
+        if targets and set(targets) <= {triggers.on_that_node.node, "leader"}:
+            # In another run the event may happen on another node. The target "actor" follows the event to that node.
+            yield triggers.on_any_node, ("actor",)
+        yield triggers.on_that_node, targets
+    for trigger in _generate_operation_triggers(observed.start_ns, simulation):
+        yield trigger, targets
+    yield observed.start_ns, targets
 
 
-def _ends(fault: Fault, moments: Moments, told: TracedSimulation) -> Iterator[FaultTime]:
-    if _stays(fault.until):
+def _generate_end_triggers(fault: Fault, observed: _ObservedFault, simulation: TracedSimulation) -> Iterator[FaultTime]:
+    if _is_portable_trigger(fault.until):
         yield fault.until
         return
-    end = fault.until if isinstance(fault.until, int) else moments.end
-    yield Trigger(on="installed", after=max(MILLISECOND, end - moments.start))
-    yield from (of_anybody for _, of_anybody in _rare(end, moments.nodes, told))
+    end_ns = fault.until if isinstance(fault.until, int) else observed.end_ns
+    yield Trigger(on="installed", after=max(MILLISECOND, end_ns - observed.start_ns))
+    if triggers := _find_node_event_triggers(end_ns, observed.nodes, simulation):
+        yield triggers.on_any_node
 
 
-def _without_actor(fault: Fault, moments: Moments, told: TracedSimulation) -> tuple[str, ...]:
-    """The targets for a fault that follows nobody's event any more: the leader, or whom it hit by name."""
+def _replace_actor_target(fault: Fault, observed: _ObservedFault, simulation: TracedSimulation) -> tuple[str, ...]:
+    """Returns targets that work without the original trigger: "actor" becomes "leader" or the affected nodes' names."""
     if "actor" not in fault.targets:
         return fault.targets
-    elected = [event for event in told.events if event["kind"] == "leader-elected" and event["t"] <= moments.start]
-    leader = elected[-1]["node"] if elected else ""
-    return ("leader",) if moments.nodes == (leader,) else moments.nodes
-
-
-def _rare(moment: int, nodes: Sequence[str], told: TracedSimulation) -> Iterator[tuple[Trigger, Trigger]]:
-    """The nearest rare event of these nodes before a moment, by the count of its node and by that of all; none if there is none so near."""
-    near = [
-        place
-        for place, event in enumerate(told.events)
-        if event["node"] in nodes and event["kind"] in RARE and event["t"] > 0 and 0 <= moment - event["t"] <= NEAR
+    leaders = [
+        event["node"]
+        for event in simulation.events
+        if event["kind"] == "leader-elected" and event["t"] <= observed.start_ns
     ]
-    for place in near[-1:]:
-        event = told.events[place]
-        nth = _count(told, place, event["node"])
-        own = Trigger(on=event["kind"], nth=nth, after=moment - event["t"], node=event["node"])
-        yield own, msgspec.structs.replace(own, node="", nth=_count(told, place, ""))
+    if leaders and observed.nodes == (leaders[-1],):
+        return ("leader",)
+    return observed.nodes
 
 
-def _count(told: TracedSimulation, place: int, node: str) -> int:
-    """The number of an event among those of its kind since the start of the run, of this node or ("") of all."""
-    kind = told.events[place]["kind"]
-    return sum(
-        event["kind"] == kind and event["t"] > 0 and node in {"", event["node"]} for event in told.events[: place + 1]
+def _find_node_event_triggers(
+    time_ns: int, nodes: Sequence[str], simulation: TracedSimulation
+) -> _NodeEventTriggers | None:
+    """Returns triggers for the last portable event of these nodes shortly before the time, if there is one."""
+    # Triggers count only the events after the start of the run, so the first election is not included.
+    events = [event for event in simulation.events if 0 < event["t"] <= time_ns]
+    usable_indexes = [
+        index
+        for index, event in enumerate(events)
+        if event["node"] in nodes
+        and event["kind"] in PORTABLE_NODE_EVENTS
+        and time_ns - event["t"] <= MAX_TRIGGER_DELAY_NS
+    ]
+    if not usable_indexes:
+        return None
+    chosen = events[usable_indexes[-1]]
+    kind, node, delay_ns = chosen["kind"], chosen["node"], time_ns - chosen["t"]
+    nodes_with_same_event = [event["node"] for event in events[: usable_indexes[-1] + 1] if event["kind"] == kind]
+    return _NodeEventTriggers(
+        on_that_node=Trigger(on=kind, nth=nodes_with_same_event.count(node), after=delay_ns, node=node),
+        on_any_node=Trigger(on=kind, nth=len(nodes_with_same_event), after=delay_ns),
     )
 
 
-def _asked(moment: int, told: TracedSimulation) -> Iterator[Trigger]:
-    """The nearest operation that was asked, or answered, before a moment."""
-    for kind, type_ in ASKED:
-        times = [event["t"] for event in told.simulated.history if event["type"] == type_]
-        nth = bisect_right(times, moment)
-        if nth and moment - times[nth - 1] <= NEAR:
-            yield Trigger(on=kind, nth=nth, after=moment - times[nth - 1])
+def _generate_operation_triggers(time_ns: int, simulation: TracedSimulation) -> Iterator[Trigger]:
+    """Yields triggers for the last invocation and the last successful completion shortly before the time."""
+    for history_type, trigger_kind in TRIGGER_KIND_BY_HISTORY_TYPE.items():
+        times_ns = [event["t"] for event in simulation.run.history if event["type"] == history_type]
+        nth = bisect_right(times_ns, time_ns)
+        if nth and time_ns - times_ns[nth - 1] <= MAX_TRIGGER_DELAY_NS:
+            yield Trigger(on=trigger_kind, nth=nth, after=time_ns - times_ns[nth - 1])

@@ -1,0 +1,79 @@
+"""Defines the base class for the parts in which local, Docker and external clusters differ."""
+
+from __future__ import annotations
+
+import os
+import secrets
+import sys
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+from splitbrain.harness.adapters.client_pool import ClientProcesses
+from splitbrain.harness.clusters.cleanup_steps import CleanupStep
+from splitbrain.harness.disk.interface import Disks
+from splitbrain.harness.net.interface import Network, ProcessHandle, ProcessStarter
+from splitbrain.harness.nodes.cluster_node import NodeProgram, NodeRuntime
+
+
+class ClusterBackend:
+    """Assigns addresses, starts nodes and client processes, and tears down the infrastructure of a `RealCluster`.
+
+    Attributes:
+        starts_nodes: False if the nodes are already running, and must be left as they were found.
+        network: Controls partitions and delays. If it is None, `no_network_reason` explains why.
+        disks: Intercepts the nodes' file system calls. If that is impossible, `no_disks_reason` explains why.
+        run_as: The user that runs the nodes. If it is empty, the nodes run as the user of the harness.
+        key_prefix: Keeps the keys of this run apart from the data that the store already holds.
+        starter: Starts the client processes.
+        client_processes: Gives access to the adapter. `RealCluster` sets it once the client processes are running.
+        cleanup_stack: The steps that release the backend's resources, in reverse order, after all nodes have exited.
+    """
+
+    starts_nodes = True
+    network: Network | None = None
+    no_network_reason: str | None = None
+    disks: Disks | None = None
+    no_disks_reason: str | None = None
+    run_as = ""
+    key_prefix = ""
+    starter: ProcessStarter
+    client_processes: ClientProcesses
+
+    def __init__(self, run_folder: Path) -> None:
+        self.run_id = secrets.token_hex(4)
+        self.folder = run_folder.absolute()
+        self.cleanup_stack: list[CleanupStep] = []
+
+    def set_up_infrastructure(self, node_count: int) -> None:
+        """Creates the network and other resources that must exist before any node or client starts."""
+
+    def create_data_folder(self, node: str) -> Path:
+        """Creates the node's data folder, and returns the path under which the node sees that folder."""
+        data_folder = self.folder / "nodes" / node / "data"
+        data_folder.mkdir(parents=True, exist_ok=True)
+        return data_folder
+
+    def address_of_host(self, last_octet: int) -> str:
+        """Returns the IP address of a node or client process, or HOST:PORT if the adapter's port does not apply."""
+        raise NotImplementedError
+
+    def wrap_program(self, program: NodeProgram) -> NodeProgram:
+        """Returns the program with the launchers and environment variables that this backend needs to start it."""
+        return program
+
+    def create_runtime(self, program: NodeProgram) -> NodeRuntime:
+        """Returns the process, container or external node that runs the program. Does not start the program."""
+        raise NotImplementedError
+
+    def start_client_process(
+        self, address: str, python_arguments: Sequence[str], streams: tuple[int, int, int]
+    ) -> ProcessHandle:
+        """Starts a Python process for clients at the given address."""
+        return self.starter.start(address, (sys.executable, *python_arguments), os.environ, self.folder, streams)
+
+    def restore_external_nodes(self) -> None:
+        """Undoes all faults on external nodes while the adapter can still be called. Raises `ClusterError`."""
+
+    def teardown_steps(self) -> Iterator[CleanupStep]:
+        """Yields the steps that release the backend's resources after all nodes have exited."""
+        return reversed(self.cleanup_stack)

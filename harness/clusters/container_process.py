@@ -1,0 +1,53 @@
+"""Signals the main process of a container directly from the host, through a pidfd."""
+
+from __future__ import annotations
+
+import os
+import signal
+from pathlib import Path
+
+from splitbrain.harness.util.errors import HostError
+
+
+class ContainerProcess:
+    """Refers to the main process of a running container by a pidfd, which can never come to mean another process.
+
+    The process's cgroup must prove that it belongs to the container. If Docker runs in another PID namespace than the
+    harness, the pid that Docker reports can belong to an unrelated process here.
+    """
+
+    def __init__(self, pid: int, container_id: str) -> None:
+        """Opens the pidfd. Raises `HostError` if the process has exited, is invisible, or is not in the container."""
+        try:
+            self._pidfd = os.pidfd_open(pid)
+        except (OSError, AttributeError) as error:
+            # A Python that was built on an old system lacks `os.pidfd_open`, which causes the AttributeError.
+            raise HostError(f"process {pid} cannot be reached from here: {error}") from error
+        self.pid = pid
+        if not _is_in_container(pid, container_id):
+            self.close()
+            raise HostError(f"process {pid} of this machine is not known to belong to container {container_id[:12]}")
+
+    def send_signal(self, number: signal.Signals) -> None:
+        """Sends a signal unless the process has exited. Raises `HostError` if the kernel refuses."""
+        try:
+            signal.pidfd_send_signal(self._pidfd, number)
+        except ProcessLookupError:
+            return
+        except OSError as error:
+            raise HostError(f"{number.name} to process {self.pid}: {error.strerror}") from error
+
+    def close(self) -> None:
+        """Closes the pidfd. It is safe to call this method twice."""
+        if self._pidfd >= 0:
+            os.close(self._pidfd)
+            self._pidfd = -1
+
+
+def _is_in_container(pid: int, container_id: str) -> bool:
+    """Checks the process's cgroup, which Docker and Podman name after the id of the container."""
+    try:
+        cgroups = Path(f"/proc/{pid}/cgroup").read_text(encoding="utf-8", errors="replace")
+    except OSError:
+        return False
+    return bool(container_id) and container_id in cgroups

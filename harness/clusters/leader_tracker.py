@@ -1,0 +1,93 @@
+"""Tracks which node of a real cluster is the leader, and reports elections and resignations."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Collection
+from typing import Any
+
+from splitbrain.harness.adapters.client_daemon import NodeState
+from splitbrain.harness.cluster import LEADER_POLL_FAILED, ClusterReport, LeaderHistory, NodeEvent
+from splitbrain.harness.clusters.report_queue import ReportQueue
+
+POLL_INTERVAL_SECONDS = 0.02
+# Every event line has these keys. They are not copied into `NodeEvent.fields`.
+EVENT_HEADER_KEYS = frozenset({"v", "t", "node", "kind"})
+
+
+class LeaderTracker:
+    """Derives the leader from the events that nodes write, or from polling nodes that write no events.
+
+    A polled node reports the term in which it leads, or 0 if it is not the leader. In a store without terms, the leader
+    reports True, which arrives here as 1. For such a store the tracker numbers the terms itself.
+    """
+
+    def __init__(self, reports: ReportQueue) -> None:
+        self.leaders = LeaderHistory()
+        self._reports = reports
+        self._claimed_terms: dict[str, int] = {}
+        # Only a term above 1 proves that the store has terms, because 1 may also stand for True.
+        self._store_has_terms = False
+        self._unresponsive_nodes: set[str] = set()
+
+    def record_node_events(self, events: list[tuple[str, dict[str, Any]]]) -> None:
+        """Reports the (node, event) pairs that were read from the nodes' event files, and records their elections."""
+        reports: list[ClusterReport] = []
+        for node, event in events:
+            kind = event.get("kind", "")
+            fields = {name: value for name, value in event.items() if name not in EVENT_HEADER_KEYS}
+            if kind == "leader-elected":
+                self.leaders = self.leaders.after_election(int(event["term"]), node)
+            reports.append(NodeEvent(node=node, kind=kind, at=int(event["t"]) - self._reports.start_ns, fields=fields))
+        self._reports.add(*reports)
+
+    def record_poll_result(self, node: str, state: NodeState) -> None:
+        """Records a node's response to the question whether it is the leader. Two nodes may both claim to be.
+
+        A node that does not respond may still consider itself the leader. Its next response shows whether it does.
+        """
+        at_ns = state.at_ns - self._reports.start_ns
+        if not state.is_serving:
+            self._unresponsive_nodes.add(node)
+            self._reports.add(NodeEvent(node=node, kind=LEADER_POLL_FAILED, at=at_ns, fields={"trouble": state.error}))
+            return
+        was_unresponsive = node in self._unresponsive_nodes
+        is_returning_leader = was_unresponsive and node == self.leaders.current
+        self._unresponsive_nodes.discard(node)
+        self._store_has_terms |= state.term > 1
+        previous_term = self._claimed_terms.get(node, 0)
+        self._claimed_terms[node] = state.term
+        if previous_term and not state.term:
+            self._record_resignation(node, at_ns, was_unresponsive=was_unresponsive)
+        if state.term and (state.term != previous_term or is_returning_leader):
+            self._record_election(node, self._term_of_claim(node, state.term), at_ns)
+
+    def await_responses(self, nodes: Collection[str], timeout_seconds: float) -> None:
+        """Waits until each of the nodes has responded to at least one poll, or until the timeout expires."""
+        deadline = time.monotonic() + timeout_seconds
+        while not all(node in self._claimed_terms for node in nodes) and time.monotonic() < deadline:
+            time.sleep(POLL_INTERVAL_SECONDS)
+
+    def _term_of_claim(self, node: str, claimed_term: int) -> int:
+        """Returns the term to record for a node that claims to be the leader."""
+        if claimed_term > 1:
+            return claimed_term
+        # The store may have no terms. A leader that only returns from a restart has not won a new election, so the
+        # term advances only if the leader changes.
+        if node == self.leaders.current:
+            return self.leaders.term
+        return self.leaders.term + 1
+
+    def _record_resignation(self, node: str, at_ns: int, *, was_unresponsive: bool) -> None:
+        self._reports.add(NodeEvent(node=node, kind="resigned", at=at_ns, fields={"term": self.leaders.term}))
+        # In a store without terms, another node may have claimed leadership all along, and is now the only leader.
+        # That does not count as an election if the resigning node has just returned from a kill or a pause.
+        other_claimants = [
+            other for other, term in self._claimed_terms.items() if term and other not in self._unresponsive_nodes
+        ]
+        if node == self.leaders.current and other_claimants and not was_unresponsive and not self._store_has_terms:
+            self._record_election(other_claimants[0], self.leaders.term + 1, at_ns)
+
+    def _record_election(self, node: str, term: int, at_ns: int) -> None:
+        self.leaders = self.leaders.after_election(term, node)
+        self._reports.add(NodeEvent(node=node, kind="leader-elected", at=at_ns, fields={"term": term}))

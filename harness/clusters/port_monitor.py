@@ -1,0 +1,75 @@
+"""Probes the ports of real nodes, to see when a node starts serving and whether an exited program has daemonized."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections import Counter
+from collections.abc import Callable
+
+from splitbrain.harness.faults.context import FaultContext
+from splitbrain.harness.nodes.cluster_node import ClusterNode
+from splitbrain.harness.process import tree
+
+POLL_INTERVAL_SECONDS = 0.02
+# While no node is starting, the monitor polls less often.
+IDLE_POLL_INTERVAL_SECONDS = 0.25
+# If a node's program has exited and this many probes of its port fail, the remaining processes are not the store.
+MAX_FAILED_PROBES = 50
+
+
+class PortMonitor:
+    """Marks nodes as serving once they accept connections, and ends nodes of which only helper processes remain."""
+
+    def __init__(
+        self,
+        context: FaultContext,
+        closed: threading.Event,
+        node_starting: threading.Event,
+        on_error: Callable[[BaseException], None],
+    ) -> None:
+        """Starts a thread that runs until `closed` is set. The cluster sets `node_starting` before each node start."""
+        self._context = context
+        self._closed = closed
+        self._node_starting = node_starting
+        self._on_error = on_error
+        # Both collections are keyed by the pid of a node's init process, which is new after each restart.
+        self._failed_probes: Counter[int] = Counter()
+        self._daemonized_pids: set[int] = set()
+        threading.Thread(target=self._poll_until_closed, name="port-monitor", daemon=True).start()
+
+    def _poll_until_closed(self) -> None:
+        try:
+            poll_fast_until = 0.0
+            while not self._closed.wait(POLL_INTERVAL_SECONDS):
+                if self._probe_nodes() or time.monotonic() < poll_fast_until:
+                    continue
+                if self._node_starting.wait(IDLE_POLL_INTERVAL_SECONDS):
+                    # A starting node counts as down until its process exists, so the next probes may not notice it yet.
+                    self._node_starting.clear()
+                    poll_fast_until = time.monotonic() + IDLE_POLL_INTERVAL_SECONDS
+        except BaseException as error:  # noqa: BLE001 - The main loop raises the error.
+            if not self._closed.is_set():
+                self._on_error(error)
+
+    def _probe_nodes(self) -> bool:
+        """Probes the nodes once, and returns whether the state of any node is still undecided."""
+        self._context.update_serving_nodes()
+        nodes = self._context.nodes.values()
+        is_undecided = any(not node.is_down and not node.is_serving for node in nodes)
+        for node in nodes:
+            if node.is_serving and node.runtime.is_pid_visible and tree.has_program_ended(node.pid):
+                self._check_daemonized(node, node.pid)
+                is_undecided |= node.pid not in self._daemonized_pids
+        return is_undecided
+
+    def _check_daemonized(self, node: ClusterNode, pid: int) -> None:
+        """Decides whether a node whose program has exited has daemonized or died, by probing its port."""
+        if pid in self._daemonized_pids:
+            return
+        if self._failed_probes[pid] >= MAX_FAILED_PROBES:
+            node.kill_leftover_processes(pid)
+        elif self._context.accepts_connections(node.name):
+            self._daemonized_pids.add(pid)
+        else:
+            self._failed_probes[pid] += 1
