@@ -31,7 +31,7 @@ ACTION_TIMEOUT_SECONDS = 60.0
 PROBE_TIMEOUT_SECONDS = 1.0
 EXIT_POLL_SECONDS = 0.1
 ADAPTER_METHOD_BY_SIGNAL = {signal.SIGKILL: "kill", signal.SIGSTOP: "pause", signal.SIGCONT: "resume"}
-PARTITION_METHODS = frozenset({"cut", "heal", "hears"})
+PARTITION_METHODS = frozenset({"cut", "heal", "can_receive_from"})
 
 AdapterCaller = Callable[[str, str, Sequence[Any], float], Any]
 """The function takes (node, method, arguments, timeout in seconds), calls the adapter, and raises `ClusterError`."""
@@ -86,7 +86,7 @@ class ExternalNodeRuntime:
         if not self._pause_requested:
             return False
         try:
-            self._call_adapter(self._node, "leads", (), PROBE_TIMEOUT_SECONDS)
+            self._call_adapter(self._node, "is_leader", (), PROBE_TIMEOUT_SECONDS)
         except ClusterError:
             return True
         return False
@@ -171,7 +171,7 @@ class ExternalNetwork:
         reachability = {}
         for pair in self._select_node_pairs(pairs):
             try:
-                reachability[pair] = bool(self._call_adapter_for_pair("hears", pair, PROBE_TIMEOUT_SECONDS))
+                reachability[pair] = bool(self._call_adapter_for_pair("can_receive_from", pair, PROBE_TIMEOUT_SECONDS))
             except ClusterError:
                 continue
         return reachability
