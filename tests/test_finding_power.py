@@ -47,7 +47,7 @@ def measure(tmp_path, monkeypatch, capsys):
     program.write_text(f"#!{sys.executable}\n{FAKE_SPLITBRAIN}")
     program.chmod(0o755)
     monkeypatch.setattr(finding_power, "ROOT", tmp_path)
-    monkeypatch.setattr(finding_power, "revision", lambda: "abc")
+    monkeypatch.setattr(finding_power, "describe_revision", lambda: "abc")
     monkeypatch.setattr(finding_power, "install", lambda *_: tmp_path)
 
     def measure(arguments, searches):

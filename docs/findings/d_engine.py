@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from splitbrain.systems import Node, NotDone, System, ask
+from splitbrain.systems import Node, NotDone, System, http_request
 
 MAX_CAS_ATTEMPTS = 100
 RAFT_PORT = 9081
@@ -32,8 +32,8 @@ class DEngine(System):
         )
         return [self.source / "target/release/d-engine-node", node.host, node.data, file]
 
-    def leads(self, node: Node) -> int:
-        return int(ask(node, "GET", "/").json)
+    def is_leader(self, node: Node) -> int:
+        return int(http_request(node, "GET", "/").json)
 
     def read(self, node: Node, key: str) -> str | None:
         current: str | None = self.call(node, "GET", key)
@@ -58,7 +58,7 @@ class DEngine(System):
 
     def call(self, node: Node, method: str, key: str, body: Any = None) -> Any:
         """Sends a request and returns the decoded response. Only the status 421 means that nothing happened."""
-        response = ask(node, method, f"/{key}", body)
+        response = http_request(node, method, f"/{key}", body)
         if response.status == 421:
             raise NotDone("not the leader", leader=response.content.decode())
         if response.status != 200:

@@ -42,7 +42,7 @@ def translate_definite_errors() -> Iterator[None]:
 
 class MongoDB(System):
     port = 27017
-    tempo = 4.0
+    time_scale = 4.0
     workloads = ("register", "append")  # transactions: --workload txn-list-append --consistency "snapshot isolation"
     settings: Mapping[str, Any] = {
         "reads": ("linearizable", "majority", "local"),  # MongoDB's default is local
@@ -68,10 +68,10 @@ class MongoDB(System):
         }
         with self.connect(replace(nodes[0], seconds=30), nodes) as client:
             client.admin.command("replSetInitiate", config)
-        while not any(self.leads(node) for node in nodes):
+        while not any(self.is_leader(node) for node in nodes):
             time.sleep(0.2)
 
-    def leads(self, node: Node) -> int:
+    def is_leader(self, node: Node) -> int:
         with self.connect(node, ()) as client:
             hello = client.admin.command("hello")
         return int(str(hello["electionId"])[8:], 16) if hello["isWritablePrimary"] else 0

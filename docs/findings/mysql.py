@@ -42,7 +42,7 @@ create table test.kv (k varchar(100) primary key, v longtext);
 
 class MySQL(MariaDB):
     packages = ()
-    promises = "stale reads"  # with --set consistency=BEFORE_AND_AFTER: --consistency linearizable
+    consistency_model = "stale reads"  # with --set consistency=BEFORE_AND_AFTER: --consistency linearizable
     workloads = ("register", "append")
     settings: Mapping[str, Any] = {
         "consistency": ("BEFORE_ON_PRIMARY_FAILOVER", "EVENTUAL", "BEFORE", "AFTER", "BEFORE_AND_AFTER"),

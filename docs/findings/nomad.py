@@ -9,7 +9,7 @@ import json
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from splitbrain.systems import Node, NotDone, System, ask
+from splitbrain.systems import Node, NotDone, System, http_request
 
 MAX_CAS_ATTEMPTS = 100
 NO_LEADER = "No cluster leader"
@@ -17,7 +17,7 @@ NO_LEADER = "No cluster leader"
 
 class Nomad(System):
     port = 4646
-    tempo = 4.0  # An election takes a few seconds.
+    time_scale = 4.0  # An election takes a few seconds.
     settings: Mapping[str, Any] = {"reads": ("default", "stale")}
 
     def command(self, node: Node, nodes: Sequence[Node]) -> Sequence[object]:
@@ -35,8 +35,8 @@ class Nomad(System):
     def version(self) -> Sequence[object]:
         return ["nomad", "version"]
 
-    def leads(self, node: Node) -> int:
-        stats = ask(node, "GET", "/v1/agent/self").json["stats"]
+    def is_leader(self, node: Node) -> int:
+        stats = http_request(node, "GET", "/v1/agent/self").json["stats"]
         return int(stats["raft"]["term"]) if stats["nomad"]["leader"] == "true" else 0
 
     def read(self, node: Node, key: str) -> str | None:
@@ -61,7 +61,7 @@ class Nomad(System):
 
     def read_with_version(self, node: Node, key: str) -> tuple[str | None, int]:
         """Returns the value and the index at which it was written. The index of a missing key is 0."""
-        response = ask(node, "GET", f"/v1/var/{key}" + ("?stale" if self.settings["reads"] == "stale" else ""))
+        response = http_request(node, "GET", f"/v1/var/{key}" + ("?stale" if self.settings["reads"] == "stale" else ""))
         if response.status == 404:
             return None, 0
         self.raise_for_status(response)
@@ -69,7 +69,7 @@ class Nomad(System):
 
     def put(self, node: Node, key: str, value: str, condition: str = "") -> bool:
         """Writes the value, and returns whether the condition held."""
-        response = ask(node, "PUT", f"/v1/var/{key}{condition}", {"Path": key, "Items": {"value": value}})
+        response = http_request(node, "PUT", f"/v1/var/{key}{condition}", {"Path": key, "Items": {"value": value}})
         if response.status == 409:
             return False
         self.raise_for_status(response)

@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
-from splitbrain.systems import Node, NotDone, System, ask
+from splitbrain.systems import Node, NotDone, System, http_request
 
 MAX_CAS_ATTEMPTS = 100
 START = """
@@ -23,8 +23,8 @@ wait $!
 
 class Vault(System):
     port = 8200
-    tempo = 5.0  # An election takes a few seconds.
-    patience = 3.0  # Writing a secret takes several log entries, and each is synced.
+    time_scale = 5.0  # An election takes a few seconds.
+    client_timeout_seconds = 3.0  # Writing a secret takes several log entries, and each is synced.
 
     def command(self, node: Node, nodes: Sequence[Node]) -> Sequence[object]:
         storage = {
@@ -52,7 +52,7 @@ class Vault(System):
 
     def begin(self, nodes: Sequence[Node]) -> None:
         """Creates the cluster at the first node, and gives all nodes the key that unseals them at each start."""
-        credentials = ask(
+        credentials = http_request(
             replace(nodes[0], seconds=30), "PUT", "/v1/sys/init", {"secret_shares": 1, "secret_threshold": 1}
         ).json
         for node in nodes:
@@ -73,8 +73,8 @@ class Vault(System):
         while self.call(replace(node, seconds=30), "POST", path, body).status >= 300:
             time.sleep(0.3)
 
-    def leads(self, node: Node) -> bool:
-        return bool(ask(node, "GET", "/v1/sys/leader").json.get("is_self"))
+    def is_leader(self, node: Node) -> bool:
+        return bool(http_request(node, "GET", "/v1/sys/leader").json.get("is_self"))
 
     def read(self, node: Node, key: str) -> str | None:
         return self.read_with_version(node, key)[0]
@@ -116,4 +116,4 @@ class Vault(System):
         return True
 
     def call(self, node: Node, method: str, path: str, body: Any = None) -> Any:
-        return ask(node, method, f"/v1/{path}", body, {"X-Vault-Token": (node.data / "token").read_text()})
+        return http_request(node, method, f"/v1/{path}", body, {"X-Vault-Token": (node.data / "token").read_text()})

@@ -213,7 +213,7 @@ def test_memory_is_bounded_by_what_is_open(monkeypatch: pytest.MonkeyPatch) -> N
     finally:
         tracemalloc.stop()
     assert max(peaks) < 2_000_000
-    assert peaks[-1] < 1.2 * peaks[0]
+    assert peaks[2] < 1.1 * peaks[1]  # The first interval is lower, since the buffers are still filling up.
     assert (checker.finish().verdict, checker.lag) == ("valid", 0)
 
 
