@@ -1,8 +1,7 @@
-"""The container engine: a connection to it, and what a run leaves in it, found again by labels.
+"""Connects to Docker or Podman, creates the network of a run, and removes the containers and networks of dead runs.
 
-Everything that a run makes carries three labels: the run, the process that owns it, and the machine (boot and process
-namespace) on which that process number is valid. If an owner is gone, the next run removes what it left behind.
-Nothing without these labels is ever touched. Not here: faults (`harness/clusters/nemesis.py`), the image (`images.py`).
+Everything that a run creates has three labels: the run, the process that owns it, and the PID namespace in which that
+process id is valid. If an owner has died, the next run removes its resources. Nothing without these labels is touched.
 """
 
 from __future__ import annotations
@@ -29,63 +28,61 @@ LABEL_RUN = "splitbrain.run"
 LABEL_OWNER = "splitbrain.owner"
 LABEL_MACHINE = "splitbrain.machine"
 NAME_PREFIX = "splitbrain-"
-INTERFACE_PREFIX = "sb-"  # Docker and Podman have different names for bridges, unless they are told one
-LONGEST_INTERFACE = 15
-CALL_SECONDS = 60
-REMOVAL_SECONDS = 10.0  # for a removal that somebody else has begun
+# Docker and Podman name their bridges differently, so Splitbrain chooses the name itself.
+BRIDGE_NAME_PREFIX = "sb-"
+IFNAMSIZ = 16  # The kernel's limit for the name of an interface includes the terminating null byte.
+API_TIMEOUT_SECONDS = 60
+CONCURRENT_REMOVAL_TIMEOUT_SECONDS = 10.0
+REMOVAL_POLL_INTERVAL_SECONDS = 0.05
 DOCKER_SOCKET = "/var/run/docker.sock"
 PODMAN_SOCKET = "/run/podman/podman.sock"
 
-SUBNETS = ipaddress.IPv4Network("10.213.0.0/16")
-"""Where a run looks for a /24 of its own; the engine refuses one that overlaps with another network."""
+SUBNET_POOL = ipaddress.IPv4Network("10.213.0.0/16")
+"""Each run takes a /24 from this range. The engine rejects a subnet that overlaps with another of its networks."""
 
-# The engines answer these errors with different HTTP statuses, some with 500, so only the messages identify them.
-SUBNET_IN_USE = ("overlap", "already in use", "conflicts", "already used on the host")  # the last one is Podman's
-NETWORK_IN_USE = ("active endpoints", "network is being used")  # Docker, Podman
+# Docker and Podman report these errors with different HTTP statuses, some with 500, so only the messages identify them.
+SUBNET_IN_USE_MESSAGES = ("overlap", "already in use", "conflicts", "already used on the host")
+NETWORK_IN_USE_MESSAGES = ("active endpoints", "network is being used")
 
 Engine = Any
-"""A `docker.DockerClient`; the SDK carries no types."""
+"""This stands for `docker.DockerClient`, because the Docker SDK has no type annotations."""
 
 
 class DockerNetwork(msgspec.Struct, frozen=True):
-    """The network of one run: its name, the engine's id, the /24, and the host's interface on it."""
+    """Describes the bridge network of one run. `interface` is the name of the bridge on the host."""
 
     name: str
     id: str
     subnet: str
     interface: str
 
-    def address(self, last: int) -> str:
-        """The address of the subnet that ends in `last`."""
-        return str(ipaddress.IPv4Network(self.subnet)[last])
+    def address(self, last_octet: int) -> str:
+        """Returns the address of the subnet that ends in `last_octet`."""
+        return str(ipaddress.IPv4Network(self.subnet)[last_octet])
 
 
 def connect_to_engine() -> Engine:
-    """A connection to the engine that the environment names, else to Docker's or Podman's usual socket.
-
-    Raises `ClusterError` where there is none.
-    """
+    """Connects to DOCKER_HOST, or else to the default socket of Docker or Podman. Raises `ClusterError`."""
     try:
-        engine = DockerClient.from_env(timeout=CALL_SECONDS, environment=_environment())
+        engine = DockerClient.from_env(timeout=API_TIMEOUT_SECONDS, environment=_environment_with_podman_fallback())
     except DockerException as error:
-        raise ClusterError(_unreachable(error)) from error
+        raise ClusterError(_format_connection_error(error)) from error
     try:
         engine.ping()
     except (DockerException, RequestException) as error:
         engine.close()
-        raise ClusterError(_unreachable(error)) from error
+        raise ClusterError(_format_connection_error(error)) from error
     return engine
 
 
-def _environment() -> Mapping[str, str]:
+def _environment_with_podman_fallback() -> Mapping[str, str]:
     if "DOCKER_HOST" in os.environ or os.access(DOCKER_SOCKET, os.F_OK) or not os.access(PODMAN_SOCKET, os.F_OK):
         return os.environ
     return {**os.environ, "DOCKER_HOST": f"unix://{PODMAN_SOCKET}"}
 
 
-def _unreachable(error: Exception) -> str:
-    words = str(error)
-    if "Permission denied" in words or "PermissionError" in words:
+def _format_connection_error(error: Exception) -> str:
+    if "Permission denied" in str(error) or "PermissionError" in str(error):
         return (
             "the Docker engine refuses this user: add the user to the group docker or run as root, "
             "or use --cluster local, which needs neither"
@@ -95,149 +92,150 @@ def _unreachable(error: Exception) -> str:
 
 
 def format_engine_error(error: Exception) -> str:
-    """What the engine said, without the SDK's preamble."""
-    said = getattr(error, "explanation", None) or str(error)
-    return str(said).strip().splitlines()[-1] if str(said).strip() else type(error).__name__
+    """Returns the last line of the engine's error message, without the HTTP details that the Docker SDK adds."""
+    message = str(getattr(error, "explanation", None) or error).strip()
+    if not message:
+        return type(error).__name__
+    return message.splitlines()[-1]
 
 
 def labels_for_run(run: str) -> dict[str, str]:
-    """The labels of everything that this process makes for `run`."""
+    """Returns the labels for a container or network that this process creates for `run`."""
     return {LABEL_RUN: run, LABEL_OWNER: owner_label(os.getpid()), LABEL_MACHINE: pid_namespace_id()}
 
 
 def owner_label(pid: int) -> str:
-    """`<pid>:<start time in clock ticks since boot>`, which names a process for good; "" if none can be seen."""
+    """Returns "PID:START_TIME", which identifies a process even if its id is reused, or "" if it is not visible."""
     try:
-        since = process_start_ticks(pid)
-    except PermissionError:  # a machine that hides other users' processes
+        start_ticks = process_start_ticks(pid)
+    except PermissionError:  # This machine hides the processes of other users.
         return ""
-    return f"{pid}:{since}" if since else ""
+    if not start_ticks:
+        return ""
+    return f"{pid}:{start_ticks}"
 
 
-def _abandoned(labels: dict[str, str]) -> bool:
-    """Whether what carries these labels has lost its owner. An owner on another machine cannot be asked: it is left alone."""
+def _is_owner_dead(labels: dict[str, str]) -> bool:
+    """Returns whether the owner in these labels is certainly dead. An owner in another PID namespace never is."""
     if LABEL_RUN not in labels or labels.get(LABEL_MACHINE) != pid_namespace_id():
         return False
-    owner = labels.get(LABEL_OWNER, "")
-    pid = owner.partition(":")[0]
-    if not pid.isdigit() or owner_label(int(pid)) == owner:
+    recorded_owner = labels.get(LABEL_OWNER, "")
+    pid = recorded_owner.partition(":")[0]
+    if not pid.isdigit() or owner_label(int(pid)) == recorded_owner:
         return False
     try:
         os.kill(int(pid), 0)
     except ProcessLookupError:
         return True
     except PermissionError:
-        return bool(
-            owner_label(int(pid))
-        )  # another user's; machines may hide those, and then the owner may well be alive
+        # The id belongs to another user's process. If /proc hides that process, it may well be the owner.
+        return bool(owner_label(int(pid)))
     return True
 
 
 def remove_orphaned_resources(engine: Engine) -> list[str]:
-    """Removes the containers, volumes and networks of runs whose owner is gone; says what went.
+    """Removes the containers, volumes and networks of runs whose owner has died, and returns their descriptions.
 
-    A network that the engine does not give up waits for a later call. Some engines count ends of containers that they have removed
-    until they are restarted.
+    A network that the engine considers in use is left for a later call. Some engines keep counting the endpoints of
+    removed containers until they are restarted.
     """
-    gone: list[str] = []
-    containers = [
-        each
-        for each in engine.containers.list(all=True, filters={"label": LABEL_RUN}, ignore_removed=True)
-        if _abandoned(each.labels)
-    ]
-    map_in_threads(lambda each: remove_container(engine, each.id), containers)
-    gone += [f"container {each.name}" for each in containers]
+    labelled_containers = engine.containers.list(all=True, filters={"label": LABEL_RUN}, ignore_removed=True)
+    orphaned_containers = [container for container in labelled_containers if _is_owner_dead(container.labels)]
+    map_in_threads(lambda container: remove_container(engine, container.id), orphaned_containers)
+    removed = [f"container {container.name}" for container in orphaned_containers]
     for network in engine.networks.list(filters={"label": LABEL_RUN}):
-        if _abandoned(network.attrs.get("Labels") or {}):
-            try:
-                remove_network(engine, network.id)
-            except APIError as error:
-                if not any(message in str(error) for message in NETWORK_IN_USE):
-                    raise
-            else:
-                gone.append(f"network {network.name}")
-    return gone
+        if not _is_owner_dead(network.attrs.get("Labels") or {}):
+            continue
+        try:
+            remove_network(engine, network.id)
+        except APIError as error:
+            if not any(message in str(error) for message in NETWORK_IN_USE_MESSAGES):
+                raise
+        else:
+            removed.append(f"network {network.name}")
+    return removed
 
 
 def remove_container(engine: Engine, container_id: str) -> None:
-    """Kills and removes a container with its anonymous volumes; it is gone when this returns, whoever removed it.
+    """Kills and removes a container and its anonymous volumes. Raises the errors of the Docker SDK.
 
-    A network cannot be removed before its containers are. Raises what the engine raises.
+    If another client is already removing the container, this function waits for that, because a network can be removed
+    only after its containers.
     """
-    end = time.monotonic() + REMOVAL_SECONDS
+    deadline = time.monotonic() + CONCURRENT_REMOVAL_TIMEOUT_SECONDS
     while True:
         try:
             engine.api.remove_container(container_id, force=True, v=True)
         except NotFound:
             return
         except APIError as error:
-            if "already in progress" not in str(error) or time.monotonic() > end:
+            if "already in progress" not in str(error) or time.monotonic() > deadline:
                 raise
-            time.sleep(0.05)
+            time.sleep(REMOVAL_POLL_INTERVAL_SECONDS)
         else:
             return
 
 
 def remove_network(engine: Engine, network_id: str) -> None:
-    """Removes a network; it may be gone already."""
+    """Removes a network, if it still exists."""
     with suppress(NotFound):
         engine.api.remove_network(network_id)
 
 
 def create_network(engine: Engine, run: str) -> DockerNetwork:
-    """A bridge network on the first /24 that nobody uses. Raises `ClusterError` if all are taken, or the engine refuses."""
-    name, interface = f"{NAME_PREFIX}{run}", f"{INTERFACE_PREFIX}{run}"[:LONGEST_INTERFACE]
-    taken = _networks_here()
-    subnets = list(SUBNETS.subnets(new_prefix=24))
-    # Runs that start at once look in different places first.
-    first = int.from_bytes(run.encode()[-2:]) % len(subnets)
-    for subnet in subnets[first:] + subnets[:first]:
-        if any(subnet.overlaps(other) for other in taken):
+    """Creates a bridge network on a free /24 of `SUBNET_POOL`. Raises `ClusterError`."""
+    name = f"{NAME_PREFIX}{run}"
+    interface = f"{BRIDGE_NAME_PREFIX}{run}"[: IFNAMSIZ - 1]
+    routed_subnets = _read_routed_subnets()
+    subnets = list(SUBNET_POOL.subnets(new_prefix=24))
+    # The first subnet to try depends on the run's name, so runs that start at the same time rarely collide.
+    first_index = int.from_bytes(run.encode()[-2:]) % len(subnets)
+    for subnet in subnets[first_index:] + subnets[:first_index]:
+        if any(subnet.overlaps(routed_subnet) for routed_subnet in routed_subnets):
             continue
-        pool = IPAMPool(subnet=str(subnet), gateway=str(subnet[1]))
         try:
-            made = engine.networks.create(
+            network = engine.networks.create(
                 name,
                 driver="bridge",
                 options={"com.docker.network.bridge.name": interface},
-                ipam=IPAMConfig(pool_configs=[pool]),
+                ipam=IPAMConfig(pool_configs=[IPAMPool(subnet=str(subnet), gateway=str(subnet[1]))]),
                 labels=labels_for_run(run),
                 check_duplicate=True,
             )
         except APIError as error:
-            if _is_subnet_in_use(error):
+            if _is_subnet_in_use_error(error):
                 continue
-            raise ClusterError(f"the Docker engine made no network: {format_engine_error(error)}") from error
-        return DockerNetwork(name=name, id=made.id, subnet=str(subnet), interface=interface)
-    raise ClusterError(f"every /24 of {SUBNETS} is in use; remove networks that nobody needs (docker network prune)")
+            raise ClusterError(f"the Docker engine cannot create a network: {format_engine_error(error)}") from error
+        return DockerNetwork(name=name, id=network.id, subnet=str(subnet), interface=interface)
+    raise ClusterError(f"every /24 of {SUBNET_POOL} is in use; remove unused networks (docker network prune)")
 
 
-def _is_subnet_in_use(error: APIError) -> bool:
+def _is_subnet_in_use_error(error: APIError) -> bool:
     text = str(error).lower()
-    return any(message in text for message in SUBNET_IN_USE) and "with name" not in text
+    return any(message in text for message in SUBNET_IN_USE_MESSAGES) and "with name" not in text
 
 
-def _networks_here() -> list[ipaddress.IPv4Network]:
-    """The networks that this machine has routes to; the engine itself compares with its own networks only."""
+def _read_routed_subnets() -> list[ipaddress.IPv4Network]:
+    """Returns the subnets in this machine's routing table. The engine itself avoids only its own networks."""
     try:
-        lines = Path("/proc/net/route").read_text(encoding="utf-8").splitlines()[1:]
+        routes = Path("/proc/net/route").read_text(encoding="utf-8").splitlines()[1:]
     except OSError:
         return []
-    found = []
-    for line in lines:
-        fields = line.split()
-        address = int.from_bytes(bytes.fromhex(fields[1]), "little")
-        mask = int.from_bytes(bytes.fromhex(fields[7]), "little")
-        if mask:
-            found.append(ipaddress.IPv4Network((address, mask.bit_count())))
-    return found
+    subnets = []
+    for route in routes:
+        fields = route.split()
+        destination = int.from_bytes(bytes.fromhex(fields[1]), "little")
+        netmask = int.from_bytes(bytes.fromhex(fields[7]), "little")
+        if netmask:
+            subnets.append(ipaddress.IPv4Network((destination, netmask.bit_count())))
+    return subnets
 
 
 def start_bridge_placeholder(engine: Engine, image: str, run: str, network: DockerNetwork) -> str:
-    """Starts a container that does nothing on the run's network, and returns its id.
+    """Starts an idle container on the run's network, and returns its id. Raises the errors of the Docker SDK.
 
-    Podman makes a bridge with the first container on it and removes it with the last: a kill of every node would take the
-    clients' addresses away. Raises what the engine raises.
+    Podman creates a bridge for the first container of a network, and removes it with the last one. Without this
+    container, killing all nodes would remove the bridge, and with it the addresses of the clients.
     """
     container = engine.containers.create(
         image,
@@ -252,10 +250,10 @@ def start_bridge_placeholder(engine: Engine, image: str, run: str, network: Dock
 
 
 def is_bridge_on_host(network: DockerNetwork) -> bool:
-    """Whether a network's bridge stands on this machine; the engine may serve another one, or a virtual one."""
+    """Returns whether a network's bridge exists on this machine. The engine may run on another machine or in a VM."""
     return Path("/sys/class/net", network.interface).exists()
 
 
 def list_runs_with_network(engine: Engine) -> set[str]:
-    """The runs that have a network in the engine now."""
+    """Returns the names of the runs that currently have a network in the engine."""
     return {network.name.removeprefix(NAME_PREFIX) for network in engine.networks.list(filters={"label": LABEL_RUN})}

@@ -1,4 +1,4 @@
-"""What images of any kind need of the engine: to be found, built, made of packages, and asked what their programs say."""
+"""Looks up, builds and imports container images, and runs one-off commands in them."""
 
 from __future__ import annotations
 
@@ -16,28 +16,28 @@ from docker.errors import ImageNotFound
 from requests.exceptions import RequestException
 
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.containers.debian_rootfs import RECIPE, build_rootfs
+from splitbrain.harness.containers.debian_rootfs import ROOTFS_RECIPE, build_rootfs
 from splitbrain.harness.containers.docker_engine import Engine, format_engine_error, labels_for_run, remove_container
 
-COLOUR = re.compile(r"\x1b\[[0-9;]*m")
-PLATFORMS = {"amd64": "x86_64", "arm64": "aarch64"}
-MUCH = 100  # MB
+ANSI_COLOUR_CODE = re.compile(r"\x1b\[[0-9;]*m")
+BUILD_PROGRESS_PREFIXES = (" --->", "Step ", "Removing ")
+MACHINES_BY_DOCKER_ARCHITECTURE = {"amd64": "x86_64", "arm64": "aarch64"}
+LARGE_IMAGE_MEGABYTES = 100
 LABEL_PACKAGES = "splitbrain.packages"
-PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+CONTAINER_PATH_VARIABLE = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
-Say = Callable[[str], None]
+ProgressReporter = Callable[[str], None]
 
 
 class Image(msgspec.Struct, frozen=True):
-    """What the containers of nodes are made from."""
+    """Describes the image from which the containers of nodes are created."""
 
-    id: str  # not its tag: what was looked at is what will run, wherever the tag moves meanwhile
-    name: str  # as people know it
-    folders: tuple[str, ...] = ()  # of this machine, which containers have under the same path, for reading
+    id: str  # Containers use the id, because a tag could move to another image during a run.
+    name: str  # Messages use this name.
+    folders: tuple[str, ...] = ()  # Containers mount these folders of the host read-only, under the same paths.
 
 
 def has_image(engine: Engine, tag: str) -> bool:
-    """Whether the engine has an image of this name."""
     try:
         engine.images.get(tag)
     except ImageNotFound:
@@ -46,87 +46,104 @@ def has_image(engine: Engine, tag: str) -> bool:
 
 
 def resolve_image_id(engine: Engine, name: str) -> str:
-    """The id of the image that has this name now. Raises `ClusterError` if there is none."""
+    """Returns the id of the image that currently has this name. Raises `ClusterError` if there is none."""
     try:
         return str(engine.images.get(name).id)
     except ImageNotFound as error:
         raise ClusterError(f"the Docker engine has no image {name}: pull or build it first") from error
     except RequestException as error:
-        raise ClusterError(
-            f"the Docker engine does not say what image {name} is: {format_engine_error(error)}"
-        ) from error
+        raise ClusterError(f"the Docker engine cannot inspect image {name}: {format_engine_error(error)}") from error
 
 
-def run_in_image(engine: Engine, image: str, words: Sequence[str], seconds: float, program: str = "") -> str:
-    """What an image's program prints when it is started alone, with these words behind it.
-
-    `program` is another one than its own. Raises what the engine raises.
-    """
+def run_in_image(
+    engine: Engine, image: str, arguments: Sequence[str], timeout_seconds: float, entrypoint: str | None = None
+) -> str:
+    """Runs a temporary container without a network, and returns its standard output. Raises the SDK's errors."""
+    overrides = {"entrypoint": [entrypoint]} if entrypoint else {}
     container = engine.containers.create(
         image,
-        list(words),
+        list(arguments),
         labels=labels_for_run(f"ask-{secrets.token_hex(4)}"),
         network_mode="none",
         cap_drop=["ALL"],
-        **({"entrypoint": [program]} if program else {}),
+        **overrides,
     )
     try:
         container.start()
-        container.wait(timeout=seconds)
+        container.wait(timeout=timeout_seconds)
         return str(container.logs(stdout=True, stderr=False).decode(errors="replace"))
     finally:
         remove_container(engine, container.id)
 
 
-def architecture(engine: Engine) -> str:
-    """Of the engine's machine, in its own words."""
+def engine_architecture(engine: Engine) -> str:
+    """Returns Docker's name for the architecture of the engine's machine, such as "amd64"."""
     return str(engine.version()["Arch"])
 
 
 def package_image_tag(repository: str, packages: Sequence[str]) -> str:
-    """The tag of the image that `image_of_packages` makes."""
-    return f"{repository}:{hashlib.sha256(f'{RECIPE} {sorted(packages)}'.encode()).hexdigest()[:12]}"
+    """Returns the tag under which `ensure_package_image` stores the image of these packages."""
+    digest = hashlib.sha256(f"{ROOTFS_RECIPE} {sorted(packages)}".encode()).hexdigest()
+    return f"{repository}:{digest[:12]}"
 
 
-def ensure_package_image(engine: Engine, repository: str, packages: Sequence[str], say: Say) -> str:
-    """The tag of an image with these Debian packages and what they need, made if the engine lacks it. Raises `ClusterError`."""
+def ensure_package_image(
+    engine: Engine, repository: str, packages: Sequence[str], report_progress: ProgressReporter
+) -> str:
+    """Builds an image from Debian packages unless the engine has it, and returns its tag. Raises `ClusterError`."""
     tag = package_image_tag(repository, packages)
     if has_image(engine, tag):
         return tag
-    here, there = platform.machine(), PLATFORMS.get(architecture(engine), "unknown")
-    if here != there:
-        raise ClusterError(f"the packages of this machine ({here}) do not run on the Docker engine's ({there})")
-    say(f"building a container image of the Debian packages {', '.join(packages)}")
-    with tempfile.TemporaryDirectory(prefix="splitbrain-packages-") as name:
-        files = build_rootfs(packages, Path(name), say)
-        if (size := files.tar.stat().st_size // 1_000_000) > MUCH:
-            say(f"with their dependencies these are {len(files.packages)} packages, {size} MB: this takes a moment")
-        changes = [f'LABEL {LABEL_PACKAGES}="{" ".join(files.packages)}"', f"ENV PATH={PATH}", 'CMD ["sh"]']
-        import_files(engine, files.tar, tag, changes)
+    host_machine = platform.machine()
+    engine_machine = MACHINES_BY_DOCKER_ARCHITECTURE.get(engine_architecture(engine), "unknown")
+    if host_machine != engine_machine:
+        raise ClusterError(
+            f"the packages of this machine ({host_machine}) do not run on the Docker engine's ({engine_machine})"
+        )
+    report_progress(f"building a container image of the Debian packages {', '.join(packages)}")
+    with tempfile.TemporaryDirectory(prefix="splitbrain-packages-") as work_folder:
+        rootfs = build_rootfs(packages, Path(work_folder), report_progress)
+        megabytes = rootfs.tar.stat().st_size // 1_000_000
+        if megabytes > LARGE_IMAGE_MEGABYTES:
+            report_progress(
+                f"with their dependencies these are {len(rootfs.packages)} packages, {megabytes} MB:"
+                " this takes a moment"
+            )
+        dockerfile_lines = [
+            f'LABEL {LABEL_PACKAGES}="{" ".join(rootfs.packages)}"',
+            f"ENV PATH={CONTAINER_PATH_VARIABLE}",
+            'CMD ["sh"]',
+        ]
+        import_rootfs_as_image(engine, rootfs.tar, tag, dockerfile_lines)
     return tag
 
 
-def import_files(engine: Engine, tar: Path, tag: str, changes: Sequence[str]) -> None:
-    """Makes an image of a file system; `changes` are lines of a Dockerfile. Raises `ClusterError`."""
+def import_rootfs_as_image(engine: Engine, tar_path: Path, tag: str, dockerfile_lines: Sequence[str]) -> None:
+    """Creates an image from a tar archive, as `docker import --change` does. Raises `ClusterError`."""
     repository, _, version = tag.partition(":")
     try:
-        with tar.open("rb") as files:
-            engine.api.import_image_from_data(files, repository=repository, tag=version, changes=list(changes))
+        with tar_path.open("rb") as file:
+            engine.api.import_image_from_data(file, repository=repository, tag=version, changes=list(dockerfile_lines))
     except RequestException as error:
         raise ClusterError(f"the Docker engine did not accept the image {tag}: {format_engine_error(error)}") from error
 
 
-def build_image(engine: Engine, tag: str, **recipe: Any) -> None:
-    """Builds an image; `recipe` is as for the SDK. Raises `ClusterError` with the last words of what failed."""
-    said: list[str] = []
-    errors: list[str] = []
+def build_image(engine: Engine, tag: str, **build_options: Any) -> None:
+    """Builds an image with options for the SDK's `build`. Raises `ClusterError` with the end of the build's output."""
+    output_lines: list[str] = []
+    error_lines: list[str] = []
     try:
-        for line in engine.api.build(**recipe, tag=tag, rm=True, forcerm=True, decode=True):
-            said += COLOUR.sub("", str(line.get("stream", ""))).splitlines()
-            errors += str(line.get("error", "")).splitlines()
+        for event in engine.api.build(**build_options, tag=tag, rm=True, forcerm=True, decode=True):
+            output_lines += ANSI_COLOUR_CODE.sub("", str(event.get("stream", ""))).splitlines()
+            error_lines += str(event.get("error", "")).splitlines()
     except RequestException as error:
         raise ClusterError(f"the image {tag} could not be built: {format_engine_error(error)}") from error
-    if errors:
-        words = [line.strip() for line in said if line.strip() and not line.startswith((" --->", "Step ", "Removing "))]
-        before = f"; before that: {' / '.join(words[-2:])}" if words else ""
-        raise ClusterError(f"the image {tag} could not be built: {errors[-1]}{before}")
+    if not error_lines:
+        return
+    message = f"the image {tag} could not be built: {error_lines[-1]}"
+    step_output = [
+        line.strip() for line in output_lines if line.strip() and not line.startswith(BUILD_PROGRESS_PREFIXES)
+    ]
+    if step_output:
+        message += f"; before that: {' / '.join(step_output[-2:])}"
+    raise ClusterError(message)

@@ -1,8 +1,9 @@
-"""The image of our own node: found by the digest of what goes into it, else built.
+"""Builds the container image of the built-in Raft store. The image's tag is a digest of all inputs of the build.
 
-`python -m splitbrain.harness.containers.node_image` builds it by hand and tags it `splitbrain-node:latest`, for docker/compose.yaml. The
-recipe is docker/Dockerfile. Its base comes from a registry where one answers, else it is made of Debian packages
-(`debian_rootfs.py`); libraries are fetched here and not inside the build, which may have neither network nor certificates.
+`python -m splitbrain.harness.containers.node_image` builds the image from docker/Dockerfile and tags it
+`splitbrain-node:latest`, for docker/compose.yaml. The base image comes from a registry if one is reachable, and is
+otherwise built from Debian packages (`debian_rootfs.py`). The Python libraries are downloaded on the host, because the
+build itself may have neither a network nor certificates.
 """
 
 from __future__ import annotations
@@ -22,167 +23,179 @@ from requests.exceptions import RequestException
 
 from splitbrain.harness.bootstrap import extract_error_line, find_installers
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.containers.debian_rootfs import RECIPE, FixedTar
+from splitbrain.harness.containers.debian_rootfs import ROOTFS_RECIPE
 from splitbrain.harness.containers.docker_engine import Engine, connect_to_engine, format_engine_error
 from splitbrain.harness.containers.images import (
     LABEL_PACKAGES,
-    PLATFORMS,
-    Say,
-    architecture,
+    MACHINES_BY_DOCKER_ARCHITECTURE,
+    ProgressReporter,
     build_image,
+    engine_architecture,
     ensure_package_image,
     has_image,
     package_image_tag,
 )
+from splitbrain.harness.containers.reproducible_tar import ReproducibleTar
 
-REGISTRY_BASE = "python:3.11-slim-bookworm"
-REGISTRY_SECONDS = 5  # silence for so long means that no registry answers
+REGISTRY_BASE_IMAGE = "python:3.11-slim-bookworm"
+REGISTRY_TIMEOUT_SECONDS = 5
 NODE_REPOSITORY = "splitbrain-node"
 BASE_REPOSITORY = "splitbrain-base"
-PYTHON = ("python3-minimal", "libpython3-stdlib")
+PYTHON_PACKAGES = ("python3-minimal", "libpython3-stdlib")
 NODE_LIBRARIES = ("crc32c", "httptools", "msgspec", "uvloop")
-LOCK = Path("requirements/run.lock")
+MANYLINUX_TAGS = ("manylinux_2_28", "manylinux_2_17", "manylinux2014")
+LOCK_FILE = Path("requirements/run.lock")
 PROJECT_ROOT = Path(__file__).resolve().parents[2]
 DOCKERFILE = PROJECT_ROOT / "docker" / "Dockerfile"
+EXIT_INFRASTRUCTURE_ERROR = 4
 
 
-def ensure_node_image(source: Path, say: Say, engine: Engine) -> str:
-    """The tag of the image of the node in `source` (the folder that holds raftnode/), built if the engine lacks it.
+def ensure_node_image(source_root: Path, report_progress: ProgressReporter, engine: Engine) -> str:
+    """Builds the image of `source_root`/raftnode unless the engine has it, and returns its tag.
 
-    Raises `ClusterError` where there is no base, or the build fails.
+    Raises `ClusterError` if no base image is available, or if the build fails.
     """
-    if not (source / "raftnode" / "__main__.py").is_file():
-        raise ClusterError(f"{source} holds no raftnode package: there is no node to build an image of")
-    lock = node_lock((source / LOCK if (source / LOCK).is_file() else PROJECT_ROOT / LOCK).read_text(encoding="utf-8"))
-    tag = f"{NODE_REPOSITORY}:{digest_of(source, lock)}"
+    if not (source_root / "raftnode" / "__main__.py").is_file():
+        raise ClusterError(f"{source_root} holds no raftnode package: there is no node to build an image of")
+    lock_path = source_root / LOCK_FILE
+    if not lock_path.is_file():
+        lock_path = PROJECT_ROOT / LOCK_FILE
+    requirements = extract_node_requirements(lock_path.read_text(encoding="utf-8"))
+    tag = f"{NODE_REPOSITORY}:{digest_build_inputs(source_root, requirements)}"
     if has_image(engine, tag):
         return tag
-    say(f"building the image {tag}")
-    base = _ensure_base(engine, say)
-    with tempfile.TemporaryDirectory(prefix="splitbrain-image-") as name:
-        libraries = Path(name) / "libraries"
-        _fetch_libraries(lock, _python_in(engine, base), architecture(engine), libraries)
-        context = _context(source, lock, libraries)
-        build_image(engine, tag, fileobj=context, custom_context=True, buildargs={"BASE": base})
+    report_progress(f"building the image {tag}")
+    base_tag = _ensure_base_image(engine, report_progress)
+    with tempfile.TemporaryDirectory(prefix="splitbrain-image-") as work_folder:
+        libraries_folder = Path(work_folder) / "libraries"
+        python_version = _read_python_version(engine, base_tag)
+        _download_libraries(requirements, python_version, engine_architecture(engine), libraries_folder)
+        context = _create_build_context(source_root, requirements, libraries_folder)
+        build_image(engine, tag, fileobj=context, custom_context=True, buildargs={"BASE": base_tag})
     return tag
 
 
-def node_lock(text: str) -> str:
-    """Of a lock file, what pins the node's own libraries. Raises `ClusterError` if one is missing."""
-    wanted = []
-    for block in re.split(r"\n(?=[A-Za-z0-9])", text):
-        name = re.match(r"[A-Za-z0-9_.-]+(?===)", block)
+def extract_node_requirements(lock_text: str) -> str:
+    """Returns the entries of a lock file that pin `NODE_LIBRARIES`. Raises `ClusterError` if one is missing."""
+    entries = []
+    for entry in re.split(r"\n(?=[A-Za-z0-9])", lock_text):
+        name = re.match(r"[A-Za-z0-9_.-]+(?===)", entry)
         if name and name[0].lower() in NODE_LIBRARIES:
-            wanted.append("".join(f"{line}\n" for line in block.splitlines() if not line.lstrip().startswith("#")))
-    if len(wanted) != len(NODE_LIBRARIES):
-        raise ClusterError(f"{LOCK} does not pin each of {', '.join(NODE_LIBRARIES)}, which a node needs")
-    return "".join(wanted)
+            entries.append("".join(f"{line}\n" for line in entry.splitlines() if not line.lstrip().startswith("#")))
+    if len(entries) != len(NODE_LIBRARIES):
+        raise ClusterError(f"{LOCK_FILE} does not pin each of {', '.join(NODE_LIBRARIES)}, which a node needs")
+    return "".join(entries)
 
 
-def digest_of(source: Path, lock: str) -> str:
-    """Twelve hexadecimal digits of everything that decides what the image holds."""
-    digest = hashlib.sha256()
-    parts = [
+def digest_build_inputs(source_root: Path, requirements: str) -> str:
+    """Returns twelve hexadecimal digits of a hash over everything that determines the content of the image."""
+    inputs = [
         ("Dockerfile", DOCKERFILE.read_bytes()),
-        ("lock", lock.encode()),
-        ("base", f"{REGISTRY_BASE} {RECIPE} {PYTHON}".encode()),
+        ("lock", requirements.encode()),
+        ("base", f"{REGISTRY_BASE_IMAGE} {ROOTFS_RECIPE} {PYTHON_PACKAGES}".encode()),
+        *_read_node_sources(source_root),
     ]
-    for name, content in [*parts, *_node_files(source)]:
+    digest = hashlib.sha256()
+    for name, content in inputs:
         digest.update(f"{name} {len(content)}\n".encode())
         digest.update(content)
     return digest.hexdigest()[:12]
 
 
-def _node_files(source: Path) -> Iterator[tuple[str, bytes]]:
-    for path in sorted((source / "raftnode").rglob("*.py")):
-        yield path.relative_to(source).as_posix(), path.read_bytes()
+def _read_node_sources(source_root: Path) -> Iterator[tuple[str, bytes]]:
+    for path in sorted((source_root / "raftnode").rglob("*.py")):
+        yield path.relative_to(source_root).as_posix(), path.read_bytes()
 
 
-def _ensure_base(engine: Engine, say: Say) -> str:
-    """The tag of a base that the engine has, else one from the registry, else one made of Debian packages."""
-    for tag in (REGISTRY_BASE, package_image_tag(BASE_REPOSITORY, PYTHON)):
+def _ensure_base_image(engine: Engine, report_progress: ProgressReporter) -> str:
+    """Returns the tag of a base image. If the engine has none, pulls one, or else builds one from Debian packages."""
+    for tag in (REGISTRY_BASE_IMAGE, package_image_tag(BASE_REPOSITORY, PYTHON_PACKAGES)):
         if has_image(engine, tag):
             return tag
-    refusal = _pull(REGISTRY_BASE)
-    if not refusal:
-        return REGISTRY_BASE
+    pull_error = _try_pull_image(REGISTRY_BASE_IMAGE)
+    if pull_error is None:
+        return REGISTRY_BASE_IMAGE
     try:
-        return ensure_package_image(engine, BASE_REPOSITORY, PYTHON, say)
+        return ensure_package_image(engine, BASE_REPOSITORY, PYTHON_PACKAGES, report_progress)
     except ClusterError as error:
         raise ClusterError(
-            f"{REGISTRY_BASE} could not be pulled ({refusal}), and no base could be made of Debian packages ({error}): load"
-            " or pull that image, then run again"
+            f"{REGISTRY_BASE_IMAGE} could not be pulled ({pull_error}), and no base image could be built from Debian"
+            f" packages ({error}): load or pull that image, then run again"
         ) from error
 
 
-def _python_in(engine: Engine, tag: str) -> str:
-    """The Python of a base: ours names its packages in a label, the official one its version in the environment."""
-    config = engine.images.get(tag).attrs["Config"]
-    for setting in [(config.get("Labels") or {}).get(LABEL_PACKAGES, ""), *(config.get("Env") or [])]:
+def _read_python_version(engine: Engine, base_tag: str) -> str:
+    """Returns the version of Python in a base image, such as "3.11".
+
+    An image from Debian packages lists its packages in a label, and the official image sets PYTHON_VERSION.
+    """
+    config = engine.images.get(base_tag).attrs["Config"]
+    package_list = (config.get("Labels") or {}).get(LABEL_PACKAGES, "")
+    for setting in [package_list, *(config.get("Env") or [])]:
         if match := re.search(r"\bpython(3\.\d+)-minimal_|^PYTHON_VERSION=(\d+\.\d+)", setting):
             return match[1] or match[2]
-    raise ClusterError(f"the image {tag} does not say which Python it holds")
+    raise ClusterError(f"the Python version of the image {base_tag} is unknown")
 
 
-def _pull(tag: str) -> str:
-    """Pulls an image; returns why that failed, "" if it did not. A registry that hangs is given up after some silence."""
-    impatient = DockerClient.from_env(timeout=REGISTRY_SECONDS)
+def _try_pull_image(tag: str) -> str | None:
+    """Pulls an image. Returns None on success, and otherwise an error message. A registry that hangs times out."""
+    client = DockerClient.from_env(timeout=REGISTRY_TIMEOUT_SECONDS)
     try:
-        impatient.images.pull(tag)
+        client.images.pull(tag)
     except APIError as error:
-        # A chain of causes, of which the last says something: "...: dial tcp: lookup X: no such host".
-        return format_engine_error(error).rpartition(": ")[2].strip() or format_engine_error(error)
+        # The message is a chain of causes, and only the last one is useful: "...: dial tcp: lookup X: no such host".
+        message = format_engine_error(error)
+        return message.rpartition(": ")[2].strip() or message
     except RequestException:
-        return f"no answer in {REGISTRY_SECONDS} s"
+        return f"no response in {REGISTRY_TIMEOUT_SECONDS} s"
     finally:
-        impatient.close()
-    return ""
+        client.close()
+    return None
 
 
-def _fetch_libraries(lock: str, python: str, architecture: str, target: Path) -> None:
-    """Installs the node's libraries into `target`, as wheels for the base's Python, whatever Python runs here."""
-    machine = PLATFORMS.get(architecture)
+def _download_libraries(requirements: str, python_version: str, docker_architecture: str, target_folder: Path) -> None:
+    """Installs the node's libraries into a folder, from wheels for the image's Python and not for the host's."""
+    machine = MACHINES_BY_DOCKER_ARCHITECTURE.get(docker_architecture)
     if machine is None:
-        raise ClusterError(f"no libraries are known for the Docker engine's architecture {architecture}")
-    requirements = target.with_suffix(".lock")
-    requirements.write_text(lock, encoding="utf-8")
-    common = ["--quiet", "--no-deps", "--only-binary", ":all:", "--python-version", python, "--target", str(target)]
-    versions = ("manylinux_2_28", "manylinux_2_17", "manylinux2014")
-    for_pip = [word for version in versions for word in ("--platform", f"{version}_{machine}")]
-    for_uv = ["--python", sys.executable, "--python-platform", f"{machine}-unknown-linux-gnu"]
-    refusal = f"neither pip nor uv is installed beside {sys.executable}, or uv on PATH"
-    for tool in find_installers(PROJECT_ROOT):
-        done = tool.install(*common, *(for_uv if tool.is_uv else for_pip), "-r", str(requirements))
-        if done.returncode == 0:
+        raise ClusterError(f"no libraries are known for the Docker engine's architecture {docker_architecture}")
+    requirements_path = target_folder.with_suffix(".lock")
+    requirements_path.write_text(requirements, encoding="utf-8")
+    common_options = ["--quiet", "--no-deps", "--only-binary", ":all:", "--python-version", python_version]
+    common_options += ["--target", str(target_folder)]
+    pip_options = [option for tag in MANYLINUX_TAGS for option in ("--platform", f"{tag}_{machine}")]
+    uv_options = ["--python", sys.executable, "--python-platform", f"{machine}-unknown-linux-gnu"]
+    error_message = f"neither pip nor uv is installed beside {sys.executable}, or uv on PATH"
+    for installer in find_installers(PROJECT_ROOT):
+        platform_options = uv_options if installer.is_uv else pip_options
+        result = installer.install(*common_options, *platform_options, "-r", str(requirements_path))
+        if result.returncode == 0:
             return
-        refusal = extract_error_line(done.stdout)
-    raise ClusterError(f"the node's libraries could not be fetched: {refusal}")
+        error_message = extract_error_line(result.stdout)
+    raise ClusterError(f"the node's libraries could not be fetched: {error_message}")
 
 
-def _context(source: Path, lock: str, libraries: Path) -> io.BytesIO:
-    """The build context as a tar, with fixed times and owners so that the engine's own cache recognises its parts."""
-    packed = io.BytesIO()
-    with contextlib.closing(FixedTar(packed)) as tar:
-        for name, content in [
-            ("Dockerfile", DOCKERFILE.read_bytes()),
-            (str(LOCK), lock.encode()),
-            *_node_files(source),
-        ]:
-            tar.file(name, content)
-        tar.add_below(libraries, "libraries")
-    packed.seek(0)
-    return packed
+def _create_build_context(source_root: Path, requirements: str, libraries_folder: Path) -> io.BytesIO:
+    """Returns the Docker build context as a tar archive."""
+    context = io.BytesIO()
+    with contextlib.closing(ReproducibleTar(context)) as tar:
+        tar.add_file("Dockerfile", DOCKERFILE.read_bytes())
+        tar.add_file(str(LOCK_FILE), requirements.encode())
+        for name, content in _read_node_sources(source_root):
+            tar.add_file(name, content)
+        tar.add_local_folder(libraries_folder, "libraries")
+    context.seek(0)
+    return context
 
 
 def main() -> int:
-    """Builds the image of this tree's node and tags it `latest`."""
+    """Builds the image of the built-in store in this source tree, and tags it `latest`."""
     try:
         engine = connect_to_engine()
-        tag = ensure_node_image(PROJECT_ROOT, lambda sentence: print(sentence, file=sys.stderr), engine)
+        tag = ensure_node_image(PROJECT_ROOT, lambda message: print(message, file=sys.stderr), engine)
         engine.images.get(tag).tag(NODE_REPOSITORY, "latest")
     except ClusterError as error:
         print(error, file=sys.stderr)
-        return 4
+        return EXIT_INFRASTRUCTURE_ERROR
     print(f"{NODE_REPOSITORY}:latest is {tag}")
     return 0
 

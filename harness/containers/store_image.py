@@ -1,7 +1,8 @@
-"""What the nodes of a store run in: an image that its adapter names or has built, one of Debian packages, or this machine's files.
+"""Provides the container image for a store with an adapter.
 
-The last needs no image at all: containers have the system's folders and those of the adapter under the same paths, for reading. So an
-adapter that starts a program of its own, or its own Python file, runs in containers as it does here.
+The adapter may name an existing image, a Dockerfile, or Debian packages. If it names none of these, the containers get
+an empty image, and mount the host's system folders and the adapter's folder read-only under the same paths. An adapter
+that starts a locally installed program or its own Python file then works in containers as it does on the host.
 """
 
 from __future__ import annotations
@@ -19,74 +20,88 @@ from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.containers.docker_engine import Engine
 from splitbrain.harness.containers.images import (
     Image,
-    Say,
+    ProgressReporter,
     build_image,
     ensure_package_image,
     has_image,
-    import_files,
+    import_rootfs_as_image,
     resolve_image_id,
 )
 
 PACKAGES_REPOSITORY = "splitbrain-packages"
-BUILT_REPOSITORY = "splitbrain-built"
-EMPTY = "splitbrain-empty:1"
-SYNCS_BY = "python3"  # faults of disks start a node's program through it
-CONTAINERS_OWN = frozenset({"boot", "dev", "lost+found", "media", "mnt", "proc", "run", "snap", "sys", "tmp", "var"})
-"""Top folders of which a container has its own, or which mean nothing to it."""
+DOCKERFILE_REPOSITORY = "splitbrain-built"
+EMPTY_IMAGE_TAG = "splitbrain-empty:1"
+# Disk faults start a node's program through the seccomp launcher, which is a Python script.
+LAUNCHER_PACKAGE = "python3"
+
+UNMOUNTED_TOP_FOLDERS = frozenset(
+    {"boot", "dev", "lost+found", "media", "mnt", "proc", "run", "snap", "sys", "tmp", "var"}
+)
+"""Containers do not mount these folders of the host, because they have their own or do not need them."""
 
 
 def can_bind_mount(folder: Path) -> bool:
-    """Whether containers can have a folder of this machine under its path."""
-    return len(folder.parts) > 2 or (len(folder.parts) == 2 and folder.name not in CONTAINERS_OWN)
+    """Returns whether containers can mount a folder of the host under the same absolute path."""
+    return len(folder.parts) > 2 or (len(folder.parts) == 2 and folder.name not in UNMOUNTED_TOP_FOLDERS)
 
 
 class ImageRequest(msgspec.Struct, frozen=True):
-    """What an adapter says of its image; the first that is not empty counts."""
+    """Holds an adapter's settings for its container image. The first field that is not empty takes effect."""
 
-    image: str = ""  # its name
-    dockerfile: str = ""  # its path
-    packages: Sequence[str] = ()  # of Debian
-    folders: Sequence[str] = ()  # that its nodes need where there is none of these, beside the system's
-
-
-def ensure_store_image(wanted: ImageRequest, say: Say, engine: Engine) -> Image:
-    """What the nodes run in, made if the engine lacks it. Raises `ClusterError`."""
-    if wanted.image:
-        return Image(resolve_image_id(engine, wanted.image), wanted.image)
-    if wanted.dockerfile:
-        return _built(Path(wanted.dockerfile), say, engine)
-    if wanted.packages:
-        try:
-            tag = ensure_package_image(engine, PACKAGES_REPOSITORY, [*wanted.packages, SYNCS_BY], say)
-        except ClusterError as error:
-            raise ClusterError(
-                f"no image could be made of the Debian packages {', '.join(wanted.packages)}: {error}; an image that has the"
-                " store's programs does as well: --build image:NAME"
-            ) from error
-        return Image(resolve_image_id(engine, tag), f"of the packages {', '.join(wanted.packages)}")
-    return _of_this_machine(wanted.folders, engine)
+    image: str = ""
+    dockerfile: str = ""
+    packages: Sequence[str] = ()
+    folders: Sequence[str] = ()  # The nodes need these folders of the host, in addition to the system folders.
 
 
-def _built(dockerfile: Path, say: Say, engine: Engine) -> Image:
-    """The image of a Dockerfile, whose folder is what it may copy from. The engine knows which steps it has done already."""
+def ensure_store_image(request: ImageRequest, report_progress: ProgressReporter, engine: Engine) -> Image:
+    """Returns the image for a store's nodes, and builds it if the engine does not have it. Raises `ClusterError`."""
+    if request.image:
+        return Image(resolve_image_id(engine, request.image), request.image)
+    if request.dockerfile:
+        return _build_dockerfile_image(Path(request.dockerfile), report_progress, engine)
+    if request.packages:
+        return _ensure_store_package_image(request.packages, report_progress, engine)
+    return _ensure_host_files_image(request.folders, engine)
+
+
+def _build_dockerfile_image(dockerfile: Path, report_progress: ProgressReporter, engine: Engine) -> Image:
+    """Builds a Dockerfile with its folder as the build context. The engine's cache skips unchanged steps."""
     if not dockerfile.is_file():
         raise ClusterError(f"there is no {dockerfile}, which the adapter names as its `dockerfile`")
-    say(f"building the image of {dockerfile}")
-    tag = f"{BUILT_REPOSITORY}:{hashlib.sha256(str(dockerfile).encode()).hexdigest()[:12]}"
+    report_progress(f"building the image of {dockerfile}")
+    tag = f"{DOCKERFILE_REPOSITORY}:{hashlib.sha256(str(dockerfile).encode()).hexdigest()[:12]}"
     build_image(engine, tag, path=str(dockerfile.parent), dockerfile=dockerfile.name)
     return Image(resolve_image_id(engine, tag), f"of {dockerfile}")
 
 
-def _of_this_machine(needed: Iterable[str], engine: Engine) -> Image:
-    """An empty image, and what this machine has."""
-    folders = {Path(folder).resolve() for folder in [*needed, sys.prefix, sys.base_prefix] if folder}
-    if hidden := next((folder for folder in folders if not can_bind_mount(folder)), None):
-        raise ClusterError(f"each container has its own {hidden}: move the adapter from there into a folder of its own")
-    if not has_image(engine, EMPTY):
-        with tempfile.TemporaryDirectory(prefix="splitbrain-empty-") as name:
-            tar = Path(name) / "files.tar"
-            tarfile.open(tar, "w").close()
-            import_files(engine, tar, EMPTY, [])
-    system = [f"/{path.name}" for path in Path("/").iterdir() if path.is_dir() and path.name not in CONTAINERS_OWN]
-    apart = [str(folder) for folder in folders if folder.parts[1] in CONTAINERS_OWN]
-    return Image(resolve_image_id(engine, EMPTY), "of this machine's own files", tuple(sorted([*system, *apart])))
+def _ensure_store_package_image(packages: Sequence[str], report_progress: ProgressReporter, engine: Engine) -> Image:
+    package_list = ", ".join(packages)
+    try:
+        tag = ensure_package_image(engine, PACKAGES_REPOSITORY, [*packages, LAUNCHER_PACKAGE], report_progress)
+    except ClusterError as error:
+        raise ClusterError(
+            f"no image could be built from the Debian packages {package_list}: {error};"
+            " instead, you can use an image that has the store's programs: --build image:NAME"
+        ) from error
+    return Image(resolve_image_id(engine, tag), f"of the packages {package_list}")
+
+
+def _ensure_host_files_image(adapter_folders: Iterable[str], engine: Engine) -> Image:
+    """Returns an empty image, together with the folders of the host that its containers must mount."""
+    needed_folders = {Path(folder).resolve() for folder in [*adapter_folders, sys.prefix, sys.base_prefix] if folder}
+    for folder in needed_folders:
+        if not can_bind_mount(folder):
+            raise ClusterError(
+                f"each container has its own {folder}: move the adapter from there into a folder of its own"
+            )
+    if not has_image(engine, EMPTY_IMAGE_TAG):
+        with tempfile.TemporaryDirectory(prefix="splitbrain-empty-") as work_folder:
+            empty_tar = Path(work_folder) / "files.tar"
+            tarfile.open(empty_tar, "w").close()
+            import_rootfs_as_image(engine, empty_tar, EMPTY_IMAGE_TAG, [])
+    mounts = [
+        f"/{path.name}" for path in Path("/").iterdir() if path.is_dir() and path.name not in UNMOUNTED_TOP_FOLDERS
+    ]
+    mounts += [str(folder) for folder in needed_folders if folder.parts[1] in UNMOUNTED_TOP_FOLDERS]
+    return Image(resolve_image_id(engine, EMPTY_IMAGE_TAG), "of this machine's own files", tuple(sorted(mounts)))

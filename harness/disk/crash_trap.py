@@ -1,4 +1,4 @@
-"""Stops a node at a crash point. This runs in the process that answers the node's intercepted system calls."""
+"""Stops a node at a crash point. This code runs in the disk daemon, which receives the node's system calls."""
 
 from __future__ import annotations
 
@@ -8,97 +8,112 @@ from pathlib import Path
 
 from splitbrain.harness.disk.file_syscalls import CrashPointNamer
 from splitbrain.harness.disk.interface import TrapMode, TrapSpec, TrapState
-from splitbrain.harness.process.seccomp import SeccompListener, SystemCall, stop_after_call
+from splitbrain.harness.process.seccomp import SeccompListener, SystemCall, stop_process_after_call
+
+# A failed call of these kinds returns ENOSPC, as on a full disk. All other failed calls return EIO.
+CALL_KINDS_THAT_NEED_SPACE = ("create", "allocate", "write")
 
 
 class CrashTrap:
     """Watches the calls of one node from `arm` until `disarm`, also across restarts, and fires at most once."""
 
-    def __init__(self, data: Path, proceed: Callable[[SeccompListener, SystemCall], None]) -> None:
-        """`proceed` handles a call in the normal way."""
-        self._namer = CrashPointNamer(data)
-        self._proceed = proceed
-        self._trap: TrapSpec | None = None
-        self._is_open = False  # whether the trap can still fire
-        self._ignored: frozenset[str] = frozenset()
-        self._seen: dict[str, None] = {}  # an ordered set
-        self._repeats = 0
+    def __init__(self, data_folder: Path, pass_call: Callable[[SeccompListener, SystemCall], None]) -> None:
+        """Creates a trap that is not armed. `pass_call` handles each call that the trap neither blocks nor fails."""
+        self._namer = CrashPointNamer(data_folder)
+        self._pass_call = pass_call
+        self._spec: TrapSpec | None = None
+        self._can_fire = False
+        self._ignored_points: frozenset[str] = frozenset()
+        self._seen_points: dict[str, None] = {}  # This dict serves as an ordered set.
+        self._calls_since_new_point = 0
         self._fired_at: str | None = None
-        self._fired_in: SeccompListener | None = None  # belongs to the process in which the trap fired
-        self._stopping_thread: int | None = None
-        self._held: list[tuple[SeccompListener, SystemCall]] = []
+        # Each start of the node has its own listener, so this one identifies the process in which the trap fired.
+        self._fired_listener: SeccompListener | None = None
+        self._stopping_thread_id: int | None = None
+        self._blocked_calls: list[tuple[SeccompListener, SystemCall]] = []
 
-    def arm(self, trap: TrapSpec) -> None:
+    def arm(self, spec: TrapSpec) -> None:
         self.disarm()
-        self._trap, self._is_open, self._ignored = trap, True, trap.startup
+        self._spec = spec
+        self._can_fire = True
+        self._ignored_points = spec.startup
 
     def end_startup(self) -> None:
-        self._ignored = frozenset()
+        self._ignored_points = frozenset()
 
-    def state(self) -> TrapState:
-        has_stopped = self._stopping_thread is not None and _has_stopped(self._stopping_thread)
-        return TrapState(self._fired_at, tuple(self._seen), self._repeats, has_stopped)
+    def current_state(self) -> TrapState:
+        has_stopped = self._stopping_thread_id is not None and _is_thread_stopped_or_gone(self._stopping_thread_id)
+        return TrapState(self._fired_at, tuple(self._seen_points), self._calls_since_new_point, has_stopped)
 
-    def close(self) -> str | None:
+    def prevent_firing(self) -> str | None:
         """Keeps the trap from firing from now on, and returns the point at which it has fired, if any."""
-        self._is_open = False
+        self._can_fire = False
         return self._fired_at
 
-    def release(self) -> None:
-        """Lets the held calls continue. Points are still recorded afterwards."""
-        self.close()
-        self._fired_in = None
-        held, self._held = self._held, []
-        for listener, call in held:
-            self._proceed(listener, call)
+    def release_blocked_calls(self) -> None:
+        """Lets the blocked calls continue. The trap cannot fire afterwards, but it still records crash points."""
+        self.prevent_firing()
+        self._fired_listener = None
+        blocked_calls, self._blocked_calls = self._blocked_calls, []
+        for listener, call in blocked_calls:
+            self._pass_call(listener, call)
 
-    def fail(self) -> None:
-        """Fails the call that is held at the point, and lets the later ones continue."""
-        if self._held and self._fired_at is not None:
-            listener, call = self._held.pop(0)
-            self._fire(TrapMode.FAIL, self._fired_at, listener, call)
-        self.release()
+    def fail_blocked_call(self) -> None:
+        """Fails the call at which the trap has fired, and lets the later blocked calls continue."""
+        if self._blocked_calls and self._fired_at is not None:
+            listener, call = self._blocked_calls.pop(0)
+            self._fire_at_call(TrapMode.FAIL, self._fired_at, listener, call)
+        self.release_blocked_calls()
 
     def disarm(self) -> None:
-        self.release()
-        self._trap, self._fired_at, self._seen, self._repeats = None, None, {}, 0
-        self._stopping_thread = None
+        self.release_blocked_calls()
+        self._spec = None
+        self._fired_at = None
+        self._seen_points = {}
+        self._calls_since_new_point = 0
+        self._stopping_thread_id = None
 
-    def forget(self, listener: SeccompListener) -> None:
-        """Drops the held calls of a process that has exited."""
-        self._held = [(owner, call) for owner, call in self._held if owner is not listener]
+    def drop_calls_of_listener(self, listener: SeccompListener) -> None:
+        """Drops the blocked calls of a process that has exited."""
+        self._blocked_calls = [(owner, call) for owner, call in self._blocked_calls if owner is not listener]
 
-    def handle(self, listener: SeccompListener, call: SystemCall) -> None:
-        """Lets a call proceed, holds it or fails it."""
-        trap = self._trap
-        point = self._namer.name(listener, call) if trap else None
-        if trap is None or point is None or (point in self._ignored and not self._held):
-            self._proceed(listener, call)
+    def handle_syscall(self, listener: SeccompListener, call: SystemCall) -> None:
+        """Records the crash point of a call, and then passes the call on, blocks it or fails it."""
+        spec = self._spec
+        point = self._namer.crash_point_of_call(listener, call) if spec else None
+        if spec is None or point is None or (point in self._ignored_points and not self._blocked_calls):
+            self._pass_call(listener, call)
             return
-        self._repeats = self._repeats + 1 if point in self._seen else 0
-        self._seen[point] = None
-        if self._is_open and (mode := trap.mode_at(point)):
-            self._is_open, self._fired_at, self._fired_in = False, point, listener
-            self._fire(mode, point, listener, call)
-        elif self._fired_in is listener and self._held:
-            self._held.append((listener, call))  # otherwise other threads would move the files past the point
+        if point in self._seen_points:
+            self._calls_since_new_point += 1
         else:
-            self._proceed(listener, call)
+            self._seen_points[point] = None
+            self._calls_since_new_point = 0
+        if self._can_fire and (mode := spec.mode_at(point)):
+            self._can_fire = False
+            self._fired_at = point
+            self._fired_listener = listener
+            self._fire_at_call(mode, point, listener, call)
+        elif self._fired_listener is listener and self._blocked_calls:
+            # If other threads could go on changing files, the crash would no longer be at the chosen point.
+            self._blocked_calls.append((listener, call))
+        else:
+            self._pass_call(listener, call)
 
-    def _fire(self, mode: TrapMode, point: str, listener: SeccompListener, call: SystemCall) -> None:
+    def _fire_at_call(self, mode: TrapMode, point: str, listener: SeccompListener, call: SystemCall) -> None:
         match mode:
             case TrapMode.BEFORE:
-                self._held.append((listener, call))
+                self._blocked_calls.append((listener, call))
             case TrapMode.AFTER:
-                stop_after_call(call)
-                self._stopping_thread = call.thread
-                self._proceed(listener, call)
+                stop_process_after_call(call)
+                self._stopping_thread_id = call.thread_id
+                self._pass_call(listener, call)
             case TrapMode.FAIL:
-                listener.refuse(call, errno.ENOSPC if point.startswith(("create", "allocate", "write")) else errno.EIO)
+                listener.fail_call(call, errno.ENOSPC if point.startswith(CALL_KINDS_THAT_NEED_SPACE) else errno.EIO)
 
 
-def _has_stopped(thread: int) -> bool:
+def _is_thread_stopped_or_gone(thread_id: int) -> bool:
     try:
-        return Path(f"/proc/{thread}/stat").read_bytes().rpartition(b") ")[2].startswith(b"T")
+        return Path(f"/proc/{thread_id}/stat").read_bytes().rpartition(b") ")[2].startswith(b"T")
     except (FileNotFoundError, ProcessLookupError):
         return True

@@ -1,7 +1,8 @@
-"""The process that answers the syncs of one node; `client.py` has it forked.
+"""The disk daemon: it intercepts fsync and the other file system calls of one node. `daemon_client.py` starts it.
 
-The node is started by `harness/process/seccomp_launcher.py`, so the kernel asks here before each of its syncs. It waits until the answer is there, and
-so does a power cut: what the node was told to be safe is known to be.
+`harness/process/seccomp_launcher.py` starts the node under a seccomp filter, so each sync blocks until this daemon
+responds. The daemon records the synced data before it responds, and it has a single thread. A power cut therefore never
+loses data for which the node has seen a successful sync.
 """
 
 from __future__ import annotations
@@ -14,201 +15,228 @@ import time
 from functools import partial
 from pathlib import Path
 from random import Random
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 
 from splitbrain.harness.disk.crash_trap import CrashTrap
-from splitbrain.harness.disk.durable_names import inode_of
+from splitbrain.harness.disk.durable_names import inode_of_status
 from splitbrain.harness.disk.durable_state import DurableState, PowerCutLosses
 from splitbrain.harness.disk.interface import SyncCounts, SyncFault, TrapSpec, TrapState
-from splitbrain.harness.disk.sync_syscalls import OPENS, MadeSafe, made_safe
-from splitbrain.harness.disk.syscall_arguments import descriptor_link
+from splitbrain.harness.disk.sync_syscalls import OPEN_SYSCALLS, SyncEffect, find_sync_effects
+from splitbrain.harness.disk.syscall_arguments import proc_link_of_fd
 from splitbrain.harness.process.event_loop import EventLoop, Timer
 from splitbrain.harness.process.fd_limit import raise_file_limit
-from splitbrain.harness.process.rpc_server import RpcCall, RpcReply, RpcServer
-from splitbrain.harness.process.seccomp import WRITES, SeccompListener, SystemCall
+from splitbrain.harness.process.rpc_server import STATUS_REPLY_ID, RpcCall, RpcReply, RpcServer
+from splitbrain.harness.process.seccomp import WRITE_SYSCALLS, SeccompListener, SystemCall
 
-WORDS_BYTES = 4096
-OPEN_SECONDS = 0.05  # for the kernel to make a file that is being opened
-LOOK_SECONDS = 0.00005
-FILE_SYNCS = frozenset({"fsync", "fdatasync"})
+MAX_LAUNCHER_MESSAGE_BYTES = 4096
+FILE_CREATION_TIMEOUT_SECONDS = 0.05
+FILE_CREATION_POLL_INTERVAL_SECONDS = 0.00005
+FSYNC_SYSCALLS = frozenset({"fsync", "fdatasync"})
 
-Waiting = tuple[SeccompListener, SystemCall, list[MadeSafe]]
+
+class InterceptedSync(NamedTuple):
+    """Holds a blocked system call together with the data that it will make durable."""
+
+    listener: SeccompListener
+    call: SystemCall
+    effects: list[SyncEffect]
 
 
 class NodeDisk:
-    """The disk of a node, through all its lives."""
+    """Handles the intercepted calls of one node across all its restarts. Its public methods implement `Disks`."""
 
-    def __init__(self, turns: EventLoop, data: Path) -> None:
-        self._turns, self._data, self._synced = turns, data, DurableState(data)
-        self._counts = SyncCounts()
-        self._manners: list[SyncFault] = []
-        self.refusal = ""  # why its syncs are not reported
-        self._trouble = ""  # why it is not known any more what was synced
-        self._waiting: dict[Timer, Waiting] = {}
-        self._trap = CrashTrap(data, self._handle)
+    def __init__(self, loop: EventLoop, data_folder: Path) -> None:
+        self.seccomp_error: str | None = None
+        self._loop = loop
+        self._data_folder = data_folder
+        self._durable_state = DurableState(data_folder)
+        # After such an error, the durable state is incomplete, so a power cut could discard data that was synced.
+        self._tracking_error: str | None = None
+        self._sync_faults: list[SyncFault] = []
+        self._delayed_syncs: dict[Timer, InterceptedSync] = {}
+        self._requested_count = 0
+        self._failed_count = 0
+        self._delayed_count = 0
+        self._trap = CrashTrap(data_folder, self._handle_untrapped_call)
 
-    def attach(self, channel: socket.socket, first_trap: dict[str, Any] | None) -> None:
-        """The node is about to start. `first_trap` was armed before this process existed."""
-        if first_trap is not None:
-            self.arm_trap(first_trap)
-        self._turns.set_reader(channel.fileno(), partial(self._listen, channel))
+    def attach_launcher(self, launcher_socket: socket.socket, pending_trap: dict[str, Any] | None) -> None:
+        """Waits for the launcher of a node that is about to start. `pending_trap` was armed before the daemon ran."""
+        if pending_trap is not None:
+            self.arm_trap(pending_trap)
+        self._loop.set_reader(launcher_socket.fileno(), partial(self._receive_listener, launcher_socket))
 
-    def _listen(self, channel: socket.socket) -> None:
-        """The node has started, and tells where its syncs are reported, or why they are not."""
+    def _receive_listener(self, launcher_socket: socket.socket) -> None:
+        """Reads the launcher's reply: the file descriptor of the seccomp listener, or an error message."""
         try:
-            words, files, _, _ = socket.recv_fds(channel, WORDS_BYTES, 1)
-        except ConnectionResetError:  # it was killed before it had read which calls to report
-            words, files = b"", []
-        self._turns.set_reader(channel.fileno(), None)
-        channel.close()
-        if files:
-            listener = SeccompListener(files[0])
-            self._turns.set_reader(listener.file, partial(self._hear, listener))
+            error_message, listener_fds, _, _ = socket.recv_fds(launcher_socket, MAX_LAUNCHER_MESSAGE_BYTES, 1)
+        except ConnectionResetError:  # The node was killed before its launcher had read the filter.
+            error_message, listener_fds = b"", []
+        self._loop.set_reader(launcher_socket.fileno(), None)
+        launcher_socket.close()
+        if listener_fds:
+            listener = SeccompListener(listener_fds[0])
+            self._loop.set_reader(listener.fd, partial(self._handle_next_syscall, listener))
         else:
-            self.refusal = words.decode()  # "": it was killed before it could tell
+            # An empty message means that the node was killed before its launcher replied, which is not an error.
+            self.seccomp_error = error_message.decode() or None
 
-    def _hear(self, listener: SeccompListener) -> None:
+    def _handle_next_syscall(self, listener: SeccompListener) -> None:
         try:
-            call = listener.next()
+            call = listener.receive_call()
         except EOFError:
-            self._turns.set_reader(listener.file, None)
-            for timer in [timer for timer, (whose, *_) in self._waiting.items() if whose is listener]:
-                timer.cancel()  # nobody waits for that answer any more
-                del self._waiting[timer]
-            self._trap.forget(listener)
-            listener.close()
+            self._close_listener(listener)
             return
         if call is not None:
-            self._trap.handle(listener, call)
+            self._trap.handle_syscall(listener, call)
 
-    def _pass_over_sync(self, call: SystemCall) -> bool:
-        """Notes a plain sync of a busy file, which most calls are, at little cost. Returns False for other calls."""
-        if call.name not in FILE_SYNCS or self._manners:
+    def _close_listener(self, listener: SeccompListener) -> None:
+        """Drops the blocked calls of a node whose processes have all exited."""
+        self._loop.set_reader(listener.fd, None)
+        for timer, sync in list(self._delayed_syncs.items()):
+            if sync.listener is listener:
+                timer.cancel()
+                del self._delayed_syncs[timer]
+        self._trap.drop_calls_of_listener(listener)
+        listener.close()
+
+    def _handle_untrapped_call(self, listener: SeccompListener, call: SystemCall) -> None:
+        """Responds to a call that the crash trap lets pass. Active faults may delay or fail a sync."""
+        if self._try_fsync_fast_path(call):
+            listener.continue_call(call)
+            return
+        may_change_names = call.name not in WRITE_SYSCALLS and call.name not in FSYNC_SYSCALLS
+        if may_change_names:
+            self._record_deferred_names()
+        sync = InterceptedSync(listener, call, self._read_sync_effects(listener, call))
+        if call.name in OPEN_SYSCALLS or not sync.effects:
+            self._record_and_continue_sync(sync)
+            return
+        self._requested_count += 1
+        if error_number := next((fault.error for fault in self._sync_faults if fault.error), 0):
+            self._failed_count += 1
+            listener.fail_call(call, error_number)
+        elif delay_seconds := sum(fault.delay_seconds for fault in self._sync_faults):
+            self._delayed_count += 1
+            self._delay_sync(sync, delay_seconds)
+        else:
+            self._record_and_continue_sync(sync)
+
+    def _try_fsync_fast_path(self, call: SystemCall) -> bool:
+        """Records a plain fsync of a busy file, the most common call, cheaply. Returns False for all other calls."""
+        if call.name not in FSYNC_SYSCALLS or self._sync_faults:
             return False
         try:
-            status = os.stat(descriptor_link(call, call.arguments[0]))  # noqa: PTH116 - pathlib would double the time
+            status = os.stat(proc_link_of_fd(call, call.arguments[0]))  # noqa: PTH116 - pathlib would double the time.
         except OSError:
             return False
-        if not self._synced.pass_over_sync(inode_of(status)):
+        if not self._durable_state.try_defer_sync(inode_of_status(status)):
             return False
-        self._counts = msgspec.structs.replace(self._counts, requested=self._counts.requested + 1)
+        self._requested_count += 1
         return True
 
-    def _handle(self, listener: SeccompListener, call: SystemCall) -> None:
-        """Answers a call that no trap holds; a sync may be delayed or fail."""
-        if self._pass_over_sync(call):
-            listener.go_on(call)
-            return
-        if call.name not in WRITES and call.name not in FILE_SYNCS:  # these change no names
-            self._catch_up_names()
-        safe = self._made_safe(listener, call)
-        if call.name in OPENS or not safe:
-            self._let(listener, call, safe)
-            return
-        counts, error = self._counts, next((each.error for each in self._manners if each.error), 0)
-        self._counts = msgspec.structs.replace(
-            counts, requested=counts.requested + 1, failed=counts.failed + (error > 0)
-        )
-        if error:
-            listener.refuse(call, error)
-        elif late := sum(each.delay_seconds for each in self._manners):
-            self._counts = msgspec.structs.replace(self._counts, delayed=counts.delayed + 1)
-            self._hold(late, (listener, call, safe))
-        else:
-            self._let(listener, call, safe)
-
-    def _catch_up_names(self) -> None:
+    def _record_deferred_names(self) -> None:
         try:
-            self._synced.catch_up_names()
+            self._durable_state.record_deferred_names()
         except FileNotFoundError:
-            pass  # the node has removed its folder
+            pass  # The node has removed its data folder.
         except OSError as error:
-            self._trouble = f"the synced names could not be listed: {error}"
+            self._tracking_error = f"the synced names could not be listed: {error}"
 
-    def _made_safe(self, listener: SeccompListener, call: SystemCall) -> list[MadeSafe]:
+    def _read_sync_effects(self, listener: SeccompListener, call: SystemCall) -> list[SyncEffect]:
         try:
-            return list(made_safe(listener, call))
+            return list(find_sync_effects(listener, call))
         except (FileNotFoundError, ProcessLookupError, OverflowError, struct.error):
-            pass  # it was killed meanwhile, or asks for what the kernel will refuse
+            pass  # The process was killed, or the call has invalid arguments that the kernel will reject.
         except OSError as error:
-            if error.errno != errno.EIO:  # the same: there is no such memory
-                self._trouble = f"it is not known what {call.name} has synced: {error}"
+            # Reading the process's memory fails with EIO for an invalid pointer, which the kernel will also reject.
+            if error.errno != errno.EIO:
+                self._tracking_error = f"it is not known what {call.name} has synced: {error}"
         return []
 
-    def _hold(self, seconds: float, what: Waiting) -> None:
-        def due() -> None:
-            del self._waiting[timer]
-            self._let(*what)
+    def _delay_sync(self, sync: InterceptedSync, delay_seconds: float) -> None:
+        timer: Timer = self._loop.call_later(delay_seconds, lambda: self._resume_delayed_sync(timer))
+        self._delayed_syncs[timer] = sync
 
-        timer = self._turns.call_later(seconds, due)
-        self._waiting[timer] = what
+    def _resume_delayed_sync(self, timer: Timer) -> None:
+        timer.cancel()
+        self._record_and_continue_sync(self._delayed_syncs.pop(timer))
 
-    def begin(self, manner: dict[str, Any]) -> None:
-        self._manners.append(msgspec.convert(manner, SyncFault))
+    def _record_and_continue_sync(self, sync: InterceptedSync) -> None:
+        """Records the synced data first, because the node may acknowledge that data as soon as the call returns."""
+        effects_on_new_files = []
+        for effect in sync.effects:
+            if sync.listener.is_call_pending(sync.call) and not self._try_record_effect(effect) and effect.may_create:
+                effects_on_new_files.append(effect)
+        continued_at = time.monotonic()
+        sync.listener.continue_call(sync.call)
+        for effect in effects_on_new_files:
+            # If the file never appears, the node has probably renamed it already, so any new file could be that file.
+            if not self._record_effect_after_creation(effect):
+                self._durable_state.assume_sync_writes_for_new_files(continued_at)
 
-    def end(self, manner: dict[str, Any]) -> None:
-        """What waits goes on at once."""
-        self._manners.remove(msgspec.convert(manner, SyncFault))
-        for timer, what in list(self._waiting.items()):
-            timer.cancel()
-            del self._waiting[timer]
-            self._let(*what)
-
-    def syncs(self) -> SyncCounts:
-        return msgspec.structs.replace(self._counts, waiting=len(self._waiting))
-
-    def _let(self, listener: SeccompListener, call: SystemCall, safe: list[MadeSafe]) -> None:
-        """What is synced is copied first: once the node has its answer, it may promise something."""
-        new = [each for each in safe if listener.waits(call) and not self._note(each) and each.creates]
-        began = time.monotonic()
-        listener.go_on(call)
-        for each in new:
-            end = time.monotonic() + OPEN_SECONDS
-            while not (noted := self._note(each)) and time.monotonic() < end:
-                time.sleep(LOOK_SECONDS)
-            if not noted:
-                self._synced.trust_files_since(began)
-
-    def _note(self, safe: MadeSafe) -> bool:
-        """Whether that could be done: a file that is written through may not be there yet."""
-        try:
-            if safe.writes:
-                self._synced.write_through(safe.path, safe.start, safe.end)
-            elif safe.path:
-                self._synced.sync(safe.path)
-            else:
-                self._synced.sync_all()
-        except (FileNotFoundError, ProcessLookupError):
-            return not safe.writes  # it was killed, or has removed the file
-        except OSError as error:
-            self._trouble = f"what was synced could not be copied: {error}"
+    def _record_effect_after_creation(self, effect: SyncEffect) -> bool:
+        """Waits for an open() with O_DSYNC to create its file. Returns False if the file does not appear in time."""
+        deadline = time.monotonic() + FILE_CREATION_TIMEOUT_SECONDS
+        while not self._try_record_effect(effect):
+            if time.monotonic() >= deadline:
+                return False
+            time.sleep(FILE_CREATION_POLL_INTERVAL_SECONDS)
         return True
 
+    def _try_record_effect(self, effect: SyncEffect) -> bool:
+        """Updates the durable state. Returns False if the effect is a synchronous write to a file that is missing."""
+        try:
+            if effect.path is None:
+                self._durable_state.record_sync_of_all_files()
+            elif effect.is_sync_write:
+                self._durable_state.record_sync_write(effect.path, effect.start_offset, effect.end_offset)
+            else:
+                self._durable_state.record_sync(effect.path)
+        except (FileNotFoundError, ProcessLookupError):
+            # For a plain sync, the node was killed or has removed the file, so there is nothing to record.
+            return not effect.is_sync_write
+        except OSError as error:
+            self._tracking_error = f"the synced data could not be copied: {error}"
+        return True
+
+    def add_sync_fault(self, fault: dict[str, Any]) -> None:
+        self._sync_faults.append(msgspec.convert(fault, SyncFault))
+
+    def remove_sync_fault(self, fault: dict[str, Any]) -> None:
+        self._sync_faults.remove(msgspec.convert(fault, SyncFault))
+        for timer in list(self._delayed_syncs):
+            self._resume_delayed_sync(timer)
+
+    def sync_counts(self) -> SyncCounts:
+        return SyncCounts(self._requested_count, self._failed_count, self._delayed_count, len(self._delayed_syncs))
+
     def check_readable(self) -> None:
-        for path in (self._data, *self._data.rglob("*")):
+        for path in (self._data_folder, *self._data_folder.rglob("*")):
             if not os.access(path, os.R_OK) and path.exists():
                 raise PermissionError(errno.EACCES, os.strerror(errno.EACCES), str(path))
 
-    def keep(self) -> None:
-        self._synced.start_tracking()
+    def start_tracking_syncs(self) -> None:
+        self._durable_state.start_tracking()
 
-    def expect_cut(self) -> None:
-        self._synced.prepare_power_cut()
+    def prepare_power_cut(self) -> None:
+        self._durable_state.prepare_power_cut()
 
-    def cancel_cut(self) -> None:
-        self._synced.cancel_power_cut()
+    def cancel_power_cut(self) -> None:
+        self._durable_state.cancel_power_cut()
 
-    def cut(self, seed: int, strict_names: bool) -> PowerCutLosses:  # noqa: FBT001 - calls from the harness have no keywords
-        """What is left is safe, and counts as synced from now on."""
-        if self._trouble or not self._synced.settled:
-            raise ValueError(self._trouble or "it is not known what was synced")
-        rng = Random(seed) if seed else None  # noqa: S311 - chance, not a secret
-        lost = self._synced.cut_power(rng, strict_names=strict_names)
-        self._synced = DurableState(self._data)
-        self._synced.start_tracking()
-        return lost
+    def cut_power(self, seed: int, strict_names: bool) -> PowerCutLosses:  # noqa: FBT001 - RPC calls have no keywords.
+        """Discards the unsynced data. All data that survives counts as synced from now on."""
+        if self._tracking_error is not None:
+            raise ValueError(self._tracking_error)
+        if not self._durable_state.is_tracking:
+            raise ValueError("it is not known what was synced")
+        rng = Random(seed) if seed else None  # noqa: S311 - The random numbers are not used for security.
+        losses = self._durable_state.cut_power(rng, strict_names=strict_names)
+        self._durable_state = DurableState(self._data_folder)
+        self._durable_state.start_tracking()
+        return losses
 
     def arm_trap(self, trap: dict[str, Any]) -> None:
         self._trap.arm(msgspec.convert(trap, TrapSpec))
@@ -217,51 +245,51 @@ class NodeDisk:
         self._trap.end_startup()
 
     def trap_state(self) -> TrapState:
-        return self._trap.state()
+        return self._trap.current_state()
 
     def close_trap(self) -> str | None:
-        return self._trap.close()
+        return self._trap.prevent_firing()
 
     def release_trap(self) -> None:
-        self._trap.release()
+        self._trap.release_blocked_calls()
 
     def fail_trap(self) -> None:
-        self._trap.fail()
+        self._trap.fail_blocked_call()
 
     def disarm_trap(self) -> None:
         self._trap.disarm()
 
-    def give_up(self) -> None:
-        """Nobody will ask any more."""
-        self._synced.remove_copies()
+    def remove_copies(self) -> None:
+        self._durable_state.remove_copies()
 
 
-class DiskKeeper(RpcServer):
-    """Answers calls, one by one."""
+class DiskDaemon(RpcServer):
+    """Serves the calls of `DiskDaemonClient` for one node."""
 
-    def __init__(self, control: socket.socket) -> None:
-        super().__init__(control)
+    def __init__(self, control_socket: socket.socket) -> None:
+        super().__init__(control_socket)
         self._disk: NodeDisk | None = None
 
-    def work(self) -> None:
-        """Returns when the harness is gone."""
-        self.tell(RpcReply(0))
-        self.serve(self._act)
+    def serve_until_disconnected(self) -> None:
+        """Serves calls until the harness closes the control socket, and then removes the copies of synced files."""
+        self.send_reply(RpcReply(STATUS_REPLY_ID))
+        self.serve_calls(self._handle_rpc_call)
         if self._disk:
-            self._disk.give_up()
+            self._disk.remove_copies()
 
-    def _act(self, call: RpcCall, files: list[int]) -> Any:
-        if call.method == "attach":
-            data, first_trap = call.arguments
-            self._disk = self._disk or NodeDisk(self.loop, Path(data))
-            return self._disk.attach(socket.socket(fileno=os.dup(files[0])), first_trap)
-        assert self._disk is not None  # it was started
-        if self._disk.refusal:
-            raise ValueError(f"the kernel does not report syncs (seccomp user notification): {self._disk.refusal}")
+    def _handle_rpc_call(self, call: RpcCall, fds: list[int]) -> Any:
+        if call.method == "attach_launcher":
+            data_folder, pending_trap = call.arguments
+            if self._disk is None:
+                self._disk = NodeDisk(self.loop, Path(data_folder))
+            self._disk.attach_launcher(socket.socket(fileno=os.dup(fds[0])), pending_trap)
+            return None
+        assert self._disk is not None, "the first call is always attach_launcher"
+        if self._disk.seccomp_error is not None:
+            raise ValueError(f"syncs cannot be intercepted (seccomp user notification): {self._disk.seccomp_error}")
         return getattr(self._disk, call.method)(*call.arguments)
 
 
 def main() -> None:
-    """Serves until the harness is gone."""
-    raise_file_limit()  # a copy keeps all files of a node open
-    DiskKeeper(socket.socket(fileno=os.dup(0))).work()
+    raise_file_limit()  # `DurableState` keeps every file of the node open.
+    DiskDaemon(socket.socket(fileno=os.dup(0))).serve_until_disconnected()

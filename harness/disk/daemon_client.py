@@ -1,4 +1,4 @@
-"""The disks of real nodes under control: the harness's end of the processes that answer their syncs (`daemon.py`)."""
+"""Starts a disk daemon (`daemon.py`) for each node, connects the node's seccomp filter to it, and calls its methods."""
 
 from __future__ import annotations
 
@@ -19,153 +19,167 @@ from splitbrain.harness.disk.interface import SyncCounts, SyncFault, TrapSpec, T
 from splitbrain.harness.process import seccomp_launcher
 from splitbrain.harness.process.orphans import temp_folder_prefix
 from splitbrain.harness.process.rpc_client import DaemonProcess
-from splitbrain.harness.process.seccomp import FILE_CHANGES, SYNCS, WRITES, filter_message
+from splitbrain.harness.process.seccomp import FILE_CHANGE_SYSCALLS, SYNC_SYSCALLS, WRITE_SYSCALLS, build_filter_message
 from splitbrain.harness.util.errors import HostError
 from splitbrain.harness.util.threads import map_in_threads
 
-MODULE = "splitbrain.harness.disk.daemon"
+DISK_DAEMON_MODULE = "splitbrain.harness.disk.daemon"
 CONTAINER_LAUNCHER_FOLDER = "/splitbrain/syncs"
-PROGRAM, SOCKET = "seccomp_launcher.py", "socket"
-START_SECONDS = 20.0  # for its process, on a busy machine
-COPY_SECONDS = 60.0  # for all data of a node
+LAUNCHER_FILE_NAME = "seccomp_launcher.py"
+SOCKET_FILE_NAME = "socket"
+DAEMON_START_TIMEOUT_SECONDS = 20.0
+DATA_COPY_TIMEOUT_SECONDS = 60.0
 
 
 class DiskDaemonClient:
-    """See `Disks`. Each disk has a process of its own: no node waits while another one's data is copied."""
+    """Implements `Disks`. Each node has its own daemon, so no node waits while the data of another one is copied."""
 
-    def __init__(self, errors: IO[bytes], broken: Callable[[BaseException], None]) -> None:
-        self._errors = open(errors.name, "ab", opener=lambda *_: os.dup(errors.fileno()))  # noqa: SIM115 - until `close`
-        self._broken = broken
-        self._keepers: dict[str, DaemonProcess] = {}
-        self._folders: dict[Path, socket.socket] = {}  # what containers find, and where they knock
-        self._reporting_writes: set[str] = set()
-        self._first_traps: dict[str, TrapSpec] = {}  # of nodes that have never started, and so have no keeper yet
+    def __init__(self, error_log: IO[bytes], on_error: Callable[[BaseException], None]) -> None:
+        """Starts no daemon yet. `on_error` is called if a daemon exits before `close`."""
+        # Daemons start later, when the caller may have closed its file, so this object keeps a duplicate until `close`.
+        self._error_log = open(error_log.name, "ab", opener=lambda *_: os.dup(error_log.fileno()))  # noqa: SIM115
+        self._on_error = on_error
+        self._daemons: dict[str, DaemonProcess] = {}
+        self._servers_by_launcher_folder: dict[Path, socket.socket] = {}
+        self._nodes_with_intercepted_writes: set[str] = set()
+        # A node has no daemon before its first start, so a trap that is armed earlier waits here.
+        self._pending_traps: dict[str, TrapSpec] = {}
 
-    def _attach(self, node: str, data: Path, channel: socket.socket) -> None:
-        """A node is about to start, which will tell there where its syncs are reported."""
-        if node not in self._keepers:
-            self._keepers[node] = DaemonProcess(f"the keeper of the disk of {node}", MODULE, self._errors, self._broken)
-        writes = WRITES if node in self._reporting_writes else {}
-        with suppress(ConnectionError):  # its container was killed meanwhile
-            channel.send(filter_message(SYNCS | FILE_CHANGES | writes))
-        first_trap = self._first_traps.get(node)
-        self._ask(node, "attach", str(data), first_trap, seconds=START_SECONDS, files=[channel.fileno()])
-        self._first_traps.pop(node, None)
+    def _attach_launcher(self, node: str, data_folder: Path, launcher_socket: socket.socket) -> None:
+        """Sends the seccomp filter to a node's launcher, and passes the socket on to the node's daemon."""
+        if node not in self._daemons:
+            name = f"the disk daemon of {node}"
+            self._daemons[node] = DaemonProcess(name, DISK_DAEMON_MODULE, self._error_log, self._on_error)
+        syscalls = SYNC_SYSCALLS | FILE_CHANGE_SYSCALLS
+        if node in self._nodes_with_intercepted_writes:
+            syscalls |= WRITE_SYSCALLS
+        # The node's container may have been killed since the launcher connected.
+        with suppress(ConnectionError):
+            launcher_socket.send(build_filter_message(syscalls))
+        self._daemons[node].rpc.call_method(
+            "attach_launcher",
+            str(data_folder),
+            self._pending_traps.get(node),
+            extra_seconds=DAEMON_START_TIMEOUT_SECONDS,
+            fds=[launcher_socket.fileno()],
+        )
+        self._pending_traps.pop(node, None)
 
-    def _ask(self, node: str, method: str, *arguments: Any, seconds: float = 0.0, files: Sequence[int] = ()) -> Any:
-        return self._keepers[node].rpc.call_method(method, *arguments, seconds=seconds, files=files)
+    def _call_daemon(self, node: str, method: str, *arguments: Any, extra_seconds: float = 0.0) -> Any:
+        return self._daemons[node].rpc.call_method(method, *arguments, extra_seconds=extra_seconds)
 
     @contextmanager
-    def open_launcher_socket(self, node: str, data: Path) -> Iterator[socket.socket]:
-        """What has to be the standard input of a node that is started now with the words of `reporting`."""
-        ours, theirs = socket.socketpair()
-        with ours, theirs:
-            self._attach(node, data, ours)
-            yield theirs
+    def open_launcher_socket(self, node: str, data_folder: Path) -> Iterator[socket.socket]:
+        """Yields the standard input for a node that starts now with a command from `wrap_in_seccomp_launcher`."""
+        daemon_end, launcher_end = socket.socketpair()
+        with daemon_end, launcher_end:
+            self._attach_launcher(node, data_folder, daemon_end)
+            yield launcher_end
 
-    def create_launcher_folder(self, node: str, data: Path) -> Path:
-        """What a container must have as `INSIDE` for a node that is started there with the words of `reporting_inside`."""
+    def create_launcher_folder(self, node: str, data_folder: Path) -> Path:
+        """Creates a folder with the seccomp launcher and a Unix socket, for `wrap_in_container_launcher`.
+
+        The node's container must mount the folder at `CONTAINER_LAUNCHER_FOLDER`.
+        """
         folder = Path(tempfile.mkdtemp(prefix=temp_folder_prefix()))
         folder.chmod(0o755)
-        shutil.copy(seccomp_launcher.__file__, folder / PROGRAM)
-        door = socket.socket(socket.AF_UNIX)
-        door.bind(str(folder / SOCKET))
-        door.listen()
-        self._folders[folder] = door
-        threading.Thread(target=self._open, args=(door, node, data), name=f"disk-of-{node}", daemon=True).start()
+        shutil.copy(seccomp_launcher.__file__, folder / LAUNCHER_FILE_NAME)
+        server = socket.socket(socket.AF_UNIX)
+        server.bind(str(folder / SOCKET_FILE_NAME))
+        server.listen()
+        self._servers_by_launcher_folder[folder] = server
+        threading.Thread(
+            target=self._accept_launchers, args=(server, node, data_folder), name=f"disk-of-{node}", daemon=True
+        ).start()
         return folder
 
-    def _open(self, door: socket.socket, node: str, data: Path) -> None:
-        """Each life of the node comes to the door once."""
-        with suppress(OSError, HostError):  # closed
+    def _accept_launchers(self, server: socket.socket, node: str, data_folder: Path) -> None:
+        """Accepts one connection for each start of the node's container, until `close` shuts the server down."""
+        with suppress(OSError, HostError):
             while True:
-                channel, _ = door.accept()
-                with channel:
-                    self._attach(node, data, channel)
+                launcher_socket, _ = server.accept()
+                with launcher_socket:
+                    self._attach_launcher(node, data_folder, launcher_socket)
 
     def close(self) -> None:
-        """May be called twice."""
-        map_in_threads(DaemonProcess.close, list(self._keepers.values()))
-        for folder, door in self._folders.items():
-            door.shutdown(socket.SHUT_RDWR)
-            door.close()
+        """Stops all daemons and removes the launcher folders. May be called twice."""
+        map_in_threads(DaemonProcess.close, list(self._daemons.values()))
+        for folder, server in self._servers_by_launcher_folder.items():
+            server.shutdown(socket.SHUT_RDWR)
+            server.close()
             shutil.rmtree(folder, ignore_errors=True)
-        self._folders.clear()
-        self._errors.close()
+        self._servers_by_launcher_folder.clear()
+        self._error_log.close()
 
-    def add_sync_fault(self, node: str, manner: SyncFault) -> None:
-        self._ask(node, "begin", manner)
+    def add_sync_fault(self, node: str, fault: SyncFault) -> None:
+        self._call_daemon(node, "add_sync_fault", fault)
 
-    def remove_sync_fault(self, node: str, manner: SyncFault) -> None:
-        self._ask(node, "end", manner)
+    def remove_sync_fault(self, node: str, fault: SyncFault) -> None:
+        self._call_daemon(node, "remove_sync_fault", fault)
 
     def sync_counts(self, node: str) -> SyncCounts:
-        return msgspec.convert(self._ask(node, "syncs"), SyncCounts)
+        return msgspec.convert(self._call_daemon(node, "sync_counts"), SyncCounts)
 
     def check_readable(self, node: str) -> None:
-        self._ask(node, "check_readable", seconds=COPY_SECONDS)
+        self._call_daemon(node, "check_readable", extra_seconds=DATA_COPY_TIMEOUT_SECONDS)
 
     def start_tracking_syncs(self, node: str) -> None:
-        self._ask(node, "keep", seconds=COPY_SECONDS)
+        self._call_daemon(node, "start_tracking_syncs", extra_seconds=DATA_COPY_TIMEOUT_SECONDS)
 
     def prepare_power_cut(self, node: str) -> None:
-        self._ask(node, "expect_cut", seconds=COPY_SECONDS)
+        self._call_daemon(node, "prepare_power_cut", extra_seconds=DATA_COPY_TIMEOUT_SECONDS)
 
     def cancel_power_cut(self, node: str) -> None:
-        self._ask(node, "cancel_cut")
+        self._call_daemon(node, "cancel_power_cut")
 
     def cut_power(self, node: str, seed: int, *, strict_names: bool = False) -> dict[str, Any]:
-        lost: dict[str, Any] = self._ask(node, "cut", seed, strict_names, seconds=COPY_SECONDS)
-        return lost
+        losses: dict[str, Any] = self._call_daemon(
+            node, "cut_power", seed, strict_names, extra_seconds=DATA_COPY_TIMEOUT_SECONDS
+        )
+        return losses
 
     def intercept_writes(self, node: str, *, enabled: bool) -> None:
         if enabled:
-            self._reporting_writes.add(node)
+            self._nodes_with_intercepted_writes.add(node)
         else:
-            self._reporting_writes.discard(node)
+            self._nodes_with_intercepted_writes.discard(node)
 
     def arm_trap(self, node: str, trap: TrapSpec) -> None:
-        if node in self._keepers:
-            self._ask(node, "arm_trap", trap)
+        if node in self._daemons:
+            self._call_daemon(node, "arm_trap", trap)
         else:
-            self._first_traps[node] = trap
+            self._pending_traps[node] = trap
 
     def end_startup(self, node: str) -> None:
-        self._ask(node, "end_startup")
+        self._call_daemon(node, "end_startup")
 
     def trap_state(self, node: str) -> TrapState:
-        if node in self._first_traps:
+        if node in self._pending_traps:
             return TrapState(None, ())
-        return msgspec.convert(self._ask(node, "trap_state"), TrapState)
+        return msgspec.convert(self._call_daemon(node, "trap_state"), TrapState)
 
     def close_trap(self, node: str) -> str | None:
-        if self._first_traps.pop(node, None):
+        if self._pending_traps.pop(node, None):
             return None
-        point: str | None = self._ask(node, "close_trap")
-        return point
+        fired_at: str | None = self._call_daemon(node, "close_trap")
+        return fired_at
 
     def release_trap(self, node: str) -> None:
-        self._ask(node, "release_trap")
+        self._call_daemon(node, "release_trap")
 
     def fail_trap(self, node: str) -> None:
-        self._ask(node, "fail_trap")
+        self._call_daemon(node, "fail_trap")
 
     def disarm_trap(self, node: str) -> None:
-        self._ask(node, "disarm_trap")
+        self._call_daemon(node, "disarm_trap")
 
 
 def wrap_in_seccomp_launcher(command: Sequence[str]) -> tuple[str, ...]:
-    """The command of a program whose syncs are to be reported."""
+    """Returns a command that runs `command` on this machine with its file system calls intercepted."""
     return (sys.executable, "-I", "-S", seccomp_launcher.__file__, seccomp_launcher.STANDARD_INPUT, *command)
 
 
 def wrap_in_container_launcher(command: Sequence[str]) -> tuple[str, ...]:
-    """The same in a container."""
-    return (
-        "python3",
-        "-I",
-        "-S",
-        f"{CONTAINER_LAUNCHER_FOLDER}/{PROGRAM}",
-        f"{CONTAINER_LAUNCHER_FOLDER}/{SOCKET}",
-        *command,
-    )
+    """Returns a command that runs `command` in a container with its file system calls intercepted."""
+    launcher_path = f"{CONTAINER_LAUNCHER_FOLDER}/{LAUNCHER_FILE_NAME}"
+    return ("python3", "-I", "-S", launcher_path, f"{CONTAINER_LAUNCHER_FOLDER}/{SOCKET_FILE_NAME}", *command)

@@ -17,50 +17,52 @@ Inode = tuple[int, int]
 """The device and the inode number, which identify a file whatever its names are."""
 
 EntryKey = tuple[Inode, str]
-"""A directory, and a name in it."""
+"""The inode of a directory, and the name of an entry in that directory."""
 
 
-def inode_of(status: os.stat_result) -> Inode:
+def inode_of_status(status: os.stat_result) -> Inode:
     return status.st_dev, status.st_ino
 
 
-class Entry(NamedTuple):
+class DirectoryEntry(NamedTuple):
+    """Describes the file that a name refers to. Only a symbolic link has a `link_target`."""
+
     status: os.stat_result
-    link_target: Path | None = None  # only symbolic links have one
+    link_target: Path | None = None
 
     @property
     def inode(self) -> Inode:
-        return inode_of(self.status)
+        return inode_of_status(self.status)
 
     @property
     def is_directory(self) -> bool:
         return stat.S_ISDIR(self.status.st_mode)
 
 
-Tree = Mapping[Path, Entry]
+FileTree = Mapping[Path, DirectoryEntry]
 """A directory and everything below it, by relative path. Each directory comes before its entries."""
 
 
 class DurableNames:
-    """The durable entries of all directories below one root."""
+    """Holds the durable entries of all directories below one root."""
 
     def __init__(self, root: Path) -> None:
         self._root = root
-        self._entries: dict[EntryKey, Entry] = {}
+        self._entries: dict[EntryKey, DirectoryEntry] = {}
         # Directories stay open, or the file system would give the inode number of a removed one to a new one.
         self._directory_fds: dict[Inode, int] = {}
 
     @property
-    def inodes(self) -> set[Inode]:
+    def durable_inodes(self) -> set[Inode]:
         return {entry.inode for entry in self._entries.values()}
 
-    def sync_all(self, tree: Tree) -> None:
-        self._entries = _entries_of(tree)
-        self._hold_directories_open(tree)
+    def record_sync_of_all_directories(self, tree: FileTree) -> None:
+        self._entries = _entries_by_key(tree)
+        self._update_open_directories(tree)
 
-    def sync_directory(self, directory: Inode, tree: Tree) -> None:
+    def record_directory_sync(self, directory: Inode, tree: FileTree) -> None:
         """Makes the entries of one directory durable, as they are in `tree`."""
-        current = _entries_of(tree)
+        current = _entries_by_key(tree)
         keys_by_inode: dict[Inode, set[EntryKey]] = defaultdict(set)
         for key, entry in (*self._entries.items(), *current.items()):
             keys_by_inode[entry.inode].add(key)
@@ -72,15 +74,16 @@ class DurableNames:
                 self._entries[key] = new
             if (old and old.inode) != (new and new.inode):
                 for entry in filter(None, (old, new)):
-                    pending += keys_by_inode[entry.inode]  # the other half, if the change is a rename
-        self._hold_directories_open(tree)
+                    # If the change is a rename, the file's other name must become durable together with this one.
+                    pending += keys_by_inode[entry.inode]
+        self._update_open_directories(tree)
 
-    def tree(self) -> Tree:
+    def durable_tree(self) -> FileTree:
         """Returns the entries that can be reached from the root after a power cut."""
-        children: dict[Inode, dict[str, Entry]] = defaultdict(dict)
+        children: dict[Inode, dict[str, DirectoryEntry]] = defaultdict(dict)
         for (directory, name), entry in self._entries.items():
             children[directory][name] = entry
-        tree = {Path(): Entry(self._root.stat())}
+        tree = {Path(): DirectoryEntry(self._root.stat())}
         pending = [Path()]
         while pending:
             parent = pending.pop()
@@ -94,17 +97,17 @@ class DurableNames:
         while self._directory_fds:
             os.close(self._directory_fds.popitem()[1])
 
-    def _hold_directories_open(self, tree: Tree) -> None:
-        """Opens the new directories, and forgets those that are gone and that no durable entry leads to."""
+    def _update_open_directories(self, tree: FileTree) -> None:
+        """Opens all new directories, and closes each removed directory that no durable entry leads to."""
         existing = {entry.inode: path for path, entry in tree.items() if entry.is_directory}
         for inode in existing.keys() - self._directory_fds.keys():
-            with suppress(FileNotFoundError):  # it was removed meanwhile
+            with suppress(FileNotFoundError):  # The store may have removed the directory since it was listed.
                 self._directory_fds[inode] = os.open(self._root / existing[inode], os.O_PATH)
-        needed = existing.keys() | {entry.inode for entry in self.tree().values()}
+        needed = existing.keys() | {entry.inode for entry in self.durable_tree().values()}
         for inode in self._directory_fds.keys() - needed:
             os.close(self._directory_fds.pop(inode))
         self._entries = {key: entry for key, entry in self._entries.items() if key[0] in needed}
 
 
-def _entries_of(tree: Tree) -> dict[EntryKey, Entry]:
+def _entries_by_key(tree: FileTree) -> dict[EntryKey, DirectoryEntry]:
     return {(tree[path.parent].inode, path.name): entry for path, entry in tree.items() if path.name}

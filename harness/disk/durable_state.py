@@ -1,439 +1,359 @@
-"""What a disk holds of a folder if its machine loses power: all that was synced, and of the rest what chance leaves.
+"""Tracks which part of a data folder is durable, and rolls the folder back to that state at a power cut.
 
-Beside the folder lies a copy of each file as it was at its last sync. Names (new, renamed and removed files) are safe
-with the next sync of anything, as on ext4 and XFS, whose journal keeps their order. The journal may also be written
-without a sync, so a new file may keep its name and lose any part of its content. A cut with `strict_names` follows
-POSIX instead, where only the sync of a directory saves the names in it (`durable_names.py`).
+A folder next to the data folder holds a copy of each file as of its last sync (`durable_file.py`). Unsynced data may
+survive in part: a prefix of the data that was appended, and any of the blocks that were overwritten. A store that
+acknowledges a write before it syncs therefore loses that write, while a store that syncs first loses nothing.
 
-The store waits while a file is copied. So a file that is synced again and again is copied only now and then, until a power cut is
-expected; if its last sync was passed over, all that it has when it is copied next counts as synced. A disk may always write earlier than
-it must, so no correct store loses anything by that.
-
-What was not synced may survive in part (`cut`): of what a file has grown by, some beginning; of what was overwritten, any blocks. A
-program that answers before it syncs loses what it has promised; one that syncs first loses nothing.
+Changes of names (creations, renames and removals) become durable with the next sync of any file, as on ext4 and XFS,
+whose journal keeps them in order. The journal may also be written without a sync, so a new file may keep its name and
+lose any part of its content. A power cut with `strict_names` follows POSIX instead, where only a sync of a directory
+makes the names in it durable (`durable_names.py`).
 """
 
 from __future__ import annotations
 
-import errno
-import itertools
-import math
 import os
 import shutil
 import stat
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from pathlib import Path
 from random import Random
 
 import msgspec
 
-from splitbrain.harness.disk.durable_names import DurableNames, Entry, Inode, Tree, inode_of
+from splitbrain.harness.disk.durable_file import DurableFile
+from splitbrain.harness.disk.durable_names import DirectoryEntry, DurableNames, FileTree, Inode, inode_of_status
+from splitbrain.harness.disk.sparse_files import BLOCK_BYTES
 from splitbrain.harness.util.files import path_to_text
+from splitbrain.harness.util.units import MILLISECOND
 
-BLOCK = 4096
-SHARE = 0.01  # of the time goes into copies of a file that is synced again and again, at most
-MIN_COPY_INTERVAL_SECONDS = 0.25  # on average, however small the file is
-COPY_BURST_SECONDS = 2.0  # a file may use the allowance of so much time at once, so rare syncs are always copied
-BUSY_SECONDS = 0.1  # once a sync was passed over, the next copy waits for such a pause: it would be outdated at once
-TICK = 20_000_000  # nanoseconds: two changes of a folder that are closer may bear the same time
-NAMES_SURVIVE_PROBABILITY = 0.5  # in a cut that loses only a part of what was not synced
+# Two changes of a directory within this time may get the same modification time.
+MTIME_GRANULARITY_NS = 20 * MILLISECOND
+NAMES_SURVIVAL_PROBABILITY = 0.5
 MAX_LOST_PATHS = 10
 
 
 class PowerCutLosses(msgspec.Struct, frozen=True):
-    """What a power cut took."""
+    """Summarizes the unsynced changes that a power cut has discarded."""
 
-    files: int  # in which something is missing
-    blocks: int
-    synced: int  # syncs of files since all of them were safe
-    names: int  # creations, renames and removals that were undone, counted by the paths that they had changed
-    paths: list[str]  # of the first `MAX_LOST_PATHS` of the `files`; those that still exist come first
-
-
-class SyncedFile:
-    """A file, and its copy as of its last sync; there is none if it never had one."""
-
-    def __init__(self, path: str | Path, beside: Path) -> None:
-        """Raises `OSError`."""
-        self.original = os.open(path, os.O_RDONLY)  # stays open: its number must not become that of another file
-        self.inode = inode_of(os.fstat(self.original))
-        self.copy = beside / f"{self.inode[0]}-{self.inode[1]}"
-        self.found = time.monotonic()
-        self.behind = False  # a sync was passed over
-        self.writes_through = False  # all of its writes are syncs
-        self.blocks_through: set[int] = set()  # those that were written by syncs
-        self._next = -math.inf  # when it may be copied again
-
-    def sync(self, *, at_once: bool) -> None:
-        self.behind = True
-        if at_once or not self.pass_over_sync():
-            self.catch_up()
-
-    def pass_over_sync(self) -> bool:
-        """Notes a sync without copying the file. Returns False, and does nothing, if a copy is due."""
-        now = time.monotonic()
-        if now >= self._next:
-            return False
-        self.behind = True
-        self._next = max(self._next, now + BUSY_SECONDS)
-        return True
-
-    def catch_up(self) -> None:
-        """All that it has now is safe. If that fails, it stays behind. Raises `OSError`."""
-        began = time.monotonic()
-        copy(self.original, self.copy)
-        self.behind = False
-        self.blocks_through.clear()
-        interval = max(MIN_COPY_INTERVAL_SECONDS, (time.monotonic() - began) / SHARE)
-        self._next = min(began, max(self._next, began - COPY_BURST_SECONDS)) + interval
-
-    def lose(self, draw: Random | None) -> int:
-        """Adds to the copy what survives of the rest; how many blocks are lost."""
-        if self.behind or self.writes_through:
-            self.catch_up()
-        lost, new, through = 0, self.original, self.blocks_through
-        with _opened(self.copy) as old:
-            synced, size = os.fstat(old).st_size, os.fstat(new).st_size
-            for place in _blocks(new, 0, min(synced, size)):
-                length = min(BLOCK, min(synced, size) - place)
-                after = os.pread(new, length, place)
-                if after == os.pread(old, length, place):
-                    continue
-                if place // BLOCK in through or (draw and draw.random() < 0.5):
-                    os.pwrite(old, after, place)
-                else:
-                    lost += 1
-            if size > synced:
-                grown = max(
-                    draw.randint(synced, size) if draw else synced, min(size, (max(through, default=-1) + 1) * BLOCK)
-                )
-                os.ftruncate(old, grown)
-                _copy_data(new, old, synced, grown)
-                lost += sum(1 for _ in _blocks(new, grown, size))
-            elif size < synced:  # cut short, which is as good as written
-                if through or (draw and draw.random() < 0.5):
-                    os.ftruncate(old, size)
-                else:
-                    lost += 1
-        return lost
-
-    def close(self) -> None:
-        os.close(self.original)
-        self.copy.unlink(missing_ok=True)
+    damaged_file_count: int = msgspec.field(name="files")
+    lost_block_count: int = msgspec.field(name="blocks")
+    # `sync_count` counts the syncs of files since the tracking started.
+    sync_count: int = msgspec.field(name="synced")
+    # A name counts as reverted if the power cut has undone its creation, rename or removal.
+    reverted_name_count: int = msgspec.field(name="names")
+    # Only the first `MAX_LOST_PATHS` damaged files are listed. Files that still exist come first.
+    damaged_paths: list[str] = msgspec.field(name="paths")
 
 
 class DurableState:
-    """What is safe of one folder. The copies lie beside the folder, on the same disk."""
+    """Tracks the durable names and contents of all files in one data folder."""
 
-    def __init__(self, folder: Path) -> None:
-        """Nothing is copied before `settle`."""
-        self._folder, self._beside = folder, folder.with_name("synced")
-        self._names: dict[Path, os.stat_result] = {}  # as of the last sync of anything
-        self._links: dict[Path, Path] = {}
-        self._folders: dict[str, int] = {}  # when the names in each last changed; 0: perhaps since they were listed
-        self._strict_names = DurableNames(folder)
-        self._files: dict[Inode, SyncedFile] = {}  # also removed files that a cut with strict names would bring back
-        self._unnamed: set[Inode] = set()  # synced without a name in the folder, where they may get one later
-        self._at_once = False
-        self._names_behind = False  # a sync was passed over since the names were listed
-        self._syncs = 0
-        shutil.rmtree(self._beside, ignore_errors=True)
-        self._beside.mkdir()
+    def __init__(self, data_folder: Path) -> None:
+        """Creates an empty folder for the copies. Nothing is copied before `start_tracking`."""
+        self._data_folder = data_folder
+        # The copies must be on the same file system as the data, so that a power cut can rename them into place.
+        self._copies_folder = data_folder.with_name("synced")
+        # The journaled names are the paths that a journaling file system such as ext4 would have made durable.
+        self._journaled_names: dict[Path, os.stat_result] = {}
+        self._symlink_targets: dict[Path, Path] = {}
+        # A time of 0 means that the directory may have changed since it was listed.
+        self._directory_mtimes_ns: dict[str, int] = {}
+        self._strict_names = DurableNames(data_folder)
+        # The tracked files include removed files that a power cut with strict names would bring back.
+        self._files: dict[Inode, DurableFile] = {}
+        # A store may sync a file while it is outside the data folder, and move the file into the folder later.
+        self._synced_unnamed_inodes: set[Inode] = set()
+        self._is_power_cut_expected = False
+        self._has_deferred_names = False
+        self._sync_count = 0
+        shutil.rmtree(self._copies_folder, ignore_errors=True)
+        self._copies_folder.mkdir()
 
     @property
-    def settled(self) -> bool:
-        return bool(self._names)
+    def is_tracking(self) -> bool:
+        return bool(self._journaled_names)
 
     def start_tracking(self) -> None:
-        """All that there is now counts as synced, and from now on it is known what is."""
-        self._list()
-        self._strict_names.sync_all(self._tree())
-        self._drop_removed_files()
+        """Treats all current data as durable, and makes the `record_*` methods track syncs from now on."""
+        self._record_all_names_as_durable()
         for file in self._files.values():
-            file.sync(at_once=True)
+            file.record_sync(copy_now=True)
 
     def prepare_power_cut(self) -> None:
-        """From now on each file is copied at each of its syncs."""
-        if not self.settled:
+        """Completes all deferred syncs, and defers no more syncs from now on."""
+        if not self.is_tracking:
             self.start_tracking()
-        self._at_once = True
-        self.catch_up_names()
+        self._is_power_cut_expected = True
+        self.record_deferred_names()
         for file in self._files.values():
-            if file.behind:
-                file.catch_up()
+            if file.has_deferred_sync:
+                file.update_copy()
 
     def cancel_power_cut(self) -> None:
-        """Undoes `expect_cut`."""
-        self._at_once = False
+        """Allows syncs to be deferred again."""
+        self._is_power_cut_expected = False
 
-    def pass_over_sync(self, inode: Inode) -> bool:
-        """Notes the sync of a busy file without any system call. Returns False if `sync` has to be called instead."""
+    def try_defer_sync(self, inode: Inode) -> bool:
+        """Records the sync of a busy file without any system call. Returns False if `record_sync` is needed instead."""
         file = self._files.get(inode)
-        if file is None or self._at_once or not file.pass_over_sync():
+        if file is None or self._is_power_cut_expected or not file.try_defer_sync():
             return False
-        self._names_behind = True
-        self._syncs += 1
+        self._has_deferred_names = True
+        self._sync_count += 1
         return True
 
-    def catch_up_names(self) -> None:
-        """Lists the names that a passed-over sync has made safe. Any name that changes before this counts as safe."""
-        if self._names_behind:
-            self._list()
+    def record_deferred_names(self) -> None:
+        """Lists the names that a deferred sync has made durable. A name that changes before this call counts, too."""
+        if self._has_deferred_names:
+            self._update_journaled_names()
 
-    def sync(self, path: str | Path) -> None:
-        """A file, or a folder, is synced: its content is safe now, and all names are."""
-        if not self.settled:
+    def record_sync(self, path: str | Path) -> None:
+        """Records an fsync of a file or a directory. Its content becomes durable, and so do all journaled names."""
+        if not self.is_tracking:
             return
-        self._list()
-        found = os.stat(path)  # noqa: PTH116 - once for each sync of the store
-        if file := self._files.get(inode_of(found)):
-            file.sync(at_once=self._at_once)
-            self._syncs += 1
-        elif stat.S_ISREG(found.st_mode):
-            self._unnamed.add(inode_of(found))
-        elif _is_folder(found):
-            self._strict_names.sync_directory(inode_of(found), self._tree())
+        self._update_journaled_names()
+        status = os.stat(path)  # noqa: PTH116 - pathlib is slow, and this runs for each sync of the store.
+        inode = inode_of_status(status)
+        if file := self._files.get(inode):
+            file.record_sync(copy_now=self._is_power_cut_expected)
+            self._sync_count += 1
+        elif stat.S_ISREG(status.st_mode):
+            self._synced_unnamed_inodes.add(inode)
+        elif stat.S_ISDIR(status.st_mode):
+            self._strict_names.record_directory_sync(inode, self._journaled_tree())
             self._drop_removed_files()
 
-    def sync_all(self) -> None:
-        """Everything is synced."""
-        if self.settled:
-            self._list()
-            self._strict_names.sync_all(self._tree())
-            self._drop_removed_files()
-            for file in self._files.values():
-                file.sync(at_once=self._at_once)
-                self._syncs += 1
+    def record_sync_of_all_files(self) -> None:
+        """Records a call of sync(2) or syncfs(2)."""
+        if not self.is_tracking:
+            return
+        self._record_all_names_as_durable()
+        for file in self._files.values():
+            file.record_sync(copy_now=self._is_power_cut_expected)
+            self._sync_count += 1
 
-    def write_through(self, path: str | Path, start: int = 0, end: int = 0) -> None:
-        """A write between these places is a sync of itself; without them, all writes to the file are from now on.
+    def record_sync_write(self, path: str | Path, start_offset: int = 0, end_offset: int = 0) -> None:
+        """Records a synchronous write to a range of a file. Without a range, all future writes are synchronous.
 
         Raises `FileNotFoundError`.
         """
-        found = Path(path).stat()
-        inode = inode_of(found)
-        if not stat.S_ISREG(found.st_mode):
+        status = Path(path).stat()
+        if not stat.S_ISREG(status.st_mode):
             return
+        inode = inode_of_status(status)
         if inode not in self._files:
-            self._add(path)
-        if end:
-            self._files[inode].blocks_through.update(range(start // BLOCK, -(-end // BLOCK)))
+            self._track_file(path)
+        file = self._files[inode]
+        if end_offset:
+            file.sync_written_blocks.update(range(start_offset // BLOCK_BYTES, _blocks_for_size(end_offset)))
         else:
-            self._files[inode].writes_through = True
+            file.are_all_writes_synchronous = True
 
-    def trust_files_since(self, moment: float) -> None:
-        """All writes to files that are new since then count as syncs: to one of them they are, and it is not known to which."""
-        self._list()
+    def assume_sync_writes_for_new_files(self, since_time: float) -> None:
+        """Treats all files that have appeared since a `time.monotonic` value as opened with O_DSYNC.
+
+        One of them really was, but it was renamed before the daemon could identify it.
+        """
+        self._update_journaled_names()
         for file in self._files.values():
-            file.writes_through |= file.found >= moment
+            if file.discovered_at >= since_time:
+                file.are_all_writes_synchronous = True
 
-    def _add(self, path: str | Path) -> None:
-        file = SyncedFile(path, self._beside)
-        if self._files.setdefault(file.inode, file) is not file:  # another name of it
-            os.close(file.original)
+    def _track_file(self, path: str | Path) -> None:
+        file = DurableFile(path, self._copies_folder)
+        if file.inode in self._files:
+            # The file is already tracked under another name.
+            os.close(file.fd)
             return
-        if file.inode in self._unnamed:
-            file.sync(at_once=True)
+        self._files[file.inode] = file
+        if file.inode in self._synced_unnamed_inodes:
+            file.record_sync(copy_now=True)
 
-    def _list(self) -> None:
-        """Takes the names that there are now for safe."""
-        with suppress(FileNotFoundError):
-            # pathlib would double the time, and this runs for every copy.
-            unchanged = (os.stat(folder).st_mtime_ns == changed for folder, changed in self._folders.items())  # noqa: PTH116
-            if self._folders and all(unchanged):
-                self._names_behind = False
-                return
-        known = self._files.keys() & {inode_of(status) for status in self._names.values()}
-        while True:
-            began = time.time_ns()
-            names = dict(_below(self._folder))
-            there = {inode_of(found) for found in names.values()}
-            if known <= there or names.keys() == self._names.keys():
-                break
-            self._names = names  # a file that was renamed while we looked may have been missed: look again
-        self._names, self._links, self._names_behind = names, {}, False
-        self._folders = {
-            str(self._folder / path): found.st_mtime_ns if found.st_mtime_ns < began - TICK else 0
-            for path, found in names.items()
-            if _is_folder(found)
-        }
+    def _record_all_names_as_durable(self) -> None:
+        self._update_journaled_names()
+        self._strict_names.record_sync_of_all_directories(self._journaled_tree())
         self._drop_removed_files()
-        for path, found in names.items():
-            with suppress(FileNotFoundError):  # it was removed meanwhile
-                if stat.S_ISLNK(found.st_mode):
-                    self._links[path] = (self._folder / path).readlink()
-                elif stat.S_ISREG(found.st_mode) and inode_of(found) not in self._files:
-                    self._add(self._folder / path)
 
-    def _tree(self) -> Tree:
-        """Returns the names as they were last listed."""
-        return {path: Entry(status, self._links.get(path)) for path, status in self._names.items()}
+    def _update_journaled_names(self) -> None:
+        """Treats the current names as durable under the rules of a journaling file system, and tracks new files."""
+        if self._are_directories_unchanged():
+            self._has_deferred_names = False
+            return
+        listed_at_ns, self._journaled_names = self._list_names_consistently()
+        self._symlink_targets = {}
+        self._has_deferred_names = False
+        self._directory_mtimes_ns = {}
+        for path, status in self._journaled_names.items():
+            if stat.S_ISDIR(status.st_mode):
+                is_mtime_reliable = status.st_mtime_ns < listed_at_ns - MTIME_GRANULARITY_NS
+                self._directory_mtimes_ns[str(self._data_folder / path)] = (
+                    status.st_mtime_ns if is_mtime_reliable else 0
+                )
+        self._drop_removed_files()
+        for path, status in self._journaled_names.items():
+            # The store may have removed the file since the listing.
+            with suppress(FileNotFoundError):
+                if stat.S_ISLNK(status.st_mode):
+                    self._symlink_targets[path] = (self._data_folder / path).readlink()
+                elif stat.S_ISREG(status.st_mode) and inode_of_status(status) not in self._files:
+                    self._track_file(self._data_folder / path)
+
+    def _are_directories_unchanged(self) -> bool:
+        """Returns whether the modification times prove that no name has changed since the last listing."""
+        if not self._directory_mtimes_ns:
+            return False
+        try:
+            return all(
+                os.stat(directory).st_mtime_ns == mtime_ns  # noqa: PTH116 - pathlib would double the time.
+                for directory, mtime_ns in self._directory_mtimes_ns.items()
+            )
+        except FileNotFoundError:
+            return False
+
+    def _list_names_consistently(self) -> tuple[int, dict[Path, os.stat_result]]:
+        """Lists the data folder while the store may be changing it. Returns the time of the listing, and the names."""
+        previous_names = self._journaled_names
+        expected_inodes = self._files.keys() & {inode_of_status(status) for status in previous_names.values()}
+        while True:
+            listed_at_ns = time.time_ns()
+            names = dict(_walk_folder(self._data_folder))
+            # A listing can miss a file that is renamed at that moment. So a known file counts as removed only once two
+            # listings in a row have the same names.
+            listed_inodes = {inode_of_status(status) for status in names.values()}
+            if expected_inodes <= listed_inodes or names.keys() == previous_names.keys():
+                return listed_at_ns, names
+            previous_names = names
+
+    def _journaled_tree(self) -> FileTree:
+        return {
+            path: DirectoryEntry(status, self._symlink_targets.get(path))
+            for path, status in self._journaled_names.items()
+        }
 
     def _drop_removed_files(self) -> None:
         """Removes the copies of the files that no power cut can bring back."""
-        named = {inode_of(status) for status in self._names.values()}
-        for inode in self._files.keys() - named - self._strict_names.inodes:
+        named_inodes = {inode_of_status(status) for status in self._journaled_names.values()}
+        for inode in self._files.keys() - named_inodes - self._strict_names.durable_inodes:
             self._files.pop(inode).close()
 
     def cut_power(self, rng: Random | None, *, strict_names: bool = False) -> PowerCutLosses:
-        """Makes the folder what it would be after a power cut. Nothing may use the folder meanwhile.
+        """Rolls the data folder back as a power cut would. No process may use the folder in the meantime.
 
         `rng` chooses which of the unsynced changes survive. Without it, none does.
         """
         tree = self._choose_strict_names(rng) if strict_names else self._choose_journaled_names(rng)
-        surviving = {entry.inode for entry in tree.values()}
-        lost_by_inode = {inode: file.lose(rng) for inode, file in self._files.items() if inode in surviving}
-        lost_blocks = list(lost_by_inode.values())
-        lost_paths = sorted(path for path, entry in tree.items() if lost_by_inode.get(entry.inode))
-        current = dict(_below(self._folder))
-        for path, status in current.items():
-            if stat.S_ISREG(status.st_mode) and status.st_size and inode_of(status) not in surviving:
-                lost_blocks.append(-(-status.st_size // BLOCK))
-                lost_paths.append(path)
-        before = {(path, inode_of(status)) for path, status in current.items()}
-        after = {(path, entry.inode) for path, entry in tree.items()}
-        changed_paths = {path for path, _ in before ^ after}
-        self._replace(tree)
+        surviving_inodes = {entry.inode for entry in tree.values()}
+        lost_blocks_by_inode = {
+            inode: file.apply_power_cut_to_copy(rng) for inode, file in self._files.items() if inode in surviving_inodes
+        }
+        lost_block_counts = list(lost_blocks_by_inode.values())
+        damaged_paths = sorted(path for path, entry in tree.items() if lost_blocks_by_inode.get(entry.inode))
+        current_names = dict(_walk_folder(self._data_folder))
+        for path, status in current_names.items():
+            if stat.S_ISREG(status.st_mode) and status.st_size and inode_of_status(status) not in surviving_inodes:
+                lost_block_counts.append(_blocks_for_size(status.st_size))
+                damaged_paths.append(path)
+        links_before = {(path, inode_of_status(status)) for path, status in current_names.items()}
+        links_after = {(path, entry.inode) for path, entry in tree.items()}
+        self._rebuild_data_folder(tree)
+        self.remove_copies()
         return PowerCutLosses(
-            files=sum(blocks > 0 for blocks in lost_blocks),
-            blocks=sum(lost_blocks),
-            synced=self._syncs,
-            names=len(changed_paths),
-            paths=[path_to_text(str(path)) for path in dict.fromkeys(lost_paths)][:MAX_LOST_PATHS],
+            damaged_file_count=sum(count > 0 for count in lost_block_counts),
+            lost_block_count=sum(lost_block_counts),
+            sync_count=self._sync_count,
+            reverted_name_count=len({path for path, _ in links_before ^ links_after}),
+            damaged_paths=[path_to_text(str(path)) for path in dict.fromkeys(damaged_paths)][:MAX_LOST_PATHS],
         )
 
-    def _choose_journaled_names(self, rng: Random | None) -> Tree:
-        """Returns the names as of the last sync, or the current ones: a journal never reorders the changes between."""
-        # A write that is a sync of itself may have made all names safe.
-        has_sync_writes = any(file.writes_through or file.blocks_through for file in self._files.values())
-        if self._names_behind or has_sync_writes or (rng and rng.random() < NAMES_SURVIVE_PROBABILITY):
-            self._list()
-        return self._tree()
+    def _choose_journaled_names(self, rng: Random | None) -> FileTree:
+        """Returns either the names as of the last sync or the current names, because a journal keeps their order."""
+        # A synchronous write may have committed the journal, and with it all current names.
+        has_sync_writes = any(
+            file.are_all_writes_synchronous or file.sync_written_blocks for file in self._files.values()
+        )
+        if self._has_deferred_names or has_sync_writes or (rng and rng.random() < NAMES_SURVIVAL_PROBABILITY):
+            self._update_journaled_names()
+        return self._journaled_tree()
 
-    def _choose_strict_names(self, rng: Random | None) -> Tree:
-        """Returns for each directory the names as of its last sync, or the current ones."""
-        self._list()
-        current = self._tree()
-        for entry in current.values():
-            if entry.is_directory and rng and rng.random() < NAMES_SURVIVE_PROBABILITY:
-                self._strict_names.sync_directory(entry.inode, current)
-        return self._strict_names.tree()
+    def _choose_strict_names(self, rng: Random | None) -> FileTree:
+        """Returns for each directory either the names as of its last sync or the current names."""
+        self._update_journaled_names()
+        current_tree = self._journaled_tree()
+        for entry in current_tree.values():
+            if entry.is_directory and rng and rng.random() < NAMES_SURVIVAL_PROBABILITY:
+                self._strict_names.record_directory_sync(entry.inode, current_tree)
+        return self._strict_names.durable_tree()
 
-    def _replace(self, tree: Tree) -> None:
-        """Puts the copies in the place of the files; the folder itself stays, since others may have it mounted."""
-        for entry in list(os.scandir(self._folder)):
-            if entry.is_dir(follow_symlinks=False):
-                shutil.rmtree(entry.path)
+    def _rebuild_data_folder(self, tree: FileTree) -> None:
+        """Replaces the content of the data folder with the copies. The folder stays, as a container may mount it."""
+        for child in list(os.scandir(self._data_folder)):
+            if child.is_dir(follow_symlinks=False):
+                shutil.rmtree(child.path)
             else:
-                Path(entry.path).unlink()
-        placed: dict[Inode, Path] = {}  # a file may have several names
-        for path, (found, link_target) in tree.items():  # folders come before what is in them
-            target, inode = self._folder / path, inode_of(found)
-            if link_target is not None:
-                target.symlink_to(link_target)
-            elif inode in placed:
-                target.hardlink_to(placed[inode])
-            elif _is_folder(found):
-                target.mkdir(exist_ok=True)
-                _own(target, found)
-            elif stat.S_ISREG(found.st_mode):  # sockets and the like are made anew by whoever needs them
-                placed[inode] = target
-                if file := self._files.get(inode):
-                    file.copy.rename(target)
-                    found = os.fstat(file.original)
-                else:
-                    target.touch()
-                _own(target, found)
-        self.remove_copies()
+                Path(child.path).unlink()
+        restored_paths_by_inode: dict[Inode, Path] = {}
+        # Sockets, pipes and devices are not restored, because programs create them again when they start.
+        for relative_path, entry in tree.items():
+            path = self._data_folder / relative_path
+            if entry.link_target is not None:
+                path.symlink_to(entry.link_target)
+            elif entry.inode in restored_paths_by_inode:
+                path.hardlink_to(restored_paths_by_inode[entry.inode])
+            elif entry.is_directory:
+                path.mkdir(exist_ok=True)
+                _restore_mode_and_owner(path, entry.status)
+            elif stat.S_ISREG(entry.status.st_mode):
+                self._restore_regular_file(path, entry)
+                restored_paths_by_inode[entry.inode] = path
+
+    def _restore_regular_file(self, path: Path, entry: DirectoryEntry) -> None:
+        if file := self._files.get(entry.inode):
+            file.copy_path.rename(path)
+            _restore_mode_and_owner(path, os.fstat(file.fd))
+        else:
+            path.touch()
+            _restore_mode_and_owner(path, entry.status)
 
     def remove_copies(self) -> None:
-        """Removes the copies."""
+        """Closes all files, and removes the folder of copies."""
         self._strict_names.close()
         while self._files:
-            os.close(self._files.popitem()[1].original)
-        shutil.rmtree(self._beside, ignore_errors=True)
+            _, file = self._files.popitem()
+            os.close(file.fd)
+        shutil.rmtree(self._copies_folder, ignore_errors=True)
 
 
-def _is_folder(found: os.stat_result) -> bool:
-    return stat.S_ISDIR(found.st_mode)
+def _blocks_for_size(size_bytes: int) -> int:
+    return (size_bytes + BLOCK_BYTES - 1) // BLOCK_BYTES
 
 
-def _own(path: Path, found: os.stat_result) -> None:
-    """Gives a file the rights and the owner that it had."""
-    path.chmod(stat.S_IMODE(found.st_mode))
-    if (found.st_uid, found.st_gid) != (os.geteuid(), os.getegid()):
-        os.chown(path, found.st_uid, found.st_gid)
+def _restore_mode_and_owner(path: Path, status: os.stat_result) -> None:
+    path.chmod(stat.S_IMODE(status.st_mode))
+    if (status.st_uid, status.st_gid) != (os.geteuid(), os.getegid()):
+        os.chown(path, status.st_uid, status.st_gid)
 
 
-def _below(folder: Path) -> Iterator[tuple[Path, os.stat_result]]:
-    """A folder and everything in it, by its path there; folders before what is in them. What vanishes meanwhile is left out."""
-    yield Path(), folder.stat()
-    waiting = [Path()]
-    while waiting:
-        above = waiting.pop(0)
+def _walk_folder(root: Path) -> Iterator[tuple[Path, os.stat_result]]:
+    """Yields the relative path and the status of `root` and of everything below it, each directory before its entries.
+
+    Entries that disappear during the walk are skipped.
+    """
+    yield Path(), root.stat()
+    pending_directories = [Path()]
+    while pending_directories:
+        directory = pending_directories.pop(0)
         try:
-            entries = sorted(os.scandir(folder / above), key=lambda entry: entry.name)
+            children = sorted(os.scandir(root / directory), key=lambda child: child.name)
         except FileNotFoundError:
             continue
-        for entry in entries:
+        for child in children:
             try:
-                found = entry.stat(follow_symlinks=False)
+                status = child.stat(follow_symlinks=False)
             except FileNotFoundError:
                 continue
-            yield above / entry.name, found
-            if _is_folder(found):
-                waiting.append(above / entry.name)
-
-
-def copy(source: int, target: Path) -> None:
-    """Brings a copy to what a file has now. Holes stay holes: logs are often allocated far ahead."""
-    size = os.fstat(source).st_size
-    data = list(_data_in(source, 0, size))
-    with _opened(target) as copied:
-        ends = [0, *itertools.chain(*data), size]
-        if any(True for start, end in zip(ends[::2], ends[1::2], strict=True) for _ in _data_in(copied, start, end)):
-            os.ftruncate(copied, 0)  # it has something where there is a hole now
-        if os.fstat(copied).st_size != size:
-            os.ftruncate(copied, size)
-        for start, end in data:
-            _copy_data(source, copied, start, end)
-
-
-@contextmanager
-def _opened(path: Path) -> Iterator[int]:
-    file = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
-    try:
-        yield file
-    finally:
-        os.close(file)
-
-
-def _copy_data(source: int, target: int, start: int, end: int) -> None:
-    for begin, until in _data_in(source, start, end):
-        os.lseek(target, begin, os.SEEK_SET)
-        place = begin
-        while place < until and (sent := os.sendfile(target, source, place, until - place)):
-            place += sent
-
-
-def _data_in(file: int, start: int, end: int) -> Iterator[tuple[int, int]]:
-    """Where a file has data between two places, from and to."""
-    while start < end:
-        try:
-            begin = os.lseek(file, start, os.SEEK_DATA)
-        except OSError as error:
-            if error.errno != errno.ENXIO:
-                raise
-            return  # a hole up to the end
-        if begin >= end:
-            return
-        start = min(os.lseek(file, begin, os.SEEK_HOLE), end)
-        yield begin, start
-
-
-def _blocks(file: int, start: int, end: int) -> Iterator[int]:
-    """Where blocks with data begin."""
-    for begin, until in _data_in(file, start, end):
-        yield from range(begin, until, BLOCK)
+            yield directory / child.name, status
+            if stat.S_ISDIR(status.st_mode):
+                pending_directories.append(directory / child.name)

@@ -1,4 +1,8 @@
-"""What nodes sync to their disks, under control: a sync can take longer, fail, or be all that is left after a power cut."""
+"""The protocol through which faults control the disks of real nodes: slow or failing syncs, power cuts, crash traps.
+
+A crash point is a kind of file system call together with a path pattern, such as `sync wal/*.wal` (`file_syscalls.py`).
+A trap stops a node when the node reaches a chosen crash point.
+"""
 
 from __future__ import annotations
 
@@ -12,41 +16,41 @@ from splitbrain.harness.disk.crash_coverage import call_kind_of_point
 
 
 class SyncFault(msgspec.Struct, frozen=True):
-    """How the syncs of a node go from now on."""
+    """Describes how a fault delays or fails each sync of a node."""
 
-    delay_seconds: float = 0.0  # so much longer
-    error: int = 0  # of errno(3), with which they fail; 0: they do not
+    delay_seconds: float = 0.0
+    error: int = 0  # If `error` is not 0, each sync fails with that errno(3) value.
 
 
 class SyncCounts(msgspec.Struct, frozen=True):
-    """What became of a node's syncs since it was first started."""
+    """Counts the syncs of a node since its first start."""
 
     requested: int = 0
     failed: int = 0
     delayed: int = 0
-    waiting: int = 0  # now
+    waiting: int = 0  # Unlike the other counts, `waiting` covers only the syncs that are being delayed right now.
 
 
 class TrapMode(enum.StrEnum):
-    """What happens to the call at which a trap fires."""
+    """Says what happens to the system call at which a trap fires."""
 
-    BEFORE = "before"  # the call is held, and so are all later ones on the node's files
-    AFTER = "after"  # the call is executed, and then the process stops
-    FAIL = "fail"  # the call fails
+    BEFORE = "before"  # The call is blocked, and so are all later calls on the node's files.
+    AFTER = "after"  # The call is executed, and then the process stops.
+    FAIL = "fail"  # The call returns an error.
 
 
 class TrapSpec(msgspec.Struct, frozen=True):
-    """Says at which crash point a node is to be stopped, and how."""
+    """Says at which crash points a trap fires, and in which mode."""
 
-    mode: TrapMode | None  # at the points that `modes` does not name; None: they pass
+    mode: TrapMode | None  # `mode` applies to all points that `modes` does not cover. None lets those points pass.
     avoid: frozenset[str] = frozenset()
     only: str | None = None
-    pattern: str | None = None  # as tests name points; see `fits_pattern`
-    modes: dict[str, TrapMode] = {}  # by point, or by kind of call
-    startup: frozenset[str] = frozenset()  # points that are neither trapped nor recorded before `end_startup`
+    pattern: str | None = None  # Users' tests select crash points with a glob; see `point_matches_pattern`.
+    modes: dict[str, TrapMode] = {}  # Each key is a crash point or a kind of call.
+    startup: frozenset[str] = frozenset()  # The trap ignores the `startup` points until `Disks.end_startup`.
 
     def mode_at(self, point: str) -> TrapMode | None:
-        """Returns what happens at a point, or None if the trap lets it pass."""
+        """Returns the mode in which the trap fires at a crash point, or None if the trap lets the point pass."""
         if self.pattern is not None and not point_matches_pattern(point, self.pattern):
             return None
         if point in self.avoid or self.only not in {None, point}:
@@ -57,62 +61,63 @@ class TrapSpec(msgspec.Struct, frozen=True):
 def point_matches_pattern(point: str, pattern: str) -> bool:
     """Returns whether the kinds of call are equal, and the end of the point's path matches the pattern's glob.
 
-    For example, `sync wal/*.wal` fits the point `sync member/wal/*-*.wal`.
+    For example, the pattern `sync wal/*.wal` matches the point `sync member/wal/*-*.wal`.
     """
     kind, _, path = point.partition(" ")
     wanted_kind, _, glob = pattern.partition(" ")
-    has_parts = bool(PurePosixPath(glob).parts)  # "." has none; it stands for the data folder itself
+    # The glob "." stands for the data folder itself. It has no parts, so `PurePath.match` would reject it.
+    has_parts = bool(PurePosixPath(glob).parts)
     return point == pattern or (kind == wanted_kind and has_parts and PurePosixPath(path).match(glob))
 
 
 class TrapState(msgspec.Struct, frozen=True):
+    """Reports what has happened at a node's trap since it was armed."""
+
     fired_at: str | None
-    seen: tuple[str, ...]  # the crash points that the node has passed since the trap was armed, in order
-    repeats: int = 0  # the number of calls since the last point that was new
-    has_stopped: bool = False  # whether the call at which a trap fired in the mode AFTER has returned
+    seen: tuple[str, ...]  # `seen` lists the distinct crash points that the node has passed, in order.
+    repeats: int = 0  # `repeats` counts the calls since the node last reached a new crash point.
+    has_stopped: bool = False  # `has_stopped` becomes true once a trap in the mode AFTER has stopped the process.
 
 
 class Disks(Protocol):
-    """The disks of all nodes of a run. Methods may be called from any thread and raise `HostError`."""
+    """Controls the disks of all nodes of a run. Methods may be called from any thread, and raise `HostError`."""
 
-    def add_sync_fault(self, node: str, manner: SyncFault) -> None:
-        """From now on the node's syncs go like this as well."""
+    def add_sync_fault(self, node: str, fault: SyncFault) -> None:
+        """Applies a fault to the node's syncs, in addition to any faults that are active already."""
         ...
 
-    def remove_sync_fault(self, node: str, manner: SyncFault) -> None:
-        """Ends one `begin` of the same manner; syncs that still wait go on at once."""
+    def remove_sync_fault(self, node: str, fault: SyncFault) -> None:
+        """Undoes one call of `add_sync_fault` with an equal fault. All delayed syncs continue at once."""
         ...
 
-    def sync_counts(self, node: str) -> SyncCounts:
-        """What became of its syncs until now."""
-        ...
+    def sync_counts(self, node: str) -> SyncCounts: ...
 
     def check_readable(self, node: str) -> None:
-        """Raises `HostError` unless the node's files can be copied, which a power cut needs."""
+        """Raises `HostError` unless the node's files can be copied, which a power cut requires."""
         ...
 
     def start_tracking_syncs(self, node: str) -> None:
-        """All that the node has now counts as synced, and from now on it is known what it syncs."""
+        """Treats the node's current data as durable, and from now on tracks which data the node syncs."""
         ...
 
     def prepare_power_cut(self, node: str) -> None:
-        """Its power is about to be cut: until then each sync is followed at once, however long that takes."""
+        """Copies each synced file at every sync until the power cut, even if that slows the node down."""
         ...
 
     def cancel_power_cut(self, node: str) -> None:
-        """Undoes `expect_cut`, if the power has not been cut since."""
+        """Undoes `prepare_power_cut`, if the power has not been cut since."""
         ...
 
     def cut_power(self, node: str, seed: int, *, strict_names: bool = False) -> dict[str, Any]:
-        """Takes from its disk what was not synced, and says how much that was; the node must have ended.
+        """Discards the unsynced data of a node that has exited, and returns the fields of `PowerCutLosses`.
 
-        `seed` decides what of it survives; 0: nothing. With `strict_names`, a file's creation, rename or removal counts
-        as synced only after a sync of its directory.
+        `seed` chooses which unsynced changes survive anyway; with 0, none does. With `strict_names`, a file's creation,
+        rename or removal counts as synced only after a sync of its directory.
         """
         ...
 
     def intercept_writes(self, node: str, *, enabled: bool) -> None:
-        """Says whether plain writes are crash points from the node's next start on. Every write is slower then."""
+        """Sets whether plain writes are crash points from the node's next start on. That slows down every write."""
         ...
 
     def arm_trap(self, node: str, trap: TrapSpec) -> None:
@@ -123,7 +128,7 @@ class Disks(Protocol):
         ...
 
     def end_startup(self, node: str) -> None:
-        """From now on, the trap treats its `startup` points like all others."""
+        """Makes the trap treat its `startup` points like all other points from now on."""
         ...
 
     def trap_state(self, node: str) -> TrapState: ...
@@ -133,13 +138,13 @@ class Disks(Protocol):
         ...
 
     def release_trap(self, node: str) -> None:
-        """Closes the trap and lets the calls that it holds continue."""
+        """Closes the trap, and lets the calls that it has blocked continue."""
         ...
 
     def fail_trap(self, node: str) -> None:
-        """Fails the call that a `BEFORE` trap holds at its point, and releases the trap."""
+        """Fails the call that a trap in the mode BEFORE has blocked at its point, and releases the trap."""
         ...
 
     def disarm_trap(self, node: str) -> None:
-        """Releases the trap and stops recording."""
+        """Releases the trap, and stops recording crash points."""
         ...

@@ -1,7 +1,8 @@
-"""What a system call makes safe on a disk, by its arguments as the kernel reads them.
+"""Works out from the arguments of an intercepted system call which data the call makes durable.
 
-A call is looked at before it happens. Most syncs make safe what a file has by then. A write can be a sync of itself, and so can each
-write to a file that was opened for it (O_DSYNC): then what is written later is safe as well. `sync_file_range` is no sync, by its manual.
+The call has not run yet at that time. Most syncs make the current content of a file durable. A synchronous write, such
+as one with RWF_DSYNC, makes its own data durable. Opening a file with O_DSYNC turns all later writes into synchronous
+writes. sync_file_range(2) does not count as a sync, because its manual gives no guarantee of durability.
 """
 
 from __future__ import annotations
@@ -13,92 +14,121 @@ from pathlib import Path
 
 import msgspec
 
-from splitbrain.harness.disk.syscall_arguments import AT_FDCWD, descriptor_link, open_flags, read_path
-from splitbrain.harness.process.seccomp import O_DSYNC, RWF_SYNCS, SeccompListener, SystemCall
+from splitbrain.harness.disk.syscall_arguments import (
+    AT_FDCWD,
+    INT_MASK,
+    proc_link_of_fd,
+    read_open_flags,
+    read_path_argument,
+)
+from splitbrain.harness.process.seccomp import O_DSYNC, RWF_DSYNC, RWF_SYNC, SeccompListener, SystemCall
 
-OPENS = {"open": 0, "openat": 1, "openat2": 1}  # where the path is among their arguments
-UNKNOWN_PLACE = 1 << 63  # from here on, an offset is a negative number
+OPEN_SYSCALLS = frozenset({"open", "openat", "openat2"})
 
-ASYNCHRONOUS = struct.Struct("=QIIHhIQQQQII")  # struct iocb
-WRITE, SYNC, SYNC_DATA, WRITE_MANY = 1, 2, 3, 8  # what it asks for
-BUFFER = struct.Struct("=QQ")  # struct iovec
-MOST_REQUESTS, MOST_BUFFERS = 1 << 16, 1 << 10  # in one call
+# The following definitions are from linux/aio_abi.h and linux/uio.h.
+IOCB = struct.Struct("=QIIHhIQQQQII")
+IOCB_CMD_PWRITE = 1
+IOCB_CMD_FSYNC = 2
+IOCB_CMD_FDSYNC = 3
+IOCB_CMD_PWRITEV = 8
+IOVEC = struct.Struct("=QQ")
+UIO_MAXIOV = 1024
 
-
-class MadeSafe(msgspec.Struct, frozen=True):
-    """What a call makes safe: what a file has now, or what is about to be written to it."""
-
-    path: str = ""  # by which the file is found from here; "": everything
-    writes: bool = False  # what is written from now on; between `start` and `end`, if that is known
-    start: int = 0
-    end: int = 0
-    creates: bool = False  # the call may make the file
+POINTER = struct.Struct("=Q")
+MAX_AIO_REQUESTS = 1 << 16
+# Arguments are read as unsigned numbers, so a file offset of this size or more is really negative.
+FIRST_NEGATIVE_OFFSET = 1 << 63
 
 
-def made_safe(listener: SeccompListener, call: SystemCall) -> Iterator[MadeSafe]:
-    """Raises `OSError` if the program is gone, or its memory cannot be read; `struct.error` or `OverflowError` if it asks for nonsense."""
-    process, (first, second, third, fourth, *_) = f"/proc/{call.thread}", call.arguments
+class SyncEffect(msgspec.Struct, frozen=True):
+    """Describes the data that a call makes durable: the current content of a file, or data that will be written."""
+
+    path: str | None = None  # This path leads to the file through /proc. None stands for all files.
+    is_sync_write: bool = False
+    # A synchronous write covers this range of bytes. If the end is 0, all future writes to the file count as synced.
+    start_offset: int = 0
+    end_offset: int = 0
+    may_create: bool = False  # The call is an open() with O_CREAT, so the file may not exist yet.
+
+
+def find_sync_effects(listener: SeccompListener, call: SystemCall) -> Iterator[SyncEffect]:
+    """Yields the data that a call will make durable.
+
+    Raises `OSError` if the process has exited or its memory cannot be read, and `struct.error` or `OverflowError` if
+    the arguments are invalid.
+    """
     match call.name:
         case "fsync" | "fdatasync":
-            yield MadeSafe(_file(process, first))
+            yield SyncEffect(_proc_path_of_fd(call, call.arguments[0]))
         case "sync" | "syncfs":
-            yield MadeSafe()
+            yield SyncEffect()
         case "msync":
-            yield from map(MadeSafe, _mapped(process, first, first + second))
+            address, length, *_ = call.arguments
+            yield from map(SyncEffect, _find_mapped_files(call, address, address + length))
         case "pwritev2":
-            with listener.memory(call) as memory:
-                yield _written(process, first, fourth, _length(memory, second, third))
+            fd, iov_pointer, iov_count, offset, *_ = call.arguments
+            with listener.open_caller_memory(call) as memory_fd:
+                yield _effect_of_sync_write(call, fd, offset, _total_iovec_bytes(memory_fd, iov_pointer, iov_count))
         case "io_submit":
-            with listener.memory(call) as memory:
-                for (place,) in struct.iter_unpack("=Q", os.pread(memory, 8 * min(second, MOST_REQUESTS), third)):
-                    yield from _submitted(process, memory, place)
-        case name if name in OPENS:
-            flags = open_flags(listener, call)
+            _, request_count, array_pointer, *_ = call.arguments
+            with listener.open_caller_memory(call) as memory_fd:
+                pointers = os.pread(memory_fd, POINTER.size * min(request_count, MAX_AIO_REQUESTS), array_pointer)
+                for (iocb_pointer,) in POINTER.iter_unpack(pointers):
+                    yield from _effects_of_aio_request(call, memory_fd, iocb_pointer)
+        case name if name in OPEN_SYSCALLS:
+            flags = read_open_flags(listener, call)
             if flags & O_DSYNC:
-                folder = first if OPENS[name] else AT_FDCWD
-                path = _named(call, folder, read_path(listener, call, OPENS[name]))
-                yield MadeSafe(path, writes=True, creates=bool(flags & os.O_CREAT))
+                path = _proc_path_of_opened_file(listener, call)
+                yield SyncEffect(path, is_sync_write=True, may_create=bool(flags & os.O_CREAT))
 
 
-def _file(process: str, number: int) -> str:
-    return f"{process}/fd/{number & 0xFFFFFFFF}"
+def _proc_path_of_fd(call: SystemCall, fd: int) -> str:
+    return f"/proc/{call.thread_id}/fd/{fd & INT_MASK}"
 
 
-def _named(call: SystemCall, folder: int, name: str) -> str:
-    if name.startswith("/"):
-        return f"/proc/{call.thread}/root{name}"
-    return f"{descriptor_link(call, folder)}/{name}"
+def _proc_path_of_opened_file(listener: SeccompListener, call: SystemCall) -> str:
+    """Returns a path through /proc to the file that the call opens, which also works if the caller is a container."""
+    if call.name == "open":
+        directory_fd, path = AT_FDCWD, read_path_argument(listener, call, 0)
+    else:
+        directory_fd, path = call.arguments[0], read_path_argument(listener, call, 1)
+    if path.startswith("/"):
+        return f"/proc/{call.thread_id}/root{path}"
+    return f"{proc_link_of_fd(call, directory_fd)}/{path}"
 
 
-def _mapped(process: str, start: int, end: int) -> Iterator[str]:
-    """The files that a program has in a part of its memory."""
-    for line in Path(f"{process}/maps").read_text(encoding="utf-8", errors="surrogateescape").splitlines():
-        where, _, _, _, _, *path = line.split(maxsplit=5)
-        begin, until = (int(place, 16) for place in where.split("-"))
-        if path and path[0].startswith("/") and begin < end and start < until:
-            yield f"{process}/root{path[0]}"
+def _find_mapped_files(call: SystemCall, start_address: int, end_address: int) -> Iterator[str]:
+    """Yields the paths through /proc of the files that the caller has mapped into a range of its memory."""
+    for line in Path(f"/proc/{call.thread_id}/maps").read_text(encoding="utf-8", errors="surrogateescape").splitlines():
+        address_range, _, _, _, _, *path = line.split(maxsplit=5)
+        mapping_start, mapping_end = (int(address, 16) for address in address_range.split("-"))
+        if path and path[0].startswith("/") and mapping_start < end_address and start_address < mapping_end:
+            yield f"/proc/{call.thread_id}/root{path[0]}"
 
 
-def _submitted(process: str, memory: int, place: int) -> Iterator[MadeSafe]:
-    """What one request to Linux AIO makes safe."""
-    _, _, flags, wish, _, file, buffer, length, offset, *_ = ASYNCHRONOUS.unpack(
-        os.pread(memory, ASYNCHRONOUS.size, place)
-    )
-    if wish in {SYNC, SYNC_DATA}:
-        yield MadeSafe(_file(process, file))
-    elif wish in {WRITE, WRITE_MANY} and flags & RWF_SYNCS:
-        yield _written(process, file, offset, length if wish == WRITE else _length(memory, buffer, length))
+def _effects_of_aio_request(call: SystemCall, memory_fd: int, iocb_pointer: int) -> Iterator[SyncEffect]:
+    """Yields the effect of one request to Linux AIO, if the request is a sync or a synchronous write."""
+    iocb = IOCB.unpack(os.pread(memory_fd, IOCB.size, iocb_pointer))
+    _, _, aio_rw_flags, aio_lio_opcode, _, aio_fildes, aio_buf, aio_nbytes, aio_offset, *_ = iocb
+    is_synchronous = aio_rw_flags & (RWF_DSYNC | RWF_SYNC)
+    if aio_lio_opcode in {IOCB_CMD_FSYNC, IOCB_CMD_FDSYNC}:
+        yield SyncEffect(_proc_path_of_fd(call, aio_fildes))
+    elif aio_lio_opcode == IOCB_CMD_PWRITE and is_synchronous:
+        yield _effect_of_sync_write(call, aio_fildes, aio_offset, aio_nbytes)
+    elif aio_lio_opcode == IOCB_CMD_PWRITEV and is_synchronous:
+        yield _effect_of_sync_write(call, aio_fildes, aio_offset, _total_iovec_bytes(memory_fd, aio_buf, aio_nbytes))
 
 
-def _length(memory: int, place: int, buffers: int) -> int:
-    return sum(
-        length for _, length in BUFFER.iter_unpack(os.pread(memory, BUFFER.size * min(buffers, MOST_BUFFERS), place))
-    )
+def _total_iovec_bytes(memory_fd: int, iov_pointer: int, iov_count: int) -> int:
+    iovecs = os.pread(memory_fd, IOVEC.size * min(iov_count, UIO_MAXIOV), iov_pointer)
+    return sum(iov_len for _, iov_len in IOVEC.iter_unpack(iovecs))
 
 
-def _written(process: str, file: int, offset: int, length: int) -> MadeSafe:
-    """What one write makes safe. Where it goes is unknown if that depends on others before it."""
-    flags = int(Path(f"{process}/fdinfo/{file & 0xFFFFFFFF}").read_text(encoding="ascii").split()[3], 8)
-    if offset >= UNKNOWN_PLACE or flags & os.O_APPEND:
-        return MadeSafe(_file(process, file), writes=True)
-    return MadeSafe(_file(process, file), writes=True, start=offset, end=offset + length)
+def _effect_of_sync_write(call: SystemCall, fd: int, offset: int, length: int) -> SyncEffect:
+    """Returns the effect of one synchronous write. Its range is unknown if it appends or uses the file position."""
+    fdinfo = Path(f"/proc/{call.thread_id}/fdinfo/{fd & INT_MASK}").read_text(encoding="ascii")
+    open_flags = int(fdinfo.split()[3], 8)
+    path = _proc_path_of_fd(call, fd)
+    if offset >= FIRST_NEGATIVE_OFFSET or open_flags & os.O_APPEND:
+        return SyncEffect(path, is_sync_write=True)
+    return SyncEffect(path, is_sync_write=True, start_offset=offset, end_offset=offset + length)

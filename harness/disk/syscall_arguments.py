@@ -1,6 +1,6 @@
 """Reads paths and flags from the arguments of an intercepted system call.
 
-Functions that read the process's memory raise `OSError` if it has exited or the address is invalid.
+Functions that read the process's memory raise `OSError` if the process has exited or the address is invalid.
 """
 
 from __future__ import annotations
@@ -9,25 +9,27 @@ import os
 
 from splitbrain.harness.process.seccomp import SeccompListener, SystemCall
 
-INT_MASK = 0xFFFFFFFF  # the upper half of a register that holds an int is undefined
+INT_MASK = 0xFFFFFFFF  # The upper half of a 64-bit register that holds an int is undefined.
 AT_FDCWD = -100 & INT_MASK
 PATH_MAX = 4096
 
 
-def descriptor_link(call: SystemCall, fd: int) -> str:
+def proc_link_of_fd(call: SystemCall, fd: int) -> str:
     """Returns the link in /proc to a file descriptor of the caller, or to its working directory for AT_FDCWD."""
     fd &= INT_MASK
-    return f"/proc/{call.thread}/cwd" if fd == AT_FDCWD else f"/proc/{call.thread}/fd/{fd}"
+    if fd == AT_FDCWD:
+        return f"/proc/{call.thread_id}/cwd"
+    return f"/proc/{call.thread_id}/fd/{fd}"
 
 
-def read_path(listener: SeccompListener, call: SystemCall, index: int) -> str:
-    """Returns the path to which an argument points."""
-    with listener.memory(call) as memory:
-        return os.fsdecode(os.pread(memory, PATH_MAX, call.arguments[index]).partition(b"\0")[0])
+def read_path_argument(listener: SeccompListener, call: SystemCall, argument_index: int) -> str:
+    """Returns the path to which an argument of a call points."""
+    with listener.open_caller_memory(call) as memory_fd:
+        return os.fsdecode(os.pread(memory_fd, PATH_MAX, call.arguments[argument_index]).partition(b"\0")[0])
 
 
-def open_flags(listener: SeccompListener, call: SystemCall) -> int:
-    """Returns the flags of a call that opens a file."""
+def read_open_flags(listener: SeccompListener, call: SystemCall) -> int:
+    """Returns the O_* flags of a call that opens a file."""
     match call.name:
         case "creat":
             return os.O_CREAT | os.O_TRUNC
@@ -35,6 +37,7 @@ def open_flags(listener: SeccompListener, call: SystemCall) -> int:
             return call.arguments[1]
         case "openat":
             return call.arguments[2]
-        case _:  # openat2 has them in the first field of struct open_how
-            with listener.memory(call) as memory:
-                return int.from_bytes(os.pread(memory, 8, call.arguments[2]), "little")
+        case _:
+            # openat2(2) takes its flags in the first field of a struct open_how.
+            with listener.open_caller_memory(call) as memory_fd:
+                return int.from_bytes(os.pread(memory_fd, 8, call.arguments[2]), "little")

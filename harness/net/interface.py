@@ -1,7 +1,7 @@
-"""Where the nodes of a run stand: each at an address of its own, on a network that can be cut and slowed.
+"""The protocols through which faults control a run's network, and through which clusters start processes on it.
 
-Clients stand beside a node, at an address of their own (their home), on that node's side of every cut. Not here: what a node
-is, and which faults come when.
+Each node has its own IP address. The clients of a node share another address, which is on the node's side of every
+partition.
 """
 
 from __future__ import annotations
@@ -11,114 +11,121 @@ from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Protocol, runtime_checkable
 
+# The first node's address ends in .11 and its clients' address in .101. Further nodes count up from there.
+FIRST_NODE_OCTET = 11
+FIRST_CLIENT_OCTET = 101
+
+PROBE_BURST_INTERVAL_SECONDS = 0.002
+
 AddressPair = tuple[str, str]
-"""Two addresses: from, to."""
-
-FIRST_NODE_OCTET = 11  # the last byte of the first node's address
-PROBE_BURST_INTERVAL_SECONDS = 0.002  # seconds between two probes of a volley
-FIRST_CLIENT_OCTET = 101  # of the clients of the first node
-
+"""A source and a target IP address, which identify one direction of a link."""
 
 Impairment = dict[str, float]
-"""What one fault does to packets, by the names of `harness/net/netns/impairment_daemon.py`."""
+"""The parameters of one packet fault, such as {"delay": 0.1}. `netns/impairment_daemon.py` lists the keys."""
 
 ProbeArrival = tuple[int, float]
-"""The number of a probe, and after how many milliseconds it came."""
+"""The sequence number of a probe that arrived, and its latency in milliseconds."""
 
 
-def is_port_open(address: str, seconds: float) -> bool:
-    """Whether somebody accepts connections at HOST:PORT."""
+def is_port_open(address: str, timeout_seconds: float) -> bool:
+    """Returns whether a TCP connection to `address`, given as HOST:PORT, succeeds."""
     host, _, port = address.partition(":")
     try:
-        socket.create_connection((host, int(port)), seconds).close()
+        socket.create_connection((host, int(port)), timeout_seconds).close()
     except OSError:
         return False
     return True
 
 
 class Network(Protocol):
-    """The network of one run, under control. Methods may be called from any thread and raise `HostError`."""
+    """Partitions, impairs and probes the network of one run. Methods are thread-safe and raise `HostError`."""
 
     @property
     def mechanism(self) -> str:
-        """How cuts are made, for evidence."""
+        """Describes how this network implements partitions, for the evidence of a fault."""
         ...
 
     def install_partition(self, pairs: Collection[AddressPair]) -> None:
-        """From now on nothing passes over these pairs, which are not cut yet. Their counters start at 0."""
+        """Blocks all traffic of address pairs that are not blocked yet. Their drop counters start at 0."""
         ...
 
     def heal_partition(self, pairs: Collection[AddressPair]) -> None:
-        """These pairs, which must be cut now, pass again."""
+        """Unblocks address pairs, all of which must be blocked."""
         ...
 
     def dropped_packet_counts(self) -> dict[AddressPair, int]:
-        """Packets (or pieces of streams) that were kept from passing, by pair that is cut now; empty where nobody counts."""
+        """Returns the number of blocked packets or stream chunks for each blocked pair, or {} without counters."""
         ...
 
-    def add_impairment(self, pairs: Collection[AddressPair], damage: Impairment) -> None:
-        """From now on packets over these pairs suffer this as well. Delays are possible wherever a network can be cut."""
+    def add_impairment(self, pairs: Collection[AddressPair], impairment: Impairment) -> None:
+        """Applies an impairment to these pairs, in addition to any that they have already."""
         ...
 
-    def remove_impairment(self, pairs: Collection[AddressPair], damage: Impairment) -> None:
-        """Ends one `spoil` of the same damage."""
+    def remove_impairment(self, pairs: Collection[AddressPair], impairment: Impairment) -> None:
+        """Undoes one call of `add_impairment` with an equal impairment."""
         ...
 
     def probe_reachability(self, pairs: Collection[AddressPair]) -> dict[AddressPair, bool]:
-        """Whether a probe came through, for each pair whose ends both exist; takes well under a second."""
+        """Returns whether a probe arrived, for each pair whose addresses both exist. Takes well under a second."""
         ...
 
-    def probe_latencies_ms(self, pairs: Collection[AddressPair], seconds: float) -> dict[AddressPair, float]:
-        """How many milliseconds a probe took one way, for each pair over which one came through within `seconds`."""
+    def probe_latencies_ms(self, pairs: Collection[AddressPair], timeout_seconds: float) -> dict[AddressPair, float]:
+        """Returns the one-way latency of a probe, for each pair whose probe arrived before the timeout."""
         ...
 
     def can_connect(self, source: str, target: str, port: int) -> bool | None:
-        """Whether a TCP connection from one address to a port of the other opens at once; None if an end does not exist."""
+        """Returns whether a TCP connection opens promptly, or None if one of the addresses does not exist."""
         ...
 
 
 @runtime_checkable
 class LossyNetwork(Network, Protocol):
-    """One that can also lose the answers of some nodes alone: then operations take effect, and their clients never hear of it."""
+    """Extends `Network` with the loss of responses, so that operations take effect without their clients knowing."""
 
     def drop_responses(self, pairs: Collection[AddressPair], allowed_packets: int) -> None:
-        """From now on nothing arrives that the first of a pair says to the second over TCP, but for so many packets of all pairs.
+        """Drops the TCP payload of these pairs, except for the first `allowed_packets` packets of all pairs together.
 
-        Connections open and break as usual. It has to end before the next one begins.
+        Connections still open and close as usual. Only one call can be active at a time.
         """
         ...
 
     def stop_dropping_responses(self) -> dict[AddressPair, int]:
-        """Ends that: what was said meanwhile still arrives, as TCP has it. How many packets were said; empty where nobody counts."""
+        """Ends `drop_responses`, after which TCP retransmits the dropped data.
+
+        Returns the number of payload packets that each pair sent in the meantime, or {} without counters.
+        """
         ...
 
     def reset_connections(self, pairs: Collection[AddressPair]) -> int:
-        """Breaks all connections between two addresses, as if the process at the first had been killed; how many there were."""
+        """Resets all TCP connections of these pairs as if the source process had been killed. Returns their number."""
         ...
 
     def send_probe_burst(
-        self, pairs: Collection[AddressPair], count: int, seconds: float
+        self, pairs: Collection[AddressPair], count: int, timeout_seconds: float
     ) -> dict[AddressPair, list[ProbeArrival]]:
-        """Sends so many probes over each pair whose ends both exist; those that came up to `seconds` after that, in their order."""
+        """Sends `count` probes over each pair whose addresses both exist, and returns them in order of arrival.
+
+        The timeout starts when the last probe has been sent.
+        """
         ...
 
 
 class ProcessHandle(Protocol):
-    """A process that a cluster has started, with all that it has started itself."""
+    """Refers to a process that a cluster has started."""
 
-    pid: int  # as this machine counts; also of its session and process group
+    pid: int  # The id is valid in the harness's PID namespace. It is also the id of the session and the process group.
 
     def poll(self) -> int | None:
-        """Its exit status (-9: killed by signal 9); None while it runs."""
+        """Returns the exit status, or None if the process still runs. A status of -N means death by signal N."""
         ...
 
-    def wait(self, seconds: float) -> int | None:
-        """Its exit status once it has ended; None if it has not after so many seconds."""
+    def wait(self, timeout_seconds: float) -> int | None:
+        """Waits for the process to exit and returns its exit status, or None after the timeout."""
         ...
 
 
 class ProcessStarter(Protocol):
-    """Whatever starts processes that end with this one, however that dies."""
+    """Starts processes that never outlive the harness, even if the harness is killed."""
 
     def start(
         self,
@@ -128,8 +135,8 @@ class ProcessStarter(Protocol):
         folder: Path,
         streams: tuple[int, int, int],
     ) -> ProcessHandle:
-        """Starts a program at an address, in a folder; `streams` are file descriptors for its standard input, output and errors.
+        """Starts a program at an IP address, with `folder` as its working directory. Raises `HostError`.
 
-        Raises `HostError` with the kernel's words where it cannot be started.
+        `streams` holds the file descriptors for its standard input, output and error.
         """
         ...

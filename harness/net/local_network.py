@@ -1,10 +1,11 @@
-"""Addresses for local nodes, each with what was started there, under the control of a process of its own.
+"""Gives local nodes their own IP addresses, and starts processes there. A daemon controls the network.
 
-Most machines let any user have network namespaces. Where those are forbidden, as in default containers, connections between nodes go
-through relays: each node has an address 127.0.x.n, its usual ports there, and no part in this. The kernel reports every connect() to
-another address of the network before it happens, and its port is changed to that of a relay for just this direction. A cut holds bytes,
-and delivers them after the heal; new connections get no answer meanwhile. The other side sees the program's own address as the source.
-Datagrams pass uncut, and so does what the harness itself says.
+`NamespaceNetwork` uses network namespaces, which most machines allow to any user. `ProxyNetwork` is the fallback for
+machines that forbid them, such as default containers. There each node has an address 127.0.x.n with its usual ports.
+The daemon intercepts every connect() to another address of the network, and changes the port to that of a relay for
+that pair of addresses. The target still sees the program's address as the source. A partition holds back the bytes of
+open connections until it heals, and new connections get no response in the meantime. The proxy does not affect UDP or
+the harness's own connections.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ import signal
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
 from pathlib import Path
-from typing import IO
+from typing import IO, ClassVar
 
 from splitbrain.harness.net.interface import Network
 from splitbrain.harness.net.remote_network import RemoteNetwork
@@ -22,52 +23,55 @@ from splitbrain.harness.process.rpc_client import DaemonProcess
 from splitbrain.harness.process.rpc_server import RpcCall
 from splitbrain.harness.util.errors import HostError
 
-KILLED = -signal.SIGKILL
-
 
 class NetworkProcessHandle:
-    """See `Process`."""
+    """Implements `ProcessHandle` for a process that a network daemon has started."""
 
-    def __init__(self, pid: int, status: Future[int]) -> None:
-        self.pid, self._status = pid, status
+    def __init__(self, pid: int, exit_status: Future[int]) -> None:
+        self.pid = pid
+        self._exit_status = exit_status
 
     def poll(self) -> int | None:
-        return self.wait(0) if self._status.done() else None
+        if not self._exit_status.done():
+            return None
+        return self.wait(0)
 
-    def wait(self, seconds: float) -> int | None:
+    def wait(self, timeout_seconds: float) -> int | None:
         try:
-            return self._status.result(seconds)
+            return self._exit_status.result(timeout_seconds)
         except TimeoutError:
             return None
         except HostError:
-            return KILLED  # what had started it is gone, and the kernel has killed all of that
+            # The network daemon has exited, and all of its processes were killed with it.
+            return -signal.SIGKILL
 
 
 class LocalNetwork(DaemonProcess):
-    """Addresses of this machine on a network that can be cut; everything there ends with this process. Methods may be called from any thread."""
+    """Runs a network daemon, and implements `ProcessStarter` through it. Methods may be called from any thread."""
 
-    name, module = "", ""
+    daemon_name: ClassVar[str]
+    daemon_module: ClassVar[str]
 
-    def __init__(self, errors: IO[bytes], on_error: Callable[[BaseException], None]) -> None:
-        """What the process has to complain about goes to `errors`; `broken` hears if it ends before it was closed, or misses a connection.
+    def __init__(self, error_log: IO[bytes], on_error: Callable[[BaseException], None]) -> None:
+        """Starts the daemon. Raises `HostError` if this machine forbids the mechanism that the daemon needs.
 
-        Raises `HostError` in the kernel's words where that is forbidden.
+        `on_error` is called if the daemon exits before `close`, or cannot intercept a connection.
         """
-        super().__init__(self.name, self.module, errors, on_error)
+        super().__init__(self.daemon_name, self.daemon_module, error_log, on_error)
         network = RemoteNetwork(self.rpc)
         self.network: Network = network
         try:
-            network.mechanism, self._addresses = self.rpc.await_reply(self.rpc.startup_reply)
+            network.mechanism, self._subnet_prefix = self.rpc.await_reply(self.rpc.startup_reply)
         except BaseException:
             self.close()
             raise
 
-    def address(self, last: int) -> str:
-        """The address with this last byte (`FIRST_NODE`, ... of `interface.py`); not all of them need to have a place."""
-        return f"{self._addresses}.{last}"
+    def address(self, last_octet: int) -> str:
+        """Returns the address of this network that ends in `last_octet`, whether or not it is in use."""
+        return f"{self._subnet_prefix}.{last_octet}"
 
     def add_address(self, address: str) -> None:
-        """Makes an address refuse connections until a program listens there. Loopback addresses always do."""
+        """Makes an address refuse connections until a program listens there. Loopback addresses do so already."""
 
     def start(
         self,
@@ -77,29 +81,30 @@ class LocalNetwork(DaemonProcess):
         folder: Path,
         streams: tuple[int, int, int],
     ) -> NetworkProcessHandle:
-        """See `Starter`."""
-        number, status = self.rpc.expect_reply()
-        asked, started = self.rpc.expect_reply()
-        words = [os.fsencode(word) for word in command]
-        variables = {os.fsencode(name): os.fsencode(value) for name, value in environment.items()}
+        exit_reply_id, exit_status = self.rpc.expect_reply()
+        call_id, pid_reply = self.rpc.expect_reply()
+        encoded_command = [os.fsencode(argument) for argument in command]
+        encoded_environment = {os.fsencode(name): os.fsencode(value) for name, value in environment.items()}
+        arguments = [exit_reply_id, address, encoded_command, encoded_environment, os.fsencode(folder)]
         try:
-            self.send(RpcCall(asked, "start", [number, address, words, variables, os.fsencode(folder)]), streams)
+            self.send_call(RpcCall(call_id, "start_program", arguments), streams)
         except OSError as error:
             raise HostError(f"{command[0]} cannot be started: {error.strerror}") from error
-        return NetworkProcessHandle(self.rpc.await_reply(started), status)
+        return NetworkProcessHandle(self.rpc.await_reply(pid_reply), exit_status)
 
 
 class NamespaceNetwork(LocalNetwork):
-    """Each address in a network namespace of its own."""
+    """Puts each address into its own network namespace, and connects the namespaces with a bridge."""
 
-    name, module = "the keeper of the local nodes", "splitbrain.harness.net.netns.daemon"
+    daemon_name = "the network namespace daemon"
+    daemon_module = "splitbrain.harness.net.netns.daemon"
 
     def add_address(self, address: str) -> None:
         self.rpc.call_method("add_address", address)
 
 
 class ProxyNetwork(LocalNetwork):
-    """Connections lead through relays."""
+    """Uses loopback addresses, and routes the TCP connections between them through relays."""
 
-    name = "the keeper of the relays between local nodes"
-    module = "splitbrain.harness.net.proxy.daemon"
+    daemon_name = "the proxy daemon"
+    daemon_module = "splitbrain.harness.net.proxy.daemon"

@@ -1,4 +1,4 @@
-"""What is cut in the network of a run, by how many faults, and whether it can be cut and slowed at all, found by trying."""
+"""Installs and heals the partitions of overlapping faults, and checks whether partitions and delays work at all."""
 
 from __future__ import annotations
 
@@ -12,100 +12,106 @@ from splitbrain.harness.net.interface import AddressPair, Network
 from splitbrain.harness.util.errors import HostError
 
 PROBE_TIMEOUT_SECONDS = 0.25
-TRIAL_DELAY_MS = 60.0
-TRIAL = {"delay": TRIAL_DELAY_MS / 1000, "jitter": 0.0}
-CONTROL_TRIES = 3  # a loaded machine may lose a probe to time
+MAX_PROBE_ATTEMPTS = 3  # On a loaded machine, a probe can time out although its link works.
+TEST_DELAY_MS = 60.0
+TEST_IMPAIRMENT = {"delay": TEST_DELAY_MS / 1000, "jitter": 0.0}
 
 
 class PartitionTracker:
-    """What is cut in one network, by how many faults, and what can be shown of it."""
+    """Counts how many faults block each pair of addresses, and unblocks a pair only when its last fault heals."""
 
-    def __init__(self, addresses: Mapping[str, str], homes: Mapping[str, str], port: int, network: Network) -> None:
-        """`addresses` are those of the nodes, which listen at `port`, and `homes` those of the clients beside each.
+    def __init__(
+        self, node_addresses: Mapping[str, str], client_addresses: Mapping[str, str], port: int, network: Network
+    ) -> None:
+        """Probes all pairs while there is no partition. Both mappings are by node name, and nodes listen at `port`.
 
-        Probes everything once while nothing is cut: only what passes now can show later that it does not.
-        A firewall of this machine may keep nodes from speaking to clients first, which they never need to.
+        Only a pair that is reachable now can later prove that a partition took effect. Not all pairs are: a firewall
+        on this machine may stop nodes from contacting clients, which they never need to do.
         """
-        self.node_addresses, self.client_addresses, self.port, self.network = addresses, homes, port, network
-        self._count: Counter[AddressPair] = Counter()
+        self.node_addresses = node_addresses
+        self.client_addresses = client_addresses
+        self.port = port
+        self.network = network
+        self._fault_counts: Counter[AddressPair] = Counter()
         self._lock = threading.Lock()
-        pairs = set(self.edges_to_address_pairs((a, b) for a in addresses for b in addresses if a != b))
-        found: set[AddressPair] = set()
-        for _ in range(CONTROL_TRIES):
-            found |= {pair for pair, passes in network.probe_reachability(pairs - found).items() if passes}
-        self.probeable_pairs = frozenset(found)
+        edges = [(source, target) for source in node_addresses for target in node_addresses if source != target]
+        all_pairs = set(self.edges_to_address_pairs(edges))
+        reachable_pairs: set[AddressPair] = set()
+        for _ in range(MAX_PROBE_ATTEMPTS):
+            reachability = network.probe_reachability(all_pairs - reachable_pairs)
+            reachable_pairs |= {pair for pair, is_reachable in reachability.items() if is_reachable}
+        self.probeable_pairs = frozenset(reachable_pairs)
 
     def edges_to_address_pairs(self, edges: Iterable[Edge], *, clients_only: bool = False) -> list[AddressPair]:
-        """The addresses between which nothing passes when edges between nodes are cut.
+        """Returns the address pairs to block in order to cut the given directed edges between nodes.
 
-        Clients stand beside their home node and are cut off with it: from a node `b` that their home cannot reach, in
-        that direction. Their home itself they always reach. `clients_alone`: nodes still reach each other.
+        Clients are on their node's side of the partition, and can always reach that node. With `clients_only`, only the
+        clients are cut off, and the nodes still reach each other.
         """
-        found = []
-        for a, b in edges:
-            found += [] if clients_only else [(self.node_addresses[a], self.node_addresses[b])]
-            found += [
-                (self.client_addresses[a], self.node_addresses[b]),
-                (self.node_addresses[a], self.client_addresses[b]),
-            ]
-        return found
+        pairs = []
+        for source, target in edges:
+            if not clients_only:
+                pairs.append((self.node_addresses[source], self.node_addresses[target]))
+            pairs.append((self.client_addresses[source], self.node_addresses[target]))
+            pairs.append((self.node_addresses[source], self.client_addresses[target]))
+        return pairs
 
     def install_partition(self, pairs: Sequence[AddressPair]) -> None:
-        """Cuts pairs. Raises `HostError`."""
+        """Blocks address pairs on behalf of one fault. Raises `HostError`."""
         with self._lock:
-            new = [pair for pair in pairs if not self._count[pair]]
+            new_pairs = [pair for pair in pairs if not self._fault_counts[pair]]
             try:
-                self.network.install_partition(new)
+                self.network.install_partition(new_pairs)
             except HostError:
-                with suppress(HostError):  # only the answer may be lost: without a heal nothing would end the cut
-                    self.network.heal_partition(new)
+                # The call may have worked and only its reply may be lost. Nothing else would heal that partition.
+                with suppress(HostError):
+                    self.network.heal_partition(new_pairs)
                 raise
-            self._count.update(pairs)
+            self._fault_counts.update(pairs)
 
     def heal_partition(self, pairs: Sequence[AddressPair]) -> None:
-        """Ends one fault's cut of pairs; those that no other fault cuts pass again. Raises `HostError`.
+        """Ends one fault's partition, and unblocks the pairs that no other fault blocks. Raises `HostError`.
 
-        What is not cut, since that was refused, stays as it is.
+        Pairs that are not blocked, because `install_partition` failed, are ignored.
         """
         with self._lock:
-            cut = [pair for pair in pairs if self._count[pair]]
-            self.network.heal_partition([pair for pair in cut if self._count[pair] == 1])
-            self._count.subtract(cut)
+            blocked_pairs = [pair for pair in pairs if self._fault_counts[pair]]
+            self.network.heal_partition([pair for pair in blocked_pairs if self._fault_counts[pair] == 1])
+            self._fault_counts.subtract(blocked_pairs)
 
     def filter_unpartitioned(self, pairs: Iterable[AddressPair]) -> list[AddressPair]:
-        """Those of the pairs that are not cut."""
+        """Returns those of the given pairs that no fault blocks."""
         with self._lock:
-            return [pair for pair in pairs if not self._count[pair]]
+            return [pair for pair in pairs if not self._fault_counts[pair]]
 
-    def check_partition_support(self) -> str:
-        """Cuts one node off from another for a moment; "" or what went wrong.
+    def check_partition_support(self) -> str | None:
+        """Briefly partitions two nodes. Returns None if that works, and otherwise an error message.
 
-        Raises `HostError`, with nothing left cut unless the heal itself was refused.
+        Raises `HostError`. No partition remains after such an error, unless healing is what failed.
         """
-        first, second, *_ = self.node_addresses.values()
-        pair = (first, second)
-        where = f"packets from {first} to {second}"
+        source, target, *_ = self.node_addresses.values()
+        pair = (source, target)
         self.install_partition([pair])
         try:
-            passed = self.network.probe_reachability([pair]).get(pair)
+            is_reachable = self.network.probe_reachability([pair]).get(pair)
         finally:
             self.heal_partition([pair])
-        if passed is not False:
-            return f"{where} still pass after: {self.network.mechanism}"
-        if not any(self.network.probe_reachability([pair]).get(pair) for _ in range(CONTROL_TRIES)):
-            return f"{where} do not pass again after the end of: {self.network.mechanism}"
-        return ""
+        if is_reachable is not False:
+            return f"packets from {source} to {target} still pass after: {self.network.mechanism}"
+        if not any(self.network.probe_reachability([pair]).get(pair) for _ in range(MAX_PROBE_ATTEMPTS)):
+            return f"packets from {source} to {target} do not pass again after the end of: {self.network.mechanism}"
+        return None
 
-    def check_delay_support(self) -> str:
-        """Slows one link for a moment; "" or what went wrong. Raises `HostError`."""
-        pair = next(iter(sorted(self.probeable_pairs)), None)
-        if pair is None:
+    def check_delay_support(self) -> str | None:
+        """Briefly delays one link. Returns None if that works, and otherwise an error message. Raises `HostError`."""
+        if not self.probeable_pairs:
             return "no probe passes between any two nodes"
-        self.network.add_impairment([pair], TRIAL)
+        pair = min(self.probeable_pairs)
+        self.network.add_impairment([pair], TEST_IMPAIRMENT)
         try:
-            took = self.network.probe_latencies_ms([pair], PROBE_TIMEOUT_SECONDS).get(pair)
+            latency_ms = self.network.probe_latencies_ms([pair], PROBE_TIMEOUT_SECONDS).get(pair)
         finally:
-            self.network.remove_impairment([pair], TRIAL)
-        if took is None or took < TRIAL_DELAY_MS:
-            return f"a probe from {pair[0]} to {pair[1]}, slowed by {TRIAL_DELAY_MS:g} ms, took {took} ms"
-        return ""
+            self.network.remove_impairment([pair], TEST_IMPAIRMENT)
+        if latency_ms is None or latency_ms < TEST_DELAY_MS:
+            return f"a probe from {pair[0]} to {pair[1]}, slowed by {TEST_DELAY_MS:g} ms, took {latency_ms} ms"
+        return None

@@ -20,7 +20,7 @@ class RemoteNetwork:
         self, method: str, pairs: Collection[AddressPair], *arguments: Any, extra_seconds: float = 0.0
     ) -> Any:
         # The pairs are sent as the keys of a map, because msgspec decodes arrays as tuples only in that position.
-        return self.rpc.call_method(method, dict.fromkeys(pairs), *arguments, seconds=extra_seconds)
+        return self.rpc.call_method(method, dict.fromkeys(pairs), *arguments, extra_seconds=extra_seconds)
 
     def install_partition(self, pairs: Collection[AddressPair]) -> None:
         self._call_with_pairs("install_partition", pairs)

@@ -1,6 +1,6 @@
-"""The nodes of a run, whatever they run in: which of them is up, and what is done to it by kills and pauses.
+"""Tracks whether a real node is up, and starts, kills and pauses it, whether it is a process or a container.
 
-Not here: how a process or a container is started (`harness/clusters/`), and when what is done to whom (`harness/faults/`).
+`harness/clusters/` implements the runtimes in which nodes run, and `harness/faults/` decides when to act on a node.
 """
 
 from __future__ import annotations
@@ -22,70 +22,78 @@ from splitbrain.harness.nodes.node_output import NodeOutput
 
 Result = TypeVar("Result")
 
-EXIT_TIMEOUT_SECONDS = 10.0  # for the kernel to end a process that was killed
-EVENTS_FILE = "events.jsonl"  # standard output of nodes that write protocol events
+EXIT_TIMEOUT_SECONDS = 10.0
+EVENTS_FILE = "events.jsonl"  # The standard output of a node that writes protocol events goes to this file.
+
+# A node can be started from three variants of its program: the build under test, the other build of an upgrade or a
+# downgrade, and a new member that has an empty data folder and waits to be added to the cluster.
+PRIMARY_BUILD = "as asked"
+OTHER_BUILD = "as the other build"
+JOINING_NODE = "to join"
 
 
 class NodeProgram(msgspec.Struct, frozen=True):
-    """All that a node is started from."""
+    """Holds everything that is needed to start a node."""
 
     name: str
     address: str
     command: tuple[str, ...]
     environment: Mapping[str, str]
-    folder: Path  # data/, and what it writes
-    output: str  # the file of its standard output
-    image: Image | None = None  # what it runs in, if it is a container
-
-
-PRIMARY_BUILD, OTHER_BUILD, JOINING_NODE = "as asked", "as the other build", "to join"
-"""Which program a node can be started from: that of the run, its other build, or one with an empty folder that waits to be taken in."""
+    folder: Path  # The node's folder holds its logs and the subfolder `data`.
+    output: str  # The node's standard output goes to the file of this name in `folder`.
+    image: Image | None = None  # Only a node in a container has an image.
 
 
 class NodeRuntime(Protocol):
-    """What a node runs in. Methods block for as long as that takes, and raise what the kernel or the engine refuse with."""
+    """Runs a node as a local process, in a container, or on an external cluster.
+
+    Methods block until they are done, and pass on the errors of the kernel or the container engine.
+    """
 
     @property
     def pid(self) -> int:
-        """Its first process, which runs or has run last, as this machine counts; 0: none yet, or out of its sight."""
+        """Returns the host's id of the node's current or last init process, or 0 if there is none or it is hidden."""
         ...
 
     @property
     def is_pid_visible(self) -> bool:
-        """Whether `pid` is proved to be its process, so that it may be changed or ended."""
+        """Returns whether `pid` is known to be the node's process on this machine, so that faults may act on it."""
         ...
 
     def set_program(self, program: NodeProgram) -> None:
-        """It has ended, and is started from another program the next time."""
+        """Sets the program for the next start. The node must have exited."""
         ...
 
     def start(self) -> None:
-        """Starts it, for the first time or again."""
+        """Starts or restarts the node."""
         ...
 
-    def send_signal(self, number: signal.Signals) -> None:
-        """Sends a signal to all of its processes; does nothing once they have ended."""
+    def send_signal(self, signal_number: signal.Signals) -> None:
+        """Sends a signal to all processes of the node. Does nothing if they have exited."""
         ...
 
     def is_stopped(self) -> bool:
-        """Whether all of its processes are stopped, by the word of the kernel or the engine."""
+        """Returns whether the kernel or the container engine reports all processes of the node as stopped."""
         ...
 
     def process_ids(self) -> set[int]:
-        """All that the store runs now, wherever it has moved to; none if they are out of this machine's sight."""
+        """Returns the ids of the store's processes, including daemons, or none if this machine cannot see them."""
         ...
 
     def exit_status(self) -> int | None:
-        """The status with which it exited (-9: killed by signal 9); None while it runs, or was never started. Never blocks."""
+        """Returns the exit status without blocking, or None if the node still runs or was never started.
+
+        A status of -N means death by signal N.
+        """
         ...
 
-    def await_exit(self, seconds: float) -> int | None:
-        """The same, once it has ended; None if it has not after so many seconds."""
+    def await_exit(self, timeout_seconds: float) -> int | None:
+        """Waits for the node to exit and returns its exit status, or None after the timeout."""
         ...
 
 
 class ClusterNode:
-    """One node. Methods may be called from any thread; what one of them does is done before the next begins."""
+    """Holds the state of one real node. Methods may be called from any thread, and a lock serializes their actions."""
 
     def __init__(
         self,
@@ -95,62 +103,67 @@ class ClusterNode:
         runtime: NodeRuntime,
         before_start: Callable[[], None] = lambda: None,
     ) -> None:
-        """`before` is called before each start. It may raise `ClusterError`."""
-        self._before = before_start
-        self.name, self.address, self.folder = name, address, folder
+        """Creates a node that is down. `before_start` is called before each start, and may raise `ClusterError`."""
+        self.name = name
+        self.address = address
+        self.folder = folder
         self.runtime = runtime
-        self.is_down = True  # on purpose, or known to have died: killed and not yet started again, or being closed
-        self.program_variant = PRIMARY_BUILD  # the program of its last start
-        self.start_count = 0
-        self.unexpected_exit_at = -math.inf  # the latest one, by `time.monotonic`
         self.output = NodeOutput(folder)
-        self._exit_allowed_by: set[str] = set()  # ids of faults
-        self._log_excused_by: set[str] = set()  # those of them that also excuse errors in the log
-        self._ready = 0  # the process that listens
-        self._paused = 0  # the process that is stopped
-        self._closing = False
+        # A node is down from the moment when it is killed, terminated or found dead until its next start.
+        self.is_down = True
+        self.program_variant = PRIMARY_BUILD
+        self.start_count = 0
+        self.unexpected_exit_at = -math.inf  # The time of the latest unexpected exit is a `time.monotonic` value.
+        self._before_start = before_start
+        self._faults_allowing_exit: set[str] = set()
+        self._faults_excusing_log_errors: set[str] = set()
+        self._listening_pid = 0
+        self._paused_pid = 0
+        self._is_closing = False
         self._lock = threading.RLock()
 
     @property
     def pid(self) -> int:
-        """See `Machine.pid`."""
         return self.runtime.pid
 
     @property
     def is_serving(self) -> bool:
-        """Whether it runs and listens; it may be stopped."""
+        """Returns whether the node runs and has accepted connections. It may be paused."""
         return not self.is_down and self.has_served
 
     @property
     def has_served(self) -> bool:
-        """Whether the process that runs, or has run last, has ever listened."""
-        return self._ready == self.pid
+        """Returns whether the node's current or last process has ever accepted connections."""
+        return self._listening_pid == self.pid
 
     @property
     def is_up(self) -> bool:
-        """Whether it serves and is not stopped."""
-        return self.is_serving and self._paused != self.pid
+        """Returns whether the node is serving and is not paused."""
+        return self.is_serving and self._paused_pid != self.pid
 
     @property
     def may_exit(self) -> bool:
-        """Whether a fault is active under which a correct node may exit, for example on a failed fsync."""
-        return bool(self._exit_allowed_by)
+        """Returns whether a fault is active under which a correct node may exit, for example on a failed fsync."""
+        return bool(self._faults_allowing_exit)
 
     def allow_exit(self, fault_id: str, *, excuse_log: bool = True) -> None:
-        """Excuses exits until `forbid_exit` is called for the same fault. Faults that overlap do not affect each other."""
-        self._exit_allowed_by.add(fault_id)
+        """Excuses exits of the node until `forbid_exit` is called for the same fault. Faults may overlap.
+
+        With `excuse_log`, the errors that the node logs are excused, too.
+        """
+        self._faults_allowing_exit.add(fault_id)
         if excuse_log:
-            self._log_excused_by.add(fault_id)
+            self._faults_excusing_log_errors.add(fault_id)
             self.output.excuse_errors(fault_id)
 
     def forbid_exit(self, fault_id: str) -> None:
-        self._exit_allowed_by.discard(fault_id)
-        self._log_excused_by.discard(fault_id)
+        self._faults_allowing_exit.discard(fault_id)
+        self._faults_excusing_log_errors.discard(fault_id)
 
     def claim_unexpected_exit(self) -> bool:
         """Marks the node as down if its process has exited, and returns whether no fault explains the exit.
 
-        This is one atomic step: otherwise a fault could restart the node and withdraw its excuse in between.
+        This is one atomic step. Otherwise a fault could restart the node and call `forbid_exit` in between.
         """
         with self._lock:
             if self.is_down or self.runtime.exit_status() is None:
@@ -162,52 +175,52 @@ class ClusterNode:
             return True
 
     def start(self) -> None:
-        """Starts it, for the first time or again; does nothing if it runs. Raises `ClusterError`."""
+        """Starts or restarts the node, unless it is running. Raises `ClusterError`."""
         with self._lock:
-            if self._closing:
+            if self._is_closing:
                 raise ClusterError(f"{self.name} is not started: the cluster is being closed")
             if self.is_down:
-                self._before()
-                self._ready = 0
-                self.output.mark_start(excused_by=tuple(self._log_excused_by))
+                self._before_start()
+                self._listening_pid = 0
+                self.output.mark_start(excused_by=tuple(self._faults_excusing_log_errors))
                 self.runtime.start()
                 self.start_count += 1
                 self.is_down = False
 
     def restart_unless_replaced(self, pid: int) -> None:
-        """Starts it if that process was its last one: a fault may have done so already. Raises `ClusterError`."""
+        """Restarts the node after the exit of process `pid`, unless a fault has done so. Raises `ClusterError`."""
         with self._lock:
-            if self.is_down and self.pid == pid and not self._closing:
+            if self.is_down and self.pid == pid and not self._is_closing:
                 self.start()
 
     def mark_listening(self, pid: int) -> None:
-        """A process of this node was seen to accept connections."""
+        """Records that process `pid` accepts connections, unless the node has been killed or restarted since."""
         with self._lock:
             if pid == self.pid and not self.is_down:
-                self._ready = pid
+                self._listening_pid = pid
                 self.output.mark_serving()
 
     def mark_down(self) -> None:
-        """It is about to end, or was found to have ended."""
+        """Records that the node is about to exit or has exited, so that the exit is not reported as unexpected."""
         with self._lock:
             self.is_down = True
 
     @contextmanager
     def suspend_temporarily(self) -> Iterator[bool]:
-        """Keeps it from doing anything for a moment; says whether there is a process that serves. One that is paused stays so."""
+        """Stops the node during a `with` block, and yields whether it is serving. A paused node stays paused."""
         with self._lock:
-            serving, up = self.is_serving, self.is_up
-            if up:
+            was_serving, was_up = self.is_serving, self.is_up
+            if was_up:
                 self.runtime.send_signal(signal.SIGSTOP)
             try:
-                yield serving
+                yield was_serving
             finally:
-                if up:
+                if was_up:
                     self.runtime.send_signal(signal.SIGCONT)
 
     @contextmanager
     def kill_then_restart(self) -> Iterator[None]:
-        """It ends, and starts again after this block; nobody else starts it meanwhile."""
+        """Kills the node before a `with` block and restarts it afterwards. No other thread can start it in between."""
         with self._lock:
             self.kill()
             self.await_exit()
@@ -217,29 +230,34 @@ class ClusterNode:
                 self.start()
 
     def wipe_data(self) -> int:
-        """Removes all that it had on its disk, between two lives; how many files that were. Its events say so from there on."""
-        files = [path for path in (self.folder / "data").rglob("*") if not path.is_dir()]
-        for path in files:
-            path.unlink()
-        if (events := self.folder / EVENTS_FILE).exists():
-            line = {"v": 1, "t": time.monotonic_ns(), "node": self.name, "kind": "disk-replaced"}
-            with events.open("ab") as file:
-                file.write(msgspec.json.encode(line) + b"\n")
-        return len(files)
+        """Deletes all data files of a node that is down, and returns their number.
 
-    def call_while_down(self, act: Callable[[], Result]) -> Result | None:
-        """What `act` returns, if nobody has started it again; nobody does so meanwhile."""
+        If the node writes protocol events, a `disk-replaced` event tells their analysis that the data is gone.
+        """
+        data_files = [path for path in (self.folder / "data").rglob("*") if not path.is_dir()]
+        for path in data_files:
+            path.unlink()
+        if (events_path := self.folder / EVENTS_FILE).exists():
+            event = {"v": 1, "t": time.monotonic_ns(), "node": self.name, "kind": "disk-replaced"}
+            with events_path.open("ab") as file:
+                file.write(msgspec.json.encode(event) + b"\n")
+        return len(data_files)
+
+    def call_while_down(self, function: Callable[[], Result]) -> Result | None:
+        """Calls a function while no thread can start the node. Returns None instead if the node has not exited."""
         with self._lock:
-            return act() if self.is_down and self.runtime.exit_status() is not None else None
+            if not self.is_down or self.runtime.exit_status() is None:
+                return None
+            return function()
 
     def kill(self) -> None:
-        """SIGKILL; a stopped process dies of it, too."""
+        """Sends SIGKILL to the node, which also kills a paused node."""
         with self._lock:
             self.mark_down()
             self.runtime.send_signal(signal.SIGKILL)
 
     def kill_if_running(self) -> int:
-        """SIGKILL to the process that runs; which one that was, 0 if none runs: only the living can be killed."""
+        """Kills the node and returns the id of the killed process. Returns 0 if the node was not running."""
         with self._lock:
             if self.is_down or self.runtime.exit_status() is not None:
                 return 0
@@ -248,37 +266,37 @@ class ClusterNode:
             return pid
 
     def kill_leftover_processes(self, pid: int) -> None:
-        """Ends what the program of that process has left behind."""
+        """Makes the node's init process `pid` kill the processes that its program has left behind, and exit."""
         with self._lock:
             if pid == self.pid and not self.is_down:
                 self.runtime.send_signal(signal.SIGHUP)
 
     def terminate(self) -> None:
-        """Asks it to stop in order, for good."""
+        """Asks the node to shut down with SIGTERM, and prevents any further start."""
         with self._lock:
-            self._closing = True
+            self._is_closing = True
             self.mark_down()
             self.runtime.send_signal(signal.SIGTERM)
             self.runtime.send_signal(signal.SIGCONT)
 
     def pause(self) -> bool:
-        """SIGSTOP; returns whether there was a node to stop that served its clients."""
+        """Stops the node with SIGSTOP. Returns False, and does nothing, if the node is not serving."""
         with self._lock:
             if not self.is_serving:
                 return False
-            self._paused = self.pid
+            self._paused_pid = self.pid
             self.runtime.send_signal(signal.SIGSTOP)
             return True
 
     def resume(self) -> bool:
-        """SIGCONT; returns whether the process that was stopped is still the one that runs."""
+        """Resumes the node with SIGCONT. Returns False if the paused process has been killed or replaced since."""
         with self._lock:
-            same = bool(self._paused) and self._paused == self.pid and not self.is_down
-            self._paused = 0
-            if same:
+            is_same_process = bool(self._paused_pid) and self._paused_pid == self.pid and not self.is_down
+            self._paused_pid = 0
+            if is_same_process:
                 self.runtime.send_signal(signal.SIGCONT)
-            return same
+            return is_same_process
 
-    def await_exit(self, seconds: float = EXIT_TIMEOUT_SECONDS) -> int | None:
-        """See `Machine.await_exit`."""
-        return self.runtime.await_exit(seconds)
+    def await_exit(self, timeout_seconds: float = EXIT_TIMEOUT_SECONDS) -> int | None:
+        """Waits for the node to exit and returns its exit status, or None after the timeout."""
+        return self.runtime.await_exit(timeout_seconds)

@@ -1,7 +1,7 @@
-"""When the lines of the nodes' logs came: sizes of files are noted while nodes write, and give the lines their times afterwards.
+"""Assigns timestamps to the lines of the nodes' logs, by recording the sizes of the log files while the nodes run.
 
-Formats of logs differ, as do the clocks and time zones in them, and many lines have no time at all. So a line has the time at which its file was first
-seen to be that long. No node waits for that, and its files stay as they are.
+Stores differ in their log formats, clocks and time zones, and many lines have no timestamp at all. So the timestamp of
+a line is the time at which its file was first seen to contain it. This neither slows the nodes nor changes their files.
 """
 
 from __future__ import annotations
@@ -13,122 +13,159 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from itertools import islice
 from pathlib import Path
+from typing import NamedTuple
 
 import msgspec
 
 from splitbrain.harness.util.files import JSON_DECODE_ERRORS
+from splitbrain.harness.util.units import SECOND
 
-LOG_TIMES_FILE = "log-times.jsonl"  # in the folder of each node: [log, nanoseconds by the cluster's clock, bytes]
-LOG_TIMES_START_EVENT = "notes-begin"  # an event of the cluster, with its `clock` at that moment
-CALLED_SO = re.compile(r"\blogs?\b|\.(log|out|err)$", re.IGNORECASE)
-LEFT_OUT = re.compile(
-    rb"\n\[(\d+) bytes were left out here\]\n"
-)  # `harness/run_dir.py` writes it into logs that are too long
-MOST_FILES = 2_000  # of a node's data that are looked at
-MOST_LOGS = 8  # in it
-SEARCH = 2_000_000_000  # nanoseconds between two searches for new logs, if no file was made meanwhile
-REST = 500  # times as long as a search took there is none: some stores make a file with each write
-LONGEST_REST_NS = 2_000_000_000  # a busy machine makes searches look slower than they are
+# Each node's folder has this file. A line is [path of the log, time in ns by the cluster's clock, size in bytes].
+LOG_TIMES_FILE = "log-times.jsonl"
+# This cluster event marks the start of the recording. Its field `clock` holds the cluster's clock at that time.
+LOG_TIMES_START_EVENT = "notes-begin"
 
-Note = tuple[str, int, int]
+LOG_FILE_NAME = re.compile(r"\blogs?\b|\.(log|out|err)$", re.IGNORECASE)
+# `harness/run_dir.py` replaces the middle of a log that is too long with this marker.
+TRUNCATION_MARKER = re.compile(rb"\n\[(\d+) bytes were left out here\]\n")
+BINARY_CHECK_BYTES = 4096
+
+MAX_SEARCHED_DATA_FILES = 2_000
+MAX_LOGS_IN_DATA_FOLDER = 8
+# A new file in a subfolder does not change the data folder's modification time, so the search also runs periodically.
+PERIODIC_SEARCH_INTERVAL_NS = 2 * SECOND
+# Some stores create a file for each write. To limit the cost, a pause of this many search times follows each search.
+SEARCH_PAUSE_FACTOR = 500
+# On a busy machine a search seems slower than it is, so the pause has an upper limit.
+MAX_SEARCH_PAUSE_NS = 2 * SECOND
+
+
+class LogSizeSample(NamedTuple):
+    time_ns: int
+    size_bytes: int
 
 
 class LogSizeRecorder:
-    """Notes the sizes of some nodes' logs: those of their output, and any that they keep with their data."""
+    """Records the sizes of some nodes' logs over time."""
 
-    def __init__(self, folders: Iterable[Path], now: Callable[[], int], *, with_data: bool = True) -> None:
-        self._now, self._with_data = now, with_data
-        # Paths are strings here, because pathlib would take most of the time of `look`.
-        self._sizes: dict[str, dict[str, int]] = {str(folder): {} for folder in folders}  # by folder and log
-        self._changed = dict.fromkeys(self._sizes, -1)  # when files were last made among the data
-        self._next = 0
+    def __init__(self, folders: Iterable[Path], now_ns: Callable[[], int], *, with_data: bool = True) -> None:
+        """Watches the logs in the nodes' folders. With `with_data`, also watches logs inside their data folders."""
+        self._now_ns = now_ns
+        self._searches_data_folders = with_data
+        # The paths are strings, because pathlib would take most of the time of `record_sizes`.
+        self._log_sizes_by_folder: dict[str, dict[str, int]] = {str(folder): {} for folder in folders}
+        self._data_mtimes_ns = dict.fromkeys(self._log_sizes_by_folder, -1)
+        self._earliest_search_ns = 0
 
     def record_sizes(self) -> None:
-        """Notes which logs have grown. A run is as good if that cannot be written, or a log has gone."""
-        at = self._now()
-        may_search, is_due = at >= self._next, at >= self._next + SEARCH  # files are also made further below
-        for folder, sizes in self._sizes.items():
-            if is_due or (may_search and _stat(f"{folder}/data").st_mtime_ns != self._changed[folder]):
-                self._search(folder, sizes)
-                self._next = at + min(REST * (self._now() - at), LONGEST_REST_NS)
-            notes = b""
-            for log, before in sizes.items():
-                if (size := _stat(f"{folder}/{log}").st_size) != before:
-                    sizes[log] = size
-                    notes += msgspec.json.encode((log, at, size)) + b"\n"
-            if notes:
+        """Records the size of each log that has changed. File errors are ignored, because they do not affect a run."""
+        now_ns = self._now_ns()
+        may_search = now_ns >= self._earliest_search_ns
+        must_search = now_ns >= self._earliest_search_ns + PERIODIC_SEARCH_INTERVAL_NS
+        for folder, log_sizes in self._log_sizes_by_folder.items():
+            if must_search or (may_search and _read_data_mtime_ns(folder) != self._data_mtimes_ns[folder]):
+                self._search_for_new_logs(folder, log_sizes)
+                pause_ns = SEARCH_PAUSE_FACTOR * (self._now_ns() - now_ns)
+                self._earliest_search_ns = now_ns + min(pause_ns, MAX_SEARCH_PAUSE_NS)
+            lines = b""
+            for log, previous_size in log_sizes.items():
+                if (size := _stat_or_zeros(f"{folder}/{log}").st_size) != previous_size:
+                    log_sizes[log] = size
+                    lines += msgspec.json.encode((log, now_ns, size)) + b"\n"
+            if lines:
                 with suppress(OSError), open(f"{folder}/{LOG_TIMES_FILE}", "ab", buffering=0) as file:
-                    file.write(notes)
+                    file.write(lines)
 
-    def _search(self, folder: str, sizes: dict[str, int]) -> None:
-        """Adds a node's new logs to `sizes`."""
-        self._changed[folder] = _stat(f"{folder}/data").st_mtime_ns
-        path = Path(folder)
-        for log in (*path.glob("*.log"), *(_logs_in(path / "data") if self._with_data else ())):
-            sizes.setdefault(str(log.relative_to(path)), 0)
+    def _search_for_new_logs(self, folder: str, log_sizes: dict[str, int]) -> None:
+        """Adds the new logs of one node to `log_sizes`."""
+        self._data_mtimes_ns[folder] = _read_data_mtime_ns(folder)
+        node_folder = Path(folder)
+        logs = list(node_folder.glob("*.log"))
+        if self._searches_data_folders:
+            logs += _find_logs_in_data_folder(node_folder / "data")
+        for log in logs:
+            log_sizes.setdefault(str(log.relative_to(node_folder)), 0)
 
 
-def _stat(path: str) -> os.stat_result:
-    """What is known of a file; all 0 if it has gone."""
+def _read_data_mtime_ns(node_folder: str) -> int:
+    return _stat_or_zeros(f"{node_folder}/data").st_mtime_ns
+
+
+def _stat_or_zeros(path: str) -> os.stat_result:
+    """Returns the status of a file, or a status full of zeros if the file does not exist."""
     try:
-        return os.stat(path)  # noqa: PTH116 - some hundred times a second
+        return os.stat(path)  # noqa: PTH116 - pathlib is slow, and this runs hundreds of times per second.
     except OSError:
         return os.stat_result([0] * 10)
 
 
-def _logs_in(data: Path) -> Iterator[Path]:
-    files = islice(((folder, name) for folder, _, names in os.walk(data) for name in names), MOST_FILES)
-    return islice((Path(folder, name) for folder, name in files if CALLED_SO.search(name)), MOST_LOGS)
+def _find_logs_in_data_folder(data_folder: Path) -> Iterator[Path]:
+    all_files = ((folder, name) for folder, _, names in os.walk(data_folder) for name in names)
+    searched_files = islice(all_files, MAX_SEARCHED_DATA_FILES)
+    logs = (Path(folder, name) for folder, name in searched_files if LOG_FILE_NAME.search(name))
+    return islice(logs, MAX_LOGS_IN_DATA_FOLDER)
 
 
-def _read_notes(folder: Path) -> dict[str, list[tuple[int, int]]]:
-    """Returns the times and sizes that were noted for each of a node's logs."""
-    notes: dict[str, list[tuple[int, int]]] = {}
+def _read_size_samples(node_folder: Path) -> dict[str, list[LogSizeSample]]:
+    """Returns the recorded samples of each of a node's logs. Damaged lines of the record are skipped."""
+    samples_by_log: dict[str, list[LogSizeSample]] = {}
     with suppress(OSError):
-        for line in (folder / LOG_TIMES_FILE).read_bytes().splitlines():
+        for line in (node_folder / LOG_TIMES_FILE).read_bytes().splitlines():
             with suppress(*JSON_DECODE_ERRORS):
-                name, at, size = msgspec.json.decode(line, type=Note)
-                known = notes.setdefault(name, [])
-                if known and size < known[-1][1]:
-                    known.clear()  # the log was begun anew
-                known.append((at, size))
-    return notes
+                log, time_ns, size_bytes = msgspec.json.decode(line, type=tuple[str, int, int])
+                samples = samples_by_log.setdefault(log, [])
+                # A log that shrinks was rotated or truncated, so the earlier samples describe content that is gone.
+                if samples and size_bytes < samples[-1].size_bytes:
+                    samples.clear()
+                samples.append(LogSizeSample(time_ns, size_bytes))
+    return samples_by_log
+
+
+def _first_time_at_size(samples: list[LogSizeSample], size_bytes: int) -> int | None:
+    """Returns when a log was first seen with at least the given size, or None if it never was."""
+    index = bisect_left(samples, size_bytes, key=lambda sample: sample.size_bytes)
+    if index == len(samples):
+        return None
+    return samples[index].time_ns
 
 
 class LogTimeIndex:
     """Looks up when the bytes of a node's logs were written."""
 
-    def __init__(self, folder: Path) -> None:
-        self._notes = _read_notes(folder)
+    def __init__(self, node_folder: Path) -> None:
+        self._samples_by_log = _read_size_samples(node_folder)
 
-    def time_of_byte(self, name: str, offset: int) -> int | None:
+    def time_of_byte(self, log: str, offset: int) -> int | None:
         """Returns when the byte at `offset` was first seen, by the cluster's clock, or None if it never was."""
-        notes = self._notes.get(name, [])
-        index = bisect_left(notes, offset + 1, key=lambda note: note[1])
-        return notes[index][0] if index < len(notes) else None
+        return _first_time_at_size(self._samples_by_log.get(log, []), offset + 1)
 
 
-def read_timestamped_lines(folder: Path, since: int, until: int) -> Iterator[tuple[int, str, str]]:
-    """What a node logged between two moments of the cluster's clock: (time, file, line). Nothing if no times were noted."""
-    for name, known in _read_notes(folder).items():
-        times, sizes = [at for at, _ in known], [size for _, size in known]
-        for end, text in _lines(folder / name):
-            place = bisect_left(sizes, end)
-            if place < len(times) and since <= times[place] <= until:  # else it came after the run
-                yield times[place], name, text
+def read_timestamped_lines(node_folder: Path, since_ns: int, until_ns: int) -> Iterator[tuple[int, str, str]]:
+    """Yields the time, the log's name and the text of each line that a node logged in a period of the cluster's clock.
+
+    Lines that were written after the recording ended have no time, and are skipped.
+    """
+    for log, samples in _read_size_samples(node_folder).items():
+        for end_offset, text in _read_lines_with_offsets(node_folder / log):
+            time_ns = _first_time_at_size(samples, end_offset)
+            if time_ns is not None and since_ns <= time_ns <= until_ns:
+                yield time_ns, log, text
 
 
-def _lines(log: Path) -> Iterator[tuple[int, str]]:
-    """The lines of a log, each with the place where it ended before anything was left out; none of what is no text."""
+def _read_lines_with_offsets(log_path: Path) -> Iterator[tuple[int, str]]:
+    """Yields each line of a log with its end offset before the log was shortened. A binary file yields nothing."""
     try:
-        content = log.read_bytes()
+        content = log_path.read_bytes()
     except OSError:
         return
-    end = 0
-    for number, part in enumerate([] if b"\0" in content[:4096] else LEFT_OUT.split(content)):
-        if number % 2:
-            end += int(part)
+    if b"\0" in content[:BINARY_CHECK_BYTES]:
+        return
+    end_offset = 0
+    # The split parts alternate between text and the number of bytes that were left out after that text.
+    for index, part in enumerate(TRUNCATION_MARKER.split(content)):
+        if index % 2:
+            end_offset += int(part)
             continue
         for line in part.splitlines(keepends=True):
-            end += len(line)
-            yield end, line.decode(errors="replace").rstrip("\r\n")
+            end_offset += len(line)
+            yield end_offset, line.decode(errors="replace").rstrip("\r\n")

@@ -12,92 +12,95 @@ from typing import Any
 import msgspec
 
 from splitbrain.harness.nodes.log_patterns import NETWORK_ERROR, PYTHON_FRAME
-from splitbrain.harness.nodes.log_scanner import find_errors
+from splitbrain.harness.nodes.log_scanner import find_log_errors
 
 STDOUT, STDERR = "stdout.log", "stderr.log"
-TAIL_BYTES = 1 << 20  # a log may have gigabytes; the stacks that follow a panic fit into this
+# A log may have gigabytes, so only its tail is read. The stack traces that follow a panic fit into this size.
+TAIL_BYTES = 1 << 20
 TAIL_LINES = 20
 QUOTED_LINES = 3
 MAX_LINE_LENGTH = 400
 
-# A language runtime prints one of these and then stack traces of any length, so the whole tail is searched for them.
+# The lines that `CRASH_LINE` matches announce a crash in Go, Rust, Java, and C or C++. Stack traces of any length
+# may follow such a line, so the whole tail of the log is searched for it.
 CRASH_LINE = re.compile(
-    r"^(panic|fatal error): "  # Go
-    r"|^thread .* panicked at "  # Rust
-    r"|^Exception in thread \"main\""  # Java
-    r"|^terminate called |Assertion .* failed|ERROR: \w+Sanitizer"  # C and C++
+    r"^(panic|fatal error): "
+    r"|^thread .* panicked at "
+    r"|^Exception in thread \"main\""
+    r"|^terminate called |Assertion .* failed|ERROR: \w+Sanitizer"
 )
-# Healthy nodes log these too, for example while a peer is down. They count only among the last lines.
+# Healthy nodes also log errors, for example while a peer is down. So log levels count only in the last lines.
 FATAL_LEVEL = re.compile(r"\b(fatal|panic|critical|assertion failed)\b", re.IGNORECASE)
 ERROR_LEVEL = re.compile(r"\berror\b|\[ERR\]|^[\w.]+(Error|Exception)\b", re.IGNORECASE)
 JSON_STACK_TRACE = re.compile(r',\s*"stack(_?trace)?":\s*"(?:[^"\\]|\\.)*"')
-TRACEBACK = "Traceback (most recent call last):"
-EXCEPTION = re.compile(r"(Caused by: )?[\w.$]+(Error|Exception)\b")
+PYTHON_TRACEBACK_HEADING = "Traceback (most recent call last):"
+EXCEPTION_LINE = re.compile(r"(Caused by: )?[\w.$]+(Error|Exception)\b")
 
 
 class OutputSpan(msgspec.Struct, frozen=True):
-    """The bytes of one file that one process wrote while no fault excused its errors."""
+    """Locates the bytes that one process wrote to one file while no fault excused its errors."""
 
     path: Path
     start: int
     end: int
-    served: bool  # whether the process ever accepted connections
+    served: bool  # `served` is true if the process ever accepted connections.
 
 
 class NodeOutput:
-    """The output of a node. All processes of the node append to the same files. Any thread may call the methods."""
+    """Reads the output files of a node, which all its processes append to. Methods may be called from any thread."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
         self._lock = threading.Lock()
         self._earlier_spans: list[OutputSpan] = []
-        # These describe the current process.
+        # The following attributes describe the node's current process.
         self._start_offsets = {STDERR: 0, STDOUT: 0}
-        self._excused_from: dict[str, dict[str, int]] = {}  # fault id -> offsets, the earliest first
-        self._served = False
+        # Each fault excuses the errors from these file offsets on. The fault with the earliest offsets comes first.
+        self._excused_offsets_by_fault: dict[str, dict[str, int]] = {}
+        self._has_served = False
 
     def mark_start(self, *, excused_by: Iterable[str] = ()) -> None:
-        """Notes that a new process is about to start, so that older output is not taken for its own."""
+        """Records that a new process is about to start, so that older output is not attributed to that process."""
         with self._lock:
-            sizes = self._sizes()
-            self._earlier_spans += self._current_spans(sizes)
-            self._start_offsets, self._served = sizes, False
-            self._excused_from = dict.fromkeys(excused_by, sizes)
+            sizes = self._read_file_sizes()
+            self._earlier_spans += self._unexcused_spans_of_current_process(sizes)
+            self._start_offsets, self._has_served = sizes, False
+            self._excused_offsets_by_fault = dict.fromkeys(excused_by, sizes)
 
     def mark_serving(self) -> None:
-        self._served = True
+        self._has_served = True
 
     def excuse_errors(self, fault_id: str) -> None:
         """Excuses all further errors of the current process: it may notice a fault long after the fault has ended."""
         with self._lock:
-            self._excused_from.setdefault(fault_id, self._sizes())
+            self._excused_offsets_by_fault.setdefault(fault_id, self._read_file_sizes())
 
     def withdraw_excuse(self, fault_id: str) -> None:
-        """Undoes `excuse` for a fault that has not affected the current process after all."""
+        """Undoes `excuse_errors` for a fault that has not affected the current process after all."""
         with self._lock:
-            self._excused_from.pop(fault_id, None)
+            self._excused_offsets_by_fault.pop(fault_id, None)
 
     def unexcused_spans(self) -> list[OutputSpan]:
         """Returns the parts of the output so far that the log oracle must check."""
         with self._lock:
-            return self._earlier_spans + self._current_spans(self._sizes())
+            return self._earlier_spans + self._unexcused_spans_of_current_process(self._read_file_sizes())
 
-    def _current_spans(self, sizes: Mapping[str, int]) -> list[OutputSpan]:
-        ends = next(iter(self._excused_from.values()), sizes)
+    def _unexcused_spans_of_current_process(self, sizes: Mapping[str, int]) -> list[OutputSpan]:
+        ends = next(iter(self._excused_offsets_by_fault.values()), sizes)
         return [
-            OutputSpan(self._folder / name, start, ends[name], self._served)
+            OutputSpan(self._folder / name, start, ends[name], self._has_served)
             for name, start in self._start_offsets.items()
             if start < ends[name]
         ]
 
-    def _sizes(self) -> dict[str, int]:
+    def _read_file_sizes(self) -> dict[str, int]:
         paths = {name: self._folder / name for name in (STDERR, STDOUT)}
         return {name: path.stat().st_size if path.exists() else 0 for name, path in paths.items()}
 
     def last_lines(self) -> tuple[str, list[str]]:
         """Returns the name and the last lines of standard error, or of standard output if standard error is empty."""
         for name in (STDERR, STDOUT):
-            if lines := self._read_lines(name):
+            if lines := self._read_tail_of_current_process(name):
                 return name, lines[-TAIL_LINES:]
         return "", []
 
@@ -105,27 +108,25 @@ class NodeOutput:
         """Returns the fields of a `process-exited` event that come from the output."""
         details: dict[str, Any] = {"last_lines": self.last_lines()[1]}
         for name in (STDERR, STDOUT):
-            lines = self._read_lines(name)
+            lines = self._read_tail_of_current_process(name)
             if (error := find_first_error(lines)) is not None:
                 details["first_error"] = error
-                if frame := _frame_of(error, lines):
+                if frame := _find_error_frame(error, lines):
                     details["error_frame"] = frame
                 break
         return details
 
     def logged_errors(self) -> list[str]:
-        """Returns the errors that the current process has logged, in order, except for those of the network."""
+        """Returns the errors that the current process has logged, in order, except for network errors."""
         errors = []
         for name in (STDERR, STDOUT):
-            lines = self._read_lines(name)
+            lines = self._read_tail_of_current_process(name)
             for index, line in enumerate(lines):
-                if not line.startswith((" ", "\t")) and any(
-                    p.search(line) for p in (CRASH_LINE, FATAL_LEVEL, ERROR_LEVEL)
-                ):
-                    errors.append(_whole_message(lines, index))
+                if not line.startswith((" ", "\t")) and _looks_like_error(line):
+                    errors.append(_join_error_message_lines(lines, index))
         return [error for error in errors if not NETWORK_ERROR.search(error)]
 
-    def _read_lines(self, name: str) -> list[str]:
+    def _read_tail_of_current_process(self, name: str) -> list[str]:
         try:
             with (self._folder / name).open("rb") as file:
                 size = file.seek(0, os.SEEK_END)
@@ -135,36 +136,41 @@ class NodeOutput:
             return []
 
 
+def _looks_like_error(line: str) -> bool:
+    return any(pattern.search(line) for pattern in (CRASH_LINE, FATAL_LEVEL, ERROR_LEVEL))
+
+
 def find_first_error(lines: Sequence[str]) -> str | None:
     """Returns the line that most probably says why a process exited, or None if no line looks like an error."""
     # Indented lines belong to stack traces, which must not push the error out of the last lines.
     unindented = [index for index, line in enumerate(lines) if not line.startswith((" ", "\t"))]
     last = unindented[-TAIL_LINES:]
-    if len(last) >= 2 and lines[last[-2]] == TRACEBACK:  # Python also logs harmless ones, but ends with the fatal one
-        return _whole_message(lines, last[-1])
+    # A Python program may log harmless tracebacks, but a fatal traceback is always the end of its output.
+    if len(last) >= 2 and lines[last[-2]] == PYTHON_TRACEBACK_HEADING:
+        return _join_error_message_lines(lines, last[-1])
     if (crash := next((index for index in unindented if CRASH_LINE.search(lines[index])), None)) is not None:
-        return _whole_message(lines, crash)
+        return _join_error_message_lines(lines, crash)
     fatal = [index for index in last if FATAL_LEVEL.search(lines[index])]
     errors = [index for index in last if ERROR_LEVEL.search(lines[index])]
-    # A node may log errors that it copes with before the one that ends it, which often comes with an exception.
-    with_exception = [index for index in errors if index + 1 < len(lines) and EXCEPTION.match(lines[index + 1])]
-    messages = [_whole_message(lines, index) for index in fatal or (*with_exception, *errors)]
-    # Until its end, a node may also complain about its peers.
+    # A node may log errors that it survives before the fatal one. The fatal error is often followed by an exception.
+    with_exception = [index for index in errors if index + 1 < len(lines) and EXCEPTION_LINE.match(lines[index + 1])]
+    messages = [_join_error_message_lines(lines, index) for index in fatal or (*with_exception, *errors)]
+    # A node may log network errors about its peers until it exits, so any other error is the more likely cause.
     return next((message for message in messages if not NETWORK_ERROR.search(message)), next(iter(messages), None))
 
 
-def _whole_message(lines: Sequence[str], index: int) -> str:
+def _join_error_message_lines(lines: Sequence[str], index: int) -> str:
     """Returns a line together with its continuation: the message of a Rust panic or of a logged exception."""
     message = JSON_STACK_TRACE.sub("", lines[index].rstrip())
     following = lines[index + 1] if index + 1 < len(lines) else ""
-    if message.endswith(":") or following.lstrip().startswith("what():") or EXCEPTION.match(following):
+    if message.endswith(":") or following.lstrip().startswith("what():") or EXCEPTION_LINE.match(following):
         message += f" {following.strip()}"
-    if (cause := _root_cause(lines, index + 2)) is not None and cause not in message:
+    if (cause := _find_java_root_cause(lines, index + 2)) is not None and cause not in message:
         message += f" {cause}"
     return " ".join(message.split())[:MAX_LINE_LENGTH]
 
 
-def _root_cause(lines: Sequence[str], start: int) -> str | None:
+def _find_java_root_cause(lines: Sequence[str], start: int) -> str | None:
     """Returns the last cause in the Java stack trace at `start`. The outer exception often says nothing specific."""
     cause = None
     for index in range(start, len(lines)):
@@ -175,23 +181,25 @@ def _root_cause(lines: Sequence[str], start: int) -> str | None:
     return cause
 
 
-def _frame_of(error: str, lines: Sequence[str]) -> str | None:
-    """Returns the place that the stack trace of an error names, if that kind of trace is known."""
+def _find_error_frame(error: str, lines: Sequence[str]) -> str | None:
+    """Returns the function or file that an error's stack trace points to, or None if its format is unknown."""
     text = "\n".join([*lines, ""])
-    _, has_traceback, traceback = text.rpartition(TRACEBACK)
+    _, has_traceback, traceback = text.rpartition(PYTHON_TRACEBACK_HEADING)
     if has_traceback and error in traceback and (frame := re.search(PYTHON_FRAME, traceback)):
         return frame[1]
     content = text.encode()
-    return next((report.frame for report in find_errors(content, 0, len(content)) if report.message in error), None)
+    return next((report.frame for report in find_log_errors(content, 0, len(content)) if report.message in error), None)
 
 
 def quote_output(details: Mapping[str, Any], separator: str = "; ") -> str | None:
     """Quotes the first error, or else the last lines, of `exit_details`. Returns None if the node wrote nothing."""
     last_lines = [JSON_STACK_TRACE.sub("", line)[:MAX_LINE_LENGTH] for line in details.get("last_lines", ())]
     error = details.get("first_error")
+    if error is None and not last_lines:
+        return None
     if error is None:
-        return f"its last lines: {' / '.join(last_lines[-QUOTED_LINES:])}" if last_lines else None
+        return f"its last lines: {' / '.join(last_lines[-QUOTED_LINES:])}"
     if CRASH_LINE.search(error) or not last_lines or " ".join(last_lines[-1].split()) in error:
         return f"its first error: {error}"
-    # A logged error may be harmless, and the real cause may be the last line, without a telling word.
+    # A logged error may be harmless, and the real cause may be a last line that does not look like an error.
     return f"its first error: {error}{separator}its last line: {last_lines[-1]}"

@@ -1,7 +1,7 @@
-"""An event loop for one thread that passes on what many sockets say, and does little else.
+"""A minimal single-threaded epoll loop for daemons that mostly forward data between sockets.
 
-A message costs a third less processor time here than with asyncio's own loop. uvloop is as quick, but it never looks again at a socket
-that was reset, whose last words would be lost.
+A message costs a third less CPU time here than with asyncio's default loop. uvloop is as fast, but it stops polling a
+socket that was reset, so the data that arrived just before the reset would be lost.
 """
 
 from __future__ import annotations
@@ -12,83 +12,90 @@ import select
 import time
 from collections.abc import Callable
 
-Action = Callable[[], object]
+Callback = Callable[[], object]
 
-EXACT_SECONDS = 0.02  # epoll(7) waits for whole milliseconds: too coarse for what is nearly due
+# The timeout of epoll_wait(2) is in whole milliseconds, which is too coarse for a timer that is nearly due. The loop
+# waits with select(2) for timers that are due within this time.
+PRECISE_WAIT_SECONDS = 0.02
 
 
 class Timer:
-    """An action that is still to come."""
+    """Holds a callback that `EventLoop.call_later` has scheduled."""
 
-    def __init__(self, action: Action) -> None:
-        self.action: Action | None = action
+    def __init__(self, callback: Callback) -> None:
+        self.callback: Callback | None = callback
 
     def cancel(self) -> None:
-        self.action = None
+        self.callback = None
 
 
 class EventLoop:
-    """Calls actions when files are ready, or when their time has come."""
+    """Runs callbacks when file descriptors become ready and when timers expire."""
 
     def __init__(self) -> None:
         self._epoll = select.epoll()
-        self._readers: dict[int, Action] = {}
-        self._writers: dict[int, Action] = {}
+        self._readers: dict[int, Callback] = {}
+        self._writers: dict[int, Callback] = {}
         self._timers: list[tuple[float, int, Timer]] = []
-        self._numbers = itertools.count()
+        self._timer_ids = itertools.count()
 
-    def set_reader(self, file: int, action: Action | None) -> None:
-        """Calls `action` from now on in every turn in which there is something to read, or the other end is gone; None: no longer."""
-        self._change(self._readers, file, action)
+    def set_reader(self, fd: int, callback: Callback | None) -> None:
+        """Runs `callback` in every iteration in which `fd` is readable or hung up. None removes the callback."""
+        self._set_callback(self._readers, fd, callback)
 
-    def set_writer(self, file: int, action: Action | None) -> None:
-        """The same for room to write."""
-        self._change(self._writers, file, action)
+    def set_writer(self, fd: int, callback: Callback | None) -> None:
+        """Runs `callback` in every iteration in which `fd` is writable or hung up. None removes the callback."""
+        self._set_callback(self._writers, fd, callback)
 
-    def _change(self, actions: dict[int, Action], file: int, action: Action | None) -> None:
-        before = self._events(file)
-        if action is None:
-            actions.pop(file, None)
+    def _set_callback(self, callbacks: dict[int, Callback], fd: int, callback: Callback | None) -> None:
+        old_mask = self._event_mask(fd)
+        if callback is None:
+            callbacks.pop(fd, None)
         else:
-            actions[file] = action
-        events = self._events(file)
-        if events == before:
+            callbacks[fd] = callback
+        new_mask = self._event_mask(fd)
+        if new_mask == old_mask:
             return
-        if not events:
-            self._epoll.unregister(file)
-        elif before:
-            self._epoll.modify(file, events)
+        if not new_mask:
+            self._epoll.unregister(fd)
+        elif old_mask:
+            self._epoll.modify(fd, new_mask)
         else:
-            self._epoll.register(file, events)
+            self._epoll.register(fd, new_mask)
 
-    def _events(self, file: int) -> int:
-        return (select.EPOLLIN if file in self._readers else 0) | (select.EPOLLOUT if file in self._writers else 0)
+    def _event_mask(self, fd: int) -> int:
+        mask = 0
+        if fd in self._readers:
+            mask |= select.EPOLLIN
+        if fd in self._writers:
+            mask |= select.EPOLLOUT
+        return mask
 
-    def call_later(self, seconds: float, action: Action) -> Timer:
-        """Calls `action` once after so many seconds, never earlier."""
-        timer = Timer(action)
-        heapq.heappush(self._timers, (time.monotonic() + seconds, next(self._numbers), timer))
+    def call_later(self, delay_seconds: float, callback: Callback) -> Timer:
+        """Runs `callback` once, and never before the delay has passed."""
+        timer = Timer(callback)
+        heapq.heappush(self._timers, (time.monotonic() + delay_seconds, next(self._timer_ids), timer))
         return timer
 
-    def run_until(self, over: Callable[[], object]) -> None:
-        """Takes turns until `over`."""
-        while not over():
-            for file, events in self._epoll.poll(self._patience()):
-                if events != select.EPOLLOUT and (reader := self._readers.get(file)):
+    def run_until(self, is_done: Callable[[], object]) -> None:
+        """Runs the loop until `is_done` returns a true value."""
+        while not is_done():
+            for fd, events in self._epoll.poll(self._next_poll_timeout_seconds()):
+                if events != select.EPOLLOUT and (reader := self._readers.get(fd)):
                     reader()
-                if events != select.EPOLLIN and (writer := self._writers.get(file)):
+                if events != select.EPOLLIN and (writer := self._writers.get(fd)):
                     writer()
             while self._timers and self._timers[0][0] <= time.monotonic():
                 _, _, timer = heapq.heappop(self._timers)
-                if timer.action:
-                    timer.action()
+                if timer.callback:
+                    timer.callback()
 
-    def _patience(self) -> float | None:
-        """Seconds that may pass until the next timer is due."""
+    def _next_poll_timeout_seconds(self) -> float | None:
+        """Returns the timeout for epoll. If a timer is nearly due, waits for it or for an event and returns 0."""
         if not self._timers:
             return None
-        left = max(0.0, self._timers[0][0] - time.monotonic())
-        if left > EXACT_SECONDS:
-            return left - EXACT_SECONDS / 2
-        select.select([self._epoll], [], [], left)
+        remaining_seconds = max(0.0, self._timers[0][0] - time.monotonic())
+        if remaining_seconds > PRECISE_WAIT_SECONDS:
+            return remaining_seconds - PRECISE_WAIT_SECONDS / 2
+        select.select([self._epoll], [], [], remaining_seconds)
         return 0.0

@@ -1,11 +1,13 @@
-"""The clocks of a process that runs already, written in any language: they run at another rate, jump, or stand still.
+"""Skews the clocks of a running process, whatever its language: a clock can run at another rate, jump or stand still.
 
-Programs ask for the time without a system call, by functions that the kernel puts into their memory (the vDSO). These are replaced
-there (/proc/PID/mem) by some of ours, which ask the kernel and bend what it says. No rights are needed but over the process. Timers that
-the kernel keeps go on at the true rate, and one that is set to a moment comes as much too late as the clock is ahead: so a monotonic
-clock must never be far from the true one. A program that starts anew has true clocks again.
+Programs read the time without a system call, through functions that the kernel maps into their memory; see vdso(7).
+This module patches those functions through /proc/PID/mem, so that they jump to the code of `clock.c`. That code reads
+the kernel's clock and applies a skew. No privileges are needed beyond the permission to trace the process.
 
-CLOCK_BOOTTIME and CLOCK_MONOTONIC_RAW stay true: our own node dates its events by the first.
+The kernel's timers keep running at the true rate. A timer with an absolute deadline therefore fires late by as much as
+the clock is ahead, so the monotonic clock must never be far from the true time. A restarted program has true clocks.
+
+CLOCK_BOOTTIME and CLOCK_MONOTONIC_RAW are never skewed. The built-in store timestamps its events with CLOCK_BOOTTIME.
 """
 
 from __future__ import annotations
@@ -22,187 +24,221 @@ import msgspec
 from splitbrain.harness.process.orphans import process_start_ticks
 from splitbrain.harness.util.errors import HostError
 
-# `clock.c` compiled; tests/harness/process/test_faketime.py has the command. Behind it stand the two bends.
-CODE = bytes.fromhex(
-    "4863ffb8e40000004989f80f054885c0756f85ff0f94c283ff050f94c109ca83f20183ff01400f95c74183f8060f95c14084cf740484d2754883e201"
-    "488d05bd000000486bd2184801d0488b4808488b38488b501048690600ca9a3b480346084829f848f7ea480facd02031d24801c8b900ca9a3b48f7f1"
-    "4889560848890631c0c34989f24885ff742e564989f94889fe31ffe868ffffff498b4108b9e8030000489948f7f9498941084d85d2740531c949890a"
-    "31c05ac34885f6740531c048890631c0c34883ec184989f931ff4889e6e82affffff4d85c9488b042474034989014883c418c3"
+CLOCK_REALTIME = time.CLOCK_REALTIME
+CLOCK_MONOTONIC = time.CLOCK_MONOTONIC
+
+# `CLOCK_CODE` is compiled from `clock.c`. The compiler command is in tests/harness/process/test_faketime.py.
+CLOCK_CODE = bytes.fromhex(
+    "4863ffb8e40000004989f80f054885c0756f85ff0f94c283ff050f94c109ca83f20183ff01400f95c74183f8060f95c14084cf740484d275"
+    "4883e201488d05bd000000486bd2184801d0488b4808488b38488b501048690600ca9a3b480346084829f848f7ea480facd02031d24801c8"
+    "b900ca9a3b48f7f14889560848890631c0c34989f24885ff742e564989f94889fe31ffe868ffffff498b4108b9e8030000489948f7f94989"
+    "41084d85d2740531c949890a31c05ac34885f6740531c048890631c0c34883ec184989f931ff4889e6e82affffff4d85c9488b0424740349"
+    "89014883c418c3"
 )
-BENDS = 256  # where they stand
-GETTIMEOFDAY, TIME = 0x82, 0xC5  # places of its functions; the first is clock_gettime
-AFTER_SYSCALL = (
-    CODE.index(b"\x0f\x05") + 2
-)  # a thread that stands here has the kernel's time, and has not read a bend yet
-REPLACED = {"__vdso_clock_gettime": 0, "__vdso_gettimeofday": GETTIMEOFDAY, "__vdso_time": TIME}
-BEND = struct.Struct("=qqQ")
-ONE = 1 << 32  # the true rate
-JUMP = b"\xe9"  # the instruction, before how far
-DYNAMIC_SYMBOLS = 11  # a kind of section
-RUNNING = -1
-LOOKS, LOOK_SECONDS = 100, 0.0005
-CLOCK_REALTIME, CLOCK_MONOTONIC = time.CLOCK_REALTIME, time.CLOCK_MONOTONIC
+# The following offsets are relative to the start of `CLOCK_CODE`.
+SKEWS_OFFSET = 256
+REPLACEMENT_OFFSETS = {"__vdso_clock_gettime": 0, "__vdso_gettimeofday": 0x82, "__vdso_time": 0xC5}
+SYSCALL_INSTRUCTION = b"\x0f\x05"
+# A thread that is stopped at this offset has read the kernel's clock, but has not read the skew yet.
+AFTER_SYSCALL_OFFSET = CLOCK_CODE.index(SYSCALL_INSTRUCTION) + len(SYSCALL_INSTRUCTION)
+
+CODE_ALIGNMENT_BYTES = 64
+JMP_REL32_OPCODE = b"\xe9"
+JMP_REL32_BYTES = 5
+CLOCK_SKEW_STRUCT = struct.Struct("=qqQ")
+TRUE_RATE = 1 << 32
+
+# The following definitions are from elf.h.
+ELF64_EHDR = struct.Struct("<16sHHIQQQIHHHHHH")
+ELF64_SHDR = struct.Struct("<IIQQQQIIQQ")
+ELF64_SYM = struct.Struct("<IBBHQQ")
+SHT_DYNSYM = 11
+
+THREAD_RUNNING = -1
+THREAD_EXITED = 0
+MAX_STOP_POLLS = 100
+STOP_POLL_INTERVAL_SECONDS = 0.0005
 
 
 class ClockBusyError(HostError):
-    """The process is in the midst of asking for the time, or has just ended: let its node go on for a moment, and try again."""
+    """The process is reading a clock or has just exited. The caller should resume the node briefly and try again."""
 
 
 class ClockSkew(msgspec.Struct, frozen=True):
-    """What a clock shows: `shown` at `since`, and from there on `rate` / 2**32 for each nanosecond."""
+    """Maps the true time to a fake time. This mirrors `struct clock_skew` in `clock.c`."""
 
-    since: int
-    shown: int
-    rate: int
+    true_start_ns: int
+    fake_start_ns: int
+    rate: int  # The fake clock advances by `rate / TRUE_RATE` nanoseconds in each true nanosecond.
 
-    def at(self, now: int) -> int:
-        return self.shown + ((now - self.since) * self.rate >> 32)
+    def fake_time_ns(self, true_time_ns: int) -> int:
+        return self.fake_start_ns + ((true_time_ns - self.true_start_ns) * self.rate >> 32)
 
     @property
     def is_never_ahead(self) -> bool:
-        return self.shown <= self.since and self.rate <= ONE
+        return self.fake_start_ns <= self.true_start_ns and self.rate <= TRUE_RATE
+
+
+NO_SKEW = ClockSkew(0, 0, TRUE_RATE)
 
 
 class ProcessClocks:
-    """The clocks of one process, which has to be stopped for as long as this is used."""
+    """Controls the clocks of one process. The process must be stopped for as long as this object is used."""
 
     def __init__(self, pid: int) -> None:
-        """Replaces its functions, unless that was done. Raises `HostError`."""
+        """Patches the vDSO of the process, unless it is patched already. Raises `HostError`."""
         if platform.machine() != "x86_64":
             raise HostError(f"Splitbrain cannot change clocks on {platform.machine()} processors")
         self._pid = pid
         try:
-            self._memory = os.open(f"/proc/{pid}/mem", os.O_RDWR)
-            self._begin, self._end = _place_of(pid)
-            self._replace()
+            self._memory_fd = os.open(f"/proc/{pid}/mem", os.O_RDWR)
+            vdso_start, vdso_end = _find_vdso(pid)
+            vdso_image = self._read_memory(vdso_start, vdso_end - vdso_start)
+            self._program_counters_in_vdso = {
+                address for address in self._await_stopped_threads() if vdso_start <= address < vdso_end
+            }
+            self._patch_vdso(vdso_start, vdso_image)
         except (FileNotFoundError, ProcessLookupError) as error:
             raise ClockBusyError(f"process {pid} has ended") from error
         except OSError as error:
             raise HostError(f"the clocks of process {pid} cannot be replaced: {error.strerror or error}") from error
 
-    def _replace(self) -> None:
-        image = self._read(self._begin, self._end - self._begin)
-        places = [RUNNING]
-        for _ in range(LOOKS):  # a signal to stop takes a moment to reach all threads
-            places = [_place(task) for task in Path(f"/proc/{self._pid}/task").iterdir()]
-            if RUNNING not in places:
-                break
-            time.sleep(LOOK_SECONDS)
-        if RUNNING in places:
-            raise ClockBusyError(f"process {self._pid} has not stopped yet")
-        self._caller_places = {place for place in places if self._begin <= place < self._end}
-        functions = _functions_in(image)
-        at = image.find(CODE)
-        if at < 0:
-            self._require_no_callers()
-            at = len(image.rstrip(b"\0")) + 63 & ~63
-            if at + BENDS + 2 * BEND.size > len(image):
-                raise OSError("this kernel leaves no room beside its own clock functions")
-            self._bends = self._begin + at + BENDS
-            self._write(self._begin + at, CODE)
-            self._bend(CLOCK_MONOTONIC, ClockSkew(0, 0, ONE))
-            self._bend(CLOCK_REALTIME, ClockSkew(0, 0, ONE))
-            for name, place in REPLACED.items():
-                far = at + place - functions[name] - 5
-                self._write(self._begin + functions[name], JUMP + struct.pack("<i", far))
-        self._bends = self._begin + at + BENDS
-        self._after_syscall = self._begin + at + AFTER_SYSCALL
+    def _await_stopped_threads(self) -> list[int]:
+        """Waits until SIGSTOP has reached all threads, and returns their program counters."""
+        for _ in range(MAX_STOP_POLLS):
+            program_counters = [_read_program_counter(task) for task in Path(f"/proc/{self._pid}/task").iterdir()]
+            if THREAD_RUNNING not in program_counters:
+                return program_counters
+            time.sleep(STOP_POLL_INTERVAL_SECONDS)
+        raise ClockBusyError(f"process {self._pid} has not stopped yet")
 
-    def _require_no_callers(self, except_at: int | None = None) -> None:
-        """Raises `Busy` if a thread is inside the clock functions, where it could combine old and new values."""
-        if self._caller_places - {except_at}:
-            raise ClockBusyError(f"process {self._pid} is asking for the time")
+    def _patch_vdso(self, vdso_start: int, vdso_image: bytes) -> None:
+        """Copies `CLOCK_CODE` into the unused end of the vDSO, and redirects the clock functions to it."""
+        code_offset = vdso_image.find(CLOCK_CODE)
+        if code_offset >= 0:
+            self._code_address = vdso_start + code_offset
+            return
+        self._require_no_clock_readers()
+        used_bytes = len(vdso_image.rstrip(b"\0"))
+        code_offset = used_bytes + -used_bytes % CODE_ALIGNMENT_BYTES
+        if code_offset + SKEWS_OFFSET + 2 * CLOCK_SKEW_STRUCT.size > len(vdso_image):
+            raise OSError("the vDSO of this kernel has no room for more code")
+        symbol_offsets = _read_dynamic_symbols(vdso_image)
+        self._code_address = vdso_start + code_offset
+        self._write_memory(self._code_address, CLOCK_CODE)
+        self._write_skew(CLOCK_MONOTONIC, NO_SKEW)
+        self._write_skew(CLOCK_REALTIME, NO_SKEW)
+        for symbol, replacement_offset in REPLACEMENT_OFFSETS.items():
+            distance = code_offset + replacement_offset - (symbol_offsets[symbol] + JMP_REL32_BYTES)
+            self._write_memory(vdso_start + symbol_offsets[symbol], JMP_REL32_OPCODE + struct.pack("<i", distance))
 
-    def _read(self, place: int, size: int) -> bytes:
-        content = os.pread(self._memory, size, place)
-        if not content:  # even a stopped process can be killed
+    def _require_no_clock_readers(self, allowed_address: int | None = None) -> None:
+        """Raises `ClockBusyError` if a thread is inside a clock function, where it could mix old and new values."""
+        if self._program_counters_in_vdso - {allowed_address}:
+            raise ClockBusyError(f"process {self._pid} is reading a clock")
+
+    def _read_memory(self, address: int, size_bytes: int) -> bytes:
+        content = os.pread(self._memory_fd, size_bytes, address)
+        # A process can be killed while it is stopped, and its memory then reads as empty.
+        if not content:
             raise ClockBusyError(f"process {self._pid} has ended")
         return content
 
-    def _write(self, place: int, content: bytes) -> None:
-        written = os.pwrite(self._memory, content, place)
-        if not written:
+    def _write_memory(self, address: int, content: bytes) -> None:
+        written_bytes = os.pwrite(self._memory_fd, content, address)
+        if not written_bytes:
             raise ClockBusyError(f"process {self._pid} has ended")
-        if written != len(content):
+        if written_bytes != len(content):
             raise OSError("its memory cannot be written")
 
-    def _bend(self, clock: int, bend: ClockSkew) -> None:
-        self._write(self._bends + BEND.size * clock, BEND.pack(bend.since, bend.shown, bend.rate))
+    def _skew_address(self, clock_id: int) -> int:
+        return self._code_address + SKEWS_OFFSET + CLOCK_SKEW_STRUCT.size * clock_id
 
-    def read_skew(self, clock: int) -> ClockSkew:
-        """How a clock is bent now."""
-        return ClockSkew(*BEND.unpack(self._read(self._bends + BEND.size * clock, BEND.size)))
+    def _write_skew(self, clock_id: int, skew: ClockSkew) -> None:
+        packed = CLOCK_SKEW_STRUCT.pack(skew.true_start_ns, skew.fake_start_ns, skew.rate)
+        self._write_memory(self._skew_address(clock_id), packed)
 
-    def offset_ns(self, clock: int) -> int:
-        """By how many nanoseconds it shows more than the true one."""
-        now = time.clock_gettime_ns(clock)
-        return self.read_skew(clock).at(now) - now
+    def read_skew(self, clock_id: int) -> ClockSkew:
+        packed = self._read_memory(self._skew_address(clock_id), CLOCK_SKEW_STRUCT.size)
+        return ClockSkew(*CLOCK_SKEW_STRUCT.unpack(packed))
 
-    def skew_clock(self, clock: int, rate_ppm: int = 0, jump_ns: int = 0) -> None:
-        """From now on it runs so much faster than the true one, after a jump (ns). Raises `Busy`."""
-        self._require_no_callers()
-        now = time.clock_gettime_ns(clock)
-        self._bend(clock, ClockSkew(now, self.read_skew(clock).at(now) + jump_ns, ONE + ONE * rate_ppm // 1_000_000))
+    def offset_ns(self, clock_id: int) -> int:
+        """Returns how far a clock of the process is ahead of the true time. A clock that is behind has offset < 0."""
+        now_ns = time.clock_gettime_ns(clock_id)
+        return self.read_skew(clock_id).fake_time_ns(now_ns) - now_ns
+
+    def skew_clock(self, clock_id: int, rate_ppm: int = 0, jump_ns: int = 0) -> None:
+        """Makes a clock jump, and then run `rate_ppm` faster than the true time. Raises `ClockBusyError`."""
+        self._require_no_clock_readers()
+        now_ns = time.clock_gettime_ns(clock_id)
+        fake_now_ns = self.read_skew(clock_id).fake_time_ns(now_ns) + jump_ns
+        self._write_skew(clock_id, ClockSkew(now_ns, fake_now_ns, TRUE_RATE + TRUE_RATE * rate_ppm // 1_000_000))
 
     def reset_clocks(self) -> int:
-        """Both are true again, but that a monotonic clock never goes back: one that is ahead stands still first.
+        """Sets both clocks back to the true time. Raises `ClockBusyError`.
 
-        Returns for how long (ns); then this has to be called again. Raises `Busy`.
+        A monotonic clock must never go back, so one that is ahead is only frozen. In that case this method returns the
+        nanoseconds until the true time has caught up, and must then be called again. Otherwise it returns 0.
         """
-        # While a clock is behind, timed waits end at once. Threads then spin, so some are always in the system call.
-        # They may return the true time that they have got there, unless the clock has shown a later one.
-        self._require_no_callers(self._after_syscall if self.read_skew(CLOCK_MONOTONIC).is_never_ahead else None)
-        self._bend(CLOCK_REALTIME, ClockSkew(0, 0, ONE))
-        ahead = max(0, self.offset_ns(CLOCK_MONOTONIC))
-        if ahead:
+        # While a clock is behind, timed waits end at once. Threads then spin, so some thread is always in the system
+        # call. Such a thread may return the true time that it has just read, unless the clock has shown a later time.
+        allowed_address = None
+        if self.read_skew(CLOCK_MONOTONIC).is_never_ahead:
+            allowed_address = self._code_address + AFTER_SYSCALL_OFFSET
+        self._require_no_clock_readers(allowed_address)
+        self._write_skew(CLOCK_REALTIME, NO_SKEW)
+        ahead_ns = max(0, self.offset_ns(CLOCK_MONOTONIC))
+        if ahead_ns:
             self.skew_clock(CLOCK_MONOTONIC, rate_ppm=-1_000_000)
         else:
-            self._bend(CLOCK_MONOTONIC, ClockSkew(0, 0, ONE))
-        return ahead
+            self._write_skew(CLOCK_MONOTONIC, NO_SKEW)
+        return ahead_ns
 
     def close(self) -> None:
-        os.close(self._memory)
+        os.close(self._memory_fd)
 
 
-def live_process_tree(pid: int) -> list[int]:
-    """A process and all that it has started, as far as they are still its own and run."""
-    found = [pid]
-    for each in found:
+def live_process_tree(root_pid: int) -> list[int]:
+    """Returns the ids of a process and its descendants, without zombies."""
+    pids = [root_pid]
+    for pid in pids:
         with suppress(FileNotFoundError, ProcessLookupError):
-            for task in Path(f"/proc/{each}/task").iterdir():
-                found += [int(child) for child in (task / "children").read_text(encoding="ascii").split()]
-    return [each for each in found if process_start_ticks(each)]
+            for task in Path(f"/proc/{pid}/task").iterdir():
+                pids += [int(child) for child in (task / "children").read_text(encoding="ascii").split()]
+    return [pid for pid in pids if process_start_ticks(pid)]
 
 
-def _place_of(pid: int) -> tuple[int, int]:
-    """Where the kernel has put its functions, from and to."""
+def _find_vdso(pid: int) -> tuple[int, int]:
+    """Returns the start and end addresses of the vDSO in a process."""
     for line in Path(f"/proc/{pid}/maps").read_text(encoding="utf-8", errors="replace").splitlines():
         if line.endswith("[vdso]"):
-            begin, end = line.split()[0].split("-")
-            return int(begin, 16), int(end, 16)
-    raise OSError("the kernel has given it no clock functions")
+            start, end = line.split()[0].split("-")
+            return int(start, 16), int(end, 16)
+    raise OSError("it has no vDSO")
 
 
-def _place(task: Path) -> int:
-    """Where a thread stands that is stopped; 0 if it is gone, `RUNNING` if it has not stopped yet."""
+def _read_program_counter(task: Path) -> int:
+    """Returns the program counter of a stopped thread, or else `THREAD_RUNNING` or `THREAD_EXITED`."""
     try:
-        words = (task / "syscall").read_text(encoding="ascii").split()
+        fields = (task / "syscall").read_text(encoding="ascii").split()
     except (FileNotFoundError, ProcessLookupError):
-        return 0
-    return RUNNING if words == ["running"] else int(words[-1], 16)
+        return THREAD_EXITED
+    if fields == ["running"]:
+        return THREAD_RUNNING
+    return int(fields[-1], 16)
 
 
-def _functions_in(image: bytes) -> dict[str, int]:
-    """The functions of a shared object (ELF, 64 bits) and where they begin."""
-    (sections,) = struct.unpack_from("<Q", image, 40)
-    size, count = struct.unpack_from("<HH", image, 58)
-    found = {}
-    for section in range(sections, sections + size * count, size):
-        _, kind, _, _, place, length, names, _, _, entry = struct.unpack_from("<IIQQQQIIQQ", image, section)
-        if kind != DYNAMIC_SYMBOLS:
+def _read_dynamic_symbols(image: bytes) -> dict[str, int]:
+    """Returns the offset of each dynamic symbol in a 64-bit ELF shared object."""
+    _, _, _, _, _, _, e_shoff, _, _, _, _, e_shentsize, e_shnum, _ = ELF64_EHDR.unpack_from(image)
+    sections = [ELF64_SHDR.unpack_from(image, e_shoff + index * e_shentsize) for index in range(e_shnum)]
+    offsets = {}
+    for _, sh_type, _, _, sh_offset, sh_size, sh_link, _, _, sh_entsize in sections:
+        if sh_type != SHT_DYNSYM:
             continue
-        (text,) = struct.unpack_from("<Q", image, sections + size * names + 24)
-        for symbol in range(place, place + length, entry):
-            name, _, _, _, value = struct.unpack_from("<IBBHQ", image, symbol)
-            found[image[text + name : image.index(b"\0", text + name)].decode()] = value
-    return found
+        _, _, _, _, string_table_offset, *_ = sections[sh_link]
+        for symbol_offset in range(sh_offset, sh_offset + sh_size, sh_entsize):
+            st_name, _, _, _, st_value, _ = ELF64_SYM.unpack_from(image, symbol_offset)
+            name_offset = string_table_offset + st_name
+            offsets[image[name_offset : image.index(b"\0", name_offset)].decode()] = st_value
+    return offsets

@@ -1,6 +1,6 @@
-"""How many files and sockets this process may have open.
+"""Raises the limit on open file descriptors of this process.
 
-Systems start processes with a low limit (often 1,024) that each may raise by itself; hundreds of clients need more.
+Most systems start a process with a low soft limit, often 1,024, which is not enough for hundreds of clients.
 """
 
 import contextlib
@@ -8,7 +8,8 @@ import resource
 
 
 def raise_file_limit() -> None:
-    """Raises the limit as far as the system lets this process."""
-    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    with contextlib.suppress(ValueError, OSError):  # a hard limit of "infinity" is not granted everywhere
-        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+    """Raises the soft limit on open files to the hard limit, if the system allows that."""
+    _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
+    # Some systems report an infinite hard limit, but refuse an infinite soft limit.
+    with contextlib.suppress(ValueError, OSError):
+        resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))

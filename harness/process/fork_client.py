@@ -1,4 +1,4 @@
-"""Starts processes that serve the harness by forking them from one shared process (`fork_server.py`)."""
+"""Starts the harness's daemons by forking them from one shared process, the fork server (`fork_server.py`)."""
 
 from __future__ import annotations
 
@@ -15,101 +15,103 @@ import msgspec
 from splitbrain.harness.process.rpc_server import RpcCall, RpcReply
 from splitbrain.harness.util.errors import HostError
 
-MODULE = "splitbrain.harness.process.fork_server"
-REPLY_SECONDS = 30.0  # includes the server's start on a busy machine
-REPLY_BYTES = 4096
+FORK_SERVER_MODULE = "splitbrain.harness.process.fork_server"
+REPLY_TIMEOUT_SECONDS = 30.0  # The first reply also waits for the server to start, which is slow on a busy machine.
+MAX_REPLY_BYTES = 4096
 
 
 class ForkServer:
-    """The harness's end of a fork server. Methods may be called from any thread.
+    """Starts a fork server and sends calls to it. Methods may be called from any thread.
 
-    It must not have a thread: the checker forks its workers only while this process has a single one.
+    This class must not start a thread, because the checker forks its workers only while the harness has a single one.
     """
 
-    def __init__(self, errors: IO[bytes]) -> None:
-        self._log = errors.name
+    def __init__(self, error_log: IO[bytes]) -> None:
+        self._log_path = error_log.name
         self._lock = threading.Lock()
-        self._socket, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-        self._socket.settimeout(REPLY_SECONDS)
-        with theirs:
+        self._socket, server_socket = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        self._socket.settimeout(REPLY_TIMEOUT_SECONDS)
+        with server_socket:
             self.process = subprocess.Popen(
-                [sys.executable, "-P", "-m", MODULE],
-                stdin=theirs.fileno(),
-                stdout=errors,
-                stderr=errors,
-                start_new_session=True,  # Ctrl-C at a terminal is for the harness alone
+                [sys.executable, "-P", "-m", FORK_SERVER_MODULE],
+                stdin=server_socket.fileno(),
+                stdout=error_log,
+                stderr=error_log,
+                start_new_session=True,  # Ctrl-C at a terminal must reach only the harness.
             )
 
-    def ask(self, method: str, argument: str | int, files: Sequence[int] = ()) -> int:
-        """Calls a method of the server, passing it these file descriptors. Raises `HostError`."""
+    def call_method(self, method: str, argument: str | int, fds: Sequence[int] = ()) -> int:
+        """Calls a method of the fork server, and passes it file descriptors. Raises `HostError`."""
         with self._lock:
             try:
-                socket.send_fds(self._socket, [msgspec.msgpack.encode(RpcCall(1, method, [argument]))], files)
-                reply = msgspec.msgpack.decode(self._socket.recv(REPLY_BYTES), type=RpcReply)
+                socket.send_fds(self._socket, [msgspec.msgpack.encode(RpcCall(1, method, [argument]))], fds)
+                reply = msgspec.msgpack.decode(self._socket.recv(MAX_REPLY_BYTES), type=RpcReply)
             except BaseException as error:
-                self.close()  # a late reply would be taken for that of the next call
+                # If the server kept running, its late reply would be mistaken for the reply to the next call.
+                self.close()
                 if isinstance(error, OSError | msgspec.DecodeError):
-                    raise HostError(f"the fork server does not respond; see {self._log}") from error
+                    raise HostError(f"the fork server does not respond; see {self._log_path}") from error
                 raise
-        if reply.refusal:
-            raise HostError(reply.refusal)
+        if reply.error is not None:
+            raise HostError(reply.error)
         return int(reply.result)
 
     def close(self) -> None:
-        """Ends the server, but not its children. May be called twice."""
+        """Kills the fork server, but not its children. May be called twice."""
         self.process.kill()
         self.process.wait()
         self._socket.close()
 
 
 class SharedForkServer:
-    """A fork server that starts when it is first needed, and ends when nothing keeps it alive any more."""
+    """Starts a fork server when it is first needed, and stops it when its last user is done."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._holders = 0
+        self._user_count = 0
         self._server: ForkServer | None = None
 
     @contextmanager
     def keep_alive(self) -> Iterator[None]:
         """Lets all clusters that are opened in this block use the same fork server."""
         with self._lock:
-            self._holders += 1
+            self._user_count += 1
         try:
             yield
         finally:
             with self._lock:
-                self._holders -= 1
-                if not self._holders:
-                    self._close()
+                self._user_count -= 1
+                if not self._user_count:
+                    self._stop_server()
 
-    def fork(self, module: str, control_fd: int, errors: IO[bytes]) -> tuple[int, Callable[[], int | None]]:
-        """Runs a module's `main` in a new process with a socket as its standard input. Raises `HostError`.
+    def fork_daemon(self, module: str, control_fd: int, error_log: IO[bytes]) -> tuple[int, Callable[[], int | None]]:
+        """Runs a module's `main` in a new process, with a control socket as its standard input. Raises `HostError`.
 
-        Returns the process's id, and a function for its exit status, to be called once the socket has ended.
+        Returns the process id and a function that returns the exit status. That function must be called once the
+        control socket has reached its end. It returns None if the fork server has died, too.
         """
         with ExitStack() as stack:
             stack.enter_context(self.keep_alive())
-            server = self._running_server(errors)
-            pid = server.ask("fork", module, [control_fd, errors.fileno()])
-            hold = stack.pop_all()
+            server = self._ensure_server_running(error_log)
+            pid = server.call_method("fork", module, [control_fd, error_log.fileno()])
+            server_reference = stack.pop_all()
 
         def await_exit() -> int | None:
-            with hold, suppress(HostError):  # the fork server is gone, too
-                return server.ask("wait", pid)
+            with server_reference, suppress(HostError):
+                return server.call_method("wait", pid)
             return None
 
         return pid, await_exit
 
-    def _running_server(self, errors: IO[bytes]) -> ForkServer:
-        """Starts the server unless it runs. Its children do not depend on it, so its death breaks no run."""
+    def _ensure_server_running(self, error_log: IO[bytes]) -> ForkServer:
+        """Starts the fork server unless it runs. Its children do not depend on it, so its death breaks no run."""
         with self._lock:
             if self._server is None or self._server.process.poll() is not None:
-                self._close()
-                self._server = ForkServer(errors)
+                self._stop_server()
+                self._server = ForkServer(error_log)
             return self._server
 
-    def _close(self) -> None:
+    def _stop_server(self) -> None:
         server, self._server = self._server, None
         if server is not None:
             server.close()

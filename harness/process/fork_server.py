@@ -1,7 +1,7 @@
-"""Forks the processes that serve a cluster: the keeper of its network, and those of its disks.
+"""Forks the daemons that serve a cluster: the network daemon and the disk daemons.
 
-Starting Python and importing a keeper costs as much as several seconds of its work, so a search does that once. This
-process has a single thread and never holds anything of a cluster. `fork_client.py` is the harness's end.
+Starting Python and importing a daemon costs as much CPU time as several seconds of the daemon's work, so a search pays
+that cost only once. This process has a single thread and holds no state of any cluster. Its client is `fork_client.py`.
 """
 
 from __future__ import annotations
@@ -11,19 +11,20 @@ import os
 import socket
 from functools import partial
 
-from splitbrain.harness.process.forking import run_module, start_forked
+from splitbrain.harness.process.forking import run_module_main, start_forked
 from splitbrain.harness.process.rpc_server import RpcCall, RpcServer
 
 
-def _act(call: RpcCall, files: list[int]) -> int:
-    """Returns the id of a new child for "fork", and the exit status of a child for "wait"."""
-    (argument,) = call.arguments
+def _handle_fork_or_wait(call: RpcCall, fds: list[int]) -> int:
+    """Returns the process id of a new child for a "fork" call, and the exit status of a child for a "wait" call."""
     if call.method == "wait":
-        return os.waitstatus_to_exitcode(os.waitpid(argument, 0)[1])
-    control, errors = files
-    return start_forked(partial(run_module, importlib.import_module(argument)), (control, errors, errors))
+        (pid,) = call.arguments
+        return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
+    (module_name,) = call.arguments
+    control_fd, log_fd = fds
+    return start_forked(partial(run_module_main, importlib.import_module(module_name)), (control_fd, log_fd, log_fd))
 
 
 if __name__ == "__main__":
-    RpcServer(socket.socket(fileno=os.dup(0))).serve(_act)
-    os._exit(0)  # there is nothing to clean up
+    RpcServer(socket.socket(fileno=os.dup(0))).serve_calls(_handle_fork_or_wait)
+    os._exit(0)  # The fork server has nothing to clean up, so it skips the interpreter's shutdown.

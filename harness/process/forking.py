@@ -1,8 +1,8 @@
-"""Runs Splitbrain's own Python programs in a fork of this process, which has imported them already.
+"""Runs Splitbrain's Python programs in a fork of this process, which has imported them already.
 
 A new interpreter costs 20 ms of CPU time for each of a node's two launchers, and 100 ms for a client process or a
-keeper (see `fork_server.py`). A fork costs a few. The child has to undo by hand what execve(2) would have undone: open
-files, signal handlers and capabilities.
+daemon (see `fork_server.py`). A fork costs a few milliseconds. The child has to reset the state that execve(2) would
+have reset: open files, signal handlers and capabilities.
 """
 
 from __future__ import annotations
@@ -23,103 +23,109 @@ from typing import NoReturn
 from splitbrain.harness.adapters import client_daemon
 from splitbrain.harness.process import init, seccomp_launcher
 from splitbrain.harness.process.rpc_server import format_os_error
-from splitbrain.harness.process.setns import checked, enter_network
+from splitbrain.harness.process.setns import check_libc_result, enter_netns
 from splitbrain.harness.util.errors import HostError
 
-LINUX_CAPABILITY_VERSION_3 = 0x20080522
-NO_CAPABILITIES = bytes(24)  # two of struct __user_cap_data_struct
+_LINUX_CAPABILITY_VERSION_3 = 0x20080522
+NO_CAPABILITIES = bytes(24)  # capset(2) reads two instances of struct __user_cap_data_struct.
 
-Main = Callable[[], int | None]
-"""The main function of a program, which returns its exit status."""
+MainFunction = Callable[[], int | None]
+"""The main function of a program, which returns the exit status."""
 
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
-def find_forkable_main(command: Sequence[bytes]) -> Main | None:
+def find_forkable_main(command: Sequence[bytes]) -> MainFunction | None:
     """Returns a function that does the same as the command, or None if the command has to be executed."""
-    match [os.fsdecode(word) for word in command]:
+    match [os.fsdecode(argument) for argument in command]:
         case [sys.executable, "-P", "-m", client_daemon.__name__]:
-            return partial(run_module, client_daemon)
-        case [sys.executable, "-I", "-S", init.__file__, *program]:
-            return partial(init.main, program, _execute)
+            return partial(run_module_main, client_daemon)
+        case [sys.executable, "-I", "-S", init.__file__, *node_command]:
+            return partial(init.main, node_command, _exec_node_command)
     return None
 
 
-def run_module(module: ModuleType) -> int | None:
+def run_module_main(module: ModuleType) -> int | None:
     """Calls the module's `main`, and makes ps(1) show the module's name."""
     init.set_command_line(module.__name__)
-    status: int | None = module.main()
-    return status
+    exit_status: int | None = module.main()
+    return exit_status
 
 
-def _execute(command: Sequence[str]) -> None:
+def _exec_node_command(command: Sequence[str]) -> None:
+    """Executes a command. If the command starts with the seccomp launcher, the launcher runs in this interpreter."""
     match command:
         case [sys.executable, "-I", "-S", seccomp_launcher.__file__, *arguments]:
             seccomp_launcher.main(*arguments)
         case _:
-            os.execvp(command[0], list(command))  # noqa: S606 - no shell is wanted
+            os.execvp(command[0], list(command))  # noqa: S606 - The command must not go through a shell.
 
 
-def enter_namespace_and_folder(namespace: str, environment: Mapping[bytes, bytes], folder: bytes) -> None:
-    """Moves a child to a network namespace and a folder, and drops its capabilities. Raises `OSError`."""
-    enter_network(namespace)
-    if os.geteuid():  # root keeps its capabilities in execve(2), too
-        header = ctypes.create_string_buffer(struct.pack("=Ii", LINUX_CAPABILITY_VERSION_3, 0))
-        checked(_libc.capset(header, NO_CAPABILITIES))
+def enter_namespace_and_folder(netns_path: str, environment: Mapping[bytes, bytes], folder: bytes) -> None:
+    """Moves a forked child to a network namespace and a folder, drops its capabilities and sets its environment.
+
+    Raises `OSError`.
+    """
+    enter_netns(netns_path)
+    # Root keeps its capabilities, as it would across execve(2).
+    if os.geteuid():
+        header = ctypes.create_string_buffer(struct.pack("=Ii", _LINUX_CAPABILITY_VERSION_3, 0))
+        check_libc_result(_libc.capset(header, NO_CAPABILITIES))
     os.chdir(folder)
     for name in os.environb.keys() - environment.keys():
         del os.environb[name]
     os.environb.update(environment.items() - os.environb.items())
 
 
-def start_forked(main: Main, streams: Sequence[int], prepare: Callable[[], None] = lambda: None) -> int:
-    """Starts a process in a new session, and returns its id. Raises `HostError` if `prepare` fails there.
+def start_forked(main: MainFunction, stdio_fds: Sequence[int], prepare: Callable[[], None] = lambda: None) -> int:
+    """Runs `main` in a child in a new session, and returns its id. Raises `HostError` if `prepare` fails in the child.
 
-    Only the main thread may call this. Its stack survives in the child, so no socket there is collected as garbage,
-    which would close a file descriptor that has another meaning by then.
+    Only the main thread may call this function, because only the caller's stack survives in the child. Sockets that
+    only another thread's stack refers to would be garbage collected there, which would close reused file descriptors.
     """
-    read_end, write_end = os.pipe()
-    with open(read_end, "rb", buffering=0) as failures:
-        with open(write_end, "wb", buffering=0) as report:
+    read_fd, write_fd = os.pipe()
+    with open(read_fd, "rb", buffering=0) as error_reader:
+        with open(write_fd, "wb", buffering=0) as error_writer:
             pid = os.fork()
             if not pid:
                 try:
                     prepare()
-                    _detach(streams)
-                except BaseException as error:  # noqa: BLE001 - the child must never return to the parent's code
-                    report.write(format_os_error(error).encode(errors="replace"))
+                    _detach_from_parent(stdio_fds)
+                except BaseException as error:  # noqa: BLE001 - The child must never return to the parent's code.
+                    error_writer.write(format_os_error(error).encode(errors="replace"))
                     os._exit(init.EXIT_NOT_STARTED)
-                _run_and_exit(main)
-        if failure := failures.read():  # waits until the child has closed its files
-            raise HostError(f"{sys.executable} cannot be started: {failure.decode()}")
+                _run_main_and_exit(main)
+        # This read blocks until the child has closed the files that it inherited.
+        if error_message := error_reader.read():
+            raise HostError(f"{sys.executable} cannot be started: {error_message.decode()}")
     return pid
 
 
-def _detach(streams: Sequence[int]) -> None:
+def _detach_from_parent(stdio_fds: Sequence[int]) -> None:
     """Leaves the parent's session and event loop, and closes all files but the new standard streams."""
     gc.freeze()
     signal.set_wakeup_fd(-1)
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     os.setsid()
-    for number, stream in enumerate(streams):
-        os.dup2(stream, number)
-    os.closerange(len(streams), max(map(int, os.listdir("/proc/self/fd"))) + 1)  # noqa: PTH208
+    for target_fd, source_fd in enumerate(stdio_fds):
+        os.dup2(source_fd, target_fd)
+    os.closerange(len(stdio_fds), max(map(int, os.listdir("/proc/self/fd"))) + 1)  # noqa: PTH208
 
 
-def _run_and_exit(main: Main) -> NoReturn:
-    """Ends as the interpreter would, but never returns to the parent's code."""
-    status = 1
+def _run_main_and_exit(main: MainFunction) -> NoReturn:
+    """Runs `main` and exits as the interpreter would, so that the child never returns to the parent's code."""
+    exit_status = 1
     try:
-        status = main() or 0
-    except SystemExit as request:
-        if isinstance(request.code, int | None):
-            status = request.code or 0
+        exit_status = main() or 0
+    except SystemExit as exit_request:
+        if isinstance(exit_request.code, int | None):
+            exit_status = exit_request.code or 0
         else:
-            sys.stderr.write(f"{request.code}\n")
+            sys.stderr.write(f"{exit_request.code}\n")
     except BaseException:  # noqa: BLE001
         traceback.print_exc()
     finally:
         with suppress(OSError, ValueError):
             sys.stdout.flush()
             sys.stderr.flush()
-        os._exit(status)
+        os._exit(exit_status)

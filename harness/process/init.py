@@ -1,14 +1,17 @@
-"""The first process of a node: it starts the node's program, and stays the parent of all that the program leaves behind.
+"""The init process of a node: it starts the node's program and adopts all processes that the program orphans.
 
-`python -I -S init.py <program> <arguments>`. Stores daemonise: they leave their group, their session and their parent, and a
-start script returns at once. What loses its parent becomes a child of this process (PR_SET_CHILD_SUBREAPER). So all that it has started,
-and nothing else, is the node (`tree.py`).
+    python -I -S init.py PROGRAM ARGUMENTS...
 
-A node ends with its program. If that ends with status 0 and leaves others behind, the node goes on until the last of them has ended, or until
-SIGHUP says that none of them serves. This process is called LEFT from then on. SIGTERM is passed on.
+Many stores daemonize: they leave their process group, their session and their parent, and their start script returns at
+once. This process is a subreaper (PR_SET_CHILD_SUBREAPER), so orphans become its children. A node therefore consists of
+exactly this process and its descendants (`tree.py`).
 
-It may run in any container that has a Python, so only the standard library is imported. Every start of a node waits
-for these imports, so `contextlib` and `signal` are avoided: with `enum`, they would double the time. Local nodes
+A node normally exits with its program. If the program exits with status 0 and leaves other processes running, this
+process renames itself to `PROGRAM_ENDED_NAME` and waits for them. It stops waiting on SIGHUP, which the harness sends
+if none of those processes accepts connections. SIGTERM is forwarded to all descendants.
+
+This file runs in any container that has a Python, so it imports only the standard library. Every start of a node waits
+for these imports, so it avoids `contextlib` and `signal`: together with `enum`, they would double the time. Local nodes
 usually skip the interpreter's start altogether (`forking.py`).
 """
 
@@ -16,20 +19,26 @@ import _signal as signal  # type: ignore[import-not-found]
 import ctypes
 import os
 import sys
-from _collections_abc import Callable, Sequence  # `os` has loaded these
+from _collections_abc import Callable, Sequence  # This import is free, because `os` has loaded the module.
 
-PR_SET_PDEATHSIG, PR_SET_DUMPABLE, PR_SET_NAME, PR_SET_CHILD_SUBREAPER = 1, 4, 15, 36
+# These options of prctl(2) are from linux/prctl.h.
+PR_SET_PDEATHSIG = 1
+PR_SET_DUMPABLE = 4
+PR_SET_NAME = 15
+PR_SET_CHILD_SUBREAPER = 36
+
 PROGRAM_ENDED_NAME = "program-ended"
 EXIT_NOT_STARTED = 127
-COMMAND_LINE = slice(
-    45, 47
-)  # places in /proc/<pid>/stat behind the name: where it begins and ends in the process's memory
+# The slice selects `arg_start` and `arg_end` among the fields of /proc/PID/stat that follow the command name.
+STAT_ARGV_RANGE_FIELDS = slice(45, 47)
+
+ExecFunction = Callable[[Sequence[str]], None]
 
 _libc = ctypes.CDLL(None)
 
 
 class Suppress:
-    """Like `contextlib.suppress`."""
+    """Ignores the given exceptions like `contextlib.suppress`, which is too slow to import here."""
 
     def __init__(self, *exceptions: type[BaseException]) -> None:
         self._exceptions = exceptions
@@ -42,121 +51,135 @@ class Suppress:
 
 
 def become_subreaper() -> None:
-    """From now on what this process's descendants leave behind is its own child."""
+    """Makes this process the new parent of any descendant whose parent exits."""
     _libc.prctl(PR_SET_CHILD_SUBREAPER, *map(ctypes.c_ulong, (1, 0, 0, 0)))
 
 
-def execute_with_initial_environment(command: Sequence[str]) -> None:
-    """Python may have added to its own environment, which the program must not see. Raises `OSError`."""
+def exec_with_initial_environment(command: Sequence[str]) -> None:
+    """Executes a command without the environment variables that Python has added since its start. Raises `OSError`."""
     with open("/proc/self/environ", "rb") as file:
-        variables = [each.partition(b"=") for each in file.read().split(b"\0") if each]
-    os.execvpe(command[0], list(command), {name: value for name, _, value in variables})  # noqa: S606 - no shell is wanted
+        assignments = [entry.partition(b"=") for entry in file.read().split(b"\0") if entry]
+    environment = {name: value for name, _, value in assignments}
+    os.execvpe(command[0], list(command), environment)  # noqa: S606 - The command must not go through a shell.
 
 
-Execute = Callable[[Sequence[str]], None]
-
-
-def exec_node_program(command: Sequence[str], parent: int, execute: Execute = execute_with_initial_environment) -> None:
-    """Turns this process into the program, which leads a session and dies with its parent."""
+def exec_node_program(command: Sequence[str], parent_pid: int, exec_command: ExecFunction) -> None:
+    """Replaces this process with the node's program, which leads a new session and dies with its parent."""
     os.setsid()
     _libc.prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
-    if os.getppid() != parent:  # it was killed before the line above, so the signal will never come
+    # If the parent died before the call of prctl(2), the kernel will never send the parent-death signal.
+    if os.getppid() != parent_pid:
         os._exit(EXIT_NOT_STARTED)
-    for ignored in (signal.SIGPIPE, signal.SIGXFSZ):  # by Python; that would last
-        signal.signal(ignored, signal.SIG_DFL)
+    # Python ignores these signals, and the program would inherit that setting.
+    for ignored_signal in (signal.SIGPIPE, signal.SIGXFSZ):
+        signal.signal(ignored_signal, signal.SIG_DFL)
     try:
-        execute(command)
+        exec_command(command)
     except OSError as error:
         print(f"{command[0]} cannot be started: {error.strerror}", file=sys.stderr, flush=True)
     os._exit(EXIT_NOT_STARTED)
 
 
-def list_children(process: str = "self") -> list[str]:
-    """What a process has started or adopted, by its id in /proc."""
-    found: list[str] = []
+def list_children(proc_name: str = "self") -> list[str]:
+    """Returns the names in /proc of the children of the process /proc/`proc_name`."""
+    children: list[str] = []
     with Suppress(FileNotFoundError, ProcessLookupError):
-        for thread in os.listdir(f"/proc/{process}/task"):  # noqa: PTH208 - each start would wait for the import
-            with open(f"/proc/{process}/task/{thread}/children", "rb", buffering=0) as file:
-                found += file.read().decode().split()
-    return found
+        for thread in os.listdir(f"/proc/{proc_name}/task"):  # noqa: PTH208 - pathlib is slow to import.
+            with open(f"/proc/{proc_name}/task/{thread}/children", "rb", buffering=0) as file:
+                children += file.read().decode().split()
+    return children
 
 
-def list_descendants(process: str = "self") -> list[str]:
-    """The same of all that these have started in turn."""
-    family = list_children(process)
-    for each in family:
-        family += list_children(each)
-    return family
+def list_descendants(proc_name: str = "self") -> list[str]:
+    """Returns the names in /proc of all descendants of the process /proc/`proc_name`."""
+    descendants = list_children(proc_name)
+    for descendant in descendants:
+        descendants += list_children(descendant)
+    return descendants
 
 
-def id_here(process: str) -> int:
-    """In some containers nobody can mount /proc: it has the ids of outside."""
-    with open(f"/proc/{process}/status", encoding="utf-8", errors="replace") as file:
+def pid_in_current_namespace(proc_name: str) -> int:
+    """Translates a name in /proc to a process id that kill(2) accepts here.
+
+    Some containers forbid mounting /proc, so /proc still shows the process ids of the outer PID namespace.
+    """
+    with open(f"/proc/{proc_name}/status", encoding="utf-8", errors="replace") as file:
         return next(int(line.split()[-1]) for line in file if line.startswith("NSpid:"))
 
 
-def stop(number: int, _frame: object) -> None:
-    """Asks all to stop. Whoever wants that awaits their end."""
-    signal.signal(number, signal.SIG_IGN)
-    for each in list_descendants():
+def forward_signal_to_descendants(signal_number: int, _frame: object) -> None:
+    """Forwards a signal once. This process ignores the signal from then on, and waits for its descendants to exit."""
+    signal.signal(signal_number, signal.SIG_IGN)
+    for descendant in list_descendants():
         with Suppress(OSError):
-            os.kill(id_here(each), number)
+            os.kill(pid_in_current_namespace(descendant), signal_number)
 
 
-def give_up(_number: int, _frame: object) -> None:
-    """Ends the wait for what the program has left, as if nothing were."""
+def stop_waiting_for_children(_signal_number: int, _frame: object) -> None:
+    """Interrupts `os.wait` with the error that it raises when no child is left."""
     raise ChildProcessError
 
 
-def await_end(program: int) -> int:
-    """The exit status of the node: that of the program if it failed, else of the last failure among those that it has left."""
-    ended, status = os.wait()
-    while ended != program:
-        ended, status = os.wait()
-    if not status or signal.getsignal(signal.SIGTERM) == signal.SIG_IGN:
-        with Suppress(ChildProcessError):  # none is left
-            signal.signal(signal.SIGHUP, give_up)
+def await_node_exit(program_pid: int) -> int:
+    """Returns the node's exit status: that of the program, or of the last of its leftover processes that failed."""
+    exited_pid, wait_status = os.wait()
+    while exited_pid != program_pid:
+        exited_pid, wait_status = os.wait()
+    is_terminating = signal.getsignal(signal.SIGTERM) == signal.SIG_IGN
+    if not wait_status or is_terminating:
+        with Suppress(ChildProcessError):
+            signal.signal(signal.SIGHUP, stop_waiting_for_children)
             _libc.prctl(PR_SET_NAME, PROGRAM_ENDED_NAME.encode())
             while True:
-                status = os.wait()[1] or status
-    return os.waitstatus_to_exitcode(status)
+                wait_status = os.wait()[1] or wait_status
+    return os.waitstatus_to_exitcode(wait_status)
 
 
 def kill_remaining_children() -> None:
-    """Kills what a program has left."""
-    with Suppress(OSError):  # none is left
+    """Kills and reaps children until none is left. In a subreaper, this kills all descendants."""
+    with Suppress(OSError):
         while True:
             for child in list_children():
-                os.kill(id_here(child), signal.SIGKILL)
-            os.wait()  # its own children are ours now
+                os.kill(pid_in_current_namespace(child), signal.SIGKILL)
+            os.wait()
 
 
 def set_command_line(text: str) -> None:
-    """Changes what ps(1) shows of this process. The text is cut to the length of the original command line."""
+    """Changes the command line that ps(1) shows. The text is truncated to the length of the original command line."""
     with open("/proc/self/stat", "rb") as file:
         fields = file.read().rpartition(b") ")[2].split()
-    begin, end = map(int, fields[COMMAND_LINE])
-    ctypes.memset(begin, 0, end - begin)
-    encoded = text.encode()[: end - begin - 1]
-    ctypes.memmove(begin, encoded, len(encoded))
+    arg_start, arg_end = map(int, fields[STAT_ARGV_RANGE_FIELDS])
+    ctypes.memset(arg_start, 0, arg_end - arg_start)
+    encoded = text.encode()[: arg_end - arg_start - 1]
+    ctypes.memmove(arg_start, encoded, len(encoded))
 
 
-def main(command: Sequence[str], execute: Execute = execute_with_initial_environment) -> None:
+def exit_with_node_status(exit_status: int) -> None:
+    """Exits with the given status. For a negative status, dies of that signal, but without a core dump."""
+    if exit_status >= 0:
+        os._exit(exit_status)
+    signal_number = -exit_status
+    _libc.prctl(PR_SET_DUMPABLE, 0)
+    # Setting the handler of SIGKILL fails, but SIGKILL always has its default action.
+    with Suppress(OSError):
+        signal.signal(signal_number, signal.SIG_DFL)
+    os.kill(os.getpid(), signal_number)
+    # PID 1 of a container cannot kill itself with a signal, so it reports the signal as a shell would.
+    os._exit(128 + signal_number)
+
+
+def main(command: Sequence[str], exec_command: ExecFunction = exec_with_initial_environment) -> None:
     become_subreaper()
-    signal.signal(signal.SIGTERM, stop)
-    parent = os.getpid()
-    program = os.fork()
-    if not program:
-        exec_node_program(command, parent, execute)
-    set_command_line("")  # a script that looks for the store by its command line must find the store alone
-    status = await_end(program)
+    signal.signal(signal.SIGTERM, forward_signal_to_descendants)
+    init_pid = os.getpid()
+    program_pid = os.fork()
+    if not program_pid:
+        exec_node_program(command, init_pid, exec_command)
+    # A script that searches for the store by its command line, as pgrep does, must not find this process.
+    set_command_line("")
+    exit_status = await_node_exit(program_pid)
     kill_remaining_children()
-    if status < 0:  # it ends by the same signal, but leaves no dump of its memory
-        _libc.prctl(PR_SET_DUMPABLE, 0)
-        with Suppress(OSError):  # SIGKILL has no other effect anyway
-            signal.signal(-status, signal.SIG_DFL)
-        os.kill(os.getpid(), -status)
-    os._exit(status if status >= 0 else 128 - status)  # the first process of a container gets no signal from itself
+    exit_with_node_status(exit_status)
 
 
 if __name__ == "__main__":

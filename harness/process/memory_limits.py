@@ -1,4 +1,4 @@
-"""The memory of running processes: what each has, what it may have, and its end for want of it. No rights are needed but over the process."""
+"""Measures and limits the memory of running processes, and imitates the kernel's OOM killer. This needs no root."""
 
 from __future__ import annotations
 
@@ -10,41 +10,48 @@ from contextlib import suppress
 
 from splitbrain.harness.util.errors import HostError
 
-KIND = resource.RLIMIT_AS
 MemoryLimits = tuple[int, int]
-"""What the kernel allows now, and how far that may be raised; bytes, or `resource.RLIM_INFINITY`."""
+"""The soft and hard limits on the address space, each in bytes or `resource.RLIM_INFINITY`."""
+
+STATM_SIZE_FIELD = 0
+STATM_RESIDENT_FIELD = 1
 
 
 def address_space_bytes(pid: int) -> int:
-    """The bytes of its address space; 0 if it is gone."""
-    return _bytes(pid, 0)
+    """Returns the size of the virtual address space of a process, or 0 if the process has exited."""
+    return _read_statm_bytes(pid, STATM_SIZE_FIELD)
 
 
 def resident_bytes(pid: int) -> int:
-    """The bytes of memory that it has now; 0 if it is gone."""
-    return _bytes(pid, 1)
+    """Returns the resident set size of a process, or 0 if the process has exited."""
+    return _read_statm_bytes(pid, STATM_RESIDENT_FIELD)
 
 
-def _bytes(pid: int, place: int) -> int:
+def _read_statm_bytes(pid: int, field_index: int) -> int:
     try:
         with open(f"/proc/{pid}/statm", "rb", buffering=0) as file:
-            return int(file.read().split()[place]) * resource.getpagesize()
+            return int(file.read().split()[field_index]) * resource.getpagesize()
     except (FileNotFoundError, ProcessLookupError):
         return 0
 
 
-def swap_memory_limits(pid: int, *bounds: MemoryLimits) -> MemoryLimits:
-    """What held until now; from now on other bounds hold, if some are given. What it has already stays. Raises `HostError`."""
+def swap_memory_limits(pid: int, new_limits: MemoryLimits | None = None) -> MemoryLimits:
+    """Returns the address space limits of a process, and replaces them with `new_limits` if those are given.
+
+    A lower limit does not take away memory that the process has already. Raises `HostError`.
+    """
     try:
-        return resource.prlimit(pid, KIND, *bounds)
+        if new_limits is None:
+            return resource.prlimit(pid, resource.RLIMIT_AS)
+        return resource.prlimit(pid, resource.RLIMIT_AS, new_limits)
     except OSError as error:
         raise HostError(f"the memory of process {pid} cannot be limited: {error.strerror or error}") from error
 
 
 def kill_largest_process(pids: Sequence[int]) -> int:
-    """Ends the one with the most memory in use, as the kernel does where there is none left; which one, 0 if none runs."""
-    largest = max(pids, key=resident_bytes, default=0)
-    if largest:
+    """Kills the process with the largest resident set, as the OOM killer does. Returns its id, or 0 for no `pids`."""
+    largest_pid = max(pids, key=resident_bytes, default=0)
+    if largest_pid:
         with suppress(ProcessLookupError):
-            os.kill(largest, signal.SIGKILL)
-    return largest
+            os.kill(largest_pid, signal.SIGKILL)
+    return largest_pid

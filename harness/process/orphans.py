@@ -1,7 +1,7 @@
-"""What a run on this machine has started, kept in a file, so that a later run can remove what outlived its owner.
+"""Records the processes of each run in a ledger file, so that a later run can clean up after a harness that was killed.
 
-Nodes die with their harness anyway (`pdeathsig.py`); this is for the cases in which they did not. A process is known by its
-id and the time at which it began: ids alone are used again. Not here: how processes are started (`harness/clusters/process_node.py`).
+Nodes normally die with their harness (`pdeathsig.py`). The ledger covers the cases in which they do not. The kernel
+reuses process ids, so a process is identified by its id together with its start time.
 """
 
 from __future__ import annotations
@@ -19,13 +19,15 @@ import msgspec
 
 from splitbrain.harness.cluster import ClusterError
 
-# Places in /proc/<pid>/stat behind the name; the second is the start time in clock ticks since boot.
-STATE, BEGAN = 0, 19
-SCRATCH = "splitbrain-node-"  # temporary folders; whose they are follows
+# The following indexes refer to the fields of /proc/PID/stat that follow the command name.
+STAT_STATE_FIELD = 0
+STAT_STARTTIME_FIELD = 19
+
+TEMP_FOLDER_PREFIX = "splitbrain-node-"
 
 
 class RecordedProcess(msgspec.Struct, frozen=True):
-    """A process: its id, when it began, and what it is to a reader."""
+    """Identifies a process in a ledger. `name` describes the process in messages."""
 
     pid: int
     start_ticks: int = msgspec.field(name="began")
@@ -33,56 +35,60 @@ class RecordedProcess(msgspec.Struct, frozen=True):
 
 
 class LedgerRecord(msgspec.Struct):
-    """What the file of a run holds; `in_engine`: it also made things in the container engine, labelled with the run."""
+    """Holds the content of the ledger file of one run."""
 
     run: str
-    machine: str  # on which the ids of processes mean something; a home folder may be shared
+    # Machines and containers may share a home folder, but process ids are valid in only one PID namespace.
+    pid_namespace: str = msgspec.field(name="machine")
     owner: RecordedProcess
     children: list[RecordedProcess] = []
-    in_engine: bool = False
-
-
-def _stat_of(pid: int) -> list[str]:
-    """The fields of /proc/<pid>/stat from the state on; [] if there is no such process."""
-    try:
-        text = Path(f"/proc/{pid}/stat").read_text(encoding="utf-8", errors="replace")
-    except (FileNotFoundError, ProcessLookupError):
-        return []
-    return text.rpartition(")")[2].split()
+    uses_containers: bool = msgspec.field(default=False, name="in_engine")
 
 
 def process_start_ticks(pid: int) -> int:
-    """When a process began, in clock ticks since boot; 0 if there is none, or only what is left for its parent to see."""
-    fields = _stat_of(pid)
-    return int(fields[BEGAN]) if fields and fields[STATE] not in {"Z", "X"} else 0
+    """Returns the start time of a process in clock ticks since boot, or 0 if it does not exist or is a zombie."""
+    try:
+        stat_line = Path(f"/proc/{pid}/stat").read_text(encoding="utf-8", errors="replace")
+    except (FileNotFoundError, ProcessLookupError):
+        return 0
+    fields = stat_line.rpartition(")")[2].split()
+    if not fields or fields[STAT_STATE_FIELD] in {"Z", "X"}:
+        return 0
+    return int(fields[STAT_STARTTIME_FIELD])
 
 
 def pid_namespace_id() -> str:
-    """Names what the ids of processes are unique in: this boot of this machine, and the namespace of processes."""
-    boot = Path("/proc/sys/kernel/random/boot_id").read_text(encoding="utf-8").strip()
-    return f"{boot}:{Path('/proc/self/ns/pid').readlink()}"
+    """Returns a string that identifies the current PID namespace in the current boot of this machine."""
+    boot_id = Path("/proc/sys/kernel/random/boot_id").read_text(encoding="utf-8").strip()
+    return f"{boot_id}:{Path('/proc/self/ns/pid').readlink()}"
 
 
-def temp_folder_prefix(pid: int = 0) -> str:
-    """How the names of a process's temporary folders begin; by default of this one. Containers may share them, but not the ids."""
-    place = hashlib.sha256(pid_namespace_id().encode()).hexdigest()[:8]
-    return f"{SCRATCH}{place}-{pid or os.getpid()}-"
+def _namespace_temp_folder_prefix() -> str:
+    # Containers may share the temporary directory but not their process ids, so the prefix names the PID namespace.
+    namespace_hash = hashlib.sha256(pid_namespace_id().encode()).hexdigest()[:8]
+    return f"{TEMP_FOLDER_PREFIX}{namespace_hash}-"
+
+
+def temp_folder_prefix(pid: int | None = None) -> str:
+    """Returns the name prefix that marks a temporary folder as owned by a process, by default the current one."""
+    return f"{_namespace_temp_folder_prefix()}{pid or os.getpid()}-"
 
 
 def remove_orphaned_temp_folders() -> list[str]:
-    """Removes temporary folders whose process is gone."""
-    gone = []
-    here = temp_folder_prefix().removesuffix(f"{os.getpid()}-")
-    for path in Path(tempfile.gettempdir()).glob(f"{here}*-*"):
-        owner = path.name.removeprefix(here).partition("-")[0]
-        if owner.isdecimal() and not process_start_ticks(int(owner)):
-            shutil.rmtree(path, ignore_errors=True)  # another user's stays
-            gone.append(str(path))
-    return gone
+    """Removes the temporary folders whose owning process has exited, and returns their paths."""
+    removed_paths = []
+    prefix = _namespace_temp_folder_prefix()
+    for path in Path(tempfile.gettempdir()).glob(f"{prefix}*-*"):
+        owner_pid = path.name.removeprefix(prefix).partition("-")[0]
+        if owner_pid.isdecimal() and not process_start_ticks(int(owner_pid)):
+            # The folder may belong to another user, in which case it cannot be removed.
+            shutil.rmtree(path, ignore_errors=True)
+            removed_paths.append(str(path))
+    return removed_paths
 
 
 def cache_folder() -> Path:
-    """Where this machine's runs keep what may be thrown away. Raises `ClusterError` for a user without a home."""
+    """Returns Splitbrain's cache folder for the current user. Raises `ClusterError` if the user has no home folder."""
     try:
         return Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "splitbrain"
     except RuntimeError as error:
@@ -90,86 +96,87 @@ def cache_folder() -> Path:
 
 
 def ledger_folder() -> Path:
-    """Where the files of runs lie."""
     return cache_folder() / "runs"
 
 
 class ProcessLedger:
-    """The file of one run. Its methods may be called from any thread."""
+    """Keeps the ledger file of one run up to date. Methods may be called from any thread."""
 
     def __init__(self, run: str, *, uses_containers: bool = False) -> None:
-        """Writes the file. Raises `ClusterError` where it cannot be written."""
+        """Creates the ledger file. Raises `ClusterError` if the file cannot be written."""
         self._path = ledger_folder() / f"{run}.json"
-        self._state = LedgerRecord(
-            run,
-            pid_namespace_id(),
-            RecordedProcess(os.getpid(), process_start_ticks(os.getpid()), "harness"),
-            in_engine=uses_containers,
-        )
+        harness = RecordedProcess(os.getpid(), process_start_ticks(os.getpid()), "harness")
+        self._record = LedgerRecord(run, pid_namespace_id(), harness, uses_containers=uses_containers)
         self._lock = threading.Lock()
-        self._write()
+        self._write_file()
 
     def record_process(self, pid: int, name: str) -> None:
-        """A process was started; one of the same name before it is forgotten."""
+        """Records a new process. It replaces any earlier process of the same name."""
         with self._lock:
-            others = [child for child in self._state.children if child.name != name]
-            self._state.children = [*others, RecordedProcess(pid, process_start_ticks(pid), name)]
-            self._write()
+            other_children = [child for child in self._record.children if child.name != name]
+            self._record.children = [*other_children, RecordedProcess(pid, process_start_ticks(pid), name)]
+            self._write_file()
 
     def delete_file(self) -> None:
-        """The run has ended and left nothing."""
+        """Deletes the ledger file. The caller must have removed everything that the run created."""
         self._path.unlink(missing_ok=True)
 
-    def _write(self) -> None:
-        draft = self._path.with_suffix(".new")
+    def _write_file(self) -> None:
+        temp_path = self._path.with_suffix(".new")
         try:
-            draft.parent.mkdir(parents=True, exist_ok=True)
-            draft.write_bytes(msgspec.json.encode(self._state))
-            draft.replace(self._path)
+            temp_path.parent.mkdir(parents=True, exist_ok=True)
+            temp_path.write_bytes(msgspec.json.encode(self._record))
+            temp_path.replace(self._path)
         except OSError as error:
             raise ClusterError(
-                f"cannot write the list of this run's processes to {self._path}: {error.strerror}; set XDG_CACHE_HOME to a"
-                " folder that can be written"
+                f"cannot write the list of this run's processes to {self._path}: {error.strerror};"
+                " set XDG_CACHE_HOME to a folder that can be written"
             ) from error
 
 
 def kill_orphaned_processes() -> tuple[list[str], list[str]]:
-    """Kills the processes of runs whose harness is gone, and removes their files; not of those on another machine.
+    """Kills the processes of all runs in this PID namespace whose harness has died, and deletes their ledgers.
 
-    Returns what was killed, and the runs that left something in the container engine: their files stay until `forget`.
+    Returns descriptions of the killed processes, and the dead runs that used containers. The ledgers of those runs stay
+    until the caller has removed their containers and calls `remove_ledgers`.
     """
-    gone: list[str] = []
-    in_engine: list[str] = []
+    killed: list[str] = []
+    runs_with_containers: list[str] = []
     for path in sorted(ledger_folder().glob("*.json")):
         try:
-            state = msgspec.json.decode(path.read_bytes(), type=LedgerRecord)
+            record = msgspec.json.decode(path.read_bytes(), type=LedgerRecord)
         except FileNotFoundError:
-            continue  # that run has just ended
+            continue  # The run has just ended and deleted its ledger.
         except msgspec.DecodeError:
             path.unlink(missing_ok=True)
             continue
-        if state.machine != pid_namespace_id() or process_start_ticks(state.owner.pid) == state.owner.start_ticks:
-            continue  # elsewhere, or under way
-        gone += [f"{child.name} of run {state.run} (process {child.pid})" for child in state.children if _kill(child)]
-        if state.in_engine:
-            in_engine.append(state.run)
+        if record.pid_namespace != pid_namespace_id():
+            continue
+        is_harness_alive = process_start_ticks(record.owner.pid) == record.owner.start_ticks
+        if is_harness_alive:
+            continue
+        for child in record.children:
+            if _kill_recorded_process(child):
+                killed.append(f"{child.name} of run {record.run} (process {child.pid})")
+        if record.uses_containers:
+            runs_with_containers.append(record.run)
         else:
             path.unlink(missing_ok=True)
-    return gone, in_engine
+    return killed, runs_with_containers
 
 
 def remove_ledgers(runs: Iterable[str]) -> None:
-    """Removes the files of runs of which nothing is left."""
+    """Deletes the ledger files of runs that have been cleaned up completely."""
     for run in runs:
         (ledger_folder() / f"{run}.json").unlink(missing_ok=True)
 
 
-def _kill(child: RecordedProcess) -> bool:
-    """Kills a process if it is still the one that was noted; returns whether it was."""
-    if not child.start_ticks or process_start_ticks(child.pid) != child.start_ticks:
+def _kill_recorded_process(process: RecordedProcess) -> bool:
+    """Kills a process unless it has exited or its id was reused. Returns whether the process was killed."""
+    if not process.start_ticks or process_start_ticks(process.pid) != process.start_ticks:
         return False
     try:
-        os.kill(child.pid, signal.SIGKILL)
+        os.kill(process.pid, signal.SIGKILL)
     except (ProcessLookupError, PermissionError):
         return False
     return True

@@ -1,6 +1,6 @@
-"""The harness's end of processes of ours that serve it (`rpc_server.py`).
+"""Starts the harness's daemons and calls their methods. The server side is `rpc_server.py`.
 
-Calls are numbered, and answered in any order.
+Each call has an id, so a daemon may reply to calls in any order.
 """
 
 from __future__ import annotations
@@ -18,135 +18,164 @@ import msgspec
 
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.process.fork_client import FORK_SERVER
-from splitbrain.harness.process.rpc_server import CALL_BYTES, CREDENTIALS, Receiver, RpcCall, RpcReply
+from splitbrain.harness.process.rpc_server import (
+    MAX_MESSAGE_BYTES,
+    STATUS_REPLY_ID,
+    UCRED,
+    MessageReceiver,
+    RpcCall,
+    RpcReply,
+)
 from splitbrain.harness.util.errors import HostError
 
-ANSWER_SECONDS = 10.0  # on top of what the call itself waits
-END_SECONDS = 5.0
+REPLY_TIMEOUT_SECONDS = 10.0
+EXIT_TIMEOUT_SECONDS = 5.0
 
 
 class RpcClient:
-    """The calls to one process. Methods may be called from any thread; those that ask raise `HostError`."""
+    """Matches the calls to one daemon with their replies. Methods may be called from any thread."""
 
-    def __init__(self, name: str, send: Callable[..., object]) -> None:
-        """`name` says in messages what is called; `send` gets a call, with file descriptors if there are any, and raises `OSError` if it is gone."""
-        self._name = name
-        self._send = send
-        self._numbers = itertools.count()
-        self._waiting: dict[int, Future[Any]] = {}
+    def __init__(self, daemon_name: str, send_call: Callable[..., object]) -> None:
+        """Creates a client that names the daemon `daemon_name` in error messages.
+
+        `send_call` receives an `RpcCall`, followed by a list of file descriptors if the call has any. It must raise
+        `OSError` if the daemon has exited.
+        """
+        self._daemon_name = daemon_name
+        self._send_call = send_call
+        self._call_ids = itertools.count(STATUS_REPLY_ID)
+        self._pending_replies: dict[int, Future[Any]] = {}
         self._lock = threading.Lock()
-        self._ended = ""
-        _, self.startup_reply = self.expect_reply()  # number 0 says how the start went
+        self._exit_message: str | None = None
+        _, self.startup_reply = self.expect_reply()
 
     def expect_reply(self) -> tuple[int, Future[Any]]:
-        """The number of an answer to come, and what will hold it."""
+        """Allocates a call id, and returns it with the future that will hold the reply. Raises `HostError`."""
         future: Future[Any] = Future()
         with self._lock:
-            if self._ended:
-                raise HostError(self._ended)
-            number = next(self._numbers)
-            self._waiting[number] = future
-        return number, future
+            if self._exit_message is not None:
+                raise HostError(self._exit_message)
+            call_id = next(self._call_ids)
+            self._pending_replies[call_id] = future
+        return call_id, future
 
-    def call_method(self, method: str, *arguments: Any, seconds: float = 0.0, files: Sequence[int] = ()) -> Any:
-        """Calls a method, which may itself take so many seconds, and awaits its result."""
-        number, future = self.expect_reply()
+    def call_method(self, method: str, *arguments: Any, extra_seconds: float = 0.0, fds: Sequence[int] = ()) -> Any:
+        """Calls a method of the daemon and returns its result. Raises `HostError`.
+
+        `extra_seconds` is the time that the method itself may take. It is added to the timeout.
+        """
+        call_id, future = self.expect_reply()
+        call = RpcCall(call_id, method, list(arguments))
         try:
-            self._send(RpcCall(number, method, list(arguments)), *([files] if files else []))
+            if fds:
+                self._send_call(call, fds)
+            else:
+                self._send_call(call)
         except OSError as error:
-            raise HostError(f"{self._name} cannot be reached: {error.strerror}") from error
-        return self.await_reply(future, seconds)
+            raise HostError(f"{self._daemon_name} cannot be reached: {error.strerror}") from error
+        return self.await_reply(future, extra_seconds)
 
-    def await_reply(self, future: Future[Any], seconds: float = 0.0) -> Any:
-        """Awaits an answer."""
+    def await_reply(self, future: Future[Any], extra_seconds: float = 0.0) -> Any:
+        """Waits for a reply and returns its result. Raises `HostError` for an error reply or a timeout."""
+        timeout_seconds = REPLY_TIMEOUT_SECONDS + extra_seconds
         try:
-            return future.result(ANSWER_SECONDS + seconds)
+            return future.result(timeout_seconds)
         except TimeoutError as error:
-            raise HostError(f"{self._name} did not answer in {ANSWER_SECONDS + seconds:g} s") from error
+            raise HostError(f"{self._daemon_name} did not respond in {timeout_seconds:g} s") from error
 
     def deliver_reply(self, reply: RpcReply) -> None:
-        """Hands an answer to the one that waits for it."""
+        """Passes a reply to the thread that waits for it, if there is one."""
         with self._lock:
-            future = self._waiting.pop(reply.number, None)
-        if future and reply.refusal:
-            future.set_exception(HostError(reply.refusal))
-        elif future:
+            future = self._pending_replies.pop(reply.call_id, None)
+        if future is None:
+            return
+        if reply.error is None:
             future.set_result(reply.result)
+        else:
+            future.set_exception(HostError(reply.error))
 
-    def fail_all_calls(self, words: str) -> None:
-        """The process is gone: says so to all that wait or will ask."""
+    def fail_all_calls(self, message: str) -> None:
+        """Makes all pending and future calls raise `HostError`, because the daemon has exited."""
         with self._lock:
-            self._ended = words
-            waiting = list(self._waiting.values())
-            self._waiting.clear()
-        for future in waiting:
-            future.set_exception(HostError(words))
+            self._exit_message = message
+            futures = list(self._pending_replies.values())
+            self._pending_replies.clear()
+        for future in futures:
+            future.set_exception(HostError(message))
 
 
 class DaemonProcess:
-    """A process that lives as long as the harness, with one end of a socket as its standard input. Methods may be called from any thread."""
+    """Runs a daemon whose standard input is a socket to the harness. Methods may be called from any thread.
 
-    def __init__(self, name: str, module: str, errors: IO[bytes], on_error: Callable[[BaseException], None]) -> None:
-        """`name` says in messages what it is; what it has to complain about goes to `errors`.
+    The daemon exits when the socket closes, so it never outlives the harness.
+    """
 
-        `broken` hears if it ends before it was closed, or reports trouble that nobody asked for.
+    def __init__(self, name: str, module: str, error_log: IO[bytes], on_error: Callable[[BaseException], None]) -> None:
+        """Starts the `main` function of `module` as a daemon. Error messages call the daemon `name`.
+
+        `on_error` is called if the daemon exits before `close`, or reports an error that belongs to no call.
         """
-        self._name, self._log, self._broken = name, errors.name, on_error
-        self._closed = False
-        self._socket, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-        # The kernel doubles this: what is longer than is read at once is refused here.
-        self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, CALL_BYTES // 2)
+        self._name = name
+        self._log_path = error_log.name
+        self._on_error = on_error
+        self._is_closed = False
+        self._socket, daemon_socket = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        # The kernel doubles the requested buffer size. With this size, sending a message that would not fit into the
+        # receiver's buffer fails, instead of the message being truncated.
+        self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, MAX_MESSAGE_BYTES // 2)
         self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)
-        self._receiver = Receiver(self._socket)
-        self.rpc = RpcClient(name, self.send)
-        with theirs:
-            self.pid, self._await_exit = FORK_SERVER.fork(module, theirs.fileno(), errors)  # as this machine counts
-        self._reader = threading.Thread(target=self._read, name=module.rpartition(".")[2], daemon=True)
+        self._receiver = MessageReceiver(self._socket)
+        self.rpc = RpcClient(name, self.send_call)
+        with daemon_socket:
+            self.pid, self._await_exit = FORK_SERVER.fork_daemon(module, daemon_socket.fileno(), error_log)
+        self._reader = threading.Thread(target=self._dispatch_replies, name=module.rpartition(".")[2], daemon=True)
         self._reader.start()
 
-    def send(self, call: RpcCall, files: Sequence[int] = ()) -> None:
-        """Sends a call, with file descriptors. Raises `OSError` if the process is gone."""
-        socket.send_fds(self._socket, [msgspec.msgpack.encode(call)], files)
+    def send_call(self, call: RpcCall, fds: Sequence[int] = ()) -> None:
+        """Sends a call together with file descriptors. Raises `OSError` if the daemon has exited."""
+        socket.send_fds(self._socket, [msgspec.msgpack.encode(call)], fds)
 
-    def _read(self) -> None:
-        """Hands on answers until the process ends; then everything that depends on it has ended, too."""
-        begun = False
-        while reply := self._next():
-            if reply.number == 0 and begun:
-                self._broken(ClusterError(reply.refusal))
-            begun = begun or not reply.refusal
+    def _dispatch_replies(self) -> None:
+        """Delivers replies until the daemon exits, and then fails all remaining calls."""
+        has_started = False
+        while reply := self._receive_reply():
+            if reply.call_id == STATUS_REPLY_ID and has_started:
+                self._on_error(ClusterError(reply.error))
+            if reply.error is None:
+                has_started = True
             self.rpc.deliver_reply(reply)
-        words = f"{self._name} has ended (exit status {self._await_exit()}); see {self._log}"
-        if begun and not self._closed:
-            self._broken(ClusterError(words))
-        self.rpc.fail_all_calls(words)
+        message = f"{self._name} has ended (exit status {self._await_exit()}); see {self._log_path}"
+        if has_started and not self._is_closed:
+            self._on_error(ClusterError(message))
+        self.rpc.fail_all_calls(message)
 
-    def _next(self) -> RpcReply | None:
-        """The next answer; None once there will be none. The kernel translates the ids of processes, which may be others in there."""
-        content, extra = self._receiver.receive(socket.CMSG_SPACE(CREDENTIALS.size))
+    def _receive_reply(self) -> RpcReply | None:
+        """Returns the next reply, or None if the daemon has closed its socket.
+
+        The daemon may be in another PID namespace. Process ids therefore travel as SCM_CREDENTIALS, which the kernel
+        translates to the namespace of the harness.
+        """
+        content, ancillary = self._receiver.receive_message(socket.CMSG_SPACE(UCRED.size))
         if not content:
             return None
         reply = msgspec.msgpack.decode(content, type=RpcReply)
-        sender, _, _ = CREDENTIALS.unpack(extra[0][2])
-        if reply.number == 0:
-            self.pid = sender  # the process that was started waits for it
-        if reply.process:
-            reply.result = sender
+        _, _, credentials = ancillary[0]
+        translated_pid, _, _ = UCRED.unpack(credentials)
+        if reply.call_id == STATUS_REPLY_ID:
+            # A daemon may fork once more. The process that replies does the work, and its parent only waits for it.
+            self.pid = translated_pid
+        if reply.result_pid is not None:
+            reply.result = translated_pid
         return reply
 
     def close(self) -> None:
-        """Ends it, and all that it has started. May be called twice."""
-        if self._closed:
+        """Stops the daemon and all processes that it has started. May be called twice."""
+        if self._is_closed:
             return
-        self._closed = True
+        self._is_closed = True
         self._socket.shutdown(socket.SHUT_WR)
-        self._reader.join(END_SECONDS)
+        self._reader.join(EXIT_TIMEOUT_SECONDS)
         if self._reader.is_alive():
             os.kill(self.pid, signal.SIGKILL)
             self._reader.join()
         self._socket.close()
-
-
-def forwarded(method: str) -> Any:
-    """A method of whatever has `calls`, which are answered by the same method of the other end."""
-    return lambda its, *arguments: its.calls.ask(method, *arguments)

@@ -1,7 +1,8 @@
-"""Processes of ours that serve the harness: numbered calls come over a socket, whose end is the end of the process.
+"""The RPC messages and the server loop of the harness's daemons. The client side is `rpc_client.py`.
 
-The harness's end is `rpc_client.py`. Only the standard library and msgspec may be imported here, and little of it: the start of local
-nodes waits for such a process, and a helper container holds nothing else.
+A daemon reads calls from a socket, and exits when the harness closes that socket or dies. This module may import only
+msgspec and a small part of the standard library: the start of local nodes waits for a daemon to start, and the sidecar
+container has no other packages.
 """
 
 from __future__ import annotations
@@ -23,134 +24,155 @@ import msgspec
 from splitbrain.harness.process.event_loop import EventLoop
 from splitbrain.harness.util.errors import HostError
 
-CALL_BYTES = 1 << 20  # the longest call: a program with its environment
-FILES = 3  # that come with a call, at most
-CREDENTIALS = struct.Struct("3i")  # a process, its user and its group: the kernel translates them for the receiver
+MAX_MESSAGE_BYTES = 1 << 20  # The largest message is the call that starts a program, which includes its environment.
+MAX_FDS_PER_CALL = 3
+UCRED = struct.Struct("3i")  # struct ucred holds the pid, uid and gid of an SCM_CREDENTIALS message.
+
+STATUS_REPLY_ID = 0
+"""The id of replies that belong to no call. The first reports whether the daemon started; later ones report errors."""
+
+DEFERRED_REPLY = object()
+"""A handler returns this value if it will send its reply later."""
+
 Message = TypeVar("Message")
-LATER = object()
-"""Returned for a call that is answered later."""
 
 
 class RpcCall(msgspec.Struct):
-    """A request: a method's name with its arguments as plain data."""
+    """Names a method and holds its arguments as plain data."""
 
-    number: int
+    call_id: int
     method: str
     arguments: list[Any] = []
 
 
 class RpcReply(msgspec.Struct):
-    """What came of a request: a result, or the words of a refusal. Number 0 says how the start went."""
+    """Holds the result of a call, or an error message."""
 
-    number: int
+    call_id: int
     result: Any = None
-    refusal: str = ""
-    process: int = 0  # the result is the id of this process, which may be another one where the harness is
+    error: str | None = None
+    # If this process id is set, the client uses it as the result, after translating it to its own PID namespace.
+    result_pid: int | None = None
 
 
 def encode_line(message: RpcCall | RpcReply) -> bytes:
-    """For a channel that has no messages of its own."""
+    """Encodes a message as one line of base64, for a stream that does not preserve message boundaries."""
     return base64.b64encode(msgspec.msgpack.encode(message)) + b"\n"
 
 
-def decode_line(line: bytes, kind: type[Message]) -> Message:
-    return msgspec.msgpack.decode(base64.b64decode(line), type=kind)
+def decode_line(line: bytes, message_type: type[Message]) -> Message:
+    return msgspec.msgpack.decode(base64.b64decode(line), type=message_type)
 
 
-def answer(number: int, act: Callable[[], Any], tell: Callable[[RpcReply], object]) -> None:
-    """Tells what an act returns, or refuses with."""
+def run_and_reply(call_id: int, handler: Callable[[], Any], send_reply: Callable[[RpcReply], object]) -> None:
+    """Runs the handler of a call, and sends its result or its error as the reply."""
     try:
-        result = act()
+        result = handler()
     except (HostError, OSError, ValueError) as error:
-        result = RpcReply(number, refusal=format_os_error(error))
-    if result is not LATER:
-        tell(result if isinstance(result, RpcReply) else RpcReply(number, result))
+        result = RpcReply(call_id, error=format_os_error(error))
+    if isinstance(result, RpcReply):
+        send_reply(result)
+    elif result is not DEFERRED_REPLY:
+        send_reply(RpcReply(call_id, result))
 
 
-def answer_apart(number: int, act: Callable[[], Any], tell: Callable[[RpcReply], object]) -> Any:
-    """The same in a thread of its own: a probe that waits must not hold up a cut."""
-    threading.Thread(target=answer, args=(number, act, tell), daemon=True).start()
-    return LATER
+def run_and_reply_in_thread(call_id: int, handler: Callable[[], Any], send_reply: Callable[[RpcReply], object]) -> Any:
+    """Calls `run_and_reply` in a new thread, so that a slow call such as a probe does not delay a partition."""
+    threading.Thread(target=run_and_reply, args=(call_id, handler, send_reply), daemon=True).start()
+    return DEFERRED_REPLY
 
 
 def format_os_error(error: BaseException) -> str:
-    """The kernel's words, and the file that they are about."""
+    """Formats an `OSError` as its strerror(3) text and its file name. Other exceptions are formatted with `str`."""
     if not isinstance(error, OSError) or not error.strerror:
         return str(error)
-    return f"{error.strerror} ({os.fsdecode(error.filename)})" if error.filename else error.strerror
+    if error.filename:
+        return f"{error.strerror} ({os.fsdecode(error.filename)})"
+    return error.strerror
 
 
-class Receiver:
-    """Receives messages into one buffer. `recvmsg` would map and unmap CALL_BYTES of memory for each of them."""
+class MessageReceiver:
+    """Receives messages into one reused buffer. `socket.recvmsg` would map and unmap a megabyte for each message."""
 
     def __init__(self, channel: socket.socket) -> None:
         self._channel = channel
-        self._buffer = mmap.mmap(-1, CALL_BYTES, mmap.MAP_PRIVATE)
+        self._buffer = mmap.mmap(-1, MAX_MESSAGE_BYTES, mmap.MAP_PRIVATE)
 
-    def receive(self, ancillary_bytes: int, flags: int = 0) -> tuple[bytes, list[tuple[int, int, bytes]]]:
-        """Returns a message and its ancillary data. The message is empty if the other end is gone."""
+    def receive_message(self, ancillary_bytes: int, flags: int = 0) -> tuple[bytes, list[tuple[int, int, bytes]]]:
+        """Returns a message and its ancillary data. The message is empty if the peer has closed the socket."""
         try:
             length, ancillary, _, _ = self._channel.recvmsg_into([self._buffer], ancillary_bytes, flags)
-        except ConnectionResetError:  # the other end has exited without reading everything
+        except ConnectionResetError:  # The peer has exited without reading all messages.
             return b"", []
         return self._buffer[:length], ancillary
 
 
 class RpcServer:
-    """The harness, as such a process sees it."""
+    """Serves the calls that the harness sends to a daemon over its control socket."""
 
-    def __init__(self, control: socket.socket) -> None:
+    def __init__(self, control_socket: socket.socket) -> None:
         self.loop = EventLoop()
-        self._control = control
-        self._gone = False
+        self._control_socket = control_socket
+        self._is_disconnected = False
 
-    def tell(self, reply: RpcReply) -> None:
-        """Sends an answer; number 0: that it works, or trouble that nobody asked for."""
-        sender = CREDENTIALS.pack(reply.process or os.getpid(), os.getuid(), os.getgid())
-        with suppress(ConnectionError):  # the harness is gone, which `serve` is about to hear
-            self._control.sendmsg(
-                [msgspec.msgpack.encode(reply)], [(socket.SOL_SOCKET, socket.SCM_CREDENTIALS, sender)]
+    def send_reply(self, reply: RpcReply) -> None:
+        credentials = UCRED.pack(reply.result_pid or os.getpid(), os.getuid(), os.getgid())
+        # If the harness has exited, `serve_calls` is about to read the end of the socket and return.
+        with suppress(ConnectionError):
+            self._control_socket.sendmsg(
+                [msgspec.msgpack.encode(reply)], [(socket.SOL_SOCKET, socket.SCM_CREDENTIALS, credentials)]
             )
 
-    def serve(self, act: Callable[[RpcCall, list[int]], Any]) -> None:
-        """Answers calls until the harness is gone. `act` also gets the files that came with a call, which are closed after it."""
-        receiver = Receiver(self._control)
+    def serve_calls(self, handle_call: Callable[[RpcCall, list[int]], Any]) -> None:
+        """Passes each call to `handle_call`, until the harness closes the socket.
 
-        def read() -> None:
-            descriptors = array.array("i")
-            content, ancillary = receiver.receive(socket.CMSG_LEN(FILES * descriptors.itemsize), socket.MSG_DONTWAIT)
-            for _, kind, data in ancillary:
-                if kind == socket.SCM_RIGHTS:
-                    descriptors.frombytes(data)
-            files = descriptors.tolist()
-            self._gone = not content
-            if content:
-                call = msgspec.msgpack.decode(content, type=RpcCall)
-                answer(call.number, lambda: act(call, files), self.tell)
-                for file in files:
-                    os.close(file)
+        `handle_call` also receives the file descriptors that came with the call. They are closed when it returns.
+        """
+        receiver = MessageReceiver(self._control_socket)
 
-        self.loop.set_reader(self._control.fileno(), read)
-        self.loop.run_until(lambda: self._gone)
+        def serve_next_call() -> None:
+            fds = array.array("i")
+            ancillary_bytes = socket.CMSG_LEN(MAX_FDS_PER_CALL * fds.itemsize)
+            content, ancillary = receiver.receive_message(ancillary_bytes, socket.MSG_DONTWAIT)
+            if not content:
+                self._is_disconnected = True
+                return
+            for _, message_type, data in ancillary:
+                if message_type == socket.SCM_RIGHTS:
+                    fds.frombytes(data)
+            call = msgspec.msgpack.decode(content, type=RpcCall)
+            run_and_reply(call.call_id, lambda: handle_call(call, fds.tolist()), self.send_reply)
+            for fd in fds:
+                os.close(fd)
+
+        self.loop.set_reader(self._control_socket.fileno(), serve_next_call)
+        self.loop.run_until(lambda: self._is_disconnected)
 
 
-class Launcher(RpcServer):
-    """One that starts programs, and tells how they end: that is the answer with the number which `start` was given."""
+class ReapingRpcServer(RpcServer):
+    """Reaps the children of a daemon that starts programs, and reports their exit statuses to the harness.
 
-    def __init__(self, control: socket.socket) -> None:
-        super().__init__(control)
-        self.running: dict[int, int] = {}  # process id -> that number
-        woken, waking = socket.socketpair()
-        for each in (woken, waking):
-            each.setblocking(False)
-        signal.signal(signal.SIGCHLD, lambda *_: None)  # else nobody is woken
-        signal.set_wakeup_fd(waking.detach())
-        self.loop.set_reader(woken.fileno(), lambda: self._reap(woken))
+    The harness reserves a second call id for each program that it starts. The reply with that id is the exit status.
+    """
 
-    def _reap(self, woken: socket.socket) -> None:
-        """Takes the exit status of all that have ended, also of those whose parents ended before them."""
-        woken.recv(mmap.PAGESIZE)
+    def __init__(self, control_socket: socket.socket) -> None:
+        super().__init__(control_socket)
+        self.exit_reply_ids_by_pid: dict[int, int] = {}
+        wakeup_reader, wakeup_writer = socket.socketpair()
+        wakeup_reader.setblocking(False)
+        wakeup_writer.setblocking(False)
+        # Python writes to the wakeup file descriptor only for signals that have a handler.
+        signal.signal(signal.SIGCHLD, lambda *_: None)
+        signal.set_wakeup_fd(wakeup_writer.detach())
+        self.loop.set_reader(wakeup_reader.fileno(), lambda: self._reap_children(wakeup_reader))
+
+    def _reap_children(self, wakeup_reader: socket.socket) -> None:
+        """Reaps all children that have exited, including adopted orphans."""
+        wakeup_reader.recv(mmap.PAGESIZE)
         with suppress(ChildProcessError):
-            while (child := os.waitpid(-1, os.WNOHANG))[0]:
-                if number := self.running.pop(child[0], 0):
-                    self.tell(RpcReply(number, os.waitstatus_to_exitcode(child[1])))
+            while True:
+                pid, wait_status = os.waitpid(-1, os.WNOHANG)
+                if not pid:
+                    return
+                if (reply_id := self.exit_reply_ids_by_pid.pop(pid, None)) is not None:
+                    self.send_reply(RpcReply(reply_id, os.waitstatus_to_exitcode(wait_status)))

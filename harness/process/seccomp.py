@@ -1,11 +1,11 @@
-"""System calls of programs, reported by the kernel before they happen, so that somebody else can decide what becomes of them.
+"""Intercepts a process's system calls with seccomp user notification; see seccomp_unotify(2).
 
-A seccomp filter with user notification needs no rights, is inherited by everything that the program starts, and works for any
-language, because it sits below all libraries. Calls could also be made through io_uring, unreported; so programs are told that this
-kernel has none. Programs for another processor type, such as 32-bit ones, are killed (SIGSYS) rather than left unwatched.
+A seccomp filter needs no privileges, is inherited by all descendants, and works for any language, because it sits below
+all libraries. Requests through io_uring would bypass the filter, so io_uring_setup(2) fails with ENOSYS. A program for
+another architecture, such as a 32-bit one, is killed with SIGSYS rather than left unsupervised.
 
-`seccomp_launcher.py` starts a program under such a filter. `harness/net/proxy/connect_intercept.py` and `harness/disk/daemon.py` decide how the
-reported calls are answered.
+`seccomp_launcher.py` starts a program under such a filter. `harness/net/proxy/connect_intercept.py` and
+`harness/disk/daemon.py` handle the intercepted calls.
 """
 
 from __future__ import annotations
@@ -20,211 +20,213 @@ import select
 import signal
 import struct
 from collections.abc import Iterator, Mapping
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
-from splitbrain.harness.process.seccomp_launcher import SYSCALL_NUMBER, install_filter, restore_signals
+from splitbrain.harness.process.seccomp_launcher import SYSCALL_NUMBER_HEADER, install_filter
+from splitbrain.harness.process.syscall_numbers import ARCHITECTURES, X32_SYSCALL_BIT, Architecture
 
+# The following flags are from asm-generic/fcntl.h, asm-generic/mman-common.h and linux/fs.h. O_SYNC includes O_DSYNC.
+O_DSYNC = 0o10000
+MS_SYNC = 4
+RWF_DSYNC = 2
+RWF_SYNC = 4
 
-class Numbers(NamedTuple):
-    """What a kind of processor calls things."""
+# These opcodes of classic BPF are from linux/bpf_common.h.
+BPF_LD = 0x00
+BPF_JMP = 0x05
+BPF_RET = 0x06
+BPF_W = 0x00
+BPF_ABS = 0x20
+BPF_JEQ = 0x10
+BPF_JSET = 0x40
+BPF_K = 0x00
+SOCK_FILTER = struct.Struct("=HBBI")  # struct sock_filter has the fields code, jt, jf and k.
 
-    audit: int  # AUDIT_ARCH_...
-    calls: Mapping[str, int]
-
-
-CALLS = ("seccomp", "connect", "openat", "fsync", "fdatasync", "msync", "sync", "syncfs", "pwritev2", "io_submit")
-NEW_CALLS = {"io_uring_setup": 425, "openat2": 437}  # the same everywhere
-X86_64_CALLS = {
-    "write": 1,
-    "open": 2,
-    "pwrite64": 18,
-    "writev": 20,
-    "truncate": 76,
-    "ftruncate": 77,
-    "rename": 82,
-    "mkdir": 83,
-    "rmdir": 84,
-    "creat": 85,
-    "link": 86,
-    "unlink": 87,
-    "tkill": 200,
-    "mkdirat": 258,
-    "unlinkat": 263,
-    "renameat": 264,
-    "linkat": 265,
-    "fallocate": 285,
-    "pwritev": 296,
-    "renameat2": 316,
-}
-AARCH64_CALLS = {
-    "mkdirat": 34,
-    "unlinkat": 35,
-    "linkat": 37,
-    "renameat": 38,
-    "truncate": 45,
-    "ftruncate": 46,
-    "fallocate": 47,
-    "write": 64,
-    "writev": 66,
-    "pwrite64": 68,
-    "pwritev": 70,
-    "tkill": 130,
-    "renameat2": 276,
-}
-ARCHITECTURES = {
-    "x86_64": Numbers(
-        0xC000003E,
-        dict(zip(CALLS, (317, 42, 257, 74, 75, 26, 162, 306, 328, 209), strict=True)) | NEW_CALLS | X86_64_CALLS,
-    ),
-    "aarch64": Numbers(
-        0xC00000B7,
-        dict(zip(CALLS, (277, 203, 56, 82, 83, 227, 81, 267, 287, 2), strict=True)) | NEW_CALLS | AARCH64_CALLS,
-    ),
-}
-X32 = 0x40000000  # a bit in the numbers of the calls that 32-bit pointers go with, on x86-64
-
-Condition = tuple[int, int]
-"""Of a call: the place of an argument, and the bits of which it must have one. (0, 0): none."""
-
-ALWAYS: Condition = (0, 0)
-O_DSYNC, MS_SYNC, RWF_SYNCS = 0x1000, 4, 6  # the last: RWF_DSYNC and RWF_SYNC
-SYNCS: dict[str, Condition] = {  # what they mean: `harness/disk/sync_syscalls.py`
-    **dict.fromkeys(("fsync", "fdatasync", "sync", "syncfs", "io_submit", "openat2"), ALWAYS),
-    "msync": (2, MS_SYNC),
-    "pwritev2": (5, RWF_SYNCS),
-    "open": (1, O_DSYNC),
-    "openat": (2, O_DSYNC),
-}
-# Calls that change names and sizes of files. They are rare, unlike writes, which the filter cannot tell from those
-# to sockets. `harness/disk/file_syscalls.py` derives crash points from them. The conditions for opens include those above.
-FILE_CHANGES: dict[str, Condition] = {
-    **dict.fromkeys(("creat", "mkdir", "mkdirat", "link", "linkat", "rename", "renameat", "renameat2"), ALWAYS),
-    **dict.fromkeys(("unlink", "unlinkat", "rmdir", "truncate", "ftruncate", "fallocate"), ALWAYS),
-    "open": (1, os.O_CREAT | os.O_TRUNC | O_DSYNC),
-    "openat": (2, os.O_CREAT | os.O_TRUNC | O_DSYNC),
-}
-WRITES: dict[str, Condition] = dict.fromkeys(("write", "writev", "pwrite64", "pwritev"), ALWAYS)
-
-LOAD, EQUALS, HAS_BIT, RETURN = 0x20, 0x15, 0x45, 0x06  # instructions of the filter
-ALLOW, REPORT, REFUSE, KILL = 0x7FFF0000, 0x7FC00000, 0x00050000, 0x80000000
-NUMBER, PROCESSOR, ARGUMENTS = 0, 4, 16  # places in what a filter looks at
-
-RECEIVE, ANSWER, IS_VALID = 0xC0502100, 0xC0182101, 0x40082102  # ioctl(2) on the listener
-NOTICE = struct.Struct("=QIIiIQ6Q")
-REPLY = struct.Struct("=QqiI")
-CONTINUE = 1
+# The following definitions are from linux/seccomp.h.
+SECCOMP_RET_KILL_PROCESS = 0x80000000
+SECCOMP_RET_ERRNO = 0x00050000
+SECCOMP_RET_USER_NOTIF = 0x7FC00000
+SECCOMP_RET_ALLOW = 0x7FFF0000
+SECCOMP_IOCTL_NOTIF_RECV = 0xC0502100
+SECCOMP_IOCTL_NOTIF_SEND = 0xC0182101
+SECCOMP_IOCTL_NOTIF_ID_VALID = 0x40082102
+SECCOMP_USER_NOTIF_FLAG_CONTINUE = 1
+SECCOMP_NOTIF = struct.Struct("=QIIiIQ6Q")
+SECCOMP_NOTIF_RESP = struct.Struct("=QqiI")
+SECCOMP_DATA_NR_OFFSET = 0
+SECCOMP_DATA_ARCH_OFFSET = 4
+SECCOMP_DATA_ARGS_OFFSET = 16
 
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
-def build_bpf_filter(numbers: Numbers, reported: Mapping[str, Condition]) -> bytes:
-    """The filter's program: which system calls are reported, refused or end their process."""
-    steps = [(LOAD, 0, 0, PROCESSOR), (EQUALS, 1, 0, numbers.audit), (RETURN, 0, 0, KILL), (LOAD, 0, 0, NUMBER)]
-    for name, (place, bits) in reported.items():
-        if name not in numbers.calls:
+class FlagCondition(NamedTuple):
+    """Intercepts a system call only if one of its arguments has at least one of the given flags."""
+
+    argument_index: int
+    flags: int
+
+
+InterceptedSyscalls = Mapping[str, FlagCondition | None]
+"""Maps the name of each system call to intercept to its condition. None intercepts every call."""
+
+# `harness/disk/sync_syscalls.py` works out which data each of these calls makes durable.
+SYNC_SYSCALLS: dict[str, FlagCondition | None] = {
+    **dict.fromkeys(("fsync", "fdatasync", "sync", "syncfs", "io_submit", "openat2")),
+    "msync": FlagCondition(2, MS_SYNC),
+    "pwritev2": FlagCondition(5, RWF_DSYNC | RWF_SYNC),
+    "open": FlagCondition(1, O_DSYNC),
+    "openat": FlagCondition(2, O_DSYNC),
+}
+# These calls change the names and sizes of files, and `harness/disk/file_syscalls.py` derives crash points from them.
+# They are rare, unlike writes, which the filter cannot distinguish from writes to sockets. The conditions for open and
+# openat include O_DSYNC, because they replace the conditions of `SYNC_SYSCALLS` when both tables are merged.
+FILE_CHANGE_SYSCALLS: dict[str, FlagCondition | None] = {
+    **dict.fromkeys(("creat", "mkdir", "mkdirat", "link", "linkat", "rename", "renameat", "renameat2")),
+    **dict.fromkeys(("unlink", "unlinkat", "rmdir", "truncate", "ftruncate", "fallocate")),
+    "open": FlagCondition(1, os.O_CREAT | os.O_TRUNC | O_DSYNC),
+    "openat": FlagCondition(2, os.O_CREAT | os.O_TRUNC | O_DSYNC),
+}
+WRITE_SYSCALLS: dict[str, FlagCondition | None] = dict.fromkeys(("write", "writev", "pwrite64", "pwritev"))
+
+
+def _bpf_load_word(offset: int) -> bytes:
+    return SOCK_FILTER.pack(BPF_LD | BPF_W | BPF_ABS, 0, 0, offset)
+
+
+def _bpf_jump(comparison: int, operand: int, *, skip_if_true: int = 0, skip_if_false: int = 0) -> bytes:
+    return SOCK_FILTER.pack(BPF_JMP | comparison | BPF_K, skip_if_true, skip_if_false, operand)
+
+
+def _bpf_return(action: int) -> bytes:
+    return SOCK_FILTER.pack(BPF_RET | BPF_K, 0, 0, action)
+
+
+def build_bpf_filter(architecture: Architecture, syscalls: InterceptedSyscalls) -> bytes:
+    """Returns a BPF program that intercepts `syscalls`, and rejects io_uring and other architectures."""
+    program = [
+        _bpf_load_word(SECCOMP_DATA_ARCH_OFFSET),
+        _bpf_jump(BPF_JEQ, architecture.audit_arch, skip_if_true=1),
+        _bpf_return(SECCOMP_RET_KILL_PROCESS),
+        _bpf_load_word(SECCOMP_DATA_NR_OFFSET),
+    ]
+    for name, condition in syscalls.items():
+        if name not in architecture.syscall_numbers:
             continue
-        asked = [(LOAD, 0, 0, ARGUMENTS + 8 * place), (HAS_BIT, 1, 0, bits), (RETURN, 0, 0, ALLOW)] if bits else []
-        steps += [(EQUALS, 0, len(asked) + 1, numbers.calls[name]), *asked, (RETURN, 0, 0, REPORT)]
-    refuse = (RETURN, 0, 0, REFUSE | errno.ENOSYS)
-    steps += [(HAS_BIT, 1, 0, X32), (EQUALS, 0, 1, numbers.calls["io_uring_setup"]), refuse, (RETURN, 0, 0, ALLOW)]
-    return b"".join(struct.pack("=HBBI", *step) for step in steps)
+        body = []
+        if condition is not None:
+            body += [
+                _bpf_load_word(SECCOMP_DATA_ARGS_OFFSET + 8 * condition.argument_index),
+                _bpf_jump(BPF_JSET, condition.flags, skip_if_true=1),
+                _bpf_return(SECCOMP_RET_ALLOW),
+            ]
+        body.append(_bpf_return(SECCOMP_RET_USER_NOTIF))
+        program += [_bpf_jump(BPF_JEQ, architecture.syscall_numbers[name], skip_if_false=len(body)), *body]
+    program += [
+        _bpf_jump(BPF_JSET, X32_SYSCALL_BIT, skip_if_true=1),
+        _bpf_jump(BPF_JEQ, architecture.syscall_numbers["io_uring_setup"], skip_if_false=1),
+        _bpf_return(SECCOMP_RET_ERRNO | errno.ENOSYS),
+        _bpf_return(SECCOMP_RET_ALLOW),
+    ]
+    return b"".join(program)
 
 
-def filter_message(reported: Mapping[str, Condition]) -> bytes:
-    """Returns what `seccomp_launcher.py` needs in order to have these calls reported."""
-    numbers = ARCHITECTURES.get(platform.machine())
-    if numbers is None:
-        return SYSCALL_NUMBER.pack(0)
-    return SYSCALL_NUMBER.pack(numbers.calls["seccomp"]) + build_bpf_filter(numbers, reported)
+def build_filter_message(syscalls: InterceptedSyscalls) -> bytes:
+    """Returns the message that makes `seccomp_launcher.py` intercept the given system calls."""
+    architecture = ARCHITECTURES.get(platform.machine())
+    if architecture is None:
+        return SYSCALL_NUMBER_HEADER.pack(0)
+    header = SYSCALL_NUMBER_HEADER.pack(architecture.syscall_numbers["seccomp"])
+    return header + build_bpf_filter(architecture, syscalls)
 
 
-def report(reported: Mapping[str, Condition]) -> int:
-    """From now on these calls of this process are reported, and those of all that it starts; returns where.
+def intercept_syscalls(syscalls: InterceptedSyscalls) -> int:
+    """Installs a filter in this process and its future descendants, and returns the listener's file descriptor.
 
-    For a process with one thread that is about to become another program. Raises `OSError` where the kernel refuses.
+    The process must have a single thread. Raises `OSError` if the kernel rejects the filter.
     """
-    return install_filter(filter_message(reported))
+    return install_filter(build_filter_message(syscalls))
 
 
 class SystemCall(NamedTuple):
-    """A call that waits for an answer."""
+    """Describes an intercepted system call. The calling thread is blocked until the listener responds."""
 
-    number: int
-    thread: int  # the id of the thread that waits
-    name: str  # "" for one that nobody asked to hear of
+    notification_id: int
+    thread_id: int
+    name: str  # The name is empty if the call's number is not in `syscall_numbers.py`.
     arguments: tuple[int, ...]
 
 
-def stop_after_call(call: SystemCall) -> None:
+def stop_process_after_call(call: SystemCall) -> None:
     """Makes the calling process stop as soon as the call returns, before its thread executes another instruction.
 
-    The signal must go to that very thread. Before Linux 5.19 it interrupts the call, so the process stops before it.
+    SIGSTOP must go to that very thread. Before Linux 5.19 it interrupts the call, so the process stops before the call.
     """
-    tkill = ARCHITECTURES[platform.machine()].calls["tkill"]
-    _libc.syscall(*map(ctypes.c_long, (tkill, call.thread, signal.SIGSTOP)))
+    tkill_number = ARCHITECTURES[platform.machine()].syscall_numbers["tkill"]
+    _libc.syscall(*map(ctypes.c_long, (tkill_number, call.thread_id, signal.SIGSTOP)))
 
 
 class SeccompListener:
-    """The reported calls of one program and of all that it has started."""
+    """Receives the intercepted system calls of one program and its descendants, and responds to them."""
 
-    def __init__(self, file: int) -> None:
-        self.file = file
-        self._poll = select.poll()
-        self._poll.register(file, select.POLLIN)
-        self._names = {number: name for name, number in ARCHITECTURES[platform.machine()].calls.items()}
+    def __init__(self, fd: int) -> None:
+        self.fd = fd
+        self._poller = select.poll()
+        self._poller.register(fd, select.POLLIN)
+        syscall_numbers = ARCHITECTURES[platform.machine()].syscall_numbers
+        self._syscall_names = {number: name for name, number in syscall_numbers.items()}
 
-    def next(self) -> SystemCall | None:
-        """The next call that waits; None if there is none now. Raises `EOFError` if there will never be one again."""
-        ready = self._poll.poll(0)
+    def receive_call(self) -> SystemCall | None:
+        """Returns the next intercepted call, or None if none is pending. Raises `EOFError` if all processes exited."""
+        ready = self._poller.poll(0)
         if not ready:
             return None
-        if not ready[0][1] & select.POLLIN:
+        _, events = ready[0]
+        if not events & select.POLLIN:
             raise EOFError
         try:
-            notice = fcntl.ioctl(self.file, RECEIVE, bytes(NOTICE.size))
-        except FileNotFoundError:  # a signal has ended the call, or the program
+            notification = fcntl.ioctl(self.fd, SECCOMP_IOCTL_NOTIF_RECV, bytes(SECCOMP_NOTIF.size))
+        except FileNotFoundError:  # A signal has interrupted the call or killed the process.
             return None
-        fields = NOTICE.unpack(notice)  # id, pid, flags, nr, arch, instruction_pointer, args
-        return SystemCall(fields[0], fields[1], self._names.get(fields[3], ""), fields[6:])
+        fields = SECCOMP_NOTIF.unpack(notification)
+        notification_id, thread_id, _flags, number, _arch, _instruction_pointer = fields[:6]
+        return SystemCall(notification_id, thread_id, self._syscall_names.get(number, ""), fields[6:])
 
-    def waits(self, call: SystemCall) -> bool:
-        """Whether a call still waits; if not, its thread's id may mean another process by now."""
+    def is_call_pending(self, call: SystemCall) -> bool:
+        """Returns whether a call still waits for a response. If not, its thread id may have been reused."""
         try:
-            fcntl.ioctl(self.file, IS_VALID, struct.pack("=Q", call.number))
+            fcntl.ioctl(self.fd, SECCOMP_IOCTL_NOTIF_ID_VALID, struct.pack("=Q", call.notification_id))
         except FileNotFoundError:
             return False
         return True
 
     @contextlib.contextmanager
-    def memory(self, call: SystemCall, flags: int = os.O_RDONLY) -> Iterator[int]:
-        """The memory of the program, as a file. Raises `OSError`; `ProcessLookupError` if the call does not wait any more."""
-        memory = os.open(f"/proc/{call.thread}/mem", flags)
+    def open_caller_memory(self, call: SystemCall, flags: int = os.O_RDONLY) -> Iterator[int]:
+        """Yields a file descriptor for the memory of the calling process.
+
+        Raises `ProcessLookupError` if the call is no longer pending, and another `OSError` if access is denied.
+        """
+        memory_fd = os.open(f"/proc/{call.thread_id}/mem", flags)
         try:
-            if not self.waits(call):
+            if not self.is_call_pending(call):
                 raise ProcessLookupError
-            yield memory
+            yield memory_fd
         finally:
-            os.close(memory)
+            os.close(memory_fd)
 
-    def go_on(self, call: SystemCall) -> None:
-        """Lets the kernel do it."""
-        self._answer(call, 0, CONTINUE)
+    def continue_call(self, call: SystemCall) -> None:
+        """Lets the kernel execute an intercepted call."""
+        self._send_response(call, 0, SECCOMP_USER_NOTIF_FLAG_CONTINUE)
 
-    def refuse(self, call: SystemCall, error: int) -> None:
-        """Answers with an error of errno(3), without doing it; 0: as if it had been done."""
-        self._answer(call, -error, 0)
+    def fail_call(self, call: SystemCall, error_number: int) -> None:
+        """Makes an intercepted call return an errno(3) value without executing it."""
+        self._send_response(call, -error_number, 0)
 
-    def _answer(self, call: SystemCall, error: int, flags: int) -> None:
-        try:
-            fcntl.ioctl(self.file, ANSWER, REPLY.pack(call.number, 0, error, flags))
-        except FileNotFoundError:  # as in `next`
-            return
+    def _send_response(self, call: SystemCall, error: int, flags: int) -> None:
+        response = SECCOMP_NOTIF_RESP.pack(call.notification_id, 0, error, flags)
+        # The ioctl fails with ENOENT if a signal has interrupted the call or killed the process.
+        with contextlib.suppress(FileNotFoundError):
+            fcntl.ioctl(self.fd, SECCOMP_IOCTL_NOTIF_SEND, response)
 
     def close(self) -> None:
-        os.close(self.file)
-
-
-def execute(command: list[bytes] | tuple[str, ...], environment: Mapping[Any, Any]) -> None:
-    """Becomes another program. Raises `OSError`."""
-    restore_signals()
-    os.execvpe(command[0], command, environment)  # noqa: S606 - no shell is wanted
+        os.close(self.fd)

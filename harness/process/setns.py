@@ -1,4 +1,4 @@
-"""Ways into the network namespaces of others. Not here: probes (`probes.py`)."""
+"""Creates network namespaces and runs code inside them; see setns(2) and unshare(2)."""
 
 from __future__ import annotations
 
@@ -11,66 +11,68 @@ from typing import TypeVar
 
 from splitbrain.harness.util.errors import HostError
 
-HERE = ""
-"""The path that stands for the network namespace of this process itself."""
+CURRENT_NETNS = ""
+"""The path that stands for the network namespace of this process."""
 
-NEW_NETWORK = 0x40000000  # CLONE_NEWNET
+CLONE_NEWNET = 0x40000000
 
-_libc = ctypes.CDLL(None, use_errno=True)
 Result = TypeVar("Result")
 
+_libc = ctypes.CDLL(None, use_errno=True)
 
-def checked(code: int) -> None:
-    """Raises `OSError` if a function of the C library failed."""
-    if code:
+
+def check_libc_result(result: int) -> None:
+    """Raises `OSError` if a function of the C library has returned a value other than 0."""
+    if result:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
 
 
-def enter_network(namespace: str) -> None:
-    """Moves this thread to a network namespace, given by its path. Raises `OSError`."""
-    handle = os.open(namespace, os.O_RDONLY)
+def enter_netns(netns_path: str) -> None:
+    """Moves the calling thread to a network namespace. Raises `OSError`."""
+    netns_fd = os.open(netns_path, os.O_RDONLY)
     try:
-        checked(_libc.setns(handle, NEW_NETWORK))
+        check_libc_result(_libc.setns(netns_fd, CLONE_NEWNET))
     finally:
-        os.close(handle)
+        os.close(netns_fd)
 
 
-def within(namespace: str, act: Callable[[], Result]) -> Result:
-    """What `act` returns in a network namespace, given by its path. Raises what `act` raises, and `OSError` if there is no way in.
+def call_in_netns(netns_path: str, function: Callable[[], Result]) -> Result:
+    """Calls a function in a network namespace. Raises `OSError` if the namespace cannot be entered.
 
-    A thread of its own moves there and ends; all other threads stay where they are. A socket remains where it was made, and
-    a process where it was started.
+    A temporary thread enters the namespace, so all other threads stay where they are. Sockets and processes that the
+    function creates remain in the namespace.
     """
+    if netns_path == CURRENT_NETNS:
+        return function()
 
-    def inside() -> Result:
-        enter_network(namespace)
-        return act()
+    def enter_netns_and_call() -> Result:
+        enter_netns(netns_path)
+        return function()
 
-    return _apart(inside) if namespace else act()
+    return _call_in_temporary_thread(enter_netns_and_call)
 
 
-def new_network() -> int:
-    """A file descriptor of a new network namespace, which lasts as long as that. Raises `OSError`."""
+def create_netns() -> int:
+    """Creates a network namespace, and returns a file descriptor that keeps it alive. Raises `OSError`."""
 
-    def inside() -> int:
-        checked(_libc.unshare(NEW_NETWORK))
+    def unshare_and_open_netns() -> int:
+        check_libc_result(_libc.unshare(CLONE_NEWNET))
         return os.open("/proc/thread-self/ns/net", os.O_RDONLY)
 
-    return _apart(inside)
+    return _call_in_temporary_thread(unshare_and_open_netns)
 
 
-def _apart(act: Callable[[], Result]) -> Result:
-    """Acts in a thread of its own."""
+def _call_in_temporary_thread(function: Callable[[], Result]) -> Result:
     results: list[Result] = []
     errors: list[BaseException] = []
 
-    def run() -> None:
+    def store_result_or_error() -> None:
         try:
-            results.append(act())
-        except BaseException as error:  # noqa: BLE001 - raised again in the calling thread
+            results.append(function())
+        except BaseException as error:  # noqa: BLE001 - The calling thread raises the error again.
             errors.append(error)
 
-    thread = threading.Thread(target=run, name="in-namespace")
+    thread = threading.Thread(target=store_result_or_error, name="in-namespace")
     thread.start()
     thread.join()
     if errors:
@@ -78,9 +80,9 @@ def _apart(act: Callable[[], Result]) -> Result:
     return results[0]
 
 
-def socket_in(namespace: str, kind: socket.SocketKind) -> socket.socket:
-    """A socket in a network namespace. Raises `HostError` where that is gone, or this user may not enter."""
+def create_socket_in_netns(netns_path: str, socket_type: socket.SocketKind) -> socket.socket:
+    """Creates an IPv4 socket in a network namespace. Raises `HostError` if the namespace cannot be entered."""
     try:
-        return within(namespace, lambda: socket.socket(socket.AF_INET, kind))
+        return call_in_netns(netns_path, lambda: socket.socket(socket.AF_INET, socket_type))
     except OSError as error:
-        raise HostError(f"the network namespace {namespace} cannot be entered: {error.strerror}") from error
+        raise HostError(f"the network namespace {netns_path} cannot be entered: {error.strerror}") from error

@@ -1,6 +1,9 @@
-"""Becomes another user, gives that the node's data, and then becomes the node's program: `python setuid.py <user> <program> <arguments>`.
+"""Gives a node's data folder to another user, and executes the node's program as that user.
 
-It may run in any container that has a Python, so only the standard library is imported.
+    python setuid.py USER PROGRAM ARGUMENTS...
+
+The working directory must be the node's data folder. This file runs in any container that has a Python, so it imports
+only the standard library.
 """
 
 import contextlib
@@ -11,30 +14,40 @@ import signal
 import sys
 
 PR_SET_PDEATHSIG = 1
+STDOUT_FILENO = 1
+STDERR_FILENO = 2
+
+
+def chown_data_and_output(account: pwd.struct_passwd) -> None:
+    """Makes a user the owner of the working directory, its content, and the files of standard output and error."""
+    for folder, _, file_names in os.walk("."):
+        file_paths = [os.path.join(folder, name) for name in file_names]  # noqa: PTH118 - pathlib is slow to import.
+        for path in (folder, *file_paths):
+            os.chown(path, account.pw_uid, account.pw_gid, follow_symlinks=False)
+    # Some programs reopen their output through /dev/stdout and /dev/stderr, which needs permission on the files.
+    for fd in (STDOUT_FILENO, STDERR_FILENO):
+        with contextlib.suppress(OSError):
+            os.fchown(fd, account.pw_uid, account.pw_gid)
 
 
 def main(user: str, *command: str) -> None:
-    """The current folder is that of the node's data."""
     try:
-        who = pwd.getpwuid(int(user)) if user.isdecimal() else pwd.getpwnam(user)
+        account = pwd.getpwuid(int(user)) if user.isdecimal() else pwd.getpwnam(user)
     except KeyError:
         sys.exit(f"there is no user {user} here: see `run_as` of the adapter")
-    for folder, _, files in os.walk("."):
-        for path in (folder, *(os.path.join(folder, file) for file in files)):  # noqa: PTH118 - each start would wait for the import
-            os.chown(path, who.pw_uid, who.pw_gid, follow_symlinks=False)
-    for stream in (1, 2):  # some programs open these once more
-        with contextlib.suppress(OSError):
-            os.fchown(stream, who.pw_uid, who.pw_gid)
+    chown_data_and_output(account)
     if os.environ.get("HOME") == "/root":
-        os.environ["HOME"] = who.pw_dir
-    os.environ.update(USER=who.pw_name, LOGNAME=who.pw_name)
-    os.get_exec_path()  # loads what `execvp` needs: the user may not read the library of this Python
-    os.initgroups(who.pw_name, who.pw_gid)
-    os.setresgid(who.pw_gid, who.pw_gid, who.pw_gid)
-    os.setresuid(who.pw_uid, who.pw_uid, who.pw_uid)
-    ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)  # the kernel forgets it with the user
+        os.environ["HOME"] = account.pw_dir
+    os.environ.update(USER=account.pw_name, LOGNAME=account.pw_name)
+    # This call imports a module that `os.execvp` needs. The new user may not be allowed to read Python's library.
+    os.get_exec_path()
+    os.initgroups(account.pw_name, account.pw_gid)
+    os.setresgid(account.pw_gid, account.pw_gid, account.pw_gid)
+    os.setresuid(account.pw_uid, account.pw_uid, account.pw_uid)
+    # The kernel clears the parent-death signal when the user id changes, so the signal must be set again.
+    ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
     try:
-        os.execvp(command[0], command)  # noqa: S606 - no shell is wanted
+        os.execvp(command[0], command)  # noqa: S606 - The command must not go through a shell.
     except OSError as error:
         sys.exit(f"{user} cannot start {command[0]}: {error.strerror}")
 

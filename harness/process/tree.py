@@ -1,7 +1,7 @@
-"""Signals to a process with all that it has started.
+"""Signals and inspects a process together with all of its descendants.
 
-A signal to its group would miss many: each server process of PostgreSQL has a session of its own, and daemons also lose their parent.
-Those belong to the nearest process above that adopts them (`init.py`).
+A signal to the process group would miss many descendants. For example, each server process of PostgreSQL has its own
+session. Daemons also lose their parent, but they stay in the tree because the node's init (`init.py`) adopts them.
 """
 
 from __future__ import annotations
@@ -14,79 +14,86 @@ from pathlib import Path
 
 from splitbrain.harness.process.init import PROGRAM_ENDED_NAME, list_descendants
 
-FOR_ALL = {signal.SIGSTOP, signal.SIGCONT, signal.SIGKILL}
-"""Signals that no program can answer. Others are for the group alone: its programs pass on what they want to."""
+# No program can handle these signals, so they go to every descendant. All other signals go only to the root's process
+# group, whose programs forward them as they see fit.
+SIGNALS_FOR_WHOLE_TREE = {signal.SIGSTOP, signal.SIGCONT, signal.SIGKILL}
 
-GONE = frozenset(["Z", "X", ""])
-AT_REST = GONE | {"T", "t", "D"}
-"""States of a thread that does nothing; one that waits for a disk (D) stops before it goes on."""
-
-
-def signal_tree(root: int, number: int) -> set[int]:
-    """Sends a signal; to which processes. What is to be killed is stopped first, so that it starts nothing meanwhile."""
-    if number not in FOR_ALL:
-        with suppress(ProcessLookupError):  # it has just ended
-            os.killpg(root, number)
-        return {root}
-    first = signal.SIGSTOP if number == signal.SIGKILL else number
-    reached, found = set[int](), {root}  # the first at once
-    while found:
-        _send_each(found, first)
-        reached |= found
-        found = descendant_pids(root) - reached
-    if number == signal.SIGKILL:
-        _send_each(reached, number)
-    return reached
+# The letters are the thread states of proc_pid_stat(5). None means that the thread no longer exists.
+EXITED_STATES = frozenset({"Z", "X", None})
+# A thread in uninterruptible sleep (D) counts as stopped, because it handles SIGSTOP before it runs any more code.
+STOPPED_OR_EXITED_STATES = EXITED_STATES | {"T", "t", "D"}
 
 
-def _send_each(pids: Iterable[int], number: int) -> None:
+def signal_tree(root_pid: int, signal_number: int) -> set[int]:
+    """Sends a signal to a process tree, and returns the ids of the processes that it was sent to.
+
+    For SIGKILL, all processes are stopped first, so that none of them can fork in the meantime.
+    """
+    if signal_number not in SIGNALS_FOR_WHOLE_TREE:
+        with suppress(ProcessLookupError):
+            os.killpg(root_pid, signal_number)
+        return {root_pid}
+    first_signal = signal.SIGSTOP if signal_number == signal.SIGKILL else signal_number
+    signalled_pids: set[int] = set()
+    new_pids = {root_pid}
+    while new_pids:
+        _signal_processes(new_pids, first_signal)
+        signalled_pids |= new_pids
+        new_pids = descendant_pids(root_pid) - signalled_pids
+    if signal_number == signal.SIGKILL:
+        _signal_processes(signalled_pids, signal_number)
+    return signalled_pids
+
+
+def _signal_processes(pids: Iterable[int], signal_number: int) -> None:
     for pid in pids:
         with suppress(ProcessLookupError):
-            os.kill(pid, number)
+            os.kill(pid, signal_number)
 
 
-def descendant_pids(root: int) -> set[int]:
-    """The processes that one has started, and those that they have started."""
-    if os.readlink("/proc/self") != str(os.getpid()):  # noqa: PTH115 - pathlib would take longer than all the rest
-        return set()  # nobody could mount /proc here: it has the ids of outside
-    return set(map(int, list_descendants(str(root))))
+def descendant_pids(root_pid: int) -> set[int]:
+    """Returns the ids of all descendants of a process, or an empty set if /proc belongs to another PID namespace."""
+    if os.readlink("/proc/self") != str(os.getpid()):  # noqa: PTH115 - pathlib would take most of the time.
+        return set()
+    return set(map(int, list_descendants(str(root_pid))))
 
 
-def has_program_ended(root: int) -> bool:
-    """Whether a node's first process goes on for what its program has left behind."""
+def has_program_ended(init_pid: int) -> bool:
+    """Returns whether a node's program has exited, while its init still waits for the processes that it left."""
     try:
-        with open(f"/proc/{root}/comm", "rb", buffering=0) as file:
+        with open(f"/proc/{init_pid}/comm", "rb", buffering=0) as file:
             return file.read() == f"{PROGRAM_ENDED_NAME}\n".encode()
     except (FileNotFoundError, ProcessLookupError):
         return False
 
 
-def is_tree_stopped(root: int) -> bool:
-    """Whether it is stopped, and all that it has started rests, too."""
-    return _state(f"/proc/{root}") == "T" and _all_are(AT_REST, descendant_pids(root))
+def is_tree_stopped(root_pid: int) -> bool:
+    """Returns whether a process is stopped and no thread of its descendants can run."""
+    if _read_task_state(f"/proc/{root_pid}") != "T":
+        return False
+    return _are_all_threads_in_states(descendant_pids(root_pid), STOPPED_OR_EXITED_STATES)
 
 
 def have_all_exited(pids: Iterable[int]) -> bool:
-    """Whether none of them does anything any more: one that was killed may need a while to give its memory back."""
-    return _all_are(GONE, pids)
+    """Returns whether all given processes have exited. A killed process may take a while to free its memory."""
+    return _are_all_threads_in_states(pids, EXITED_STATES)
 
 
-def _all_are(states: frozenset[str], pids: Iterable[int]) -> bool:
-    """Whether each thread of some processes is in one of these states."""
-    return all(_state(thread) in states for pid in pids for thread in _threads(pid))
+def _are_all_threads_in_states(pids: Iterable[int], states: frozenset[str | None]) -> bool:
+    return all(_read_task_state(thread) in states for pid in pids for thread in _list_thread_folders(pid))
 
 
-def _threads(pid: int) -> list[Path]:
+def _list_thread_folders(pid: int) -> list[Path]:
     try:
         return list(Path(f"/proc/{pid}/task").iterdir())
     except (FileNotFoundError, ProcessLookupError):
         return []
 
 
-def _state(place: str | Path) -> str:
-    """The kernel's letter for the state of a process or a thread; "" if there is none."""
+def _read_task_state(proc_folder: str | Path) -> str | None:
+    """Returns the state letter of a process or thread, or None if it no longer exists."""
     try:
-        with open(f"{place}/stat", "rb") as file:
-            return file.read().rpartition(b") ")[2][:1].decode("ascii")
+        with open(f"{proc_folder}/stat", "rb") as file:
+            return file.read().rpartition(b") ")[2][:1].decode("ascii") or None
     except (FileNotFoundError, ProcessLookupError):
-        return ""
+        return None

@@ -1,17 +1,19 @@
-"""The network of a run as the machine of its bridge can bend it: addresses for clients, cuts between addresses, and probes.
+"""Controls a run's Linux bridge: adds client addresses, installs nftables partitions, and probes connectivity.
 
-It needs the rights to change packet filters and to enter network namespaces (root, as a rule). Not here: faults.
+This needs the privileges to change nftables and to enter network namespaces, which usually means root or a user
+namespace.
 
-Every shape of partition, one-way ones too, is a set of ordered pairs of addresses in one packet filter table of the bridge family,
-where the bridge is. The table sees frames between nodes (hook forward) as well as those from and to the bridge's own machine (output and
-input), where clients of containers stand; it stops established connections at once; rules inside a node's own network namespace would
-vanish with a container's restart and silently heal. The kernel counts what it drops, pair by pair. As nft(8) shows it:
+Every partition, including a one-way partition, is a set of (source, target) pairs in one nftables table of the bridge
+family. The table sees the frames between nodes (the hook forward), and also those from and to the bridge's host (output
+and input), where the clients of containers run. It blocks established connections at once, and it counts the dropped
+packets of each pair. Rules in a node's own network namespace would not do: they vanish when its container restarts,
+which would silently heal the partition. nft(8) shows the table like this:
 
     table bridge NAME {
         flags owner
         set cut { type ipv4_addr . ipv4_addr; counter; }
         chain forward { type filter hook forward priority -300; ip saddr . ip daddr @cut drop }
-        (the same for input and output)
+        (The chains input and output are the same.)
     }
 """
 
@@ -21,95 +23,114 @@ import threading
 from collections.abc import Collection, Sequence
 from contextlib import closing
 
-from splitbrain.harness.net.interface import AddressPair
-from splitbrain.harness.net.netns.drop_responses import break_off, table_of_lost_answers
-from splitbrain.harness.net.netns.impairment import Detour
-from splitbrain.harness.net.netns.links import Interfaces
-from splitbrain.harness.net.netns.nftables import BRIDGE_HOOKS, DROP, PairTable
-from splitbrain.harness.net.netns.probes import Prober
-from splitbrain.harness.process.setns import HERE
+from splitbrain.harness.net.interface import AddressPair, Impairment, ProbeArrival
+from splitbrain.harness.net.netns.drop_responses import create_response_drop_table
+from splitbrain.harness.net.netns.impairment import ImpairmentController
+from splitbrain.harness.net.netns.links import NetworkInterfaces
+from splitbrain.harness.net.netns.nftables import BRIDGE_CHAINS, AddressPairTable
+from splitbrain.harness.net.netns.nftables_expressions import drop_packet
+from splitbrain.harness.net.netns.probes import NetworkProber
+from splitbrain.harness.net.netns.reset_connections import reset_pair_connections
+from splitbrain.harness.process.setns import CURRENT_NETNS
 from splitbrain.harness.util.errors import HostError
 
 
-def table_of_cuts(name: str) -> PairTable:
-    """Nothing passes over the pairs in this table. Several faults may cut a pair: the caller counts. Raises `HostError`."""
-    return PairTable("bridge", name, "cut", DROP, BRIDGE_HOOKS)
+def create_partition_table(name: str) -> AddressPairTable:
+    """Creates an nftables table that drops all packets of the pairs in its set. Raises `HostError`."""
+    return AddressPairTable("bridge", name, "cut", [drop_packet()], BRIDGE_CHAINS)
 
 
 class BridgeNetwork:
-    """Control by this process itself. See `LossyNetwork`."""
+    """Implements `LossyNetwork` for a bridge in the network namespace of this process."""
 
-    def __init__(self, table: str, interface: str, addresses: Sequence[str]) -> None:
-        """Makes the table and gives this machine `addresses` on the bridge.
-
-        Raises `HostError`, in the kernel's words, where this process may not.
-        """
-        self.mechanism = f"drop in table bridge {table} of the kernel's packet filter"
-        self._cuts = table_of_cuts(table)
-        self._detour = Detour(table, interface, own=bool(addresses))
-        self._lost: PairTable | None = None  # only while answers get lost
-        self._lock = threading.Lock()  # of that
-        self._name = table
-        self._prober = Prober()
-        self.install_partition, self.heal_partition, self.dropped_packet_counts = (
-            self._cuts.add,
-            self._cuts.take,
-            self._cuts.counted,
-        )
-        self.add_impairment, self.remove_impairment = self._detour.spoil, self._detour.mend
-        self.probe_latencies_ms, self.send_probe_burst, self.unregister_address = (
-            self._prober.times,
-            self._prober.volley,
-            self._prober.remove,
-        )
+    def __init__(self, table_name: str, bridge: str, host_addresses: Sequence[str]) -> None:
+        """Creates the partition table and adds `host_addresses` to the bridge. Raises `HostError`."""
+        self.mechanism = f"drop in table bridge {table_name} of the kernel's packet filter"
+        self._table_name = table_name
+        self._partition_table = create_partition_table(table_name)
+        self._impairments = ImpairmentController(table_name, bridge, has_host_addresses=bool(host_addresses))
+        self._response_drop_table: AddressPairTable | None = None
+        self._response_drop_lock = threading.Lock()
+        self._prober = NetworkProber()
         try:
-            with closing(Interfaces()) as interfaces:
-                for address in addresses:
-                    interfaces.add_address(interface, address)
-                    self._prober.place(address, HERE)
+            with closing(NetworkInterfaces()) as interfaces:
+                for address in host_addresses:
+                    interfaces.add_address(bridge, address)
+                    self._prober.register_address(address, CURRENT_NETNS)
         except HostError:
             self.close()
             raise
 
+    def register_address(self, address: str, pid: int) -> None:
+        """Records that an address is now in the network namespace of the given process. Raises `HostError`."""
+        self.register_address_in_netns(address, f"/proc/{pid}/ns/net")
+
+    def register_address_in_netns(self, address: str, netns_path: str) -> None:
+        """Records that an address is now in the given network namespace. Raises `HostError`."""
+        self._impairments.hook_new_bridge_ports()
+        self._prober.register_address(address, netns_path)
+
+    def unregister_address(self, address: str) -> None:
+        self._prober.unregister_address(address)
+
+    def install_partition(self, pairs: Collection[AddressPair]) -> None:
+        self._partition_table.add_pairs(pairs)
+
+    def heal_partition(self, pairs: Collection[AddressPair]) -> None:
+        self._partition_table.remove_pairs(pairs)
+
+    def dropped_packet_counts(self) -> dict[AddressPair, int]:
+        return self._partition_table.read_packet_counts()
+
+    def add_impairment(self, pairs: Collection[AddressPair], impairment: Impairment) -> None:
+        self._impairments.add_impairment(pairs, impairment)
+
+    def remove_impairment(self, pairs: Collection[AddressPair], impairment: Impairment) -> None:
+        self._impairments.remove_impairment(pairs, impairment)
+
     def drop_responses(self, pairs: Collection[AddressPair], allowed_packets: int) -> None:
-        with self._lock:
-            if self._lost:
-                raise HostError("answers get lost already")
-            self._lost = table_of_lost_answers(self._name, allowed_packets)
-            self._lost.add(pairs)
+        with self._response_drop_lock:
+            if self._response_drop_table:
+                raise HostError("responses are already being dropped")
+            self._response_drop_table = create_response_drop_table(self._table_name, allowed_packets)
+            self._response_drop_table.add_pairs(pairs)
 
     def stop_dropping_responses(self) -> dict[AddressPair, int]:
-        with self._lock:
-            if not self._lost:
+        with self._response_drop_lock:
+            if not self._response_drop_table:
                 return {}
-            said = self._lost.counted()
-            self._lost.close()
-            self._lost = None
-            return said
+            packet_counts = self._response_drop_table.read_packet_counts()
+            self._response_drop_table.close()
+            self._response_drop_table = None
+            return packet_counts
 
     def reset_connections(self, pairs: Collection[AddressPair]) -> int:
-        places = [(self._prober.namespace_of(pair[0]), pair) for pair in pairs]
-        return sum(break_off(namespace, pair) for namespace, pair in places if namespace)
-
-    def register_address(self, address: str, pid: int) -> None:
-        """An address is that of this process from now on, as this machine counts. Raises `HostError`."""
-        self.place_in(address, f"/proc/{pid}/ns/net")
-
-    def place_in(self, address: str, namespace: str) -> None:
-        """An address is in this network namespace from now on, given by its path."""
-        self._detour.look_at_ports()
-        self._prober.place(address, namespace)
+        reset_count = 0
+        for source, target in pairs:
+            netns_path = self._prober.netns_of_address(source)
+            if netns_path is not None and netns_path != CURRENT_NETNS:
+                reset_count += reset_pair_connections(netns_path, (source, target))
+        return reset_count
 
     def probe_reachability(self, pairs: Collection[AddressPair]) -> dict[AddressPair, bool]:
-        return self._prober.passing(pairs, self._detour.longest(pairs))
+        return self._prober.probe_reachability(pairs, self._impairments.max_delay_seconds(pairs))
+
+    def probe_latencies_ms(self, pairs: Collection[AddressPair], timeout_seconds: float) -> dict[AddressPair, float]:
+        return self._prober.probe_latencies_ms(pairs, timeout_seconds)
+
+    def send_probe_burst(
+        self, pairs: Collection[AddressPair], count: int, timeout_seconds: float
+    ) -> dict[AddressPair, list[ProbeArrival]]:
+        return self._prober.send_probe_burst(pairs, count, timeout_seconds)
 
     def can_connect(self, source: str, target: str, port: int) -> bool | None:
-        slowed_by = self._detour.longest([(source, target)]) + self._detour.longest([(target, source)])
-        return self._prober.connects(source, target, port, slowed_by)
+        forward_delay_seconds = self._impairments.max_delay_seconds([(source, target)])
+        return_delay_seconds = self._impairments.max_delay_seconds([(target, source)])
+        return self._prober.can_connect(source, target, port, forward_delay_seconds + return_delay_seconds)
 
     def close(self) -> None:
-        """Takes everything away. May be called twice."""
+        """Deletes all nftables tables and stops the impairment daemon. May be called twice."""
         self._prober.close()
-        self._detour.close()
+        self._impairments.close()
         self.stop_dropping_responses()
-        self._cuts.close()
+        self._partition_table.close()

@@ -1,8 +1,9 @@
-"""Keeps the places of local nodes: a network namespace for each address, on one bridge, and all that runs there.
+"""The network namespace daemon: it creates a namespace for each address on one bridge, and starts local nodes there.
 
-`harness/net/local_network.py` has it forked, with a socket as its standard input. This process is the first of a namespace of
-processes: it ends when the harness does, and then the kernel ends all others there, daemons too. The start of a run
-waits for it, so only the standard library and what `network.py` and `harness/process/forking.py` need may be imported here.
+`harness/net/local_network.py` starts this daemon with a control socket as its standard input. The daemon is PID 1 of a
+new PID namespace. It exits when the harness does, and the kernel then kills all other processes in that namespace, even
+those that have daemonized. The start of a run waits for the daemon, so it may import only the standard library and the
+modules that `bridge_network.py` and `harness/process/forking.py` need.
 """
 
 from __future__ import annotations
@@ -18,105 +19,115 @@ from typing import Any
 import msgspec
 
 from splitbrain.harness.net.netns.bridge_network import BridgeNetwork
-from splitbrain.harness.net.netns.links import Interfaces
+from splitbrain.harness.net.netns.links import NetworkInterfaces
 from splitbrain.harness.net.netns.unshare import enter_new_namespaces
 from splitbrain.harness.process.forking import enter_namespace_and_folder, find_forkable_main, start_forked
-from splitbrain.harness.process.rpc_server import Launcher, RpcCall, RpcReply, answer_apart
-from splitbrain.harness.process.setns import new_network, within
+from splitbrain.harness.process.rpc_server import (
+    STATUS_REPLY_ID,
+    ReapingRpcServer,
+    RpcCall,
+    RpcReply,
+    run_and_reply_in_thread,
+)
+from splitbrain.harness.process.setns import call_in_netns, create_netns
 from splitbrain.harness.util.errors import HostError
 
-BRIDGE = "bridge"
-ADDRESSES = "10.77.0"
-SETTINGS = {
-    "tcp_rto_max_ms": "1000",  # after the end of a cut TCP goes on within a second, not in up to two minutes
-    "ip_unprivileged_port_start": "0",  # a store may have a port below 1024
+BRIDGE_NAME = "bridge"
+NODE_INTERFACE_NAME = "eth0"
+SUBNET_PREFIX = "10.77.0"
+IPV4_SYSCTLS = {
+    # After a partition heals, TCP retransmits within a second. The default backoff grows to two minutes.
+    "tcp_rto_max_ms": "1000",
+    # A store may listen on a port below 1024 without being root.
+    "ip_unprivileged_port_start": "0",
 }
-"""Settings of each place below /proc/sys/net/ipv4, where the kernel has them."""
 
 
-class ProcessKeeper(Launcher):
-    """Answers calls. Those about processes are done one by one, in the order in which they come."""
+class NamespaceDaemon(ReapingRpcServer):
+    """Serves the calls of `NamespaceNetwork`."""
 
-    def __init__(self, control: socket.socket) -> None:
-        """Makes the bridge. Raises `HostError` where the kernel refuses."""
-        super().__init__(control)
-        self._interfaces = Interfaces()
-        self._interfaces.add_bridge(BRIDGE)
-        self._network = BridgeNetwork("splitbrain", BRIDGE, ())
-        self._places: dict[str, str] = {}  # address -> the path of its network namespace
-        self.tell(RpcReply(0, (self._network.mechanism, ADDRESSES)))
+    def __init__(self, control_socket: socket.socket) -> None:
+        """Creates the bridge, and reports a successful start to the harness. Raises `HostError`."""
+        super().__init__(control_socket)
+        self._interfaces = NetworkInterfaces()
+        self._interfaces.add_bridge(BRIDGE_NAME)
+        self._network = BridgeNetwork("splitbrain", BRIDGE_NAME, ())
+        self._netns_paths_by_address: dict[str, str] = {}
+        self.send_reply(RpcReply(STATUS_REPLY_ID, (self._network.mechanism, SUBNET_PREFIX)))
 
-    def act(self, call: RpcCall, streams: list[int]) -> Any:
-        """See `RpcServer.serve`."""
-        if call.method == "start":
-            return self._start(call, streams)
+    def handle_rpc_call(self, call: RpcCall, fds: list[int]) -> Any:
+        """Starts programs and adds addresses in the main thread, in order. Runs each other call in its own thread."""
+        if call.method == "start_program":
+            return self._start_program(call, fds)
         if call.method == "add_address":
-            return self._place(*call.arguments)
-        act = partial(getattr(self._network, call.method), *call.arguments)
-        return answer_apart(call.number, act, self.tell)
+            return self._ensure_netns(*call.arguments)
+        handler = partial(getattr(self._network, call.method), *call.arguments)
+        return run_and_reply_in_thread(call.call_id, handler, self.send_reply)
 
-    def _start(self, call: RpcCall, streams: list[int]) -> RpcReply:
-        number, address, command, environment, folder = call.arguments
-        source, output, errors = streams
+    def _start_program(self, call: RpcCall, stdio_fds: list[int]) -> RpcReply:
+        exit_reply_id, address, command, environment, folder = call.arguments
+        stdin, stdout, stderr = stdio_fds
 
-        def execute() -> int:
+        def spawn_process() -> int:
             process = subprocess.Popen(
-                command, env=environment, cwd=folder, stdin=source, stdout=output, stderr=errors, start_new_session=True
+                command, env=environment, cwd=folder, stdin=stdin, stdout=stdout, stderr=stderr, start_new_session=True
             )
-            process.returncode = 0  # else the library would look for its exit status, and take it away
+            # Without a return code, the subprocess module would reap the child, and its exit status would be lost.
+            process.returncode = 0
             return process.pid
 
         try:
+            netns_path = self._ensure_netns(address)
             if program_main := find_forkable_main(command):
-                pid = start_forked(
-                    program_main,
-                    streams,
-                    partial(enter_namespace_and_folder, self._place(address), environment, folder),
-                )
+                prepare_child = partial(enter_namespace_and_folder, netns_path, environment, folder)
+                pid = start_forked(program_main, stdio_fds, prepare_child)
             else:
-                pid = within(self._place(address), execute)
+                pid = call_in_netns(netns_path, spawn_process)
         except OSError as error:
-            program, missing = os.fsdecode(command[0]), os.fsdecode(error.filename or command[0])
-            where = "" if missing == program else f" ({missing})"
-            raise HostError(f"{program} cannot be started: {error.strerror}{where}") from error
-        self.running[pid] = number
-        return RpcReply(call.number, process=pid)
+            program = os.fsdecode(command[0])
+            message = f"{program} cannot be started: {error.strerror}"
+            if error.filename and os.fsdecode(error.filename) != program:
+                message += f" ({os.fsdecode(error.filename)})"
+            raise HostError(message) from error
+        self.exit_reply_ids_by_pid[pid] = exit_reply_id
+        return RpcReply(call.call_id, result_pid=pid)
 
-    def _place(self, address: str) -> str:
-        """The network namespace of an address, which is made when it is first needed."""
-        if address not in self._places:
-            handle = new_network()
-            namespace = f"/proc/self/fd/{handle}"
-            port = f"to-{address.rpartition('.')[2]}"
-            self._interfaces.add_cable(port, BRIDGE, "eth0", handle)
-            self._interfaces.use(port)
-            within(namespace, lambda: _furnish(address))
-            self._interfaces.await_carrier(port)
-            self._network.place_in(address, namespace)
-            self._places[address] = namespace
-        return self._places[address]
+    def _ensure_netns(self, address: str) -> str:
+        """Returns the path of an address's network namespace, and creates the namespace on first use."""
+        if address not in self._netns_paths_by_address:
+            netns_fd = create_netns()
+            netns_path = f"/proc/self/fd/{netns_fd}"
+            bridge_port = f"to-{address.rpartition('.')[2]}"
+            self._interfaces.add_veth(bridge_port, BRIDGE_NAME, NODE_INTERFACE_NAME, netns_fd)
+            self._interfaces.set_link_up(bridge_port)
+            call_in_netns(netns_path, lambda: _configure_node_netns(address))
+            self._interfaces.await_carrier(bridge_port)
+            self._network.register_address_in_netns(address, netns_path)
+            self._netns_paths_by_address[address] = netns_path
+        return self._netns_paths_by_address[address]
 
 
-def _furnish(address: str) -> None:
-    """Makes a new network namespace fit for a node."""
-    with contextlib.closing(Interfaces()) as interfaces:
-        interfaces.use("lo")
-        interfaces.use("eth0")
-        interfaces.add_address("eth0", address)
-        interfaces.await_carrier("eth0")
-    for name, value in SETTINGS.items():
-        with contextlib.suppress(OSError):  # an older kernel does not have it
+def _configure_node_netns(address: str) -> None:
+    """Sets up the interfaces and sysctls of the calling thread's new network namespace."""
+    with contextlib.closing(NetworkInterfaces()) as interfaces:
+        interfaces.set_link_up("lo")
+        interfaces.set_link_up(NODE_INTERFACE_NAME)
+        interfaces.add_address(NODE_INTERFACE_NAME, address)
+        interfaces.await_carrier(NODE_INTERFACE_NAME)
+    for name, value in IPV4_SYSCTLS.items():
+        # Older kernels do not have all of these sysctls.
+        with contextlib.suppress(OSError):
             Path("/proc/sys/net/ipv4", name).write_text(value, encoding="ascii")
 
 
 def main() -> int:
-    """Serves until the harness is gone."""
-    control = socket.socket(fileno=os.dup(0))
+    """Serves calls until the harness closes the control socket."""
+    control_socket = socket.socket(fileno=os.dup(0))
     try:
         enter_new_namespaces()
-        keeper = ProcessKeeper(control)
+        daemon = NamespaceDaemon(control_socket)
     except HostError as error:
-        control.send(msgspec.msgpack.encode(RpcReply(0, refusal=str(error))))
+        control_socket.send(msgspec.msgpack.encode(RpcReply(STATUS_REPLY_ID, error=str(error))))
         return 1
-    keeper.serve(keeper.act)
-    os._exit(0)  # at once, whatever its threads wait for
+    daemon.serve_calls(daemon.handle_rpc_call)
+    os._exit(0)  # The daemon exits at once, without waiting for threads that still serve calls.

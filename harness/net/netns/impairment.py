@@ -1,16 +1,19 @@
-"""Bad links: their packets take a detour through a process that holds them back, loses or damages them (`impairment_daemon.py`), all others go straight.
+"""Diverts the packets of impaired links through a daemon that delays, drops or corrupts them (`impairment_daemon.py`).
 
-A packet filter table of the netdev family takes the packets of bad pairs where they enter the bridge, and sends them out at a port
-of its own, to a network namespace where nothing is but a packet socket. They come back by the same port, so that cuts still stop
-them. A link keeps the order of its packets, but for the moment in which it is bad no longer: one that goes straight then may overtake
-one that is just being put back. The kernel's own delays (netem) are missing on many machines. All this goes with this process,
-however that dies. As nft(8) shows it:
+This does the job of tc-netem(8), which many kernels lack. An nftables table of the netdev family matches the packets of
+impaired address pairs as they enter the bridge, and forwards them to an extra bridge port. That port leads to a network
+namespace that holds only the daemon's packet socket. The daemon sends packets back through the same port, so partitions
+still apply to them. All other packets take the direct path.
+
+A link preserves the order of its packets, except at the moment when its impairment ends: a packet on the direct path
+may then overtake one that the daemon is just sending back. The table, the port and the daemon all disappear when this
+process exits, even on SIGKILL. nft(8) shows the table like this:
 
     table netdev NAME {
         flags owner
         set slow { type ipv4_addr . ipv4_addr; counter; }
         chain PORT { type filter hook ingress device "PORT" priority -300; ip saddr . ip daddr @slow fwd to "wireN" }
-        (the same for each port of the bridge; for packets of this machine itself, hook egress of the bridge)
+        (Each bridge port has such a chain. For the packets of the host, there is one at the bridge's egress hook.)
     }
 """
 
@@ -20,7 +23,6 @@ import itertools
 import json
 import os
 import socket
-import struct
 import subprocess
 import sys
 import threading
@@ -29,211 +31,232 @@ from collections.abc import Collection, Iterable
 from contextlib import closing, suppress
 
 from splitbrain.harness.net.interface import AddressPair, Impairment
-from splitbrain.harness.net.netns.impairment_daemon import LONGEST_QUEUE
-from splitbrain.harness.net.netns.links import Interfaces
-from splitbrain.harness.net.netns.netlink import attribute, integer, nested
-from splitbrain.harness.net.netns.nftables import Chain, PairTable, expression
-from splitbrain.harness.process.setns import new_network, within
+from splitbrain.harness.net.netns import impairment_daemon
+from splitbrain.harness.net.netns.links import NetworkInterfaces
+from splitbrain.harness.net.netns.nftables import NF_NETDEV_EGRESS, NF_NETDEV_INGRESS, AddressPairTable, NftablesChain
+from splitbrain.harness.net.netns.nftables_expressions import forward_packet_to_interface
+from splitbrain.harness.process.setns import call_in_netns, create_netns
 from splitbrain.harness.util.errors import HostError
 
-INGRESS, EGRESS = 0, 1
-FAR_END = "wire"
-LARGEST = 65535  # bytes of a packet, whatever the bridge's own limit is
-ALL_PROTOCOLS = 3  # ETH_P_ALL
-PACKET_LEVEL, VIRTIO_HEADER, IGNORE_OUTGOING = 263, 15, 23  # SOL_PACKET and options
-RECEIVE_BUFFER_FORCED = 33  # SO_RCVBUFFORCE: beyond what users may have
-BUFFER_BYTES = 8 << 20  # where users may have only the usual 208 kB, bursts lose packets, and TCP sends them again
-ANSWER_SECONDS = 5.0
-LOOK_SECONDS = 0.02
-IDLE_LOOK_SECONDS = 0.25  # while no mended link waits to leave the detour
-END_SECONDS = 1.0
+# The following definitions are from linux/if_ether.h, linux/if_packet.h and sys/socket.h.
+ETH_P_ALL = 3
+ETH_MAX_MTU = 65535
+PACKET_VNET_HDR = 15
+PACKET_IGNORE_OUTGOING = 23
+SOL_PACKET = 263
+SO_RCVBUFFORCE = 33
+
+# The daemon's end of the veth pair has this name, and the name of the bridge's end starts with it.
+DAEMON_INTERFACE_NAME = "wire"
+# An unprivileged user usually gets at most 208 kB. Bursts then overflow the buffer, and TCP retransmits the lost data.
+RECEIVE_BUFFER_BYTES = 8 << 20
+REPLY_TIMEOUT_SECONDS = 5.0
+EXIT_TIMEOUT_SECONDS = 1.0
+DRAIN_POLL_INTERVAL_SECONDS = 0.02
+IDLE_POLL_INTERVAL_SECONDS = 0.25
 
 
-class Detour:
-    """The bad links of one bridge. Methods may be called from any thread, and raise `HostError`."""
+class ImpairmentController:
+    """Manages the impaired links of one bridge. Methods may be called from any thread, and raise `HostError`."""
 
-    def __init__(self, name: str, bridge: str, *, own: bool) -> None:
-        """`name` is that of the table; `own` says that this machine has addresses on the bridge itself."""
-        self._name, self._bridge, self._own = name, bridge, own
-        self._numbers = itertools.count(1)  # of ports, whose names are free again only after a while
-        # From the first bad link on, so that later ones need not wait for it to start.
-        self._process: subprocess.Popen[bytes] | None = None
-        # Only while a link is bad: it costs all packets a little.
-        self._table: PairTable | None = None
-        self._ports: set[str] = set()  # at which the table looks
-        self._damages: dict[AddressPair, list[Impairment]] = {}
-        self._pairs: set[AddressPair] = set()  # on the detour
+    def __init__(self, table_name: str, bridge: str, *, has_host_addresses: bool) -> None:
+        """Creates nothing yet. `has_host_addresses` says whether the host itself sends packets over the bridge."""
+        self._table_name = table_name
+        self._bridge = bridge
+        self._has_host_addresses = has_host_addresses
+        # Each daemon gets a new port name, because the kernel frees the name of the previous port only after a while.
+        self._port_numbers = itertools.count(1)
+        # The daemon keeps running after the first impairment, so that later faults need not wait for it to start.
+        self._daemon: subprocess.Popen[bytes] | None = None
+        # The table exists only while a pair is diverted, because it slows down all packets a little.
+        self._table: AddressPairTable | None = None
+        self._hooked_ports: set[str] = set()
+        self._impairments: dict[AddressPair, list[Impairment]] = {}
+        # After its last impairment has ended, a pair stays diverted until the daemon has sent all of its packets.
+        self._diverted_pairs: set[AddressPair] = set()
+        self._has_draining_pairs = threading.Event()
         self._lock = threading.RLock()
-        self._mended = threading.Event()
 
-    def spoil(self, pairs: Collection[AddressPair], damage: Impairment) -> None:
-        """See `Network.spoil`."""
+    def add_impairment(self, pairs: Collection[AddressPair], impairment: Impairment) -> None:
         with self._lock:
-            if not self._process or self._process.poll() is not None:
-                self._end()
-                self._start()
+            if not self._daemon or self._daemon.poll() is not None:
+                self._stop_daemon()
+                self._start_daemon()
             for pair in pairs:
-                self._damages.setdefault(pair, []).append(damage)
+                self._impairments.setdefault(pair, []).append(impairment)
             try:
-                self._order()
+                self._update_daemon_and_table()
             except HostError:
-                self._forget(pairs, damage)
+                self._discard_impairment(pairs, impairment)
                 raise
 
-    def mend(self, pairs: Collection[AddressPair], damage: Impairment) -> None:
-        """See `Network.mend`."""
+    def remove_impairment(self, pairs: Collection[AddressPair], impairment: Impairment) -> None:
         with self._lock:
-            self._forget(pairs, damage)
-            self._mended.set()
-            if not self._process:
+            self._discard_impairment(pairs, impairment)
+            self._has_draining_pairs.set()
+            if not self._daemon:
                 raise HostError("the process that delays packets died, so the fault ended early")
-            self._order()
+            self._update_daemon_and_table()
 
-    def _forget(self, pairs: Collection[AddressPair], damage: Impairment) -> None:
+    def _discard_impairment(self, pairs: Collection[AddressPair], impairment: Impairment) -> None:
         for pair in pairs:
-            left = self._damages.get(pair, [])
-            if damage in left:  # else it was refused, and whoever asked for it makes sure
-                left.remove(damage)
-            if not left:
-                self._damages.pop(pair, None)
+            impairments = self._impairments.get(pair, [])
+            # The impairment is missing if `add_impairment` failed, and its caller now removes it just to be safe.
+            if impairment in impairments:
+                impairments.remove(impairment)
+            if not impairments:
+                self._impairments.pop(pair, None)
 
-    def _start(self) -> None:
-        """Makes a port of the bridge, and a process behind it that holds packets back."""
-        ours, theirs = socket.socketpair()
-        with closing(Interfaces()) as interfaces, ours, theirs:
-            name = f"{FAR_END}{interfaces.index_of(self._bridge)}-{next(self._numbers)}"
-            with _far_end(interfaces, self._bridge, name) as frames:
-                self._port = interfaces.index_of(name)
-                self._process = subprocess.Popen(
-                    [
-                        sys.executable,
-                        "-P",
-                        "-m",
-                        "splitbrain.harness.net.netns.impairment_daemon",
-                        str(frames.fileno()),
-                    ],
-                    pass_fds=[frames.fileno()],
-                    stdin=theirs.fileno(),
-                    stdout=theirs.fileno(),
-                    start_new_session=True,  # Ctrl-C at a terminal is for the harness alone
+    def _start_daemon(self) -> None:
+        """Adds a port to the bridge, and starts the impairment daemon at the other end of that port."""
+        control_socket, daemon_socket = socket.socketpair()
+        with closing(NetworkInterfaces()) as interfaces, control_socket, daemon_socket:
+            port = f"{DAEMON_INTERFACE_NAME}{interfaces.interface_index(self._bridge)}-{next(self._port_numbers)}"
+            with _create_port_with_packet_socket(interfaces, self._bridge, port) as packet_socket:
+                self._daemon_port_index = interfaces.interface_index(port)
+                self._daemon = subprocess.Popen(
+                    [sys.executable, "-P", "-m", impairment_daemon.__name__, str(packet_socket.fileno())],
+                    pass_fds=[packet_socket.fileno()],
+                    stdin=daemon_socket.fileno(),
+                    stdout=daemon_socket.fileno(),
+                    start_new_session=True,  # Ctrl-C at a terminal must reach only the harness.
                 )
-            theirs.close()
-            self._channel = ours.makefile("rwb")
-            if not self._channel.readline():
-                self._end()
+            daemon_socket.close()
+            self._control_stream = control_socket.makefile("rwb")
+            if not self._control_stream.readline():
+                self._stop_daemon()
                 raise HostError("the process that delays packets could not start")
-            ours.settimeout(ANSWER_SECONDS)
-        threading.Thread(target=self._watch, args=(self._process,), name="bad-links", daemon=True).start()
+            control_socket.settimeout(REPLY_TIMEOUT_SECONDS)
+        threading.Thread(target=self._poll_drained_pairs, args=(self._daemon,), name="impairment", daemon=True).start()
 
-    def _order(self) -> None:
-        """Says what packets suffer from now on, and lets those go straight again of which none waits any more."""
-        if new := self._damages.keys() - self._pairs:
-            self._table = self._table or self._opened_table()
-            self._table.add(new)
-            self._pairs |= new
-        links = [(*pair, self._damages.get(pair, [])) for pair in self._pairs]
-        try:
-            self._channel.write(json.dumps(links).encode() + b"\n")
-            self._channel.flush()
-            answer = self._channel.readline()
-        except OSError:
-            answer = b""
-        if not answer:
-            self._end()
-            raise HostError("the process that delays packets died, or does not answer")
-        gone = {(source, target) for source, target in json.loads(answer)}
-        self._pairs -= gone
-        if self._table and self._pairs:
-            self._table.take(gone)
+    def _update_daemon_and_table(self) -> None:
+        """Diverts new pairs, sends all impairments to the daemon, and returns drained pairs to the direct path."""
+        if new_pairs := self._impairments.keys() - self._diverted_pairs:
+            table = self._table or self._create_table()
+            table.add_pairs(new_pairs)
+            self._diverted_pairs |= new_pairs
+        drained_pairs = self._send_impairments_to_daemon()
+        self._diverted_pairs -= drained_pairs
+        if self._table and self._diverted_pairs:
+            self._table.remove_pairs(drained_pairs)
         elif self._table:
             self._table.close()
             self._table = None
 
-    def _watch(self, process: subprocess.Popen[bytes]) -> None:
-        """Looks which packets can go straight again; all of them if the process has died."""
-        while self._process is process:
-            self._mended.wait(IDLE_LOOK_SECONDS)
-            time.sleep(LOOK_SECONDS)
+    def _send_impairments_to_daemon(self) -> set[AddressPair]:
+        """Returns the daemon's reply: the pairs that have neither impairments nor queued packets."""
+        links = [(*pair, self._impairments.get(pair, [])) for pair in self._diverted_pairs]
+        try:
+            self._control_stream.write(json.dumps(links).encode() + b"\n")
+            self._control_stream.flush()
+            reply = self._control_stream.readline()
+        except OSError:
+            reply = b""
+        if not reply:
+            self._stop_daemon()
+            raise HostError("the process that delays packets died, or does not respond")
+        return {(source, target) for source, target in json.loads(reply)}
+
+    def _poll_drained_pairs(self, daemon: subprocess.Popen[bytes]) -> None:
+        """Keeps returning drained pairs to the direct path. If the daemon has died, all pairs return to that path."""
+        while self._daemon is daemon:
+            self._has_draining_pairs.wait(IDLE_POLL_INTERVAL_SECONDS)
+            time.sleep(DRAIN_POLL_INTERVAL_SECONDS)
             with self._lock, suppress(HostError):
-                if self._pairs <= self._damages.keys():
-                    self._mended.clear()
-                if self._process is process and self._pairs:
-                    self._order()
+                if self._diverted_pairs <= self._impairments.keys():
+                    self._has_draining_pairs.clear()
+                if self._daemon is daemon and self._diverted_pairs:
+                    self._update_daemon_and_table()
 
-    def _opened_table(self) -> PairTable:
-        to_port = expression("immediate", integer(1, 1), nested(2, attribute(1, struct.pack("=I", self._port))))
-        own = [Chain("own", EGRESS, self._bridge)] if self._own else []
-        table = PairTable("netdev", self._name, "slow", [to_port, expression("fwd", integer(1, 1))], own)
-        self._table, self._ports = table, set()
-        self.look_at_ports()
-        return table
+    def _create_table(self) -> AddressPairTable:
+        chains = []
+        if self._has_host_addresses:
+            chains.append(NftablesChain("own", NF_NETDEV_EGRESS, self._bridge))
+        action = forward_packet_to_interface(self._daemon_port_index)
+        self._table = AddressPairTable("netdev", self._table_name, "slow", action, chains)
+        self._hooked_ports = set()
+        self.hook_new_bridge_ports()
+        return self._table
 
-    def look_at_ports(self) -> None:
-        """Looks at what comes in at ports that the bridge has got since."""
+    def hook_new_bridge_ports(self) -> None:
+        """Adds an ingress chain for each bridge port that has none yet."""
         with self._lock:
-            if self._table:
-                with closing(Interfaces()) as interfaces:
-                    ports = {port for port in interfaces.ports_of(self._bridge) if not port.startswith(FAR_END)}
-                self._table.look_at([Chain(port, INGRESS, port) for port in sorted(ports - self._ports)])
-                self._ports = ports  # where a port is gone, the kernel has removed its chain
+            if not self._table:
+                return
+            with closing(NetworkInterfaces()) as interfaces:
+                all_ports = interfaces.list_bridge_ports(self._bridge)
+            ports = {port for port in all_ports if not port.startswith(DAEMON_INTERFACE_NAME)}
+            new_ports = sorted(ports - self._hooked_ports)
+            self._table.add_chains([NftablesChain(port, NF_NETDEV_INGRESS, port) for port in new_ports])
+            # The kernel deletes the chain of a port that disappears, so such a port no longer counts as hooked.
+            self._hooked_ports = ports
 
-    def longest(self, pairs: Iterable[AddressPair]) -> float:
-        """How many seconds a packet over one of the pairs may be held back."""
+    def max_delay_seconds(self, pairs: Iterable[AddressPair]) -> float:
+        """Returns the longest time for which the impairments may delay a packet of any of the pairs."""
         with self._lock:
-            return max((sum(map(_longest, self._damages.get(pair, ()))) for pair in pairs), default=0.0)
+            delays = [sum(map(_max_impairment_delay_seconds, self._impairments.get(pair, ()))) for pair in pairs]
+        return max(delays, default=0.0)
 
-    def _end(self) -> None:
-        """All packets go straight; those that wait are lost."""
+    def _stop_daemon(self) -> None:
+        """Returns all pairs to the direct path and stops the daemon. Packets that the daemon has queued are lost."""
         if self._table:
             self._table.close()
-        if self._process:
-            with suppress(OSError):  # it has ended by itself, and did not read all
-                self._channel.close()
+        if self._daemon:
+            # Closing the stream fails if the daemon has died without reading all input.
+            with suppress(OSError):
+                self._control_stream.close()
             try:
-                self._process.wait(END_SECONDS)
+                self._daemon.wait(EXIT_TIMEOUT_SECONDS)
             except subprocess.TimeoutExpired:
-                self._process.kill()
-                self._process.wait()
-        self._table = self._process = None
-        self._pairs.clear()
+                self._daemon.kill()
+                self._daemon.wait()
+        self._table = None
+        self._daemon = None
+        self._diverted_pairs.clear()
 
     def close(self) -> None:
-        """May be called twice."""
+        """Ends all impairments and stops the daemon. May be called twice."""
         with self._lock:
-            self._end()
+            self._stop_daemon()
 
 
-def _longest(damage: Impairment) -> float:
-    """How many seconds it holds a packet back that it does not keep from passing."""
-    queue = LONGEST_QUEUE if "rate" in damage else 0.0
-    return damage.get("delay", 0.0) + damage.get("jitter", 0.0) + queue
+def _max_impairment_delay_seconds(impairment: Impairment) -> float:
+    """Returns the longest time by which an impairment delays a packet that it neither drops nor holds."""
+    delay_seconds = impairment.get("delay", 0.0) + impairment.get("jitter", 0.0)
+    if "rate" in impairment:
+        delay_seconds += impairment_daemon.MAX_QUEUE_SECONDS
+    return delay_seconds
 
 
-def _far_end(interfaces: Interfaces, bridge: str, port: str) -> socket.socket:
-    """A packet socket at the other end of a new port, in a network namespace of its own: all of it goes with this socket."""
-    handle = new_network()
+def _create_port_with_packet_socket(interfaces: NetworkInterfaces, bridge: str, port: str) -> socket.socket:
+    """Adds a bridge port that leads to a new network namespace, and returns a packet socket in that namespace.
+
+    Only the socket keeps the namespace alive, so closing the socket removes the namespace and the port.
+    """
+    netns_fd = create_netns()
     try:
-        interfaces.add_cable(port, bridge, FAR_END, handle, largest=LARGEST)
-        interfaces.learn_nothing(port)
-        interfaces.use(port)
-        frames = within(f"/proc/self/fd/{handle}", _packet_socket)
+        interfaces.add_veth(port, bridge, DAEMON_INTERFACE_NAME, netns_fd, mtu=ETH_MAX_MTU)
+        interfaces.disable_learning_and_flooding(port)
+        interfaces.set_link_up(port)
+        packet_socket = call_in_netns(f"/proc/self/fd/{netns_fd}", _open_packet_socket)
     except OSError as error:
         raise HostError(f"packets cannot be delayed: {error.strerror}") from error
     finally:
-        os.close(handle)
+        os.close(netns_fd)
     interfaces.await_carrier(port)
-    return frames
+    return packet_socket
 
 
-def _packet_socket() -> socket.socket:
-    with closing(Interfaces()) as interfaces:
-        interfaces.use(FAR_END)
-        interfaces.await_carrier(FAR_END)
-    frames = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(ALL_PROTOCOLS))
-    frames.bind((FAR_END, ALL_PROTOCOLS))
-    for option in (VIRTIO_HEADER, IGNORE_OUTGOING):  # packets between nodes have no checksum yet: this header says so
-        frames.setsockopt(PACKET_LEVEL, option, 1)
-    frames.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, BUFFER_BYTES)
+def _open_packet_socket() -> socket.socket:
+    with closing(NetworkInterfaces()) as interfaces:
+        interfaces.set_link_up(DAEMON_INTERFACE_NAME)
+        interfaces.await_carrier(DAEMON_INTERFACE_NAME)
+    packet_socket = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(ETH_P_ALL))
+    packet_socket.bind((DAEMON_INTERFACE_NAME, ETH_P_ALL))
+    # Packets on a veth pair have no checksum yet. The virtio header preserves that fact when a packet is sent back.
+    packet_socket.setsockopt(SOL_PACKET, PACKET_VNET_HDR, 1)
+    packet_socket.setsockopt(SOL_PACKET, PACKET_IGNORE_OUTGOING, 1)
+    packet_socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, RECEIVE_BUFFER_BYTES)
     with suppress(PermissionError):
-        frames.setsockopt(socket.SOL_SOCKET, RECEIVE_BUFFER_FORCED, BUFFER_BYTES)
-    return frames
+        packet_socket.setsockopt(socket.SOL_SOCKET, SO_RCVBUFFORCE, RECEIVE_BUFFER_BYTES)
+    return packet_socket

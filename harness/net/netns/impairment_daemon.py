@@ -1,24 +1,29 @@
-"""What bad links do to packets: takes them from a detour (`impairment.py`), and puts each back when its time has come, if it does.
+"""Delays, drops, duplicates, reorders and corrupts the packets that `impairment.py` diverts to this process.
 
-`python -m splitbrain.harness.net.netns.impairment_daemon <socket>`, from the first bad link on. It needs no rights: the packet socket comes
-open with it. Standard input says, as JSON lines [(from, to, [damage, ...]), ...], which pairs of addresses are on the detour; standard
-output answers each line with the pairs without damage whose packets can go straight again. Only the standard
-library may be imported here, and little of it: a fault waits for this process to start.
+    python -m splitbrain.harness.net.netns.impairment_daemon PACKET_SOCKET_FD
 
-| damage | |
+The daemon inherits an open packet socket, so it needs no privileges. Each line on standard input is a JSON list
+[[source, target, [impairment, ...]], ...] of all diverted address pairs. The daemon replies to each line with the list
+of drained pairs, which can return to the direct path. A fault waits for this daemon to start, so it may import only a
+small part of the standard library.
+
+An impairment is a JSON object with some of these keys:
+
+| key | meaning |
 |---|---|
-| `delay`, `jitter` | seconds that each packet waits, and how many more at most |
-| `loss`, `burst` | the share of packets that is lost, and how many of them one after the other on the mean |
-| `double`, `late`, `corrupt` | the shares that arrive twice, behind others that were sent later, and damaged |
-| `rate` | bytes a second |
-| `held` | nothing passes; at the end all of it arrives at once |
-| `window` | with `held`: only the packets of the first so many seconds are kept, and later ones are lost |
-| `held_connection` | as `held`, but only for the TCP connection that carries the largest messages |
+| `delay`, `jitter` | Each packet waits for `delay` seconds, plus a random time of up to `jitter` seconds. |
+| `loss`, `burst` | The fraction `loss` of the packets is dropped, in bursts with a mean length of `burst` packets. |
+| `double`, `late`, `corrupt` | These fractions of the packets are duplicated, reordered and corrupted. |
+| `rate` | The bandwidth is limited to this many bytes per second. |
+| `held` | No packet passes. All packets arrive at once when the impairment ends. |
+| `window` | With `held`, only the packets of the first `window` seconds are kept, and later packets are dropped. |
+| `held_connection` | This works like `held`, but only for the TCP connection that carries the largest messages. |
 """
 
 from __future__ import annotations
 
 import heapq
+import itertools
 import json
 import os
 import select
@@ -30,207 +35,242 @@ from random import Random
 
 from splitbrain.harness.net.connection_picker import ConnectionPicker
 
-FRAME_BYTES = 1 << 17  # the kernel may join packets to frames of 64 kB
-ADDRESSES = slice(36, 44)  # of both ends, behind 10 bytes of the packet socket, 14 of Ethernet and 12 of IP
-HEADERS = 10 + 14 + 20 + 8  # bytes before what a datagram says; of a TCP packet the rest of its header follows
-LATE_SECONDS = 0.02  # by which others overtake a packet
-LONGEST_QUEUE = 1.0  # seconds of packets before a link of little bandwidth; what comes then is lost
-AT_ONCE = 64  # frames that are taken before those are put back whose time has come
-QUIET_SECONDS = 0.002
-LEAVE_SECONDS = 1.0  # a link that is never quiet leaves the detour all the same
-IP_HEADER = 10 + 14  # where it begins in a frame
+# A frame from the packet socket consists of a struct virtio_net_hdr, an Ethernet header and an IPv4 packet.
+VIRTIO_NET_HDR_BYTES = 10
+ETH_HLEN = 14
+IP_HEADER_OFFSET = VIRTIO_NET_HDR_BYTES + ETH_HLEN
+IP_PROTOCOL_OFFSET = IP_HEADER_OFFSET + 9
+IP_ADDRESS_PAIR = slice(IP_HEADER_OFFSET + 12, IP_HEADER_OFFSET + 20)
+# The payload of a UDP datagram starts here. In a TCP segment, this offset is in the middle of the TCP header.
+UDP_PAYLOAD_OFFSET = IP_HEADER_OFFSET + 20 + 8
+TCP_DATA_OFFSET_BYTE = 12
+
+MAX_FRAME_BYTES = 1 << 17  # With segmentation offload, the kernel passes on frames of 64 kB plus headers.
+MAX_FRAMES_PER_READ = 64  # This limit keeps a flood of incoming frames from delaying the frames that are due.
+MAX_CONTROL_READ_BYTES = 1 << 16
+REORDER_DELAY_SECONDS = 0.02
+MAX_QUEUE_SECONDS = 1.0  # A rate-limited link drops new packets while its backlog takes longer than this to send.
+# A link without impairments counts as drained after a short pause in its traffic, or after a timeout if it has none.
+DRAIN_PAUSE_SECONDS = 0.002
+DRAIN_TIMEOUT_SECONDS = 1.0
+
+STDIN_FILENO = 0
+STDOUT_FILENO = 1
+
+Impairment = dict[str, float]
+"""The type is also defined in `harness/net/interface.py`, but that module would be slow to import here."""
 
 
-Damage = dict[str, float]
-"""What one fault does to packets, by the names in the table above."""
-
-
-def _tcp_segment(frame: bytes) -> tuple[bytes, int] | None:
-    """Returns both ports and the size of the payload, or None if the frame is not TCP."""
-    if frame[IP_HEADER + 9] != socket.IPPROTO_TCP:
-        return None
-    tcp_header = IP_HEADER + 4 * (frame[IP_HEADER] & 0x0F)
-    payload = tcp_header + 4 * (frame[tcp_header + 12] >> 4)
-    return frame[tcp_header : tcp_header + 4], len(frame) - payload
-
-
-class LinkQuality:
-    """What is done with the packets from one address to another."""
+class ImpairedLink:
+    """Decides whether and when each packet from one address to another is sent on. Times are `time.monotonic`."""
 
     def __init__(self) -> None:
-        self._damages: list[Damage] = []
-        self._held: list[bytes] = []
-        self._held_since: float | None = None
+        self._impairments: list[Impairment] = []
+        self._held_frames: list[bytes] = []
+        self._hold_start_time: float | None = None
         self._picker = ConnectionPicker()
-        self._changed = 0.0
-        self._leaves = 0.0  # when the last packet does
-        self._came = 0.0
-        self._free = 0.0  # when the next byte fits through
-        self._losing = False  # in the midst of a burst
+        self._last_change_time = 0.0
+        self._last_arrival_time = 0.0
+        self._last_departure_time = 0.0
+        self._backlog_end_time = 0.0
+        self._is_in_loss_burst = False
 
-    def change(self, damages: list[Damage], now: float) -> list[bytes]:
-        """Sets what packets suffer from now on; those that wait already do so to their end. Returns what is held no longer."""
-        if damages != self._damages:
-            self._damages, self._changed = damages, now
-        if any(damage.get("held") or damage.get("held_connection") for damage in damages):
-            if self._held_since is None:
-                self._held_since = now
+    def set_impairments(self, impairments: list[Impairment], now: float) -> list[bytes]:
+        """Sets the impairments for future packets, and returns any held frames that are released by the change."""
+        if impairments != self._impairments:
+            self._impairments = impairments
+            self._last_change_time = now
+        if any(impairment.get("held") or impairment.get("held_connection") for impairment in impairments):
+            if self._hold_start_time is None:
+                self._hold_start_time = now
             return []
-        self._held_since, self._picker = None, ConnectionPicker()
-        held, self._held = self._held, []
-        return held
+        self._hold_start_time = None
+        self._picker = ConnectionPicker()
+        released_frames, self._held_frames = self._held_frames, []
+        return released_frames
 
-    def passed(self, frame: bytes, now: float, draw: Random) -> Iterator[tuple[float, bytes]]:
-        """What is put back, and when: each packet waits by a jitter of its own longer, and only late ones are overtaken."""
-        self._came = leaves = now
-        copies, late = 1, 0.0
-        for damage in self._damages:
-            if damage.get("held") or (damage.get("held_connection") and self._is_of_picked_connection(frame)):
-                if "window" not in damage or now <= (self._held_since or 0.0) + damage["window"]:
-                    self._held.append(frame)
+    def schedule_frame(self, frame: bytes, now: float, rng: Random) -> Iterator[tuple[float, bytes]]:
+        """Applies the impairments to a frame, and yields the departure time and content of each copy to send.
+
+        Jitter alone never reorders frames. Only the frames that the impairment `late` selects are overtaken.
+        """
+        self._last_arrival_time = now
+        departure_time = now
+        copy_count = 1
+        reorder_delay_seconds = 0.0
+        for impairment in self._impairments:
+            if impairment.get("held") or (impairment.get("held_connection") and self._is_of_picked_connection(frame)):
+                if "window" not in impairment or now <= (self._hold_start_time or 0.0) + impairment["window"]:
+                    self._held_frames.append(frame)
                 return
-            if self._loses(damage, draw) or not self._fits(damage, len(frame), now):
+            if self._should_drop_frame(impairment, rng) or not self._try_reserve_bandwidth(impairment, len(frame), now):
                 return
-            leaves += damage.get("delay", 0.0) + damage.get("jitter", 0.0) * draw.random()
-            copies += draw.random() < damage.get("double", 0.0)
-            late += LATE_SECONDS * (draw.random() < damage.get("late", 0.0))
-            if draw.random() < damage.get("corrupt", 0.0):
-                frame = corrupted(frame, draw)
-        leaves = max(leaves, self._free, self._leaves)
-        if not late:
-            self._leaves = leaves
-        for _ in range(copies):
-            yield leaves + late, frame
+            departure_time += impairment.get("delay", 0.0) + impairment.get("jitter", 0.0) * rng.random()
+            if rng.random() < impairment.get("double", 0.0):
+                copy_count += 1
+            if rng.random() < impairment.get("late", 0.0):
+                reorder_delay_seconds += REORDER_DELAY_SECONDS
+            if rng.random() < impairment.get("corrupt", 0.0):
+                frame = corrupt_frame(frame, rng)
+        departure_time = max(departure_time, self._backlog_end_time, self._last_departure_time)
+        if not reorder_delay_seconds:
+            self._last_departure_time = departure_time
+        for _ in range(copy_count):
+            yield departure_time + reorder_delay_seconds, frame
 
     def _is_of_picked_connection(self, frame: bytes) -> bool:
-        if (segment := _tcp_segment(frame)) is None:
+        if (segment := _parse_tcp_segment(frame)) is None:
             return False
         ports, payload_bytes = segment
-        self._picker.observe(ports, payload_bytes)
-        return self._picker.is_picked(ports)
+        self._picker.sample_message(ports, payload_bytes)
+        return self._picker.is_picked_connection(ports)
 
-    def _loses(self, damage: Damage, draw: Random) -> bool:
-        """Whether a packet is lost. Bursts begin so seldom that the share stays the same (Gilbert's model)."""
-        share, burst = damage.get("loss", 0.0), max(1.0, damage.get("burst", 1.0))
-        if not share:
+    def _should_drop_frame(self, impairment: Impairment, rng: Random) -> bool:
+        """Draws from Gilbert's two-state loss model. Longer bursts start less often, so the loss rate is unchanged."""
+        loss_rate = impairment.get("loss", 0.0)
+        burst_length = max(1.0, impairment.get("burst", 1.0))
+        if not loss_rate:
             return False
-        if burst == 1.0 or share >= 1.0:
-            return draw.random() < share
-        ends, begins = 1 / burst, share / (burst * (1 - share))
-        self._losing = draw.random() >= ends if self._losing else draw.random() < begins
-        return self._losing
+        if burst_length == 1.0 or loss_rate >= 1.0:
+            return rng.random() < loss_rate
+        if self._is_in_loss_burst:
+            self._is_in_loss_burst = rng.random() >= 1 / burst_length
+        else:
+            self._is_in_loss_burst = rng.random() < loss_rate / (burst_length * (1 - loss_rate))
+        return self._is_in_loss_burst
 
-    def _fits(self, damage: Damage, size: int, now: float) -> bool:
-        """Whether a packet gets into the queue before a link of little bandwidth."""
-        if rate := damage.get("rate"):
-            if self._free - now > LONGEST_QUEUE:
+    def _try_reserve_bandwidth(self, impairment: Impairment, size_bytes: int, now: float) -> bool:
+        """Adds a frame to the backlog of a rate-limited link. Returns False if the backlog is full."""
+        if bytes_per_second := impairment.get("rate"):
+            if self._backlog_end_time - now > MAX_QUEUE_SECONDS:
                 return False
-            self._free = max(self._free, now) + size / rate
+            self._backlog_end_time = max(self._backlog_end_time, now) + size_bytes / bytes_per_second
         return True
 
-    def may_leave(self, now: float) -> bool:
-        """Whether packets can go straight again without overtaking those that were here."""
-        quiet = now - max(self._leaves, self._came) > QUIET_SECONDS
-        return not self._damages and now > self._leaves and (quiet or now - self._changed > LEAVE_SECONDS)
+    def is_drained(self, now: float) -> bool:
+        """Returns whether new packets can take the direct path without overtaking packets that were diverted."""
+        if self._impairments or now <= self._last_departure_time:
+            return False
+        has_paused = now - max(self._last_departure_time, self._last_arrival_time) > DRAIN_PAUSE_SECONDS
+        return has_paused or now - self._last_change_time > DRAIN_TIMEOUT_SECONDS
 
 
-def corrupted(frame: bytes, draw: Random) -> bytes:
-    """With a wrong byte, as the receiver's kernel sees by the checksum: the first bytes must no longer say that there is none yet."""
-    place = int(HEADERS + draw.random() * (len(frame) - HEADERS)) if len(frame) > HEADERS else len(frame) - 1
-    changed = bytearray(frame)
-    changed[place] ^= 0xFF
-    changed[:10] = bytes(10)
-    return bytes(changed)
+def _parse_tcp_segment(frame: bytes) -> tuple[bytes, int] | None:
+    """Returns the packed source and target ports and the size of the payload, or None if the frame is not TCP."""
+    if frame[IP_PROTOCOL_OFFSET] != socket.IPPROTO_TCP:
+        return None
+    tcp_header_offset = IP_HEADER_OFFSET + 4 * (frame[IP_HEADER_OFFSET] & 0x0F)
+    payload_offset = tcp_header_offset + 4 * (frame[tcp_header_offset + TCP_DATA_OFFSET_BYTE] >> 4)
+    return frame[tcp_header_offset : tcp_header_offset + 4], len(frame) - payload_offset
 
 
-class Wire:
-    """All bad links of a network."""
+def corrupt_frame(frame: bytes, rng: Random) -> bytes:
+    """Inverts one random byte of a frame, so that the receiver's kernel finds a bad checksum."""
+    if len(frame) > UDP_PAYLOAD_OFFSET:
+        offset = int(UDP_PAYLOAD_OFFSET + rng.random() * (len(frame) - UDP_PAYLOAD_OFFSET))
+    else:
+        offset = len(frame) - 1
+    corrupted = bytearray(frame)
+    corrupted[offset] ^= 0xFF
+    # The virtio header says that the checksum is not computed yet. If it stayed, the receiver would skip its check.
+    corrupted[:VIRTIO_NET_HDR_BYTES] = bytes(VIRTIO_NET_HDR_BYTES)
+    return bytes(corrupted)
 
-    def __init__(self, frames: socket.socket) -> None:
-        self._frames = frames
-        self._links: dict[bytes, LinkQuality] = {}
-        self._held: list[tuple[float, int, bytes]] = []  # a heap: when, in which order, what
-        self._count = 0
-        self._draw = Random()  # noqa: S311 - no secret
 
-    def order(self, links: list[tuple[str, str, list[Damage]]], now: float) -> None:
-        """Says which pairs are on the detour from now on, and what their packets suffer; answers which may leave it."""
-        wanted = {socket.inet_aton(a) + socket.inet_aton(b): (a, b, damages) for a, b, damages in links}
-        self._links = {key: self._links.get(key) or LinkQuality() for key in wanted}
-        for key, (_, _, damages) in wanted.items():
-            for frame in self._links[key].change(damages, now):
-                self._put_back(frame)
-        answer([(a, b) for key, (a, b, _) in wanted.items() if self._links[key].may_leave(now)])
+class FrameScheduler:
+    """Receives the frames of all impaired links, and sends each frame back to the bridge at its departure time."""
 
-    def take(self) -> None:
-        """Takes what has come. Raises `OSError` if the network is gone."""
-        for _ in range(AT_ONCE):
+    def __init__(self, packet_socket: socket.socket) -> None:
+        self._packet_socket = packet_socket
+        self._links_by_packed_pair: dict[bytes, ImpairedLink] = {}
+        # Each heap entry has a departure time, a sequence number that breaks ties, and the frame.
+        self._departures: list[tuple[float, int, bytes]] = []
+        self._sequence_numbers = itertools.count()
+        self._rng = Random()  # noqa: S311 - The random numbers are not used for security.
+
+    def update_links(self, links: list[tuple[str, str, list[Impairment]]], now: float) -> list[tuple[str, str]]:
+        """Replaces the diverted address pairs and their impairments. Returns the pairs that are drained."""
+        previous_links, self._links_by_packed_pair = self._links_by_packed_pair, {}
+        drained_pairs = []
+        for source, target, impairments in links:
+            packed_pair = socket.inet_aton(source) + socket.inet_aton(target)
+            link = previous_links.get(packed_pair) or ImpairedLink()
+            self._links_by_packed_pair[packed_pair] = link
+            for frame in link.set_impairments(impairments, now):
+                self._send_frame(frame)
+            if link.is_drained(now):
+                drained_pairs.append((source, target))
+        return drained_pairs
+
+    def receive_frames(self) -> None:
+        """Schedules the frames that have arrived at the packet socket. Raises `OSError` if the network is gone."""
+        for _ in range(MAX_FRAMES_PER_READ):
             try:
-                frame = self._frames.recv(FRAME_BYTES, socket.MSG_DONTWAIT)
+                frame = self._packet_socket.recv(MAX_FRAME_BYTES, socket.MSG_DONTWAIT)
             except BlockingIOError:
                 return
-            link = self._links.get(frame[ADDRESSES])
+            link = self._links_by_packed_pair.get(frame[IP_ADDRESS_PAIR])
             if link is None:
-                self._put_back(frame)
+                self._send_frame(frame)
                 continue
-            for leaves, passed in link.passed(frame, time.monotonic(), self._draw):
-                self._count += 1
-                heapq.heappush(self._held, (leaves, self._count, passed))
+            for departure_time, impaired_frame in link.schedule_frame(frame, time.monotonic(), self._rng):
+                heapq.heappush(self._departures, (departure_time, next(self._sequence_numbers), impaired_frame))
 
-    def release(self, now: float) -> None:
-        """Puts back the packets whose time has come."""
-        while self._held and self._held[0][0] <= now:
-            self._put_back(heapq.heappop(self._held)[2])
+    def send_due_frames(self, now: float) -> None:
+        while self._departures and self._departures[0][0] <= now:
+            _, _, frame = heapq.heappop(self._departures)
+            self._send_frame(frame)
 
-    def _put_back(self, frame: bytes) -> None:
+    def _send_frame(self, frame: bytes) -> None:
         try:
-            self._frames.send(frame)
+            self._packet_socket.send(frame)
         except OSError:
-            return  # as a full queue of a network does, this loses a packet
+            return  # The frame is lost, as it would be in a full queue of a real network.
 
-    def sleeps(self, now: float) -> float | None:
-        """How long nothing is to be done unless something comes."""
-        return max(0.0, self._held[0][0] - now) if self._held else None
-
-
-def answer(pairs: list[tuple[str, str]]) -> None:
-    """Says that an order was heard, and which pairs may leave the detour."""
-    os.write(1, json.dumps(pairs).encode() + b"\n")
+    def seconds_until_next_departure(self, now: float) -> float | None:
+        if not self._departures:
+            return None
+        return max(0.0, self._departures[0][0] - now)
 
 
-def serve(wire: Wire, frames: int, orders: int) -> None:
-    """Returns once no orders can come any more."""
+def report_drained_pairs(pairs: list[tuple[str, str]]) -> None:
+    os.write(STDOUT_FILENO, json.dumps(pairs).encode() + b"\n")
+
+
+def forward_frames_until_eof(packet_socket: socket.socket) -> None:
+    """Forwards frames and applies the updates on standard input, until standard input ends."""
+    scheduler = FrameScheduler(packet_socket)
+    packet_fd = packet_socket.fileno()
     now = time.monotonic()
-    rest = b""
+    partial_line = b""
     while True:
-        ready, _, _ = select.select([frames, orders], [], [], wire.sleeps(now))
+        ready_fds, _, _ = select.select([packet_fd, STDIN_FILENO], [], [], scheduler.seconds_until_next_departure(now))
         now = time.monotonic()
-        if orders in ready:
+        if STDIN_FILENO in ready_fds:
             try:
-                read = os.read(orders, 1 << 16)
-            except ConnectionResetError:  # whoever ordered has ended without reading the last answer
-                read = b""
-            if not read:
-                wire.take()  # what came last has no delay, and belongs to no link any more
+                data = os.read(STDIN_FILENO, MAX_CONTROL_READ_BYTES)
+            except ConnectionResetError:  # The controller has exited without reading the last reply.
+                data = b""
+            if not data:
+                # Frames of pairs that are no longer diverted may still wait in the socket. This call sends them back.
+                scheduler.receive_frames()
                 return
-            *lines, rest = (rest + read).split(b"\n")
+            *lines, partial_line = (partial_line + data).split(b"\n")
             for line in lines:
-                wire.order(json.loads(line), now)
-        if frames in ready:
-            wire.take()
+                report_drained_pairs(scheduler.update_links(json.loads(line), now))
+        if packet_fd in ready_fds:
+            scheduler.receive_frames()
             now = time.monotonic()
-        wire.release(now)
+        scheduler.send_due_frames(now)
 
 
 def main(argv: list[str]) -> int:
-    """Serves until the input ends, or the network."""
-    frames = socket.socket(fileno=int(argv[0]))
-    wire = Wire(frames)
-    answer([])  # it has begun
+    packet_socket = socket.socket(fileno=int(argv[0]))
+    report_drained_pairs([])  # The controller waits for this first line as a sign that the daemon has started.
     try:
-        serve(wire, frames.fileno(), 0)
+        forward_frames_until_eof(packet_socket)
     except OSError as error:
-        sys.stderr.write(f"packets are held back no longer: {error}\n")
+        sys.stderr.write(f"the impairment daemon has stopped: {error}\n")
         return 1
     return 0
 

@@ -1,7 +1,4 @@
-"""Network interfaces, made over rtnetlink: bridges, cables between two namespaces, addresses.
-
-Formats: linux/rtnetlink.h, linux/if_link.h. Not here: packet filters (`nftables.py`).
-"""
+"""Creates and configures bridges, veth pairs and IP addresses over rtnetlink(7), as `ip link` and `ip address` do."""
 
 from __future__ import annotations
 
@@ -12,135 +9,187 @@ import struct
 import time
 
 from splitbrain.harness.net.netns.netlink import (
-    CREATE,
-    EXCLUSIVE,
     NETLINK_ROUTE,
-    Netlink,
+    NLM_F_CREATE,
+    NLM_F_EXCL,
     NetlinkError,
     NetlinkMessage,
-    attribute,
-    attributes_in,
-    native,
-    nested,
-    text,
+    NetlinkSocket,
+    bytes_attribute,
+    nested_attribute,
+    parse_attributes,
+    string_attribute,
+    u32_attribute,
 )
 from splitbrain.harness.util.errors import HostError
 
-NEW_LINK, GET_LINK, SET_LINK, NEW_ADDRESS = 16, 18, 19, 20
-UP = 1
-NAME, MTU, MASTER, OPERATION, LINK_INFO, FAMILIES, NAMESPACE = 3, 4, 10, 16, 18, 26, 28  # attributes of a link
-INFO_KIND, INFO_DATA, INFO_PORT = 1, 2, 5
-PORT_SETTINGS = 12
-PORT_STATE, LEARNING, FLOODING = 1, 8, (9, 27, 30)  # of unknown addresses, to groups, to all
-OPERATES, FORWARDS = b"\6", b"\3"
-VETH_PEER = 1
-GENERATE_ADDRESS, NO_ADDRESS = 8, 1
-GET_INDEX = 0x8933  # SIOCGIFINDEX
-CARRIER_SECONDS = 5.0
-AGAIN_SECONDS = 0.0002
-LINK_HEADER = struct.Struct("=BxHiII")  # family, kind, index, flags, which of them change
+# The following definitions are from linux/rtnetlink.h.
+RTM_NEWLINK = 16
+RTM_GETLINK = 18
+RTM_SETLINK = 19
+RTM_NEWADDR = 20
+IFINFOMSG = struct.Struct("=BxHiII")  # struct ifinfomsg has a family, a type, an index, flags and a change mask.
+
+# The following definitions are from linux/if_link.h.
+IFLA_IFNAME = 3
+IFLA_MTU = 4
+IFLA_MASTER = 10
+IFLA_PROTINFO = 12
+IFLA_OPERSTATE = 16
+IFLA_LINKINFO = 18
+IFLA_AF_SPEC = 26
+IFLA_NET_NS_FD = 28
+IFLA_INFO_KIND = 1
+IFLA_INFO_DATA = 2
+IFLA_INFO_SLAVE_DATA = 5
+IFLA_BRPORT_STATE = 1
+IFLA_BRPORT_LEARNING = 8
+IFLA_BRPORT_UNICAST_FLOOD = 9
+IFLA_BRPORT_MCAST_FLOOD = 27
+IFLA_BRPORT_BCAST_FLOOD = 30
+IFLA_INET6_ADDR_GEN_MODE = 8
+IN6_ADDR_GEN_MODE_NONE = 1
+
+# The following definitions are from linux/if_addr.h.
+IFA_ADDRESS = 1
+IFA_LOCAL = 2
+IFADDRMSG = struct.Struct("=BBBBI")  # struct ifaddrmsg has a family, a prefix length, flags, a scope and an index.
+
+# The following definitions are from linux/if.h, linux/if_bridge.h, linux/veth.h and linux/sockios.h.
+IFF_UP = 1
+IF_OPER_UP = 6
+BR_STATE_FORWARDING = 3
+VETH_INFO_PEER = 1
+SIOCGIFINDEX = 0x8933
+IFREQ = struct.Struct("16si20x")  # This use of struct ifreq has an interface name and its index.
+
+SUBNET_PREFIX_LENGTH = 24
+CARRIER_TIMEOUT_SECONDS = 5.0
+CARRIER_POLL_INTERVAL_SECONDS = 0.0002
 
 
-def _link(*attributes: bytes, kind: int = NEW_LINK, up: bool = False, flags: int = 0) -> NetlinkMessage:
-    header = LINK_HEADER.pack(socket.AF_UNSPEC, 0, 0, UP if up else 0, UP if up else 0)
-    return NetlinkMessage(kind, flags, header + b"".join(attributes))
+def _build_link_message(
+    *attributes: bytes, message_type: int = RTM_NEWLINK, interface_flags: int = 0, flags: int = 0
+) -> NetlinkMessage:
+    header = IFINFOMSG.pack(socket.AF_UNSPEC, 0, 0, interface_flags, interface_flags)
+    return NetlinkMessage(message_type, flags, header + b"".join(attributes))
 
 
-class Interfaces:
-    """The interfaces of the network namespace in which this was made, from wherever its methods are called.
-
-    They raise `HostError` in the kernel's words.
-    """
+class NetworkInterfaces:
+    """Manages the interfaces of the network namespace in which this object was created. Methods raise `HostError`."""
 
     def __init__(self) -> None:
         try:
-            self._netlink = Netlink(NETLINK_ROUTE)
+            self._netlink = NetlinkSocket(NETLINK_ROUTE)
         except NetlinkError as error:
             raise HostError(f"network interfaces cannot be changed: {error}") from error
 
     def add_bridge(self, name: str) -> None:
-        """Makes a bridge."""
-        kind = nested(LINK_INFO, text(INFO_KIND, "bridge"))
-        self._send(f"no bridge {name} can be made", _link(text(NAME, name), kind, flags=CREATE | EXCLUSIVE))
-        self.use(name)
+        """Creates a bridge and brings it up."""
+        request = _build_link_message(
+            string_attribute(IFLA_IFNAME, name),
+            nested_attribute(IFLA_LINKINFO, string_attribute(IFLA_INFO_KIND, "bridge")),
+            flags=NLM_F_CREATE | NLM_F_EXCL,
+        )
+        self._send_request(request, f"the bridge {name} cannot be created")
+        self.set_link_up(name)
 
-    def add_cable(self, name: str, bridge: str, far_name: str, namespace: int, largest: int = 1500) -> None:
-        """Makes a cable from a port of a bridge to an interface in another namespace, known by a file descriptor.
+    def add_veth(self, name: str, bridge: str, peer_name: str, peer_netns_fd: int, mtu: int = 1500) -> None:
+        """Creates a veth pair. One end becomes a port of the bridge, and its peer goes to another network namespace."""
+        peer = _build_link_message(
+            string_attribute(IFLA_IFNAME, peer_name),
+            u32_attribute(IFLA_NET_NS_FD, peer_netns_fd),
+            u32_attribute(IFLA_MTU, mtu),
+        )
+        request = _build_link_message(
+            string_attribute(IFLA_IFNAME, name),
+            u32_attribute(IFLA_MASTER, self.interface_index(bridge)),
+            u32_attribute(IFLA_MTU, mtu),
+            nested_attribute(
+                IFLA_LINKINFO,
+                string_attribute(IFLA_INFO_KIND, "veth"),
+                nested_attribute(IFLA_INFO_DATA, bytes_attribute(VETH_INFO_PEER, peer.payload)),
+            ),
+            flags=NLM_F_CREATE | NLM_F_EXCL,
+        )
+        self._send_request(request, f"a veth pair on {bridge} cannot be created")
 
-        `largest` is the size of the largest packet in bytes.
-        """
-        size = native(MTU, largest)
-        far = _link(text(NAME, far_name), native(NAMESPACE, namespace), size).body
-        kind = nested(LINK_INFO, text(INFO_KIND, "veth"), nested(INFO_DATA, attribute(VETH_PEER, far)))
-        place = native(MASTER, self.index_of(bridge))
-        port = _link(text(NAME, name), place, size, kind, flags=CREATE | EXCLUSIVE)
-        self._send(f"no cable to {bridge} can be made", port)
+    def disable_learning_and_flooding(self, port: str) -> None:
+        """Stops a bridge from learning MAC addresses at a port, and from flooding frames to that port."""
+        options = (IFLA_BRPORT_LEARNING, IFLA_BRPORT_UNICAST_FLOOD, IFLA_BRPORT_MCAST_FLOOD, IFLA_BRPORT_BCAST_FLOOD)
+        settings = nested_attribute(IFLA_PROTINFO, *(bytes_attribute(option, b"\0") for option in options))
+        header = IFINFOMSG.pack(socket.AF_BRIDGE, 0, self.interface_index(port), 0, 0)
+        self._send_request(NetlinkMessage(RTM_SETLINK, 0, header + settings), f"{port} cannot be configured")
 
-    def learn_nothing(self, port: str) -> None:
-        """Keeps a bridge from learning where addresses are from what comes in at a port, and from trying it for unknown ones."""
-        no = b"\0"
-        settings = nested(PORT_SETTINGS, *(attribute(number, no) for number in (LEARNING, *FLOODING)))
-        header = LINK_HEADER.pack(socket.AF_BRIDGE, 0, self.index_of(port), 0, 0)
-        self._send(f"{port} cannot be set up", NetlinkMessage(SET_LINK, 0, header + settings))
+    def list_bridge_ports(self, bridge: str) -> list[str]:
+        bridge_index = struct.pack("=I", self.interface_index(bridge))
+        return [_link_name(link) for link in self._list_links() if link.get(IFLA_MASTER) == bridge_index]
 
-    def ports_of(self, bridge: str) -> list[str]:
-        """The interfaces that a bridge joins."""
-        index = native(MASTER, self.index_of(bridge))
-        return [link[NAME][:-1].decode() for link in self._links() if link.get(MASTER) == index[4:]]
-
-    def use(self, name: str) -> None:
-        """Raises an interface, for IPv4 alone: an IPv6 address that appeared by itself would get round every cut."""
-        no_address = nested(socket.AF_INET6, attribute(GENERATE_ADDRESS, bytes([NO_ADDRESS])))
+    def set_link_up(self, name: str) -> None:
+        """Brings an interface up without an automatic IPv6 address, through which nodes could bypass partitions."""
+        no_automatic_address = bytes_attribute(IFLA_INET6_ADDR_GEN_MODE, bytes([IN6_ADDR_GEN_MODE_NONE]))
+        ipv6_settings = nested_attribute(IFLA_AF_SPEC, nested_attribute(socket.AF_INET6, no_automatic_address))
+        name_attribute = string_attribute(IFLA_IFNAME, name)
         try:
-            self._netlink.send([_link(text(NAME, name), nested(FAMILIES, no_address))])
+            self._netlink.send_requests([_build_link_message(name_attribute, ipv6_settings)])
         except NetlinkError as error:
-            if error.code != errno.EAFNOSUPPORT:  # a kernel without IPv6 has nothing to turn off
+            # EAFNOSUPPORT means that the kernel has no IPv6, so there is nothing to turn off.
+            if error.code != errno.EAFNOSUPPORT:
                 raise HostError(f"IPv6 cannot be turned off at {name}: {error}") from error
-        self._send(f"{name} cannot be used", _link(text(NAME, name), up=True))
+        self._send_request(_build_link_message(name_attribute, interface_flags=IFF_UP), f"{name} cannot be brought up")
 
     def await_carrier(self, name: str) -> None:
-        """Returns once packets pass an interface: the kernel gets new cables ready in the background, and drops what comes before."""
-        end = time.monotonic() + CARRIER_SECONDS
-        while not self._carries(name):
-            if time.monotonic() > end:
-                raise HostError(f"{name} still carries no packets after {CARRIER_SECONDS:g} s")
-            time.sleep(AGAIN_SECONDS)
+        """Waits until an interface passes packets. The kernel drops them while it still sets up a new veth pair."""
+        deadline = time.monotonic() + CARRIER_TIMEOUT_SECONDS
+        while not self._has_carrier(name):
+            if time.monotonic() > deadline:
+                raise HostError(f"{name} still has no carrier after {CARRIER_TIMEOUT_SECONDS:g} s")
+            time.sleep(CARRIER_POLL_INTERVAL_SECONDS)
 
-    def _carries(self, name: str) -> bool:
-        for link in self._links():
-            if link[NAME] == name.encode() + b"\0":
-                port = dict(attributes_in(dict(attributes_in(link.get(LINK_INFO, b""))).get(INFO_PORT, b"")))
-                return link[OPERATION] == OPERATES and port.get(PORT_STATE, FORWARDS) == FORWARDS
+    def _has_carrier(self, name: str) -> bool:
+        """Returns whether an interface is up and, if it is a bridge port, in the forwarding state."""
+        for link in self._list_links():
+            if link[IFLA_IFNAME] == name.encode() + b"\0":
+                link_info = parse_attributes(link.get(IFLA_LINKINFO, b""))
+                port_state = parse_attributes(link_info.get(IFLA_INFO_SLAVE_DATA, b"")).get(IFLA_BRPORT_STATE)
+                is_up = link[IFLA_OPERSTATE] == bytes([IF_OPER_UP])
+                return is_up and port_state in {None, bytes([BR_STATE_FORWARDING])}
         return False
 
-    def _links(self) -> list[dict[int, bytes]]:
+    def _list_links(self) -> list[dict[int, bytes]]:
+        """Returns the IFLA_* attributes of each interface."""
         try:
-            bodies = self._netlink.dump(_link(kind=GET_LINK))
+            payloads = self._netlink.request_dump(_build_link_message(message_type=RTM_GETLINK))
         except NetlinkError as error:
             raise HostError(f"network interfaces cannot be listed: {error}") from error
-        return [dict(attributes_in(body[LINK_HEADER.size :])) for body in bodies]
+        return [parse_attributes(payload[IFINFOMSG.size :]) for payload in payloads]
 
     def add_address(self, name: str, address: str) -> None:
-        """Gives an interface one more address, of a /24; it goes with the interface."""
-        packed = socket.inet_aton(address)
-        header = struct.pack("=BBBBI", socket.AF_INET, 24, 0, 0, self.index_of(name))
-        message = NetlinkMessage(NEW_ADDRESS, CREATE | EXCLUSIVE, header + attribute(2, packed) + attribute(1, packed))
-        self._send(f"{name} does not get the address {address}", message)
+        """Adds an IPv4 address in a /24 subnet to an interface."""
+        packed_address = socket.inet_aton(address)
+        header = IFADDRMSG.pack(socket.AF_INET, SUBNET_PREFIX_LENGTH, 0, 0, self.interface_index(name))
+        attributes = bytes_attribute(IFA_LOCAL, packed_address) + bytes_attribute(IFA_ADDRESS, packed_address)
+        request = NetlinkMessage(RTM_NEWADDR, NLM_F_CREATE | NLM_F_EXCL, header + attributes)
+        self._send_request(request, f"the address {address} cannot be added to {name}")
 
-    def index_of(self, name: str) -> int:
-        """The number by which the kernel knows an interface."""
+    def interface_index(self, name: str) -> int:
         try:
-            found = fcntl.ioctl(self._netlink.fileno(), GET_INDEX, struct.pack("16si20x", name.encode(), 0))
+            ifreq = fcntl.ioctl(self._netlink.fileno(), SIOCGIFINDEX, IFREQ.pack(name.encode(), 0))
         except OSError as error:
             raise HostError(f"there is no interface {name}: {error.strerror}") from error
-        return int(struct.unpack("16si20x", found)[1])
+        _, index = IFREQ.unpack(ifreq)
+        return int(index)
 
-    def _send(self, what: str, message: NetlinkMessage) -> None:
+    def _send_request(self, request: NetlinkMessage, error_prefix: str) -> None:
         try:
-            self._netlink.send([message])
+            self._netlink.send_requests([request])
         except NetlinkError as error:
-            raise HostError(f"{what}: {error}") from error
+            raise HostError(f"{error_prefix}: {error}") from error
 
     def close(self) -> None:
-        """Lets go of the interfaces, which stay. May be called twice."""
+        """Closes the netlink socket, but leaves the interfaces as they are. May be called twice."""
         self._netlink.close()
+
+
+def _link_name(link_attributes: dict[int, bytes]) -> str:
+    return link_attributes[IFLA_IFNAME].removesuffix(b"\0").decode()

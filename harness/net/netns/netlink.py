@@ -1,8 +1,13 @@
-"""Speaks to the kernel over netlink: messages of attributes out, answers in.
+"""A minimal netlink client: it encodes attributes, sends requests to the kernel and reads the replies; see netlink(7).
 
-Only what `nftables.py` and `links.py` need. It is our own because the library for packet filters, libnftables (version 1.0.6), corrupts the memory
-of its process when another process changes a table meanwhile, as container engines do, and the command line costs a process for each cut.
-Formats: linux/netlink.h, linux/netfilter/nfnetlink.h. Not here: what a table, a rule or an address is.
+It has only the features that `nftables.py`, `links.py` and `reset_connections.py` need. The alternatives do not fit:
+
+- pyroute2 (0.9.8) can create bridges, veth pairs, tables and chains. But its nftables sets do not accept the pair of
+  addresses that partitions are built on, so sets and rules would still have to be encoded here. Importing it takes
+  0.25 s of CPU time instead of 0.05 s, and the sidecar container would need the package, too.
+- libnftables (1.0.6) corrupts the memory of its process if another process changes a table at the same time, as
+  container engines do.
+- The nft(8) command would cost a new process for each partition.
 """
 
 from __future__ import annotations
@@ -12,23 +17,37 @@ import os
 import socket
 import struct
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 
 import msgspec
 
 from splitbrain.harness.util.errors import HostError
 
-NETLINK_ROUTE, NETLINK_NETFILTER = 0, 12
-REQUEST, ACK, DUMP, CREATE, EXCLUSIVE = 0x1, 0x4, 0x300, 0x400, 0x200
-INTERRUPTED = 0x10  # a dump whose subject changed while it was read
-ERROR, DONE = 2, 3
-NESTED = 0x8000
-HEADER = struct.Struct("=IHHII")  # length, type, flags, sequence, port
-TRIES = 10
-ANSWER_SECONDS = 5.0
+# The following definitions are from linux/netlink.h.
+NETLINK_ROUTE = 0
+NETLINK_SOCK_DIAG = 4
+NETLINK_NETFILTER = 12
+NLM_F_REQUEST = 0x1
+NLM_F_ACK = 0x4
+NLM_F_DUMP_INTR = 0x10
+NLM_F_EXCL = 0x200
+NLM_F_DUMP = 0x300
+NLM_F_CREATE = 0x400
+NLMSG_ERROR = 2
+NLMSG_DONE = 3
+NLA_F_NESTED = 0x8000
+NLA_ALIGNTO = 4
+NLMSG_ALIGNTO = 4
+NLMSGHDR = struct.Struct("=IHHII")  # struct nlmsghdr has a length, a type, flags, a sequence number and a port id.
+NLATTR = struct.Struct("=HH")  # struct nlattr has a length and a type.
+
+MAX_DUMP_ATTEMPTS = 10
+MAX_DATAGRAM_BYTES = 1 << 18
+REPLY_TIMEOUT_SECONDS = 5.0
 
 
 class NetlinkError(HostError):
-    """The kernel refused; the words are its own."""
+    """A netlink request failed. `code` is the errno(3) value."""
 
     def __init__(self, code: int) -> None:
         super().__init__(os.strerror(code))
@@ -36,149 +55,168 @@ class NetlinkError(HostError):
 
 
 class NetlinkMessage(msgspec.Struct, frozen=True):
-    """One message: its type, flags on top of `REQUEST`, and everything behind the header."""
+    """Holds a netlink request. `NetlinkSocket` adds the header and the flag NLM_F_REQUEST."""
 
-    kind: int
+    message_type: int
     flags: int
-    body: bytes
+    payload: bytes
 
 
-def attribute(number: int, content: bytes) -> bytes:
-    """One attribute, padded to four bytes."""
-    return struct.pack("=HH", 4 + len(content), number) + content + bytes(-len(content) % 4)
+def bytes_attribute(attribute_type: int, payload: bytes) -> bytes:
+    """Encodes a netlink attribute, including its padding."""
+    return NLATTR.pack(NLATTR.size + len(payload), attribute_type) + payload + bytes(-len(payload) % NLA_ALIGNTO)
 
 
-def nested(number: int, *attributes: bytes) -> bytes:
-    """An attribute that holds attributes."""
-    return attribute(number | NESTED, b"".join(attributes))
+def nested_attribute(attribute_type: int, *attributes: bytes) -> bytes:
+    return bytes_attribute(attribute_type | NLA_F_NESTED, b"".join(attributes))
 
 
-def text(number: int, content: str) -> bytes:
-    """An attribute that holds a name."""
-    return attribute(number, content.encode() + b"\0")
+def string_attribute(attribute_type: int, value: str) -> bytes:
+    return bytes_attribute(attribute_type, value.encode() + b"\0")
 
 
-def integer(number: int, value: int) -> bytes:
-    """An attribute that holds 32 bits in network order, as packet filters want them."""
-    return attribute(number, struct.pack("!I", value & 0xFFFFFFFF))
+def be32_attribute(attribute_type: int, value: int) -> bytes:
+    """Encodes a 32-bit attribute in network byte order, which nftables uses."""
+    return bytes_attribute(attribute_type, struct.pack("!I", value & 0xFFFFFFFF))
 
 
-def native(number: int, value: int) -> bytes:
-    """An attribute that holds 32 bits in this machine's order, as network interfaces want them."""
-    return attribute(number, struct.pack("=I", value))
+def be64_attribute(attribute_type: int, value: int) -> bytes:
+    return bytes_attribute(attribute_type, struct.pack("!Q", value))
 
 
-def attributes_in(content: bytes) -> Iterator[tuple[int, bytes]]:
-    """The attributes that follow one another in `content`, by number."""
-    at = 0
-    while at + 4 <= len(content):
-        length, number = struct.unpack_from("=HH", content, at)
-        yield number & ~NESTED & 0x7FFF, content[at + 4 : at + length]
-        at += (length + 3) & ~3
+def u32_attribute(attribute_type: int, value: int) -> bytes:
+    """Encodes a 32-bit attribute in host byte order, which rtnetlink uses."""
+    return bytes_attribute(attribute_type, struct.pack("=I", value))
 
 
-class Netlink:
-    """A socket to one part of the kernel. What belongs to it, as a table may, goes when it is closed."""
+def iter_attributes(data: bytes) -> Iterator[tuple[int, bytes]]:
+    """Yields the type and the payload of each netlink attribute in `data`."""
+    offset = 0
+    while offset + NLATTR.size <= len(data):
+        length, attribute_type = NLATTR.unpack_from(data, offset)
+        yield attribute_type & ~NLA_F_NESTED, data[offset + NLATTR.size : offset + length]
+        offset += length + -length % NLA_ALIGNTO
 
-    def __init__(self, part: int) -> None:
-        """Raises `NetlinkError` where this process may not."""
+
+def parse_attributes(data: bytes) -> dict[int, bytes]:
+    """Returns the payloads of the netlink attributes in `data` by their types."""
+    return dict(iter_attributes(data))
+
+
+class NetlinkSocket:
+    """Sends requests to one netlink subsystem. Closing the socket removes any nftables table that it owns."""
+
+    def __init__(self, protocol: int) -> None:
+        """Opens the socket in the network namespace of the calling thread. Raises `NetlinkError`."""
         try:
-            self._socket = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, part)
+            self._socket = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, protocol)
             self._socket.bind((0, 0))
         except OSError as error:
             raise NetlinkError(error.errno or errno.EIO) from error
-        self._socket.settimeout(ANSWER_SECONDS)
-        self._sequence = 0
+        self._socket.settimeout(REPLY_TIMEOUT_SECONDS)
+        self._sequence_number = 0
 
-    def send(
-        self, messages: Sequence[NetlinkMessage], begin: NetlinkMessage | None = None, end: NetlinkMessage | None = None
+    def send_requests(
+        self,
+        requests: Sequence[NetlinkMessage],
+        batch_begin: NetlinkMessage | None = None,
+        batch_end: NetlinkMessage | None = None,
     ) -> None:
-        """Sends messages and waits until each is acknowledged. Between `begin` and `end` they are one transaction.
+        """Sends requests and waits until all are acknowledged. Raises `NetlinkError` for the first one that fails.
 
-        Raises `NetlinkError` for the first that the kernel refuses.
+        Requests between `batch_begin` and `batch_end` form one transaction.
         """
-        packed = b""
-        waiting = set()
-        for message in [*([begin] if begin else []), *messages, *([end] if end else [])]:
-            self._sequence += 1
-            acknowledged = ACK if message in messages else 0
-            if acknowledged:
-                waiting.add(self._sequence)
-            packed += self._pack(message, acknowledged)
-        self._sent(packed)
-        while waiting:
-            for kind, _, sequence, body in self._received():
-                if kind == ERROR:
-                    (code,) = struct.unpack_from("=i", body)
-                    if code:
-                        self._forget()
-                        raise NetlinkError(-code)
-                    waiting.discard(sequence)
+        datagram = b""
+        unacknowledged = set()
+        if batch_begin:
+            datagram += self._encode_next_message(batch_begin)
+        for request in requests:
+            datagram += self._encode_next_message(request, NLM_F_ACK)
+            unacknowledged.add(self._sequence_number)
+        if batch_end:
+            datagram += self._encode_next_message(batch_end)
+        self._send_datagram(datagram)
+        while unacknowledged:
+            for message_type, _, sequence_number, payload in self._receive_messages():
+                if message_type != NLMSG_ERROR:
+                    continue
+                # An acknowledgement is an NLMSG_ERROR message with the error code 0.
+                if code := _parse_error_code(payload):
+                    self._discard_pending_replies()
+                    raise NetlinkError(code)
+                unacknowledged.discard(sequence_number)
 
-    def dump(self, message: NetlinkMessage) -> list[bytes]:
-        """The bodies of all answers to a request to list something. Raises `NetlinkError`."""
-        for _ in range(TRIES):
-            self._sequence += 1
-            self._sent(self._pack(message, DUMP))
-            found = self._dumped()
-            if found is not None:
-                return found
+    def request_dump(self, request: NetlinkMessage) -> list[bytes]:
+        """Sends an NLM_F_DUMP request, and returns the payloads of all replies. Raises `NetlinkError`."""
+        for _ in range(MAX_DUMP_ATTEMPTS):
+            self._send_datagram(self._encode_next_message(request, NLM_F_DUMP))
+            payloads = self._receive_dump()
+            if payloads is not None:
+                return payloads
         raise NetlinkError(errno.EINTR)
 
-    def _dumped(self) -> list[bytes] | None:
-        """The answers to the last request; None if what was listed changed meanwhile."""
-        found: list[bytes] = []
-        whole = True
+    def _receive_dump(self) -> list[bytes] | None:
+        """Returns the replies to the last request, or None if a concurrent change has made them inconsistent."""
+        payloads: list[bytes] = []
+        is_interrupted = False
         while True:
-            for kind, flags, sequence, body in self._received():
-                if sequence != self._sequence:
+            for message_type, flags, sequence_number, payload in self._receive_messages():
+                if sequence_number != self._sequence_number:
                     continue
-                whole = whole and not flags & INTERRUPTED
-                if kind == ERROR:
-                    (code,) = struct.unpack_from("=i", body)
-                    raise NetlinkError(-code)
-                if kind == DONE:
-                    return found if whole else None
-                found.append(body)
+                if flags & NLM_F_DUMP_INTR:
+                    is_interrupted = True
+                if message_type == NLMSG_ERROR:
+                    raise NetlinkError(_parse_error_code(payload))
+                if message_type == NLMSG_DONE:
+                    return None if is_interrupted else payloads
+                payloads.append(payload)
 
-    def _pack(self, message: NetlinkMessage, flags: int) -> bytes:
-        length = HEADER.size + len(message.body)
-        return HEADER.pack(length, message.kind, REQUEST | message.flags | flags, self._sequence, 0) + message.body
+    def _encode_next_message(self, message: NetlinkMessage, extra_flags: int = 0) -> bytes:
+        """Encodes a message with the next sequence number."""
+        self._sequence_number += 1
+        length = NLMSGHDR.size + len(message.payload)
+        flags = NLM_F_REQUEST | message.flags | extra_flags
+        return NLMSGHDR.pack(length, message.message_type, flags, self._sequence_number, 0) + message.payload
 
-    def _sent(self, packed: bytes) -> None:
+    def _send_datagram(self, datagram: bytes) -> None:
         try:
-            self._socket.send(packed)
+            self._socket.send(datagram)
         except OSError as error:
             raise NetlinkError(error.errno or errno.EIO) from error
 
-    def _received(self) -> Iterator[tuple[int, int, int, bytes]]:
-        """The messages of one datagram: type, flags, sequence, body."""
+    def _receive_messages(self) -> Iterator[tuple[int, int, int, bytes]]:
+        """Receives one datagram, and yields the type, flags, sequence number and payload of each message in it."""
         try:
-            datagram = self._socket.recv(1 << 18)
+            datagram = self._socket.recv(MAX_DATAGRAM_BYTES)
         except TimeoutError as error:
             raise NetlinkError(errno.ETIMEDOUT) from error
         except OSError as error:
             raise NetlinkError(error.errno or errno.EIO) from error
-        at = 0
-        while at + HEADER.size <= len(datagram):
-            length, kind, flags, sequence, _ = HEADER.unpack_from(datagram, at)
-            yield kind, flags, sequence, datagram[at + HEADER.size : at + length]
-            at += (length + 3) & ~3
+        offset = 0
+        while offset + NLMSGHDR.size <= len(datagram):
+            length, message_type, flags, sequence_number, _ = NLMSGHDR.unpack_from(datagram, offset)
+            yield message_type, flags, sequence_number, datagram[offset + NLMSGHDR.size : offset + length]
+            offset += length + -length % NLMSG_ALIGNTO
 
-    def _forget(self) -> None:
-        """Reads what else the kernel has to say about a transaction that it refused."""
+    def _discard_pending_replies(self) -> None:
+        """Drops the remaining replies to a failed transaction, so that they do not fail the next request."""
         self._socket.setblocking(False)
         try:
-            while self._socket.recv(1 << 18):
-                continue
-        except BlockingIOError:
-            return
+            with suppress(BlockingIOError):
+                while self._socket.recv(MAX_DATAGRAM_BYTES):
+                    pass
         finally:
-            self._socket.settimeout(ANSWER_SECONDS)
+            self._socket.settimeout(REPLY_TIMEOUT_SECONDS)
 
     def fileno(self) -> int:
         return self._socket.fileno()
 
     def close(self) -> None:
-        """May be called twice."""
+        """Closes the socket. May be called twice."""
         self._socket.close()
+
+
+def _parse_error_code(nlmsgerr: bytes) -> int:
+    """Returns the positive errno(3) value in the payload of an NLMSG_ERROR message."""
+    (negative_code,) = struct.unpack_from("=i", nlmsgerr)
+    return -int(negative_code)

@@ -1,8 +1,8 @@
-"""Tables of the kernel's packet filter that do one thing with all packets between chosen pairs of addresses.
+"""Manages nftables tables that apply one action to all packets between chosen pairs of IP addresses.
 
-A table has a set of ordered pairs (from, to), so that every change of it is atomic, and chains at the places where packets are
-looked at. It belongs to this process (its socket), and goes when the process dies, even by SIGKILL. What is done and where
-is said by `network.py` (drop) and `impairment.py` (send elsewhere). Format: linux/netfilter/nf_tables.h.
+A table has one set of (source, target) pairs, so every change of the pairs is atomic. It also has one chain for each
+netfilter hook at which it sees packets. The table is owned by its netlink socket, so the kernel removes it when this
+process exits, even on SIGKILL. `bridge_network.py`, `drop_responses.py` and `impairment.py` define the actual tables.
 """
 
 from __future__ import annotations
@@ -11,215 +11,309 @@ import errno
 import socket
 import struct
 import threading
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import closing, suppress
 
 import msgspec
 
 from splitbrain.harness.net.interface import AddressPair
 from splitbrain.harness.net.netns.netlink import (
-    CREATE,
-    EXCLUSIVE,
     NETLINK_NETFILTER,
-    Netlink,
+    NLM_F_CREATE,
+    NLM_F_EXCL,
     NetlinkError,
     NetlinkMessage,
-    attribute,
-    attributes_in,
-    integer,
-    nested,
-    text,
+    NetlinkSocket,
+    be32_attribute,
+    iter_attributes,
+    nested_attribute,
+    parse_attributes,
+    string_attribute,
+)
+from splitbrain.harness.net.netns.nftables_expressions import (
+    IPV4_ADDRESS_BYTES,
+    NFTA_DATA_VALUE,
+    NFTA_EXPR_DATA,
+    NFTA_EXPR_NAME,
+    NFTA_LIST_ELEM,
+    data_value_attribute,
+    match_address_pair_in_set,
 )
 from splitbrain.harness.util.errors import HostError
 
-FAMILIES = {"netdev": 5, "bridge": 7}
-SUBSYSTEM = 10  # NFNL_SUBSYS_NFTABLES
-BATCH_BEGIN, BATCH_END = 16, 17
-NEW_TABLE, GET_TABLE, DELETE_TABLE, NEW_CHAIN, NEW_RULE, NEW_SET = 0, 1, 2, 3, 6, 9
-NEW_ELEMENT, GET_ELEMENT, DELETE_ELEMENT = 12, 13, 14
-TABLE_OWNER = 2  # NFT_TABLE_F_OWNER
-PRIORITY = -300  # before connection tracking, which would let established connections pass
-SET_ID = 1
-IPV4_PAIR = 7 << 6 | 7  # how nft(8) writes the type ipv4_addr . ipv4_addr
-LIST_ELEMENT = 1  # of every list
-NAME, DATA = 1, 2  # of every expression
+# The following definitions are from linux/netfilter.h, linux/netfilter_ipv4.h and linux/netfilter_bridge.h.
+NFPROTO_NETDEV = 5
+NFPROTO_BRIDGE = 7
+NF_NETDEV_INGRESS = 0
+NF_NETDEV_EGRESS = 1
+NF_IP_PRI_RAW = -300
+NF_BR_LOCAL_IN = 1
+NF_BR_FORWARD = 2
+NF_BR_LOCAL_OUT = 3
+
+# The following definitions are from linux/netfilter/nfnetlink.h.
+NFNETLINK_V0 = 0
+NFNL_SUBSYS_NFTABLES = 10
+NFNL_MSG_BATCH_BEGIN = 16
+NFNL_MSG_BATCH_END = 17
+NFGENMSG = struct.Struct("!BBH")  # struct nfgenmsg has a family, a version and a resource id.
+
+# The following definitions are from linux/netfilter/nf_tables.h.
+NFT_MSG_NEWTABLE = 0
+NFT_MSG_GETTABLE = 1
+NFT_MSG_DELTABLE = 2
+NFT_MSG_NEWCHAIN = 3
+NFT_MSG_NEWRULE = 6
+NFT_MSG_NEWSET = 9
+NFT_MSG_NEWSETELEM = 12
+NFT_MSG_GETSETELEM = 13
+NFT_MSG_DELSETELEM = 14
+NFTA_TABLE_NAME = 1
+NFTA_TABLE_FLAGS = 2
+NFT_TABLE_F_OWNER = 2
+NFTA_CHAIN_TABLE = 1
+NFTA_CHAIN_NAME = 3
+NFTA_CHAIN_HOOK = 4
+NFTA_CHAIN_TYPE = 7
+NFTA_HOOK_HOOKNUM = 1
+NFTA_HOOK_PRIORITY = 2
+NFTA_HOOK_DEV = 3
+NFTA_RULE_TABLE = 1
+NFTA_RULE_CHAIN = 2
+NFTA_RULE_EXPRESSIONS = 4
+NFTA_SET_TABLE = 1
+NFTA_SET_NAME = 2
+NFTA_SET_FLAGS = 3
+NFTA_SET_KEY_TYPE = 4
+NFTA_SET_KEY_LEN = 5
+NFTA_SET_ID = 10
+NFTA_SET_EXPR = 17
+NFTA_SET_ELEM_LIST_TABLE = 1
+NFTA_SET_ELEM_LIST_SET = 2
+NFTA_SET_ELEM_LIST_ELEMENTS = 3
+NFTA_SET_ELEM_KEY = 1
+NFTA_SET_ELEM_EXPR = 7
+NFTA_COUNTER_PACKETS = 2
+
+# The kernel does not interpret the key type of a set. These values from nft(8) let that tool display the set.
+TYPE_IPADDR = 7
+TYPE_BITS = 6
+ADDRESS_PAIR_KEY_TYPE = TYPE_IPADDR << TYPE_BITS | TYPE_IPADDR
+
+FAMILY_NUMBERS = {"netdev": NFPROTO_NETDEV, "bridge": NFPROTO_BRIDGE}
+# The chains run before connection tracking, which would let established connections pass.
+CHAIN_PRIORITY = NF_IP_PRI_RAW
+# A rule needs this id to refer to a set that is created in the same transaction.
+PAIR_SET_ID = 1
+
+BATCH_HEADER = NFGENMSG.pack(socket.AF_UNSPEC, NFNETLINK_V0, NFNL_SUBSYS_NFTABLES)
+BATCH_BEGIN = NetlinkMessage(NFNL_MSG_BATCH_BEGIN, 0, BATCH_HEADER)
+BATCH_END = NetlinkMessage(NFNL_MSG_BATCH_END, 0, BATCH_HEADER)
 
 
-def _message(family: int, kind: int, *attributes: bytes, flags: int = 0) -> NetlinkMessage:
-    return NetlinkMessage(SUBSYSTEM << 8 | kind, flags, struct.pack("!BBH", family, 0, 0) + b"".join(attributes))
-
-
-_BEGIN = NetlinkMessage(BATCH_BEGIN, 0, struct.pack("!BBH", 0, 0, SUBSYSTEM))
-_END = NetlinkMessage(BATCH_END, 0, struct.pack("!BBH", 0, 0, SUBSYSTEM))
-
-
-def expression(name: str, *attributes: bytes) -> bytes:
-    """One step of a rule."""
-    return nested(LIST_ELEMENT, text(NAME, name), nested(DATA, *attributes))
-
-
-DROP = (expression("immediate", integer(1, 0), nested(2, nested(2, integer(1, 0)))),)
-
-
-class Chain(msgspec.Struct, frozen=True):
-    """A place where packets are looked at."""
+class NftablesChain(msgspec.Struct, frozen=True):
+    """Describes a base chain, which is attached to a netfilter hook."""
 
     name: str
     hook: int
-    device: str = ""  # an interface; only in the netdev family
+    device: str | None = None  # Only chains of the netdev family are bound to an interface.
 
 
-BRIDGE_HOOKS = (Chain("input", 1), Chain("forward", 2), Chain("output", 3))
-"""Where a bridge sees packets: for its own machine, between others, and from its own machine."""
+BRIDGE_CHAINS = (
+    NftablesChain("input", NF_BR_LOCAL_IN),
+    NftablesChain("forward", NF_BR_FORWARD),
+    NftablesChain("output", NF_BR_LOCAL_OUT),
+)
+"""These chains see all frames of a bridge: those to its host, between its ports, and from its host."""
 
 
-class PairTable:
-    """One table. Its methods may be called from any thread, and raise `HostError`."""
+class AddressPairTable:
+    """Owns one nftables table with a set of address pairs. Methods are thread-safe and raise `HostError`."""
 
     def __init__(
         self,
         family: str,
         name: str,
-        pairs: str,
-        verdict: Sequence[bytes],
-        chains: Iterable[Chain],
-        only: Sequence[bytes] = (),
+        set_name: str,
+        action: Sequence[bytes],
+        chains: Iterable[NftablesChain],
+        condition: Sequence[bytes] = (),
     ) -> None:
-        """Makes the table, with an empty set called `pairs`; `verdict` is what is done with the packets between them.
+        """Creates the table with an empty set. Each chain gets one rule: `condition`, the set lookup, and `action`.
 
-        With `only`, packets are left alone, and not counted, for which these steps of a rule do not hold.
+        `condition` and `action` are nftables expressions. Packets that do not match `condition` are not counted.
         """
         self.name = name
-        self._only = only
-        self._family = FAMILIES[family]
-        self._pairs = pairs
-        self._verdict = verdict
+        self._family = FAMILY_NUMBERS[family]
+        self._set_name = set_name
+        self._rule_expressions = [*condition, *match_address_pair_in_set(set_name, PAIR_SET_ID), *action]
         self._lock = threading.Lock()
-        self._netlink = _opened()
+        self._netlink = _open_netfilter_socket()
         try:
-            self._make([message for chain in chains for message in self._chain(chain)])
+            self._create_table(self._build_chain_requests(chains))
         except NetlinkError as error:
             self._netlink.close()
-            raise HostError(f"no table of the {family} family can be made: {error}") from error
+            raise HostError(f"an nftables table of the {family} family cannot be created: {error}") from error
 
-    def _make(self, chains: list[NetlinkMessage]) -> None:
+    def _create_table(self, chain_requests: list[NetlinkMessage]) -> None:
         try:
-            self._transact([*self._definition(TABLE_OWNER), *chains])
+            self._commit_transaction([*self._build_table_requests(NFT_TABLE_F_OWNER), *chain_requests])
         except NetlinkError as error:
             if error.code not in {errno.EINVAL, errno.EOPNOTSUPP}:
                 raise
-            # Kernels before 5.12 know no owner. The table then stays after a SIGKILL, until the next start sweeps it.
-            self._transact([*self._definition(0), *chains])
+            # Kernels before 5.12 do not support NFT_TABLE_F_OWNER. There the table survives a SIGKILL of this process,
+            # until the next run calls `remove_orphaned_tables`.
+            self._commit_transaction([*self._build_table_requests(0), *chain_requests])
 
-    def _definition(self, flags: int) -> list[NetlinkMessage]:
-        name, pairs = text(1, self.name), text(2, self._pairs)
-        counter = nested(17, text(NAME, "counter"), nested(DATA))
-        kind = [integer(3, 0), integer(4, IPV4_PAIR), integer(5, 8), integer(10, SET_ID)]
-        return [
-            _message(self._family, NEW_TABLE, name, integer(2, flags), flags=CREATE | EXCLUSIVE),
-            _message(self._family, NEW_SET, name, pairs, *kind, counter, flags=CREATE),
-        ]
+    def _build_table_requests(self, table_flags: int) -> list[NetlinkMessage]:
+        """Returns the requests that create the table and its set, which has a packet counter for each element."""
+        new_table = _build_nftables_request(
+            self._family,
+            NFT_MSG_NEWTABLE,
+            string_attribute(NFTA_TABLE_NAME, self.name),
+            be32_attribute(NFTA_TABLE_FLAGS, table_flags),
+            flags=NLM_F_CREATE | NLM_F_EXCL,
+        )
+        counter = string_attribute(NFTA_EXPR_NAME, "counter"), nested_attribute(NFTA_EXPR_DATA)
+        new_set = _build_nftables_request(
+            self._family,
+            NFT_MSG_NEWSET,
+            string_attribute(NFTA_SET_TABLE, self.name),
+            string_attribute(NFTA_SET_NAME, self._set_name),
+            be32_attribute(NFTA_SET_FLAGS, 0),
+            be32_attribute(NFTA_SET_KEY_TYPE, ADDRESS_PAIR_KEY_TYPE),
+            be32_attribute(NFTA_SET_KEY_LEN, 2 * IPV4_ADDRESS_BYTES),
+            be32_attribute(NFTA_SET_ID, PAIR_SET_ID),
+            nested_attribute(NFTA_SET_EXPR, *counter),
+            flags=NLM_F_CREATE,
+        )
+        return [new_table, new_set]
 
-    def _chain(self, chain: Chain) -> list[NetlinkMessage]:
-        table = text(1, self.name)
-        device = [text(3, chain.device)] if chain.device else []
-        place = nested(4, integer(1, chain.hook), integer(2, PRIORITY), *device)
-        lookup = expression("lookup", text(1, self._pairs), integer(2, 1), integer(4, SET_ID))
-        rule = nested(4, *self._only, *_PAIR, lookup, *self._verdict)
-        return [
-            _message(self._family, NEW_CHAIN, table, text(3, chain.name), text(7, "filter"), place, flags=CREATE),
-            _message(self._family, NEW_RULE, table, text(2, chain.name), rule, flags=CREATE),
-        ]
+    def _build_chain_requests(self, chains: Iterable[NftablesChain]) -> list[NetlinkMessage]:
+        """Returns the requests that create the chains, each with the table's rule."""
+        requests = []
+        for chain in chains:
+            hook = [be32_attribute(NFTA_HOOK_HOOKNUM, chain.hook), be32_attribute(NFTA_HOOK_PRIORITY, CHAIN_PRIORITY)]
+            if chain.device is not None:
+                hook.append(string_attribute(NFTA_HOOK_DEV, chain.device))
+            new_chain = _build_nftables_request(
+                self._family,
+                NFT_MSG_NEWCHAIN,
+                string_attribute(NFTA_CHAIN_TABLE, self.name),
+                string_attribute(NFTA_CHAIN_NAME, chain.name),
+                string_attribute(NFTA_CHAIN_TYPE, "filter"),
+                nested_attribute(NFTA_CHAIN_HOOK, *hook),
+                flags=NLM_F_CREATE,
+            )
+            new_rule = _build_nftables_request(
+                self._family,
+                NFT_MSG_NEWRULE,
+                string_attribute(NFTA_RULE_TABLE, self.name),
+                string_attribute(NFTA_RULE_CHAIN, chain.name),
+                nested_attribute(NFTA_RULE_EXPRESSIONS, *self._rule_expressions),
+                flags=NLM_F_CREATE,
+            )
+            requests += [new_chain, new_rule]
+        return requests
 
-    def look_at(self, chains: Iterable[Chain]) -> None:
-        """Looks at packets in more places."""
-        self._transact([message for chain in chains for message in self._chain(chain)])
+    def add_chains(self, chains: Iterable[NftablesChain]) -> None:
+        """Applies the table's rule at more netfilter hooks."""
+        self._commit_transaction(self._build_chain_requests(chains))
 
-    def add(self, pairs: Collection[AddressPair]) -> None:
-        """Puts pairs into the set. Their counters start at 0."""
-        self._transact(self._elements(NEW_ELEMENT, CREATE, pairs))
+    def add_pairs(self, pairs: Collection[AddressPair]) -> None:
+        """Adds address pairs to the set. Their counters start at 0."""
+        self._change_set_elements(NFT_MSG_NEWSETELEM, pairs, flags=NLM_F_CREATE)
 
-    def take(self, pairs: Collection[AddressPair]) -> None:
-        """Takes pairs out of the set, which must be in it."""
-        self._transact(self._elements(DELETE_ELEMENT, 0, pairs))
+    def remove_pairs(self, pairs: Collection[AddressPair]) -> None:
+        """Removes address pairs from the set. If any of them is not in the set, nothing is removed."""
+        self._change_set_elements(NFT_MSG_DELSETELEM, pairs)
 
-    def _elements(self, kind: int, flags: int, pairs: Collection[AddressPair]) -> list[NetlinkMessage]:
-        elements = [nested(LIST_ELEMENT, nested(1, attribute(1, packed(pair)))) for pair in sorted(pairs)]
-        name = text(1, self.name), text(2, self._pairs)
-        return [_message(self._family, kind, *name, nested(3, *elements), flags=flags)] if elements else []
+    def _change_set_elements(self, message_type: int, pairs: Collection[AddressPair], flags: int = 0) -> None:
+        if not pairs:
+            return
+        keys = [socket.inet_aton(source) + socket.inet_aton(target) for source, target in sorted(pairs)]
+        elements = [nested_attribute(NFTA_LIST_ELEM, data_value_attribute(NFTA_SET_ELEM_KEY, key)) for key in keys]
+        element_list = nested_attribute(NFTA_SET_ELEM_LIST_ELEMENTS, *elements)
+        self._commit_transaction([self._build_element_request(message_type, element_list, flags=flags)])
 
-    def _transact(self, messages: list[NetlinkMessage]) -> None:
-        if messages:
+    def _build_element_request(self, message_type: int, *attributes: bytes, flags: int = 0) -> NetlinkMessage:
+        table_name = string_attribute(NFTA_SET_ELEM_LIST_TABLE, self.name)
+        set_name = string_attribute(NFTA_SET_ELEM_LIST_SET, self._set_name)
+        return _build_nftables_request(self._family, message_type, table_name, set_name, *attributes, flags=flags)
+
+    def _commit_transaction(self, requests: list[NetlinkMessage]) -> None:
+        if requests:
             with self._lock:
-                self._netlink.send(messages, begin=_BEGIN, end=_END)
+                self._netlink.send_requests(requests, BATCH_BEGIN, BATCH_END)
 
-    def counted(self) -> dict[AddressPair, int]:
-        """Packets so far, by pair that is in the set now; empty on kernels before 5.7, whose sets have no counters."""
-        request = _message(self._family, GET_ELEMENT, text(1, self.name), text(2, self._pairs))
+    def read_packet_counts(self) -> dict[AddressPair, int]:
+        """Returns the packet count of each pair in the set, or {} before Linux 5.7, whose sets have no counters."""
         with self._lock:
-            bodies = self._netlink.dump(request)
-        return dict(counted for body in bodies for counted in _counted(body))
+            payloads = self._netlink.request_dump(self._build_element_request(NFT_MSG_GETSETELEM))
+        return {pair: count for payload in payloads for pair, count in _parse_packet_counts(payload)}
 
     def close(self) -> None:
-        """Removes the table. May be called twice."""
+        """Deletes the table. May be called twice."""
         with self._lock:
-            _remove(self._netlink, self._family, self.name)  # it may be gone: closed before
+            _try_delete_table(self._netlink, self._family, self.name)
             self._netlink.close()
 
 
-_PAIR = (
-    expression("meta", integer(1, 1), integer(2, 1)),  # the frame's protocol into register 1
-    expression("cmp", integer(1, 1), integer(2, 0), nested(3, attribute(1, b"\x08\x00"))),  # is IPv4
-    expression("payload", integer(1, 1), integer(2, 1), integer(3, 12), integer(4, 4)),  # its source into register 1
-    expression("payload", integer(1, 9), integer(2, 1), integer(3, 16), integer(4, 4)),  # its target into the next
-)
-"""`ip saddr . ip daddr`, as the kernel wants it."""
+def _build_nftables_request(family: int, message_type: int, *attributes: bytes, flags: int = 0) -> NetlinkMessage:
+    header = NFGENMSG.pack(family, NFNETLINK_V0, 0)
+    return NetlinkMessage(NFNL_SUBSYS_NFTABLES << 8 | message_type, flags, header + b"".join(attributes))
 
 
-def packed(pair: AddressPair) -> bytes:
-    """Two addresses as they stand in a packet."""
-    return b"".join(socket.inet_aton(address) for address in pair)
-
-
-def _counted(body: bytes) -> Iterable[tuple[AddressPair, int]]:
-    """The pairs of one answer to `GET_ELEMENT` with their counters."""
-    for number, elements in attributes_in(body[4:]):
-        if number != 3:
+def _parse_packet_counts(payload: bytes) -> Iterator[tuple[AddressPair, int]]:
+    """Yields each address pair with its packet count from one reply to NFT_MSG_GETSETELEM."""
+    elements = parse_attributes(payload[NFGENMSG.size :]).get(NFTA_SET_ELEM_LIST_ELEMENTS, b"")
+    for _, encoded_element in iter_attributes(elements):
+        element = parse_attributes(encoded_element)
+        if NFTA_SET_ELEM_EXPR not in element:
             continue
-        for _, element in attributes_in(elements):
-            parts = dict(attributes_in(element))
-            key = dict(attributes_in(parts[1]))[1]
-            if 7 in parts:
-                counter = dict(attributes_in(dict(attributes_in(parts[7]))[DATA]))
-                yield (socket.inet_ntoa(key[:4]), socket.inet_ntoa(key[4:])), int.from_bytes(counter.get(2, b""))
+        key = parse_attributes(element[NFTA_SET_ELEM_KEY])[NFTA_DATA_VALUE]
+        pair = socket.inet_ntoa(key[:IPV4_ADDRESS_BYTES]), socket.inet_ntoa(key[IPV4_ADDRESS_BYTES:])
+        counter = parse_attributes(parse_attributes(element[NFTA_SET_ELEM_EXPR])[NFTA_EXPR_DATA])
+        yield pair, int.from_bytes(counter.get(NFTA_COUNTER_PACKETS, b""))
 
 
-def remove_orphaned_tables(prefix: str, runs: Collection[str]) -> list[str]:
-    """Removes the tables `<prefix><run>` of runs other than `runs`. Those of living owners refuse to go, and stay."""
+def remove_orphaned_tables(prefix: str, live_runs: Collection[str]) -> list[str]:
+    """Deletes the tables named `prefix` + RUN for all runs but `live_runs`, and returns their descriptions.
+
+    The kernel refuses to delete a table whose owner is still alive, so such a table stays.
+    """
     try:
-        netlink = _opened()
+        netlink = _open_netfilter_socket()
     except HostError:
-        return []  # whoever cannot list tables made none
-    gone = []
+        return []  # A user who may not list tables cannot have created any.
+    removed_tables = []
     with closing(netlink), suppress(NetlinkError):
-        for family, number in FAMILIES.items():
-            bodies = netlink.dump(_message(number, GET_TABLE))
-            names = [dict(attributes_in(body[4:]))[1].rstrip(b"\0").decode() for body in bodies]
-            left = [name for name in names if name.startswith(prefix) and name.removeprefix(prefix) not in runs]
-            gone += [f"table {family} {name}" for name in left if _remove(netlink, number, name)]
-    return gone
+        for family_name, family in FAMILY_NUMBERS.items():
+            for name in _list_table_names(netlink, family):
+                is_orphaned = name.startswith(prefix) and name.removeprefix(prefix) not in live_runs
+                if is_orphaned and _try_delete_table(netlink, family, name):
+                    removed_tables.append(f"table {family_name} {name}")
+    return removed_tables
 
 
-def _opened() -> Netlink:
+def _list_table_names(netlink: NetlinkSocket, family: int) -> list[str]:
+    payloads = netlink.request_dump(_build_nftables_request(family, NFT_MSG_GETTABLE))
+    tables = [parse_attributes(payload[NFGENMSG.size :]) for payload in payloads]
+    return [table[NFTA_TABLE_NAME].rstrip(b"\0").decode() for table in tables]
+
+
+def _open_netfilter_socket() -> NetlinkSocket:
     try:
-        return Netlink(NETLINK_NETFILTER)
+        return NetlinkSocket(NETLINK_NETFILTER)
     except NetlinkError as error:
         raise HostError(f"the kernel's packet filter cannot be reached: {error}") from error
 
 
-def _remove(netlink: Netlink, family: int, name: str) -> bool:
+def _try_delete_table(netlink: NetlinkSocket, family: int, name: str) -> bool:
+    """Returns whether the table was deleted."""
+    request = _build_nftables_request(family, NFT_MSG_DELTABLE, string_attribute(NFTA_TABLE_NAME, name))
     try:
-        netlink.send([_message(family, DELETE_TABLE, text(1, name))], begin=_BEGIN, end=_END)
+        netlink.send_requests([request], BATCH_BEGIN, BATCH_END)
     except NetlinkError:
         return False
     return True

@@ -1,8 +1,8 @@
-"""Probes between addresses: datagrams and connections from one to the other.
+"""Probes the links between addresses with UDP datagrams and TCP connections.
 
-A probe is sent and received by this process, through sockets in the network namespaces where the addresses live. It needs
-no help from the nodes, distinguishes the two directions of a link, and takes milliseconds, so it can show that a cut took
-effect and was healed. Not here: what is cut (`network.py`) or slow (`impairment_daemon.py`).
+This process sends and receives all probes itself, through sockets in the network namespaces of the addresses. A probe
+therefore needs no help from the nodes, distinguishes the two directions of a link, and takes only milliseconds. Faults
+use probes to prove that a partition took effect and was healed.
 """
 
 from __future__ import annotations
@@ -17,105 +17,112 @@ from collections.abc import Collection, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 
 from splitbrain.harness.net.interface import PROBE_BURST_INTERVAL_SECONDS, AddressPair, ProbeArrival
-from splitbrain.harness.process.setns import socket_in
+from splitbrain.harness.process.setns import create_socket_in_netns
 from splitbrain.harness.util.errors import HostError
 
-PROBE_SECONDS = 0.06  # a datagram between two nodes takes well under a millisecond; a loaded machine needs the rest
-PROBE_SENDS = 3
-CONNECT_SECONDS = 0.2
-PADDING = bytes(188)  # behind the 12 bytes of a probe
+# A datagram between two nodes takes well under a millisecond. The rest of this timeout is for a loaded machine.
+REACHABILITY_TIMEOUT_SECONDS = 0.06
+REACHABILITY_ATTEMPTS = 3
+CONNECT_TIMEOUT_SECONDS = 0.2
+
+# A probe starts with a random token that identifies its address pair. In a burst, a sequence number and padding follow.
+TOKEN_BYTES = 8
+SEQUENCE_NUMBER_BYTES = 4
+BURST_PROBE_BYTES = 200
+MAX_PROBE_BYTES = 256
+
+# EPERM means that a local nftables rule dropped the datagram. The others occur while a namespace is being torn down.
+UNDELIVERABLE_ERRORS = {errno.EPERM, errno.ENETUNREACH, errno.EHOSTUNREACH, errno.ENETDOWN, errno.ECONNREFUSED}
 
 
-class Prober:
-    """One datagram socket per address, where that address lives. Methods may be called from any thread."""
+class NetworkProber:
+    """Keeps a UDP socket in the network namespace of each address. Methods may be called from any thread."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._namespaces: dict[str, str] = {}
+        self._netns_paths: dict[str, str] = {}
         self._sockets: dict[str, socket.socket] = {}
 
-    def place(self, address: str, namespace: str) -> None:
-        """Says in which network namespace an address lives now. Raises `HostError` if no socket can be opened there."""
-        opened = _listening(address, namespace)
+    def register_address(self, address: str, netns_path: str) -> None:
+        """Records the current network namespace of an address. Raises `HostError` if no socket can be bound there."""
+        probe_socket = _bind_probe_socket(address, netns_path)
         with self._lock:
-            self._forget(address)
-            self._sockets[address] = opened
-            self._namespaces[address] = namespace
+            self._discard_address(address)
+            self._sockets[address] = probe_socket
+            self._netns_paths[address] = netns_path
 
-    def namespace_of(self, address: str) -> str:
-        """Where an address lives now; "" if nowhere, or in this process's own."""
+    def netns_of_address(self, address: str) -> str | None:
+        """Returns the path of an address's network namespace, or None if the address is not registered."""
         with self._lock:
-            return self._namespaces.get(address, "")
+            return self._netns_paths.get(address)
 
-    def remove(self, address: str) -> None:
-        """The address is gone, for a while or for good; probes from and to it tell nothing."""
+    def unregister_address(self, address: str) -> None:
+        """Records that an address no longer exists. Probe results leave out the pairs that contain it."""
         with self._lock:
-            self._forget(address)
+            self._discard_address(address)
 
-    def _forget(self, address: str) -> None:
-        self._namespaces.pop(address, None)
-        if old := self._sockets.pop(address, None):
-            old.close()
+    def _discard_address(self, address: str) -> None:
+        self._netns_paths.pop(address, None)
+        if probe_socket := self._sockets.pop(address, None):
+            probe_socket.close()
 
-    def passing(self, pairs: Collection[AddressPair], slowed_by: float = 0.0) -> dict[AddressPair, bool]:
-        """Whether a datagram came through, for each pair whose ends both exist; waits while one is missing, but not long.
+    def probe_reachability(
+        self, pairs: Collection[AddressPair], link_delay_seconds: float = 0.0
+    ) -> dict[AddressPair, bool]:
+        """Implements `Network.probe_reachability`. The last attempt waits `link_delay_seconds` longer."""
+        with self._lock, selectors.DefaultSelector() as selector:
+            pairs_by_token = _assign_probe_tokens(pairs, self._sockets)
+            missing_probes = dict(pairs_by_token)
+            for target in {target for _, target in pairs_by_token.values()}:
+                selector.register(self._sockets[target], selectors.EVENT_READ)
+            for attempt in range(1, REACHABILITY_ATTEMPTS + 1):
+                for token, (source, target) in missing_probes.items():
+                    _send_probe(token, self._sockets[source], self._sockets[target])
+                deadline = time.monotonic() + REACHABILITY_TIMEOUT_SECONDS / REACHABILITY_ATTEMPTS
+                if attempt == REACHABILITY_ATTEMPTS:
+                    deadline += link_delay_seconds
+                while missing_probes and (remaining_seconds := deadline - time.monotonic()) > 0:
+                    for token in _receive_probes(selector, remaining_seconds):
+                        # An unknown token belongs to a late probe of an earlier call or attempt.
+                        missing_probes.pop(token, None)
+        return {pair: token not in missing_probes for token, pair in pairs_by_token.items()}
 
-        Where links are slow, `slowed_by` says how many seconds more a datagram may take.
-        """
-        with self._lock:
-            sockets = self._sockets
-            asked = {os.urandom(8): pair for pair in pairs if pair[0] in sockets and pair[1] in sockets}
-            missing = dict(asked)
-            with selectors.DefaultSelector() as selector:
-                for address in {to for _, to in asked.values()}:
-                    selector.register(sockets[address], selectors.EVENT_READ)
-                for again in reversed(range(PROBE_SENDS)):
-                    for token, (source, target) in missing.items():
-                        _send(token, sockets[source], sockets[target])
-                    end = time.monotonic() + PROBE_SECONDS / PROBE_SENDS + (0 if again else slowed_by)
-                    while missing and (left := end - time.monotonic()) > 0:
-                        for token in _received(selector, left):
-                            missing.pop(token, None)  # or it is late, and was asked for before
-        return {pair: token not in missing for token, pair in asked.items()}
+    def probe_latencies_ms(self, pairs: Collection[AddressPair], timeout_seconds: float) -> dict[AddressPair, float]:
+        with self._open_temporary_sockets(pairs) as sockets:
+            arrivals_by_pair = _exchange_probes(pairs, sockets, 1, timeout_seconds, stop_when_all_arrived=True)
+        return {pair: arrivals[0][1] for pair, arrivals in arrivals_by_pair.items() if arrivals}
 
-    def times(self, pairs: Collection[AddressPair], seconds: float) -> dict[AddressPair, float]:
-        """How many milliseconds a probe took one way, for each pair over which one came through within `seconds`."""
-        with self._opened(pairs) as sockets:
-            came = _volley(pairs, sockets, 1, seconds, until_all_came=True)
-        return {pair: arrivals[0][1] for pair, arrivals in came.items() if arrivals}
+    def send_probe_burst(
+        self, pairs: Collection[AddressPair], count: int, timeout_seconds: float
+    ) -> dict[AddressPair, list[ProbeArrival]]:
+        """Implements `LossyNetwork.send_probe_burst`. A duplicated probe appears twice in the result."""
+        with self._open_temporary_sockets(pairs) as sockets:
+            return _exchange_probes(pairs, sockets, count, timeout_seconds)
 
     @contextmanager
-    def _opened(self, pairs: Collection[AddressPair]) -> Iterator[dict[str, socket.socket]]:
-        """Sockets for one use, by the addresses that exist: nobody else's probes wait as long as these."""
+    def _open_temporary_sockets(self, pairs: Collection[AddressPair]) -> Iterator[dict[str, socket.socket]]:
+        """Yields a new socket for each existing address, so that a slow measurement does not block other probes."""
+        addresses = {address for pair in pairs for address in pair}
         with self._lock:
-            namespaces = {end: self._namespaces[end] for pair in pairs for end in pair if end in self._namespaces}
-        with ExitStack() as opened:
+            netns_paths = {address: path for address, path in self._netns_paths.items() if address in addresses}
+        with ExitStack() as stack:
             sockets: dict[str, socket.socket] = {}
-            for address, namespace in namespaces.items():
-                with suppress(HostError):  # its node has just ended
-                    sockets[address] = opened.enter_context(_listening(address, namespace))
+            for address, netns_path in netns_paths.items():
+                # Binding fails if the node has just exited, and its namespace is gone.
+                with suppress(HostError):
+                    sockets[address] = stack.enter_context(_bind_probe_socket(address, netns_path))
             yield sockets
 
-    def volley(
-        self, pairs: Collection[AddressPair], count: int, seconds: float
-    ) -> dict[AddressPair, list[ProbeArrival]]:
-        """Which of `count` probes over each pair came up to `seconds` after the last one, in their order; a copy counts as well."""
-        with self._opened(pairs) as sockets:
-            return _volley(pairs, sockets, count, seconds)
-
-    def connects(self, source: str, target: str, port: int, slowed_by: float = 0.0) -> bool | None:
-        """Whether a TCP connection from one address to a port of the other opens at once; None if an end does not exist.
-
-        `slowed_by` is as for `passing`, there and back.
-        """
+    def can_connect(self, source: str, target: str, port: int, round_trip_delay_seconds: float = 0.0) -> bool | None:
+        """Implements `Network.can_connect`. The timeout is extended by `round_trip_delay_seconds`."""
         with self._lock:
-            namespace = self._namespaces.get(source)
-            if namespace is None or target not in self._namespaces:
+            netns_path = self._netns_paths.get(source)
+            if netns_path is None or target not in self._netns_paths:
                 return None
         try:
-            with socket_in(namespace, socket.SOCK_STREAM) as connection:
+            with create_socket_in_netns(netns_path, socket.SOCK_STREAM) as connection:
                 connection.bind((source, 0))
-                connection.settimeout(CONNECT_SECONDS + slowed_by)
+                connection.settimeout(CONNECT_TIMEOUT_SECONDS + round_trip_delay_seconds)
                 connection.connect((target, port))
         except HostError:
             return None
@@ -124,74 +131,86 @@ class Prober:
         return True
 
     def close(self) -> None:
-        """Closes every socket, which would keep a namespace alive. May be called twice."""
+        """Closes all sockets, which would otherwise keep their namespaces alive. May be called twice."""
         with self._lock:
             for address in list(self._sockets):
-                self._forget(address)
+                self._discard_address(address)
 
 
-def _listening(address: str, namespace: str) -> socket.socket:
-    """A socket that takes datagrams at an address. Raises `HostError` if there is no such address."""
-    opened = socket_in(namespace, socket.SOCK_DGRAM)
+def _bind_probe_socket(address: str, netns_path: str) -> socket.socket:
+    """Returns a non-blocking UDP socket that is bound to an address. Raises `HostError` if there is no such address."""
+    probe_socket = create_socket_in_netns(netns_path, socket.SOCK_DGRAM)
     try:
-        opened.bind((address, 0))
+        probe_socket.bind((address, 0))
     except OSError as error:
-        opened.close()
-        raise HostError(f"{address} is no address in {namespace or 'this machine'}: {error.strerror}") from error
-    opened.setblocking(False)
-    return opened
+        probe_socket.close()
+        raise HostError(f"{address} is not an address of {netns_path or 'this machine'}: {error.strerror}") from error
+    probe_socket.setblocking(False)
+    return probe_socket
 
 
-def _send(token: bytes, source: socket.socket, target: socket.socket) -> None:
+def _assign_probe_tokens(
+    pairs: Collection[AddressPair], sockets: Mapping[str, socket.socket]
+) -> dict[bytes, AddressPair]:
+    """Returns the pairs whose addresses both have a socket, each under a new random token."""
+    return {os.urandom(TOKEN_BYTES): pair for pair in pairs if pair[0] in sockets and pair[1] in sockets}
+
+
+def _send_probe(payload: bytes, source: socket.socket, target: socket.socket) -> None:
     try:
-        source.sendto(token, target.getsockname())
+        source.sendto(payload, target.getsockname())
     except OSError as error:
-        # EPERM is a local drop, the others a namespace that is being torn down: either way it does not arrive.
-        if error.errno not in {errno.EPERM, errno.ENETUNREACH, errno.EHOSTUNREACH, errno.ENETDOWN, errno.ECONNREFUSED}:
+        if error.errno not in UNDELIVERABLE_ERRORS:
             raise
 
 
-def _received(selector: selectors.BaseSelector, seconds: float) -> Iterator[bytes]:
-    """What has arrived at the sockets of a selector; waits so long for the first of it."""
-    for key, _ in selector.select(seconds):
+def _receive_probes(selector: selectors.BaseSelector, timeout_seconds: float) -> Iterator[bytes]:
+    """Waits until some socket of the selector is readable, and yields one datagram from each readable socket."""
+    for key, _ in selector.select(timeout_seconds):
         assert isinstance(key.fileobj, socket.socket)
         try:
-            yield key.fileobj.recv(256)
+            yield key.fileobj.recv(MAX_PROBE_BYTES)
         except OSError:
-            selector.unregister(key.fileobj)  # its namespace went away meanwhile
+            selector.unregister(key.fileobj)  # The socket's network namespace has been removed.
 
 
-def _volley(
+def _exchange_probes(
     pairs: Collection[AddressPair],
     sockets: Mapping[str, socket.socket],
     count: int,
-    seconds: float,
+    timeout_seconds: float,
     *,
-    until_all_came: bool = False,
+    stop_when_all_arrived: bool = False,
 ) -> dict[AddressPair, list[ProbeArrival]]:
-    """Sends probes at a pace, over all pairs whose ends both have sockets in turn, and takes what comes."""
-    tokens = {os.urandom(8): pair for pair in pairs if sockets.keys() >= set(pair)}
-    sent: dict[tuple[bytes, int], float] = {}
-    came: dict[AddressPair, list[ProbeArrival]] = {pair: [] for pair in tokens.values()}
+    """Sends `count` rounds of probes over all pairs at a fixed interval, and returns the probes that arrived."""
+    pairs_by_token = _assign_probe_tokens(pairs, sockets)
+    send_times: dict[tuple[bytes, int], float] = {}
+    arrivals: dict[AddressPair, list[ProbeArrival]] = {pair: [] for pair in pairs_by_token.values()}
 
-    def receive(until: float) -> None:
-        while (left := until - time.monotonic()) > 0 and not (until_all_came and all(came.values())):
-            take(left)
+    def record_arrivals(wait_seconds: float) -> None:
+        for payload in _receive_probes(selector, wait_seconds):
+            token = payload[:TOKEN_BYTES]
+            sequence_number = int.from_bytes(payload[TOKEN_BYTES : TOKEN_BYTES + SEQUENCE_NUMBER_BYTES])
+            if send_time := send_times.get((token, sequence_number)):
+                latency_ms = round((time.monotonic() - send_time) * 1000, 3)
+                arrivals[pairs_by_token[token]].append((sequence_number, latency_ms))
 
-    def take(longest: float) -> None:
-        for content in _received(selector, longest):
-            token, number = content[:8], int.from_bytes(content[8:12])
-            if began := sent.get((token, number)):
-                came[tokens[token]].append((number, round((time.monotonic() - began) * 1000, 3)))
+    def record_arrivals_until(deadline: float) -> None:
+        while (remaining_seconds := deadline - time.monotonic()) > 0:
+            if stop_when_all_arrived and all(arrivals.values()):
+                return
+            record_arrivals(remaining_seconds)
 
     with selectors.DefaultSelector() as selector:
-        for address in {target for _, target in tokens.values()}:
-            selector.register(sockets[address], selectors.EVENT_READ)
-        for number in range(count):
-            for token, (source, target) in tokens.items():
-                sent[token, number] = time.monotonic()
-                _send(token + number.to_bytes(4) + PADDING, sockets[source], sockets[target])
-                take(0)  # else the first would seem to take as long as it takes to send them all
-            receive(time.monotonic() + PROBE_BURST_INTERVAL_SECONDS)
-        receive(time.monotonic() + seconds)
-    return came
+        for target in {target for _, target in pairs_by_token.values()}:
+            selector.register(sockets[target], selectors.EVENT_READ)
+        for sequence_number in range(count):
+            for token, (source, target) in pairs_by_token.items():
+                payload = (token + sequence_number.to_bytes(SEQUENCE_NUMBER_BYTES)).ljust(BURST_PROBE_BYTES, b"\0")
+                send_times[token, sequence_number] = time.monotonic()
+                _send_probe(payload, sockets[source], sockets[target])
+                # Without this poll, the latency of the first probe would include the time to send all other probes.
+                record_arrivals(0)
+            record_arrivals_until(time.monotonic() + PROBE_BURST_INTERVAL_SECONDS)
+        record_arrivals_until(time.monotonic() + timeout_seconds)
+    return arrivals

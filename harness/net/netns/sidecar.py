@@ -1,9 +1,11 @@
-"""Control of a run's network from inside a helper container, for a harness that may use Docker but is not root.
+"""Controls a run's bridge from a privileged sidecar container, for a harness that may use Docker but is not root.
 
-`python3 -m splitbrain.harness.net.netns.sidecar TABLE INTERFACE ADDRESS...` in the host's namespaces. Requests come as lines on standard
-input (MessagePack in base64), answers go to standard output in any order; the end of the input is the end of the helper, and of its
-table. The other end is `harness/clusters/docker_sidecar.py`. Only the standard library, msgspec and what `network.py` needs may be
-imported here: the container holds nothing else.
+    python3 -m splitbrain.harness.net.netns.sidecar TABLE BRIDGE ADDRESS...
+
+The container shares the host's network and PID namespaces. It reads one RPC call per line from standard input, and
+writes the replies to standard output in any order. When standard input ends, it exits and its nftables tables are
+deleted. The client side is `harness/clusters/docker_sidecar.py`. This module and its imports may use only the standard
+library and msgspec, because the container has no other packages.
 """
 
 from __future__ import annotations
@@ -13,32 +15,38 @@ import threading
 from functools import partial
 
 from splitbrain.harness.net.netns.bridge_network import BridgeNetwork
-from splitbrain.harness.process.rpc_server import RpcCall, RpcReply, answer_apart, decode_line, encode_line
+from splitbrain.harness.process.rpc_server import (
+    STATUS_REPLY_ID,
+    RpcCall,
+    RpcReply,
+    decode_line,
+    encode_line,
+    run_and_reply_in_thread,
+)
 from splitbrain.harness.util.errors import HostError
 
-_writing = threading.Lock()
+_stdout_lock = threading.Lock()
 
 
-def _reply(reply: RpcReply) -> None:
-    """Writes one line."""
-    with _writing:
+def _write_reply(reply: RpcReply) -> None:
+    with _stdout_lock:
         sys.stdout.buffer.write(encode_line(reply))
         sys.stdout.buffer.flush()
 
 
 def main(argv: list[str]) -> int:
-    """Serves until the input ends."""
-    table, interface, *addresses = argv
+    """Serves calls until standard input ends."""
+    table_name, bridge, *host_addresses = argv
     try:
-        network = BridgeNetwork(table, interface, addresses)
+        network = BridgeNetwork(table_name, bridge, host_addresses)
     except HostError as error:
-        _reply(RpcReply(0, refusal=str(error)))
+        _write_reply(RpcReply(STATUS_REPLY_ID, error=str(error)))
         return 1
     try:
-        _reply(RpcReply(0, result=network.mechanism))
+        _write_reply(RpcReply(STATUS_REPLY_ID, result=network.mechanism))
         for line in sys.stdin.buffer:
             call = decode_line(line, RpcCall)
-            answer_apart(call.number, partial(getattr(network, call.method), *call.arguments), _reply)
+            run_and_reply_in_thread(call.call_id, partial(getattr(network, call.method), *call.arguments), _write_reply)
     finally:
         network.close()
     return 0

@@ -1,7 +1,8 @@
-"""Moves this process into namespaces of its own: users, network, mounts, processes. Any user may do that, on most machines.
+"""Moves this process into new user, network, mount and PID namespaces. Most machines allow that to any user.
 
-Whatever is started there ends with this process, daemons too, because the kernel ends a namespace of processes with its first one.
-Each user is there who he is outside: a program that found itself to be root without root's rights would behave differently.
+When PID 1 of a PID namespace exits, the kernel kills all other processes in it, so not even a daemon can outlive this
+process. User and group ids map to themselves: a program that appeared to be root, but lacked root's privileges, would
+behave differently than it does outside.
 """
 
 from __future__ import annotations
@@ -12,19 +13,24 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from splitbrain.harness.process.setns import NEW_NETWORK, checked
+from splitbrain.harness.process.setns import CLONE_NEWNET, check_libc_result
 from splitbrain.harness.util.errors import HostError
 
-NEW_USERS, NEW_MOUNTS, NEW_PROCESSES = 0x10000000, 0x20000, 0x20000000
-NO_SUID, NO_DEVICES, NO_PROGRAMS = 2, 4, 8  # mount flags that the kernel wants to see for /proc
+# The following flags are from linux/sched.h and linux/mount.h.
+CLONE_NEWNS = 0x00020000
+CLONE_NEWUSER = 0x10000000
+CLONE_NEWPID = 0x20000000
+MS_NOSUID = 2
+MS_NODEV = 4
+MS_NOEXEC = 8
 
 SYSCTL_ROOT = Path("/proc/sys")
-CONTAINER_MARKERS = (Path("/.dockerenv"), Path("/run/.containerenv"))  # Docker, Podman
+CONTAINER_MARKERS = (Path("/.dockerenv"), Path("/run/.containerenv"))  # Docker and Podman create these files.
 
 RESTRICTING_SYSCTLS = {
     "user.max_user_namespaces": ("0", "10000"),
     "kernel.unprivileged_userns_clone": ("0", "1"),
-    # The default of Ubuntu 24.04. It lets a process create a user namespace, but denies it all capabilities there.
+    # Ubuntu 24.04 sets this by default. A process may then create a user namespace, but has no capabilities in it.
     "kernel.apparmor_restrict_unprivileged_userns": ("1", "0"),
 }
 """Maps each sysctl that can restrict user namespaces to its restricting value and to a value that allows them."""
@@ -33,61 +39,65 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 
 def enter_new_namespaces() -> None:
-    """Returns in a child of this process, which is the first one in the new namespaces; this process waits, and ends like it.
+    """Creates the namespaces and forks. Only the child returns, as PID 1; the parent waits and exits with its status.
 
-    Raises `HostError` in the kernel's words where that is forbidden. This process must have one thread.
+    The calling process must have a single thread. Raises `HostError` if this machine forbids namespaces.
     """
-    with _refused_as("no user namespace is allowed here"):
-        _enter_users()
-    with _refused_as("a user namespace is allowed here, but no network namespace within it"):
-        checked(_libc.unshare(NEW_NETWORK | NEW_MOUNTS | NEW_PROCESSES))
-    if child := os.fork():
-        _, status = os.waitpid(child, 0)
-        os._exit(os.waitstatus_to_exitcode(status) & 0xFF)
-    # Programs look themselves up in /proc. In some containers nobody may mount it; then they find the ids of outside.
-    _libc.mount(b"proc", b"/proc", b"proc", NO_SUID | NO_DEVICES | NO_PROGRAMS, None)
+    with _translate_namespace_error("no user namespace is allowed here"):
+        _enter_user_namespace()
+    with _translate_namespace_error("a user namespace is allowed here, but no network namespace within it"):
+        check_libc_result(_libc.unshare(CLONE_NEWNET | CLONE_NEWNS | CLONE_NEWPID))
+    if child_pid := os.fork():
+        _, wait_status = os.waitpid(child_pid, 0)
+        os._exit(os.waitstatus_to_exitcode(wait_status) & 0xFF)
+    # Programs look up their own process id in /proc, so the new PID namespace needs a new mount. Some containers forbid
+    # that mount. The error is ignored, and /proc then keeps showing the ids of the outer namespace.
+    _libc.mount(b"proc", b"/proc", b"proc", MS_NOSUID | MS_NODEV | MS_NOEXEC, None)
 
 
 @contextmanager
-def _refused_as(words: str) -> Iterator[None]:
+def _translate_namespace_error(message: str) -> Iterator[None]:
+    """Turns an `OSError` into a `HostError` that explains how to allow namespaces."""
     try:
         yield
     except OSError as error:
-        raise HostError(f"{words}: {error.strerror}{_advice()}") from error
+        raise HostError(f"{message}: {error.strerror}{_advice_for_allowing_namespaces()}") from error
 
 
-def _enter_users() -> None:
-    """Moves to a new namespace of users; a child that stays outside says who is who there."""
-    entered, telling = os.pipe()
-    outside = os.fork()
-    if not outside:
-        os.close(telling)
-        os._exit(0 if os.read(entered, 1) and _introduce(os.getppid()) else 1)
-    os.close(entered)
+def _enter_user_namespace() -> None:
+    """Enters a new user namespace. A child that stays outside writes the id maps; see user_namespaces(7)."""
+    ready_read_fd, ready_write_fd = os.pipe()
+    mapper_pid = os.fork()
+    if not mapper_pid:
+        os.close(ready_write_fd)
+        is_mapped = os.read(ready_read_fd, 1) and _write_identity_id_maps(os.getppid())
+        os._exit(0 if is_mapped else 1)
+    os.close(ready_read_fd)
     try:
-        checked(_libc.unshare(NEW_USERS))
-        os.write(telling, b"!")
+        check_libc_result(_libc.unshare(CLONE_NEWUSER))
+        os.write(ready_write_fd, b"!")
     finally:
-        os.close(telling)
-        _, status = os.waitpid(outside, 0)
-    if status:
-        raise PermissionError(0, "the kernel does not accept its users")
+        os.close(ready_write_fd)
+        _, wait_status = os.waitpid(mapper_pid, 0)
+    if wait_status:
+        raise PermissionError(0, "the kernel rejects its uid and gid maps")
 
 
-def _introduce(pid: int) -> bool:
-    """Maps ids to themselves: all of them if this user may do that (root), or his own."""
-    for kind, own in (("uid", os.geteuid()), ("gid", os.getegid())):
-        known = [line.split() for line in Path(f"/proc/self/{kind}_map").read_text(encoding="ascii").splitlines()]
-        everybody = "".join(f"{first} {first} {count}\n" for first, _, count in known)
-        if _written(f"/proc/{pid}/{kind}_map", everybody):
+def _write_identity_id_maps(pid: int) -> bool:
+    """Maps all ids to themselves if this user is root, and otherwise only the user's own. Returns True on success."""
+    for map_name, effective_id in (("uid_map", os.geteuid()), ("gid_map", os.getegid())):
+        ranges = [line.split() for line in Path(f"/proc/self/{map_name}").read_text(encoding="ascii").splitlines()]
+        full_map = "".join(f"{first_id} {first_id} {count}\n" for first_id, _, count in ranges)
+        if _try_write_file(f"/proc/{pid}/{map_name}", full_map):
             continue
-        _written(f"/proc/{pid}/setgroups", "deny")  # the kernel's condition for mapping one's own group
-        if not _written(f"/proc/{pid}/{kind}_map", f"{own} {own} 1"):
+        # The kernel lets an unprivileged user write a gid map only after setgroups(2) has been disabled.
+        _try_write_file(f"/proc/{pid}/setgroups", "deny")
+        if not _try_write_file(f"/proc/{pid}/{map_name}", f"{effective_id} {effective_id} 1"):
             return False
     return True
 
 
-def _written(path: str, content: str) -> bool:
+def _try_write_file(path: str, content: str) -> bool:
     try:
         Path(path).write_text(content, encoding="ascii")
     except OSError:
@@ -95,20 +105,20 @@ def _written(path: str, content: str) -> bool:
     return True
 
 
-def _advice() -> str:
+def _advice_for_allowing_namespaces() -> str:
     """Returns the end of an error message that explains how to allow namespaces here, or "" if that is unknown."""
     advice = ""
-    for name, (restricting, allowing) in RESTRICTING_SYSCTLS.items():
-        if _read_sysctl(name) == restricting:
-            advice += f"; allow it with: sudo sysctl {name}={allowing}"
-    # A container sees its host's sysctls, but its own seccomp profile may be what forbids namespaces.
+    for name, (restricting_value, allowing_value) in RESTRICTING_SYSCTLS.items():
+        if _read_sysctl(name) == restricting_value:
+            advice += f"; allow it with: sudo sysctl {name}={allowing_value}"
+    # A container sees its host's sysctls, but its own seccomp profile may also forbid namespaces.
     if any(marker.exists() for marker in CONTAINER_MARKERS):
         advice += "; a container may do it if it was started with --security-opt seccomp=unconfined"
     return advice
 
 
 def _read_sysctl(name: str) -> str | None:
-    """Returns None if this kernel has no such sysctl, or if this user may not read it."""
+    """Returns the value of a sysctl, or None if this kernel does not have it or this user may not read it."""
     try:
         return SYSCTL_ROOT.joinpath(*name.split(".")).read_text(encoding="ascii").strip()
     except OSError:

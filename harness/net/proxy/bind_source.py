@@ -1,8 +1,10 @@
-"""Runs a module whose connections to a run's containers come from one of this machine's addresses, whatever makes them.
+"""Runs a Python module so that all its connections to a subnet come from a given source address.
 
-`python -m splitbrain.harness.net.proxy.bind_source ADDRESS NETWORK MODULE`: the module runs in a child of this process. The kernel reports
-each connect() of the child, and of all that it starts, before it happens; then this process binds the socket. So clients that call a
-library in C, or start a program, are cut off with their home as others are. Needs no rights.
+    python -m splitbrain.harness.net.proxy.bind_source ADDRESS SUBNET MODULE
+
+The module runs in a child process. This process intercepts each connect() of the child and its descendants, and binds
+the socket before the call proceeds. So clients of containers stay on their node's side of a partition, even if they use
+a C library or start another program. No privileges are needed.
 """
 
 from __future__ import annotations
@@ -16,70 +18,82 @@ import select
 import socket
 import sys
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
-from splitbrain.harness.net.proxy.connect_intercept import Connect, ConnectReports
-from splitbrain.harness.net.proxy.launcher import start_reported
+from splitbrain.harness.net.proxy.connect_intercept import IP_BIND_ADDRESS_NO_PORT, ConnectCall, ConnectListener
+from splitbrain.harness.net.proxy.launcher import MAX_STATUS_BYTES, fork_with_intercepted_connects
 
-PIDFD_GETFD = 438  # the number of the system call, on every kind of processor
-BIND_ADDRESS_NO_PORT = 24  # the kernel chooses a port when it knows the target: there are enough for each
-WORDS_BYTES = 4096
+SYS_pidfd_getfd = 438  # This system call has the same number on all architectures.
+STDIN_FILENO = 0
+STDOUT_FILENO = 1
 
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
-def socket_of(connect: Connect) -> socket.socket:
-    """The socket that a reported call is about. Raises `OSError`."""
-    group = re.search(
-        r"^Tgid:\s*(\d+)", Path(f"/proc/{connect.call.thread}/status").read_text(encoding="utf-8"), re.MULTILINE
-    )
-    assert group is not None, "the kernel names the process of each thread"
-    process = os.pidfd_open(int(group[1]))
+def duplicate_caller_socket(connect: ConnectCall) -> socket.socket:
+    """Returns a duplicate of the socket that another process has passed to connect(). Raises `OSError`."""
+    thread_status = Path(f"/proc/{connect.call.thread_id}/status").read_text(encoding="utf-8")
+    pid_match = re.search(r"^Tgid:\s*(\d+)", thread_status, re.MULTILINE)
+    assert pid_match is not None, "the status of every thread has a Tgid line"
+    pidfd = os.pidfd_open(int(pid_match[1]))
     try:
-        number = _libc.syscall(*map(ctypes.c_long, (PIDFD_GETFD, process, connect.call.arguments[0], 0)))
+        fd = _libc.syscall(*map(ctypes.c_long, (SYS_pidfd_getfd, pidfd, connect.call.arguments[0], 0)))
     finally:
-        os.close(process)
-    if number < 0:
+        os.close(pidfd)
+    if fd < 0:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
-    return socket.socket(fileno=number)
+    return socket.socket(fileno=fd)
 
 
-def bind(connect: Connect, address: str) -> None:
-    """Gives the socket of a reported call its address, unless it has one. Raises `OSError`."""
-    with socket_of(connect) as found:
-        if found.getsockname()[1] == 0:
-            found.setsockopt(socket.IPPROTO_IP, BIND_ADDRESS_NO_PORT, 1)
-            found.bind((address if found.family == socket.AF_INET else f"::ffff:{address}", 0))
+def bind_caller_socket(connect: ConnectCall, source_address: str) -> None:
+    """Binds the socket of an intercepted connect() to an address, unless it is bound already. Raises `OSError`."""
+    with duplicate_caller_socket(connect) as caller_socket:
+        if caller_socket.getsockname()[1] != 0:
+            return
+        if caller_socket.family != socket.AF_INET:
+            source_address = f"::ffff:{source_address}"
+        caller_socket.setsockopt(socket.IPPROTO_IP, IP_BIND_ADDRESS_NO_PORT, 1)
+        caller_socket.bind((source_address, 0))
 
 
-def main(address: str, network: str, module: str) -> int:
-    """Runs the module; returns its exit status."""
+def _run_module_as_main(module: str) -> None:
+    try:
+        runpy.run_module(module, run_name="__main__", alter_sys=True)
+    except SystemExit as exit_request:
+        sys.stdout.flush()
+        if isinstance(exit_request.code, int):
+            os._exit(exit_request.code)
+        os._exit(0 if exit_request.code is None else 1)
 
-    def run() -> None:
-        try:
-            runpy.run_module(module, run_name="__main__", alter_sys=True)
-        except SystemExit as end:
-            sys.stdout.flush()
-            os._exit(end.code if isinstance(end.code, int) else end.code is not None)
 
-    child, channel = start_reported(run)
-    words, files, _, _ = socket.recv_fds(channel, WORDS_BYTES, 1)
-    if not files:
-        print(f"the kernel does not report the connections of clients: {words.decode()}", file=sys.stderr)
-        return 1
-    for stream in (0, 1):
-        os.close(stream)  # they are the child's: whoever is at their other end must hear of its end
-    subnet = ipaddress.IPv4Network(network)
-    reports = ConnectReports(files[0])
+def _bind_sockets_until_exit(listener: ConnectListener, source_address: str, subnet: ipaddress.IPv4Network) -> None:
+    """Binds each socket that connects to the subnet, until all processes under the seccomp filter have exited."""
     with suppress(EOFError):
         while True:
-            select.select([reports.file], [], [])
-            if connect := reports.next_connect():
-                if connect.address and ipaddress.IPv4Address(connect.address) in subnet:
-                    with suppress(ProcessLookupError, FileNotFoundError):  # it has ended meanwhile
-                        bind(connect, address)
-                reports.let(connect)
-    return os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
+            select.select([listener.fd], [], [])
+            connect = listener.receive_connect()
+            if connect is None:
+                continue
+            if connect.address is not None and ipaddress.IPv4Address(connect.address) in subnet:
+                # The calling process may have been killed since it made the call.
+                with suppress(ProcessLookupError, FileNotFoundError):
+                    bind_caller_socket(connect, source_address)
+            listener.continue_call(connect.call)
+
+
+def main(source_address: str, subnet: str, module: str) -> int:
+    """Runs the module, and returns its exit status."""
+    child_pid, status_socket = fork_with_intercepted_connects(partial(_run_module_as_main, module))
+    error_message, listener_fds, _, _ = socket.recv_fds(status_socket, MAX_STATUS_BYTES, 1)
+    if not listener_fds:
+        print(f"the connections of clients cannot be intercepted: {error_message.decode()}", file=sys.stderr)
+        return 1
+    # Only the child may keep these pipes open. Otherwise the harness would not see their end when the child exits.
+    os.close(STDIN_FILENO)
+    os.close(STDOUT_FILENO)
+    _bind_sockets_until_exit(ConnectListener(listener_fds[0]), source_address, ipaddress.IPv4Network(subnet))
+    return os.waitstatus_to_exitcode(os.waitpid(child_pid, 0)[1])
 
 
 if __name__ == "__main__":

@@ -1,10 +1,10 @@
-"""connect() of programs, reported by the kernel before it happens, so that its port can be changed.
+"""Intercepts the connect() calls of programs with seccomp, and can rewrite the target port before a call proceeds.
 
-The kernel then runs the call itself, with the changed port, so blocking and non-blocking sockets, time limits and signals behave as
-ever. The change stays in the program's memory: whoever connects with the same memory again must be understood (`listeners.py`).
+The kernel then executes the original call with the new port, so non-blocking sockets, timeouts and signals behave as
+usual. The new port stays in the program's memory, so the program may later connect to it on purpose. `relays.py` allows
+for that.
 
-What is not seen: datagrams, and TCP Fast Open by sendto(). Not here: how calls are reported (`harness/process/seccomp.py`), and where connections
-lead (`listeners.py`).
+UDP and TCP Fast Open through sendto(2) are not redirected.
 """
 
 from __future__ import annotations
@@ -13,67 +13,81 @@ import contextlib
 import errno
 import os
 import socket
-import struct
+import sys
 
 import msgspec
 
-from splitbrain.harness.process.seccomp import ALWAYS, SeccompListener, SystemCall
+from splitbrain.harness.process.seccomp import InterceptedSyscalls, SeccompListener, SystemCall
 
-CONNECTS = {"connect": ALWAYS}
-IPV4_IN_IPV6 = bytes(10) + b"\xff\xff"
-INTERNET_LENGTHS = (16, 28, 128)  # of a socket's address: IPv4, IPv6, room for any
+CONNECT_SYSCALLS: InterceptedSyscalls = {"connect": None}
+
+# With this option of linux/in.h, the kernel chooses the local port in connect() instead of in bind(). Connections to
+# different targets can then share a port, so the ports do not run out.
+IP_BIND_ADDRESS_NO_PORT = 24
+
+SOCKADDR_IN_BYTES = 16
+SOCKADDR_IN6_BYTES = 28
+SOCKADDR_STORAGE_BYTES = 128
+SA_FAMILY_FIELD = slice(0, 2)
+SIN_PORT_FIELD = slice(2, 4)
+SIN_ADDR_FIELD = slice(4, 8)
+SIN6_ADDR_FIELD = slice(8, 24)
+IPV4_MAPPED_PREFIX = bytes(10) + b"\xff\xff"
 
 
-class Connect(msgspec.Struct, frozen=True):
-    """A call that waits for an answer."""
+class ConnectCall(msgspec.Struct, frozen=True):
+    """Describes an intercepted connect() call. The address is None unless the call is for TCP over IPv4."""
 
     call: SystemCall
-    address: str  # IPv4, "" for anything but TCP over IPv4
-    port: int
+    address: str | None = None
+    port: int = 0
 
 
-class ConnectReports(SeccompListener):
-    """The connections of one program and of all that it has started."""
+class ConnectListener(SeccompListener):
+    """Receives the connect() calls of one program and its descendants."""
 
-    def next_connect(self) -> Connect | None:
-        """The next call that waits; None if there is none now.
+    def receive_connect(self) -> ConnectCall | None:
+        """Returns the next intercepted connect() call, or None if none is pending.
 
-        Raises `EOFError` if there will never be one again, `PermissionError` if the program's memory may not be changed.
+        Raises `EOFError` if all processes have exited, and `PermissionError` if the caller's memory is not writable.
         """
-        call = self.next()
+        call = self.receive_call()
         if call is None:
             return None
-        file, place, length, *_ = call.arguments
-        other = Connect(call, "", 0)
+        fd, sockaddr_pointer, sockaddr_bytes, *_ = call.arguments
         try:
-            with self.memory(call, os.O_RDWR) as memory:
-                address, port = _ipv4_of(os.pread(memory, min(length, INTERNET_LENGTHS[1]), place))
-            if not address or b"TCP" not in os.getxattr(f"/proc/{call.thread}/fd/{file}", "system.sockprotoname"):
-                return other
+            with self.open_caller_memory(call, os.O_RDWR) as memory_fd:
+                sockaddr = os.pread(memory_fd, min(sockaddr_bytes, SOCKADDR_IN6_BYTES), sockaddr_pointer)
+            address = _parse_ipv4_address(sockaddr)
+            if address is None or b"TCP" not in os.getxattr(f"/proc/{call.thread_id}/fd/{fd}", "system.sockprotoname"):
+                return ConnectCall(call)
         except PermissionError:
-            if length not in INTERNET_LENGTHS:
-                return other
-            self.refuse(call, errno.EACCES)
+            # The address cannot be read, but its size shows whether the call might bypass a partition.
+            if sockaddr_bytes not in {SOCKADDR_IN_BYTES, SOCKADDR_IN6_BYTES, SOCKADDR_STORAGE_BYTES}:
+                return ConnectCall(call)
+            self.fail_call(call, errno.EACCES)
             raise
-        except OSError:  # no such memory or socket, or the program has ended: the kernel finds the words for it
-            return other
-        return Connect(call, address, port)
+        except OSError:
+            # The pointer or the socket is invalid, or the process has exited. The kernel will return the right error.
+            return ConnectCall(call)
+        return ConnectCall(call, address, int.from_bytes(sockaddr[SIN_PORT_FIELD], "big"))
 
-    def let(self, connect: Connect, port: int = 0) -> None:
-        """Lets the kernel connect, to another port of the address if one is given."""
-        if port:
-            _, place, *_ = connect.call.arguments
-            with contextlib.suppress(ProcessLookupError), self.memory(connect.call, os.O_RDWR) as memory:
-                os.pwrite(memory, port.to_bytes(2, "big"), place + 2)
-        self.go_on(connect.call)
+    def redirect_to_port(self, connect: ConnectCall, port: int) -> None:
+        """Overwrites the target port in the caller's memory, and lets the kernel execute the call."""
+        _, sockaddr_pointer, *_ = connect.call.arguments
+        with contextlib.suppress(ProcessLookupError), self.open_caller_memory(connect.call, os.O_RDWR) as memory_fd:
+            os.pwrite(memory_fd, port.to_bytes(2, "big"), sockaddr_pointer + SIN_PORT_FIELD.start)
+        self.continue_call(connect.call)
 
 
-def _ipv4_of(found: bytes) -> tuple[str, int]:
-    """Address and port in a socket's address; "" for other kinds of it."""
-    family = int.from_bytes(found[:2], "little" if struct.pack("=H", 1)[0] else "big") if len(found) >= 16 else 0
-    port = int.from_bytes(found[2:4], "big")
+def _parse_ipv4_address(sockaddr: bytes) -> str | None:
+    """Returns the IPv4 address in a struct sockaddr, or None if it holds another kind of address."""
+    if len(sockaddr) < SOCKADDR_IN_BYTES:
+        return None
+    family = int.from_bytes(sockaddr[SA_FAMILY_FIELD], sys.byteorder)
     if family == socket.AF_INET:
-        return socket.inet_ntoa(found[4:8]), port
-    if family == socket.AF_INET6 and found[8:20] == IPV4_IN_IPV6:  # Java dials like this
-        return socket.inet_ntoa(found[20:24]), port
-    return "", 0
+        return socket.inet_ntoa(sockaddr[SIN_ADDR_FIELD])
+    # The JVM connects to IPv4 addresses from IPv6 sockets, with IPv4-mapped addresses.
+    if family == socket.AF_INET6 and sockaddr[SIN6_ADDR_FIELD].startswith(IPV4_MAPPED_PREFIX):
+        return socket.inet_ntoa(sockaddr[SIN6_ADDR_FIELD].removeprefix(IPV4_MAPPED_PREFIX))
+    return None

@@ -1,8 +1,7 @@
-"""The process behind a network without namespaces: it starts programs, changes the ports of their connect(), and runs the relays.
+"""The proxy daemon: it starts local nodes, redirects their connect() calls to relays, and runs those relays.
 
-`harness/net/local_network.py` has it forked, with a socket as its standard input. The end of the socket is the end of this
-process, and of everything that it has started. Not here: how connections are reported (`connect_intercept.py`), and what
-relays do (`listeners.py`).
+`harness/net/local_network.py` starts this daemon with a control socket as its standard input. When the socket closes,
+the daemon exits and kills all processes that it has started.
 """
 
 from __future__ import annotations
@@ -16,172 +15,208 @@ from functools import partial
 from typing import Any
 
 from splitbrain.harness.net.interface import FIRST_NODE_OCTET, AddressPair
-from splitbrain.harness.net.proxy.connect_intercept import Connect, ConnectReports
-from splitbrain.harness.net.proxy.launcher import become, outlive, start_reported
-from splitbrain.harness.net.proxy.probes import probe
-from splitbrain.harness.net.proxy.relays import Relays
+from splitbrain.harness.net.proxy.connect_intercept import ConnectCall, ConnectListener
+from splitbrain.harness.net.proxy.launcher import (
+    MAX_STATUS_BYTES,
+    await_child_and_kill_orphans,
+    exec_program,
+    fork_with_intercepted_connects,
+)
+from splitbrain.harness.net.proxy.probes import measure_link_latencies
+from splitbrain.harness.net.proxy.relays import RelayNetwork
+from splitbrain.harness.net.proxy.streams import ProxyLink
 from splitbrain.harness.process.fd_limit import raise_file_limit
 from splitbrain.harness.process.init import become_subreaper
 from splitbrain.harness.process.pdeathsig import die_with_parent
-from splitbrain.harness.process.rpc_server import LATER, Launcher, RpcCall, RpcReply, format_os_error
+from splitbrain.harness.process.rpc_server import (
+    DEFERRED_REPLY,
+    STATUS_REPLY_ID,
+    ReapingRpcServer,
+    RpcCall,
+    RpcReply,
+    format_os_error,
+)
 
-MECHANISM = "relays between the nodes hold all data back and accept no new connections"
-WORDS_BYTES = 4096
-TRIAL_SECONDS = 10.0
-PROBE_SECONDS = 0.1  # after which a word is held by a cut; it has further to go where links are slow
-FIRST_NETWORK, LAST_NETWORK = 77, 254  # the third byte of a network's addresses; systems use the low ones themselves
+PARTITION_MECHANISM = "relays between the nodes hold all data back and accept no new connections"
+SELF_TEST_TIMEOUT_SECONDS = 10.0
+REACHABILITY_TIMEOUT_SECONDS = 0.1
+# Each run uses a subnet 127.0.N.0/24. Operating systems use some subnets with a low N themselves.
+SUBNET_NUMBERS = range(77, 255)
 
 
-def take_network() -> tuple[str, socket.socket]:
-    """The first three bytes of addresses that no other network of this machine has, for as long as the socket is open."""
-    for third in range(FIRST_NETWORK, LAST_NETWORK + 1):
-        network = f"127.0.{third}"
-        claim = socket.socket(socket.AF_UNIX)
+def claim_loopback_subnet() -> tuple[str, socket.socket]:
+    """Returns the first three octets of an unused loopback subnet, and a socket that reserves it while it is open."""
+    for subnet_number in SUBNET_NUMBERS:
+        subnet_prefix = f"127.0.{subnet_number}"
+        reservation = socket.socket(socket.AF_UNIX)
         try:
-            claim.bind(f"\0splitbrain-{network}")  # such names belong to a network namespace, as addresses do
+            # Abstract socket names have the same scope as loopback addresses: one network namespace.
+            reservation.bind(f"\0splitbrain-{subnet_prefix}")
         except OSError:
-            claim.close()
+            reservation.close()
         else:
-            return network, claim
+            return subnet_prefix, reservation
     raise OSError("all addresses for local nodes are in use")
 
 
-class Redirector(Launcher):
-    """Starts programs at addresses of this machine, and sends their connections to each other to relays."""
+class ProxyDaemon(ReapingRpcServer):
+    """Serves the calls of `ProxyNetwork`."""
 
-    def __init__(self, control: socket.socket, network: str, files: tuple[int, int]) -> None:
-        """`network`: the first three bytes of the addresses; `files`: the limits of open files for programs."""
-        super().__init__(control)
-        self.relays = Relays(self.loop)
-        self._network, self._files = network, files
-        self._places: set[str] = set()  # addresses at which something was started
+    def __init__(self, control_socket: socket.socket, subnet_prefix: str, open_file_limits: tuple[int, int]) -> None:
+        """Creates the daemon. Programs start with `open_file_limits` instead of the daemon's raised limits."""
+        super().__init__(control_socket)
+        self._relays = RelayNetwork(self.loop)
+        self._subnet_prefix = subnet_prefix
+        self._open_file_limits = open_file_limits
+        # For probes, an address exists once a program has been started there.
+        self._existing_addresses: set[str] = set()
 
-    def work(self) -> None:
-        """Says whether it works here, then works until the harness is gone."""
+    def self_test_and_serve(self) -> None:
+        """Reports whether connections can be redirected here, and if so, serves calls until the harness exits."""
         try:
-            self._try_out()
+            self._redirect_test_connection()
         except OSError as error:
-            why = f"the kernel does not let connections be redirected (seccomp user notification): {format_os_error(error)}"
-            self.tell(RpcReply(0, refusal=why))
+            message = "the kernel does not let connections be redirected (seccomp user notification)"
+            self.send_reply(RpcReply(STATUS_REPLY_ID, error=f"{message}: {format_os_error(error)}"))
         else:
-            self.tell(RpcReply(0, (MECHANISM, self._network)))
-            self.serve(self._act)
+            self.send_reply(RpcReply(STATUS_REPLY_ID, (PARTITION_MECHANISM, self._subnet_prefix)))
+            self.serve_calls(self._handle_rpc_call)
 
-    def _act(self, call: RpcCall, streams: list[int]) -> Any:
-        """See `RpcServer.serve`."""
-
-        def later(result: Any) -> None:
-            self.tell(RpcReply(call.number, result))
+    def _handle_rpc_call(self, call: RpcCall, fds: list[int]) -> Any:
+        def send_result(result: Any) -> None:
+            self.send_reply(RpcReply(call.call_id, result))
 
         match call.method:
-            case "start":
-                number, address, command, environment, folder = call.arguments
-
-                def started(pid: int, refusal: str) -> None:
-                    refusal = refusal and f"{os.fsdecode(command[0])} cannot be started: {refusal}"
-                    self.tell(RpcReply(call.number, pid, refusal))
-
-                run = partial(become, command, environment, folder, streams, self._files)
-                self.running[self._start(address, run, started)] = number
-            case "probe_reachability" | "probe_latencies_ms":
-                self._probe(*call.arguments, answer=later)
+            case "start_program":
+                self._start_program(call, fds)
+            case "probe_reachability":
+                (pairs,) = call.arguments
+                self._probe_reachability(pairs, send_result)
+            case "probe_latencies_ms":
+                pairs, timeout_seconds = call.arguments
+                measure_link_latencies(self.loop, self._existing_links(pairs), timeout_seconds, send_result)
             case "can_connect":
                 source, target, port = call.arguments
-                if not self._places.issuperset((source, target)):
+                if not self._existing_addresses.issuperset((source, target)):
                     return None
-                self.relays.connects(source, target, port, later)
+                self._relays.probe_connection(source, target, port, send_result)
             case _:
-                return getattr(self.relays, call.method)(*call.arguments)
-        return LATER
+                return getattr(self._relays, call.method)(*call.arguments)
+        return DEFERRED_REPLY
 
-    def _probe(self, pairs: Collection[AddressPair], seconds: float = 0.0, *, answer: Callable[[Any], None]) -> None:
-        """How many milliseconds words took, or without a limit in seconds whether they came; nothing of addresses that do not exist."""
-        lanes = {pair: self.relays.lane(pair) for pair in pairs if self._places.issuperset(pair)}
-        if seconds:
-            probe(self.loop, lanes, seconds, answer)
-        else:
-            seconds = PROBE_SECONDS + max((lane.longest_delay() for lane in lanes.values()), default=0.0)
-            probe(self.loop, lanes, seconds, lambda took: answer({pair: pair in took for pair in lanes}))
+    def _existing_links(self, pairs: Collection[AddressPair]) -> dict[AddressPair, ProxyLink]:
+        return {pair: self._relays.link_for_pair(pair) for pair in pairs if self._existing_addresses.issuperset(pair)}
 
-    def _start(self, address: str, run: Callable[[], None], started: Callable[[int, str], object]) -> int:
-        """Runs something in a process at an address, and returns its id.
+    def _probe_reachability(self, pairs: Collection[AddressPair], send_result: Callable[[Any], None]) -> None:
+        links = self._existing_links(pairs)
+        link_delay_seconds = max((link.max_delay_seconds() for link in links.values()), default=0.0)
 
-        `started` hears that as well, and why the process could not become what it should, if so.
+        def send_reachability(latencies_ms: dict[AddressPair, float]) -> None:
+            send_result({pair: pair in latencies_ms for pair in links})
+
+        measure_link_latencies(self.loop, links, REACHABILITY_TIMEOUT_SECONDS + link_delay_seconds, send_reachability)
+
+    def _start_program(self, call: RpcCall, stdio_fds: list[int]) -> None:
+        exit_reply_id, address, command, environment, folder = call.arguments
+
+        def send_pid_or_error(pid: int, error: str | None) -> None:
+            if error is not None:
+                error = f"{os.fsdecode(command[0])} cannot be started: {error}"
+            self.send_reply(RpcReply(call.call_id, pid, error))
+
+        child_main = partial(exec_program, command, environment, folder, stdio_fds, self._open_file_limits)
+        pid = self._fork_at_address(address, child_main, send_pid_or_error)
+        self.exit_reply_ids_by_pid[pid] = exit_reply_id
+
+    def _fork_at_address(
+        self, address: str, child_main: Callable[[], None], on_started: Callable[[int, str | None], object]
+    ) -> int:
+        """Runs `child_main` in a child whose connections come from `address`, and returns the child's id.
+
+        Once `child_main` has executed a program, returned or failed, `on_started` receives the id and any error.
         """
-        pid, channel = start_reported(run)
-        self._places.add(address)
+        pid, status_socket = fork_with_intercepted_connects(child_main)
+        self._existing_addresses.add(address)
 
-        def listen() -> None:
-            words, files, _, _ = socket.recv_fds(channel, WORDS_BYTES, 1)
-            if files:
-                self.loop.set_reader(files[0], partial(self._redirect, address, ConnectReports(files[0])))
+        def read_child_status() -> None:
+            error_message, listener_fds, _, _ = socket.recv_fds(status_socket, MAX_STATUS_BYTES, 1)
+            if listener_fds:
+                listener = ConnectListener(listener_fds[0])
+                self.loop.set_reader(listener.fd, partial(self._handle_next_connect, address, listener))
                 return
-            self.loop.set_reader(channel.fileno(), None)
-            channel.close()
-            started(pid, words.decode())
+            self.loop.set_reader(status_socket.fileno(), None)
+            status_socket.close()
+            on_started(pid, error_message.decode() or None)
 
-        self.loop.set_reader(channel.fileno(), listen)
+        self.loop.set_reader(status_socket.fileno(), read_child_status)
         return pid
 
-    def _redirect(self, source: str, reports: ConnectReports) -> None:
-        """A program at an address wants to connect to something, or all that was started with it has ended."""
+    def _handle_next_connect(self, source: str, listener: ConnectListener) -> None:
+        """Handles one connect() call of a program at `source`, or closes the listener if all its processes exited."""
         try:
-            connect = reports.next_connect()
+            connect = listener.receive_connect()
         except EOFError:
-            self.loop.set_reader(reports.file, None)
-            reports.close()
+            self.loop.set_reader(listener.fd, None)
+            listener.close()
         except PermissionError as error:
-            why = f"a program at {source} cannot be redirected; does it run as another user than the harness?"
-            self.tell(RpcReply(0, refusal=f"{why} {format_os_error(error)}"))
+            message = f"a program at {source} cannot be redirected; does it run as another user than the harness?"
+            self.send_reply(RpcReply(STATUS_REPLY_ID, error=f"{message} {format_os_error(error)}"))
         else:
             if connect:
-                self._answer(source, reports, connect)
+                self._route_connect(source, listener, connect)
 
-    def _answer(self, source: str, reports: ConnectReports, connect: Connect) -> None:
-        port = 0  # the one that the program wants
-        if connect.address != source and connect.address.startswith(f"{self._network}."):
-            try:
-                port = self.relays.port_for(source, connect.address, connect.port)
-            except OSError as error:
-                reports.refuse(connect.call, error.errno or errno.ECONNREFUSED)
-                return
-        reports.let(connect, port)
+    def _route_connect(self, source: str, listener: ConnectListener, connect: ConnectCall) -> None:
+        """Redirects a connection to another address of the subnet to a relay, and lets any other connection pass."""
+        target = connect.address
+        if target is None or target == source or not target.startswith(f"{self._subnet_prefix}."):
+            listener.continue_call(connect.call)
+            return
+        try:
+            relay_port = self._relays.prepare_relay_port(source, target, connect.port)
+        except OSError as error:
+            listener.fail_call(connect.call, error.errno or errno.ECONNREFUSED)
+        else:
+            listener.redirect_to_port(connect, relay_port)
 
-    def _try_out(self) -> None:
-        """Redirects one connection. Raises `OSError` in the words of whoever refuses."""
-        source, target = (f"{self._network}.{FIRST_NODE_OCTET + number}" for number in range(2))
-        with socket.create_server((target, 0)) as listener:
-            listener.setblocking(False)
-            place = listener.getsockname()
-            refusals: list[str] = []
-            self._start(
-                source, lambda: socket.create_connection(place).close(), lambda _, refusal: refusals.append(refusal)
+    def _redirect_test_connection(self) -> None:
+        """Makes one connection through a relay. Raises `OSError` if that does not work on this machine."""
+        source = f"{self._subnet_prefix}.{FIRST_NODE_OCTET}"
+        target = f"{self._subnet_prefix}.{FIRST_NODE_OCTET + 1}"
+        with socket.create_server((target, 0)) as server:
+            server.setblocking(False)
+            server_address = server.getsockname()
+            errors: list[str | None] = []
+            self._fork_at_address(
+                source, lambda: socket.create_connection(server_address).close(), lambda _, error: errors.append(error)
             )
-            timer = self.loop.call_later(TRIAL_SECONDS, lambda: refusals.append(f"no answer in {TRIAL_SECONDS:g} s"))
-            self.loop.run_until(lambda: refusals)
+            timeout_message = f"no response in {SELF_TEST_TIMEOUT_SECONDS:g} s"
+            timer = self.loop.call_later(SELF_TEST_TIMEOUT_SECONDS, lambda: errors.append(timeout_message))
+            self.loop.run_until(lambda: errors)
             timer.cancel()
-            if refusals[0]:
-                raise OSError(refusals[0])
-            _, (came_from, _) = listener.accept()
-        self._places.discard(source)
-        if came_from != source:
-            raise OSError("connections are reported, but cannot be redirected")
+            if errors[0] is not None:
+                raise OSError(errors[0])
+            _, (peer_address, _) = server.accept()
+        self._existing_addresses.discard(source)
+        if peer_address != source:
+            raise OSError("connections are intercepted, but cannot be redirected")
 
 
 def main() -> int:
-    """Splits in two: a child that does everything, and this process, which ends what the child leaves behind."""
-    control = socket.socket(fileno=os.dup(0))
-    network, _claim = take_network()
-    files = resource.getrlimit(resource.RLIMIT_NOFILE)
+    """Forks the actual daemon. This process only waits for it, and then kills any processes that it has left."""
+    control_socket = socket.socket(fileno=os.dup(0))
+    subnet_prefix, _reservation = claim_loopback_subnet()
+    open_file_limits = resource.getrlimit(resource.RLIMIT_NOFILE)
     become_subreaper()
-    parent = os.getpid()
-    if child := os.fork():
-        status = outlive(child)
-        if status < 0:
-            os.kill(os.getpid(), -status)  # for the same reason
-        return status
-    die_with_parent(parent)
-    become_subreaper()  # a process may change the memory of its descendants alone (Yama)
+    parent_pid = os.getpid()
+    if daemon_pid := os.fork():
+        exit_status = await_child_and_kill_orphans(daemon_pid)
+        if exit_status < 0:
+            # This process dies of the same signal as the daemon, so that the harness sees the true cause.
+            os.kill(os.getpid(), -exit_status)
+        return exit_status
+    die_with_parent(parent_pid)
+    # Yama lets a process write only to the memory of its descendants, so nodes that daemonize must remain descendants.
+    become_subreaper()
     raise_file_limit()
-    Redirector(control, network, files).work()
-    os._exit(0)  # at once; the kernel closes everything
+    ProxyDaemon(control_socket, subnet_prefix, open_file_limits).self_test_and_serve()
+    os._exit(0)  # The daemon skips the interpreter's shutdown, because the kernel closes all sockets anyway.

@@ -1,8 +1,8 @@
-"""Programs that are started with their connect() reported, and the end of everything that they have started.
+"""Starts programs whose connect() calls are intercepted, and makes sure that none of them outlives the proxy daemon.
 
-Nothing outlives the network. Programs die with the process that started them (PR_SET_PDEATHSIG); daemons, which lose that wish with
-their parent, become children of the nearest process that asks for them (PR_SET_CHILD_SUBREAPER), which kills them at its end.
-There is no namespace of processes here that would do both. Not here: what their connect() leads to (`daemon.py`).
+The proxy has no PID namespace whose end would kill all processes. Instead, each program dies with the process that
+started it (PR_SET_PDEATHSIG). Descendants that daemonize do not inherit that setting. They become children of the
+nearest subreaper (PR_SET_CHILD_SUBREAPER), which kills them before it exits.
 """
 
 from __future__ import annotations
@@ -14,65 +14,70 @@ import sys
 import traceback
 from collections.abc import Callable, Mapping, Sequence
 
-from splitbrain.harness.net.proxy.connect_intercept import CONNECTS
+from splitbrain.harness.net.proxy.connect_intercept import CONNECT_SYSCALLS
 from splitbrain.harness.process.init import EXIT_NOT_STARTED, kill_remaining_children
 from splitbrain.harness.process.pdeathsig import die_with_parent
 from splitbrain.harness.process.rpc_server import format_os_error
-from splitbrain.harness.process.seccomp import execute, report
+from splitbrain.harness.process.seccomp import intercept_syscalls
+from splitbrain.harness.process.seccomp_launcher import restore_default_signal_handlers
+
+MAX_STATUS_BYTES = 4096
 
 
-def start_reported(run: Callable[[], None]) -> tuple[int, socket.socket]:
-    """Runs something in a child in a session of its own; for a process with one thread.
+def fork_with_intercepted_connects(child_main: Callable[[], None]) -> tuple[int, socket.socket]:
+    """Runs `child_main` in a child in a new session. The calling process must have a single thread.
 
-    Over the socket come the file descriptor of its reports, then the words of a failure, if any; the socket ends when `run`
-    has become another program or has returned.
+    Returns the child's id and a status socket. That socket delivers the file descriptor of the seccomp listener, and an
+    error message if the child fails. It reaches its end when `child_main` executes another program or returns.
     """
-    ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-    parent = os.getpid()
-    child = os.fork()
-    if child:
-        theirs.close()
-        return child, ours
-    status = EXIT_NOT_STARTED
+    parent_socket, child_socket = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+    parent_pid = os.getpid()
+    child_pid = os.fork()
+    if child_pid:
+        child_socket.close()
+        return child_pid, parent_socket
+    exit_status = EXIT_NOT_STARTED
     try:
-        die_with_parent(parent)
+        die_with_parent(parent_pid)
         os.setsid()
-        listener = report(CONNECTS)
-        socket.send_fds(theirs, [b"reports"], [listener])
-        os.close(listener)
-        run()
-        status = 0
+        listener_fd = intercept_syscalls(CONNECT_SYSCALLS)
+        socket.send_fds(child_socket, [b"listener"], [listener_fd])
+        os.close(listener_fd)
+        child_main()
+        exit_status = 0
     except (OSError, ValueError) as error:
-        theirs.send(format_os_error(error).encode())
-    except BaseException:  # noqa: BLE001 - this copy of the parent ends here whatever comes
+        child_socket.send(format_os_error(error).encode())
+    except BaseException:  # noqa: BLE001 - The child must never return to the parent's code.
         traceback.print_exc()
     finally:
         sys.stderr.flush()
-        os._exit(status)
+        os._exit(exit_status)
 
 
-def become(
+def exec_program(
     command: list[bytes],
     environment: Mapping[bytes, bytes],
     folder: bytes,
-    streams: Sequence[int],
-    files: tuple[int, int],
+    stdio_fds: Sequence[int],
+    open_file_limits: tuple[int, int],
 ) -> None:
-    """Turns this process into another program, with `files` as its limits of open files. Raises `OSError`."""
-    for number, stream in enumerate(streams):
-        os.dup2(stream, number)
+    """Replaces this process with a program. Raises `OSError`."""
+    for target_fd, source_fd in enumerate(stdio_fds):
+        os.dup2(source_fd, target_fd)
     os.chdir(folder)
-    resource.setrlimit(resource.RLIMIT_NOFILE, files)
+    resource.setrlimit(resource.RLIMIT_NOFILE, open_file_limits)
+    restore_default_signal_handlers()
     try:
-        execute(command, environment)
+        os.execvpe(command[0], command, environment)  # noqa: S606 - The command must not go through a shell.
     except OSError as error:
-        raise OSError(error.errno, error.strerror) from error  # the file is known: it is the command
+        # The new error has no file name, because the final error message names the program already.
+        raise OSError(error.errno, error.strerror) from error
 
 
-def outlive(child: int) -> int:
-    """Awaits a child's exit status, then kills everything that it has left; for a process that adopts orphans."""
-    ended, status = os.wait()
-    while ended != child:
-        ended, status = os.wait()
+def await_child_and_kill_orphans(child_pid: int) -> int:
+    """Waits for a child of this subreaper to exit, kills all other descendants, and returns the child's exit status."""
+    exited_pid, wait_status = os.wait()
+    while exited_pid != child_pid:
+        exited_pid, wait_status = os.wait()
     kill_remaining_children()
-    return os.waitstatus_to_exitcode(status)
+    return os.waitstatus_to_exitcode(wait_status)

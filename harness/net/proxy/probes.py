@@ -1,6 +1,6 @@
-"""Probes of relays: something said over a lane by this process to itself, as any connection says it.
+"""Probes the links of the proxy: the daemon sends one byte to itself over each link, and measures the latency.
 
-They need no help from programs, and go by the same rules and code as what programs say.
+A probe needs no help from the nodes, and it passes through the same code as their data.
 """
 
 from __future__ import annotations
@@ -12,68 +12,69 @@ from collections.abc import Callable
 from functools import partial
 
 from splitbrain.harness.net.interface import AddressPair
-from splitbrain.harness.net.proxy.streams import Lane, Stream
+from splitbrain.harness.net.proxy.streams import ProxyLink, RelayStream
 from splitbrain.harness.process.event_loop import EventLoop
 
 
-class Probe:
-    """One word over one lane."""
+class LinkProbe:
+    """Sends one byte over one link. `latency_ms` is None until the byte has arrived."""
 
-    def __init__(self, turns: EventLoop, lane: Lane, heard: Callable[[], object]) -> None:
-        self.milliseconds: float | None = None  # that it took, once it has arrived
-        self._turns = turns
-        self._heard = heard
-        self._speaker, source = socket.socketpair()
-        target, self._hearer = socket.socketpair()
-        for each in (source, target, self._hearer):
-            each.setblocking(False)
-        self._stream = Stream(turns, lane, source, target)
-        self._stream.begin()
-        turns.set_reader(self._hearer.fileno(), self._hear)
-        self._began = time.perf_counter()
-        self._speaker.send(b"?")
+    def __init__(self, loop: EventLoop, link: ProxyLink, on_arrival: Callable[[], object]) -> None:
+        self.latency_ms: float | None = None
+        self._loop = loop
+        self._on_arrival = on_arrival
+        self._sender, stream_source = socket.socketpair()
+        stream_target, self._receiver = socket.socketpair()
+        for endpoint in (stream_source, stream_target, self._receiver):
+            endpoint.setblocking(False)
+        self._stream = RelayStream(loop, link, stream_source, stream_target)
+        self._stream.start_forwarding()
+        loop.set_reader(self._receiver.fileno(), self._report_arrival)
+        self._send_time = time.perf_counter()
+        self._sender.send(b"?")
 
-    def _hear(self) -> None:
-        self._look()
-        if self.milliseconds is not None:
-            self._heard()
+    def _report_arrival(self) -> None:
+        self._record_latency_if_arrived()
+        if self.latency_ms is not None:
+            self._on_arrival()
 
-    def _look(self) -> None:
+    def _record_latency_if_arrived(self) -> None:
         with contextlib.suppress(BlockingIOError):
-            self._hearer.recv(1)
-            self.milliseconds = (time.perf_counter() - self._began) * 1000
+            self._receiver.recv(1)
+            self.latency_ms = (time.perf_counter() - self._send_time) * 1000
 
-    def end(self) -> None:
-        """Waits no longer."""
-        if self.milliseconds is None:  # perhaps this process itself was kept from running until now
-            self._stream.hear()
-            self._stream.release()
-            self._look()
-        self._turns.set_reader(self._hearer.fileno(), None)
-        self._stream.close()
-        self._speaker.close()
-        self._hearer.close()
+    def close(self) -> None:
+        """Stops waiting for the byte, and closes the probe's sockets."""
+        # On a busy machine, the daemon may not have run since it sent the byte. So the byte gets one last chance.
+        if self.latency_ms is None:
+            self._stream.read_from_source()
+            self._stream.deliver_due_chunks()
+            self._record_latency_if_arrived()
+        self._loop.set_reader(self._receiver.fileno(), None)
+        self._stream.close_connection()
+        self._sender.close()
+        self._receiver.close()
 
 
-def probe(
-    turns: EventLoop,
-    lanes: dict[AddressPair, Lane],
-    seconds: float,
-    answer: Callable[[dict[AddressPair, float]], object],
+def measure_link_latencies(
+    loop: EventLoop,
+    links: dict[AddressPair, ProxyLink],
+    timeout_seconds: float,
+    on_result: Callable[[dict[AddressPair, float]], object],
 ) -> None:
-    """Answers with the milliseconds that words over the lanes took: as soon as all have arrived, or after so many seconds."""
-    missing = set(lanes)
+    """Probes the links. When all probes have arrived or time is up, passes the latencies in ms to `on_result`."""
+    pending_pairs = set(links)
 
-    def heard(pair: AddressPair) -> None:
-        missing.discard(pair)
-        if not missing:
-            end()
+    def record_probe_arrival(pair: AddressPair) -> None:
+        pending_pairs.discard(pair)
+        if not pending_pairs:
+            report_latencies()
 
-    def end() -> None:
+    def report_latencies() -> None:
         timer.cancel()
-        for each in probes.values():
-            each.end()
-        answer({pair: each.milliseconds for pair, each in probes.items() if each.milliseconds is not None})
+        for probe in probes.values():
+            probe.close()
+        on_result({pair: probe.latency_ms for pair, probe in probes.items() if probe.latency_ms is not None})
 
-    timer = turns.call_later(seconds if lanes else 0.0, end)
-    probes = {pair: Probe(turns, lane, partial(heard, pair)) for pair, lane in lanes.items()}
+    timer = loop.call_later(timeout_seconds if links else 0.0, report_latencies)
+    probes = {pair: LinkProbe(loop, link, partial(record_probe_arrival, pair)) for pair, link in links.items()}

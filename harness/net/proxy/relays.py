@@ -1,9 +1,11 @@
-"""Relays: each takes the connections from one address to one port of another, and passes on what they say.
+"""TCP relays. Each relay forwards the connections from one address to one port of another address.
 
-A relay behaves like the port behind it: it refuses connections when that does. While a cut stands between the two addresses, in
-either direction, it does not answer those who connect. After the heal they need not wait until TCP tries again, which can take
-as long as the cut did: the relay connects to them, and TCP makes one connection of the two attempts (RFC 9293, simultaneous open).
-Delays do not make the connecting itself longer. Not here: what happens to streams (`streams.py`), and how programs get here (`daemon.py`).
+A relay imitates its target port: it refuses connections whenever the target does. While either direction between the
+two addresses is partitioned, it does not respond to SYN packets. TCP's exponential backoff could then keep a client
+waiting after the heal for as long as the partition lasted. To avoid that, the relay connects to each waiting client,
+and TCP merges the two attempts into one connection (simultaneous open, RFC 9293).
+
+Delays apply only to the data (`streams.py`), not to the TCP handshake.
 """
 
 from __future__ import annotations
@@ -16,259 +18,279 @@ import struct
 import time
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable
+from functools import partial
 from pathlib import Path
 
 from splitbrain.harness.net.interface import AddressPair, Impairment
-from splitbrain.harness.net.proxy.streams import Lane, Loss, Stream
+from splitbrain.harness.net.proxy.connect_intercept import IP_BIND_ADDRESS_NO_PORT
+from splitbrain.harness.net.proxy.streams import ProxyLink, ResponseDropper, start_relaying
 from splitbrain.harness.process.event_loop import EventLoop
 
-BACKLOG = 4096
-UNUSED_SECONDS = 1.0  # for a program to use the connection that was made for it
-CONNECT_SECONDS = 0.2
-IP_BIND_ADDRESS_NO_PORT = 24
-SYN_SENT = "02"
-WHOLE_STREAMS = "connections go through relays here, which do not handle single packets"
+TCP_SYN_SENT = 2
+LISTEN_BACKLOG = 4096
+UNUSED_CONNECTION_TIMEOUT_SECONDS = 1.0
+CONNECT_TIMEOUT_SECONDS = 0.2
 
-Place = tuple[str, int]
-"""An address and a port."""
+SocketAddress = tuple[str, int]
+"""An IP address and a port."""
 
 
-def still_connecting() -> dict[Place, list[Place]]:
-    """Who on this machine tries to connect and has no answer yet, by where to."""
-    found: defaultdict[Place, list[Place]] = defaultdict(list)
-    for table in ("tcp", "tcp6"):  # the second also has sockets of IPv6 that dial addresses of IPv4, such as Java's
+def find_connecting_clients() -> dict[SocketAddress, list[SocketAddress]]:
+    """Returns the local addresses of all TCP sockets in the state SYN_SENT, grouped by the address they connect to."""
+    clients_by_server: defaultdict[SocketAddress, list[SocketAddress]] = defaultdict(list)
+    # The table tcp6 is needed because some programs, such as the JVM, use IPv6 sockets for IPv4 connections.
+    for table in ("tcp", "tcp6"):
         with contextlib.suppress(FileNotFoundError), Path("/proc/net", table).open(encoding="ascii") as lines:
             for line in lines:
-                _, caller, called, state, *_ = line.split()
-                if state == SYN_SENT:
-                    found[_place(called)].append(_place(caller))
-    return found
+                _, local_address, remote_address, state, *_ = line.split()
+                if state == f"{TCP_SYN_SENT:02X}":
+                    server = _parse_proc_net_address(remote_address)
+                    clients_by_server[server].append(_parse_proc_net_address(local_address))
+    return clients_by_server
 
 
-def _place(shown: str) -> Place:
-    address, port = shown.split(":")
+def _parse_proc_net_address(text: str) -> SocketAddress:
+    """Parses a hexadecimal ADDRESS:PORT of /proc/net/tcp. Of an IPv6 address, it takes the mapped IPv4 address."""
+    address, port = text.split(":")
     return socket.inet_ntoa(struct.pack("=I", int(address[-8:], 16))), int(port, 16)
 
 
-class Relay:
-    """Listens at the target's address, on a port of its own."""
+class TcpRelay:
+    """Listens on a free port of the target's address, and forwards the connections of one source to the target."""
 
-    def __init__(self, turns: EventLoop, source: str, target: str, port: int, there: Lane, back: Lane) -> None:
-        self._turns = turns
+    def __init__(
+        self, loop: EventLoop, source: str, target: SocketAddress, forward_link: ProxyLink, return_link: ProxyLink
+    ) -> None:
+        self._loop = loop
         self._source = source
-        self._behind = (target, port)
-        self._there = there
-        self._back = back
-        self._ready: deque[tuple[float, socket.socket]] = deque()  # (since when, connection to the port behind)
-        self._silent = False
-        self._unanswered = False  # somebody has tried to connect meanwhile
-        self._plugs: dict[Place, socket.socket] = {}  # connections that keep others from being answered
-        self._listener = socket.create_server((target, 0), backlog=BACKLOG, reuse_port=True)
+        self._target = target
+        self._forward_link = forward_link
+        self._return_link = return_link
+        # These connections to the target wait for their clients. Each is stored with the time at which it was opened.
+        self._prepared_connections: deque[tuple[float, socket.socket]] = deque()
+        self._is_partitioned = False
+        self._has_waiting_clients = False
+        # The relay fills its accept queue with a connection to itself during a partition. The keys are local addresses.
+        self._queue_fillers: dict[SocketAddress, socket.socket] = {}
+        self._listener = socket.create_server((target[0], 0), backlog=LISTEN_BACKLOG, reuse_port=True)
         self._listener.setblocking(False)
-        self._turns.set_reader(self._listener.fileno(), self._accept)
-        self.place: Place = self._listener.getsockname()
-        self.heed()
+        self._loop.set_reader(self._listener.fileno(), self._accept_connection)
+        self.listen_address: SocketAddress = self._listener.getsockname()
+        self.update_partition_state()
 
-    def heed(self) -> bool:
-        """Gives no answer from now on if something is cut between the two, else answers again.
-
-        Returns whether somebody may be waiting for that.
-        """
-        silent = self._there.cut or self._back.cut
-        if silent == self._silent:
+    def update_partition_state(self) -> bool:
+        """Stops or resumes accepting connections, depending on the links. Returns whether clients may be waiting."""
+        is_partitioned = self._forward_link.is_partitioned or self._return_link.is_partitioned
+        if is_partitioned == self._is_partitioned:
             return False
-        self._silent = silent
-        while self._accept():
+        self._is_partitioned = is_partitioned
+        while self._accept_connection():
             pass
-        if silent:
-            # The kernel answers nobody while the queue is full, and from now on this queue has room for one.
-            self._turns.set_reader(self._listener.fileno(), None)
-            self._listener.listen(0)
-            plug = _quick(socket.socket())
-            plug.connect_ex(self.place)
-            self._plugs[plug.getsockname()] = plug
+        if is_partitioned:
+            self._fill_accept_queue()
         else:
-            self._listener.listen(BACKLOG)
-            self._turns.set_reader(self._listener.fileno(), self._accept)
-        unanswered, self._unanswered = self._unanswered, False
-        return unanswered
+            self._listener.listen(LISTEN_BACKLOG)
+            self._loop.set_reader(self._listener.fileno(), self._accept_connection)
+        had_waiting_clients, self._has_waiting_clients = self._has_waiting_clients, False
+        return had_waiting_clients
 
-    def open(self) -> None:
-        """Prepares for a connection that is about to come. Raises `OSError` as the port behind refuses it."""
-        if self._silent:
-            self._unanswered = True
-            self._there.held += self._there.cut
-            self._back.held += self._back.cut
+    def _fill_accept_queue(self) -> None:
+        """Makes the kernel drop SYN packets, which it does while the accept queue is full."""
+        self._loop.set_reader(self._listener.fileno(), None)
+        # With a backlog of 0, the accept queue has room for exactly one connection.
+        self._listener.listen(0)
+        filler = _configure_relay_socket(socket.socket())
+        filler.connect_ex(self.listen_address)
+        self._queue_fillers[filler.getsockname()] = filler
+
+    def prepare_for_client(self) -> None:
+        """Connects to the target for a client that is about to connect. Raises `OSError` if the target refuses."""
+        if self._is_partitioned:
+            self._has_waiting_clients = True
+            self._forward_link.count_if_partitioned()
+            self._return_link.count_if_partitioned()
             return
-        connection, error = self._dial()
-        if error:
+        connection, error_number = self._connect_to_target()
+        if error_number:
             connection.close()
-            raise OSError(error, os.strerror(error))
-        self._ready.append((time.monotonic(), connection))
-        self._turns.call_later(UNUSED_SECONDS, self._drop_unused)
+            raise OSError(error_number, os.strerror(error_number))
+        self._prepared_connections.append((time.monotonic(), connection))
+        self._loop.call_later(UNUSED_CONNECTION_TIMEOUT_SECONDS, self._close_unused_connections)
 
-    def _dial(self) -> tuple[socket.socket, int]:
-        """A connection to the port behind, from the source's address, and why there is none; 0 also if it is still coming."""
-        connection = _quick(socket.socket())
+    def _connect_to_target(self) -> tuple[socket.socket, int]:
+        """Starts to connect from the source's address. Returns the socket and an errno(3) value, or 0 for no error."""
+        connection = _configure_relay_socket(socket.socket())
         connection.setsockopt(socket.IPPROTO_IP, IP_BIND_ADDRESS_NO_PORT, 1)
         connection.bind((self._source, 0))
-        return connection, _connect(connection, self._behind)
+        return connection, _start_connecting(connection, self._target)
 
-    def _drop_unused(self) -> None:
-        """The program was interrupted, or a cut came in between."""
-        while self._ready and self._ready[0][0] <= time.monotonic() - UNUSED_SECONDS:
-            self._ready.popleft()[1].close()
+    def _close_unused_connections(self) -> None:
+        """Closes prepared connections whose client never arrived, because a signal or a partition intervened."""
+        cutoff_time = time.monotonic() - UNUSED_CONNECTION_TIMEOUT_SECONDS
+        while self._prepared_connections and self._prepared_connections[0][0] <= cutoff_time:
+            _, connection = self._prepared_connections.popleft()
+            connection.close()
 
-    def _accept(self) -> bool:
-        """Takes a connection that waits, if any."""
+    def _accept_connection(self) -> bool:
+        """Accepts one pending connection. Returns False if there is none."""
         try:
-            accepted, caller = self._listener.accept()
+            client_socket, client_address = self._listener.accept()
         except (BlockingIOError, ConnectionAbortedError):
             return False
-        if plug := self._plugs.pop(caller, None):
-            plug.close()
-            accepted.close()
-            return True
-        self._join(_quick(accepted))
+        if filler := self._queue_fillers.pop(client_address, None):
+            filler.close()
+            client_socket.close()
+        else:
+            self._relay_to_target(_configure_relay_socket(client_socket))
         return True
 
-    def meet(self, caller: Place) -> None:
-        """Connects to somebody who was still trying to connect to this relay."""
-        front = _quick(socket.socket())
-        front.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
-        front.bind(self.place)
-        if _connect(front, caller):
-            front.close()  # the caller has given up, or has just tried again and got its answer
+    def connect_to_waiting_client(self, client_address: SocketAddress) -> None:
+        """Completes a client's pending connection to this relay with a TCP simultaneous open."""
+        client_socket = _configure_relay_socket(socket.socket())
+        client_socket.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+        client_socket.bind(self.listen_address)
+        if _start_connecting(client_socket, client_address):
+            # The client has given up, or it has just retransmitted its SYN and is connected now.
+            client_socket.close()
         else:
-            self._join(front)
+            self._relay_to_target(client_socket)
 
-    def _join(self, front: socket.socket) -> None:
-        behind = self._ready.popleft()[1] if self._ready else self._dial()[0]
-        there = Stream(self._turns, self._there, front, behind)
-        back = Stream(self._turns, self._back, behind, front)
-        there.back, back.back = back, there
-        there.begin()
-        back.begin()
+    def _relay_to_target(self, client_socket: socket.socket) -> None:
+        if self._prepared_connections:
+            _, target_socket = self._prepared_connections.popleft()
+        else:
+            target_socket, _ = self._connect_to_target()
+        start_relaying(self._loop, client_socket, target_socket, self._forward_link, self._return_link)
 
 
-def _quick(connection: socket.socket) -> socket.socket:
+def _configure_relay_socket(connection: socket.socket) -> socket.socket:
+    """Makes a socket non-blocking, turns off Nagle's algorithm, and returns the socket."""
     connection.setblocking(False)
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     return connection
 
 
-def _connect(connection: socket.socket, place: Place) -> int:
-    """Why there is no connection (errno(3)); 0 also if it is still coming, which is rare on one machine."""
-    error = connection.connect_ex(place)
-    return connection.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) if error == errno.EINPROGRESS else error
+def _start_connecting(connection: socket.socket, address: SocketAddress) -> int:
+    """Connects a non-blocking socket. Returns an errno(3) value, or 0 if it is connected or still connecting.
+
+    On the loopback interface, the handshake has nearly always succeeded or failed when connect() returns.
+    """
+    error_number = connection.connect_ex(address)
+    if error_number == errno.EINPROGRESS:
+        return connection.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+    return error_number
 
 
-class Relays:
-    """All relays, and the rules by which they go."""
+class RelayNetwork:
+    """Holds all relays and links of the proxy, and implements the fault methods of `LossyNetwork` on them."""
 
-    def __init__(self, turns: EventLoop) -> None:
-        self._turns = turns
-        self._lanes: dict[AddressPair, Lane] = {}
-        self._relays: dict[tuple[str, str, int], Relay] = {}
-        self._meant: dict[Place, int] = {}  # a relay's place -> the port behind it
-        self._muted: list[AddressPair] = []
+    def __init__(self, loop: EventLoop) -> None:
+        self._loop = loop
+        self._links: dict[AddressPair, ProxyLink] = {}
+        self._relays: dict[tuple[str, str, int], TcpRelay] = {}
+        self._target_ports_by_relay_address: dict[SocketAddress, int] = {}
+        self._pairs_dropping_responses: list[AddressPair] = []
 
-    def lane(self, pair: AddressPair) -> Lane:
-        if pair not in self._lanes:
-            self._lanes[pair] = Lane(" > ".join(pair))
-        return self._lanes[pair]
+    def link_for_pair(self, pair: AddressPair) -> ProxyLink:
+        """Returns the link of an address pair, and creates it on first use."""
+        if pair not in self._links:
+            self._links[pair] = ProxyLink(" > ".join(pair))
+        return self._links[pair]
 
     def install_partition(self, pairs: Iterable[AddressPair]) -> None:
-        self._change(pairs, cut=True)
+        self._set_partitioned(pairs, is_partitioned=True)
 
     def heal_partition(self, pairs: Iterable[AddressPair]) -> None:
-        self._change(pairs, cut=False)
+        self._set_partitioned(pairs, is_partitioned=False)
 
-    def _change(self, pairs: Iterable[AddressPair], *, cut: bool) -> None:
+    def _set_partitioned(self, pairs: Iterable[AddressPair], *, is_partitioned: bool) -> None:
         for pair in pairs:
-            self.lane(pair).change(cut=cut)
-        if waited_for := [relay for relay in self._relays.values() if relay.heed()]:
-            callers = still_connecting()
-            for relay in waited_for:
-                for caller in callers.get(relay.place, ()):
-                    relay.meet(caller)
+            self.link_for_pair(pair).set_partitioned(is_partitioned=is_partitioned)
+        relays_with_waiting_clients = [relay for relay in self._relays.values() if relay.update_partition_state()]
+        if not relays_with_waiting_clients:
+            return
+        clients_by_server = find_connecting_clients()
+        for relay in relays_with_waiting_clients:
+            for client_address in clients_by_server.get(relay.listen_address, ()):
+                relay.connect_to_waiting_client(client_address)
 
-    def add_impairment(self, pairs: Iterable[AddressPair], damage: Impairment) -> None:
-        """See `Network.spoil`. Raises `OSError` for all but delays and held connections."""
-        if damage.keys() != {"held_connection"} and not damage.keys() <= {"delay", "jitter"}:
-            raise OSError(errno.EOPNOTSUPP, WHOLE_STREAMS)
+    def add_impairment(self, pairs: Iterable[AddressPair], impairment: Impairment) -> None:
+        """Adds a delay or holds back a connection. Raises `OSError` for all other impairments."""
+        if impairment.keys() != {"held_connection"} and not impairment.keys() <= {"delay", "jitter"}:
+            raise OSError(errno.EOPNOTSUPP, "connections go through relays here, which do not handle single packets")
         for pair in pairs:
-            if "held_connection" in damage:
-                self.lane(pair).hold_one_stream(held=True)
+            if "held_connection" in impairment:
+                self.link_for_pair(pair).hold_largest_stream()
             else:
-                self.lane(pair).slow(damage.get("delay", 0.0), damage.get("jitter", 0.0))
+                self.link_for_pair(pair).add_delay(impairment.get("delay", 0.0), impairment.get("jitter", 0.0))
 
-    def remove_impairment(self, pairs: Iterable[AddressPair], damage: Impairment) -> None:
-        """See `Network.mend`."""
+    def remove_impairment(self, pairs: Iterable[AddressPair], impairment: Impairment) -> None:
         for pair in pairs:
-            if "held_connection" in damage:
-                self.lane(pair).hold_one_stream(held=False)
+            if "held_connection" in impairment:
+                self.link_for_pair(pair).release_held_stream()
             else:
-                self.lane(pair).quicken(damage.get("delay", 0.0), damage.get("jitter", 0.0))
+                self.link_for_pair(pair).remove_delay(impairment.get("delay", 0.0), impairment.get("jitter", 0.0))
 
-    def drop_responses(self, pairs: Iterable[AddressPair], but_first: int) -> None:
-        """See `LossyNetwork.mute`; a piece of a stream counts as a packet."""
-        if self._muted:
-            raise OSError(errno.EBUSY, "answers get lost already")
-        self._muted = list(pairs)
-        loss = Loss(but_first)
-        for pair in self._muted:
-            self.lane(pair).lose(loss)
+    def drop_responses(self, pairs: Iterable[AddressPair], allowed_packets: int) -> None:
+        """Implements `LossyNetwork.drop_responses`. Each chunk of a stream counts as one packet."""
+        if self._pairs_dropping_responses:
+            raise OSError(errno.EBUSY, "responses are already being dropped")
+        self._pairs_dropping_responses = list(pairs)
+        dropper = ResponseDropper(allowed_packets)
+        for pair in self._pairs_dropping_responses:
+            self.link_for_pair(pair).set_response_dropper(dropper)
 
     def stop_dropping_responses(self) -> dict[AddressPair, int]:
-        """See `LossyNetwork.unmute`."""
-        muted, self._muted = self._muted, []
-        for pair in muted:
-            self.lane(pair).lose(None)
-        return {pair: self.lane(pair).said for pair in muted}
+        pairs, self._pairs_dropping_responses = self._pairs_dropping_responses, []
+        for pair in pairs:
+            self.link_for_pair(pair).set_response_dropper(None)
+        return {pair: self.link_for_pair(pair).response_chunk_count for pair in pairs}
 
     def reset_connections(self, pairs: Iterable[AddressPair]) -> int:
-        """See `LossyNetwork.break_off`."""
-        broken = 0
+        reset_count = 0
         for pair in pairs:
-            while streams := self.lane(pair).streams:
-                next(iter(streams)).end(None)  # and with it the other direction
-                broken += 1
-        return broken
+            # Resetting a stream also closes the other direction, and removes the stream from the set.
+            while open_streams := self.link_for_pair(pair).open_streams:
+                next(iter(open_streams)).reset_target()
+                reset_count += 1
+        return reset_count
 
     def dropped_packet_counts(self) -> dict[AddressPair, int]:
-        """How many pieces of streams and attempts to connect were held, by pair that is cut now."""
-        return {pair: lane.held for pair, lane in self._lanes.items() if lane.cut}
+        """Returns the number of blocked stream chunks and connection attempts for each partitioned pair."""
+        return {pair: link.blocked_count for pair, link in self._links.items() if link.is_partitioned}
 
-    def port_for(self, source: str, target: str, port: int) -> int:
-        """The port to which a program has to connect instead. Raises `OSError` if the one that it wants refuses it.
+    def prepare_relay_port(self, source: str, target: str, port: int) -> int:
+        """Returns the relay port to which a program must connect instead. Raises `OSError` if the target refuses.
 
-        Programs keep the changed port in their memory, and may pass it on: a relay's port stands for the one behind it.
+        The rewritten port stays in the program's memory, and the program may reuse it or pass it to other nodes. So
+        `port` may be the port of a relay, which then stands for that relay's target port.
         """
-        port = self._meant.get((target, port), port)
+        port = self._target_ports_by_relay_address.get((target, port), port)
         relay = self._relays.get((source, target, port))
         if relay is None:
-            relay = Relay(self._turns, source, target, port, self.lane((source, target)), self.lane((target, source)))
+            forward_link = self.link_for_pair((source, target))
+            return_link = self.link_for_pair((target, source))
+            relay = TcpRelay(self._loop, source, (target, port), forward_link, return_link)
             self._relays[source, target, port] = relay
-            self._meant[relay.place] = port
-        relay.open()
-        return relay.place[1]
+            self._target_ports_by_relay_address[relay.listen_address] = port
+        relay.prepare_for_client()
+        return relay.listen_address[1]
 
-    def connects(self, source: str, target: str, port: int, answer: Callable[[bool], object]) -> None:
-        """Answers whether a program would get a connection at once."""
+    def probe_connection(self, source: str, target: str, port: int, on_result: Callable[[bool], object]) -> None:
+        """Calls `on_result` with whether a program at `source` could promptly connect to the target's port."""
         try:
-            redirected = self.port_for(source, target, port)
+            relay_port = self.prepare_relay_port(source, target, port)
         except OSError:
-            answer(False)
+            on_result(False)
             return
-        connection = _quick(socket.socket())
-        connection.connect_ex((target, redirected))
+        connection = _configure_relay_socket(socket.socket())
+        connection.connect_ex((target, relay_port))
 
-        def end(connected: bool) -> None:  # noqa: FBT001 - an answer
+        def report_probe_result(*, is_connected: bool) -> None:
             timer.cancel()
-            self._turns.set_writer(connection.fileno(), None)
+            self._loop.set_writer(connection.fileno(), None)
             connection.close()
-            answer(connected)
+            on_result(is_connected)
 
-        timer = self._turns.call_later(CONNECT_SECONDS, lambda: end(False))
-        self._turns.set_writer(connection.fileno(), lambda: end(True))
+        timer = self._loop.call_later(CONNECT_TIMEOUT_SECONDS, partial(report_probe_result, is_connected=False))
+        self._loop.set_writer(connection.fileno(), partial(report_probe_result, is_connected=True))

@@ -1,7 +1,7 @@
-"""What connections say on their way between two addresses, held while a cut or a delay stands in its way.
+"""Copies the data of relayed connections from socket to socket, and holds it back during partitions and delays.
 
-A cut holds what is said, and delivers it after the heal in its order, as TCP does. Ends of streams and resets are held like bytes.
-Each direction goes by its own rule. Not here: how connections come to pass through this process (`listeners.py`).
+A partition queues the data and delivers it in order after the heal, as TCP's retransmissions would. The end of a stream
+and a reset are queued like data. Each direction of a connection has its own link, so faults can be one-way.
 """
 
 from __future__ import annotations
@@ -16,244 +16,284 @@ from random import Random
 from splitbrain.harness.net.connection_picker import ConnectionPicker
 from splitbrain.harness.process.event_loop import EventLoop, Timer
 
-READ_BYTES = 1 << 16
-HELD_BYTES = 1 << 20  # of one stream may wait here; beyond that its sender is not read from
+MAX_CHUNK_BYTES = 1 << 16
+MAX_QUEUED_BYTES = 1 << 20  # A stream with a longer queue stops reading, so its sender feels TCP's back pressure.
 
-Piece = bytes | None
-"""What a socket says at once; b"": it says nothing more; None: the connection was reset."""
+Chunk = bytes | None
+"""The result of one read from a socket: data, b"" for the end of the stream, or None for a connection reset."""
 
-RESET_AT_CLOSE = struct.pack("=ii", 1, 0)  # SO_LINGER
+# With this value for SO_LINGER, close(2) sends a TCP reset.
+LINGER_WITH_ZERO_TIMEOUT = struct.pack("=ii", 1, 0)
 
 
-class Loss:
-    """Keeps what is said over some lanes from arriving, but for so many pieces."""
+class ResponseDropper:
+    """Withholds all data chunks after the first few. Several links can share one dropper and its allowance."""
 
-    def __init__(self, but_first: int) -> None:
-        self._left = but_first
+    def __init__(self, allowed_chunks: int) -> None:
+        self._remaining_chunks = allowed_chunks
 
-    def takes(self, piece: Piece) -> bool:
-        """Whether a piece is lost. Ends of connections are not."""
-        if not piece:
+    def should_withhold_chunk(self, chunk: Chunk) -> bool:
+        """Counts a chunk and returns whether to withhold it. The end of a stream and a reset always pass."""
+        if not chunk:
             return False
-        self._left -= 1
-        return self._left < 0
+        self._remaining_chunks -= 1
+        return self._remaining_chunks < 0
 
 
-class Lane:
-    """One direction between two addresses, as all streams over it share it."""
+class ProxyLink:
+    """Holds the active faults of one direction between two addresses. All streams in that direction share the link."""
 
-    def __init__(self, name: str) -> None:
-        self.cut = False
-        self.free = True  # nothing stands in the way
-        self.held = 0  # pieces of streams, and attempts to connect, that came while it was cut
-        self.said = 0  # pieces since the last loss began
-        self.stalled: set[Stream] = set()  # those that go on after the heal
-        self.streams: set[Stream] = set()  # all that are open
-        self.picker: ConnectionPicker | None = None  # picks the one stream that is held back
-        self._loss: Loss | None = None
-        self._delays: list[tuple[float, float]] = []  # (seconds, jitter) of each fault
-        self._draw = Random(name)  # noqa: S311 - no secret
+    def __init__(self, rng_seed: str) -> None:
+        self.is_partitioned = False
+        self.is_fault_free = True  # This flag is cached because each stream reads it for every chunk.
+        self.blocked_count = 0  # Blocked chunks and connection attempts are counted from the start of a partition.
+        self.response_chunk_count = 0  # Response chunks are counted from the moment when a dropper is set.
+        self.open_streams: set[RelayStream] = set()
+        self.stalled_streams: set[RelayStream] = set()
+        self._picker: ConnectionPicker | None = None
+        self._dropper: ResponseDropper | None = None
+        self._delays_and_jitters: list[tuple[float, float]] = []
+        self._rng = Random(rng_seed)  # noqa: S311 - The random numbers are not used for security.
 
-    def change(self, *, cut: bool) -> None:
-        """Cuts or heals it."""
-        self.cut = cut
-        if cut:
-            self.held = 0
-        self._look()
+    def set_partitioned(self, *, is_partitioned: bool) -> None:
+        self.is_partitioned = is_partitioned
+        if is_partitioned:
+            self.blocked_count = 0
+        self._resume_stalled_streams()
 
-    def lose(self, loss: Loss | None) -> None:
-        """Lets what is said get lost, or arrive again with all that was said meanwhile."""
-        self._loss = loss
-        if loss:
-            self.said = 0
-        self._look()
+    def set_response_dropper(self, dropper: ResponseDropper | None) -> None:
+        """Starts to withhold data. With None, stops doing so and delivers the withheld data."""
+        self._dropper = dropper
+        if dropper:
+            self.response_chunk_count = 0
+        self._resume_stalled_streams()
 
-    def hold_one_stream(self, *, held: bool) -> None:
-        """Starts or stops holding back the stream with the largest messages."""
-        self.picker = ConnectionPicker() if held else None
-        self._look()
+    def hold_largest_stream(self) -> None:
+        """Samples the next messages, and then holds back the stream that carried the largest one."""
+        self._picker = ConnectionPicker()
+        self._resume_stalled_streams()
 
-    def holds(self, stream: Stream) -> bool:
-        return self.cut or (self.picker is not None and self.picker.is_picked(stream))
+    def release_held_stream(self) -> None:
+        self._picker = None
+        self._resume_stalled_streams()
 
-    def _update_free(self) -> None:
-        self.free = not (self.cut or self._delays or self._loss or self.picker)
+    def add_delay(self, delay_seconds: float, jitter_seconds: float) -> None:
+        self._delays_and_jitters.append((delay_seconds, jitter_seconds))
+        self._update_fault_free_flag()
 
-    def _look(self) -> None:
-        """Something has changed: who was held up may go on."""
-        self._update_free()
-        if not self.cut:
-            stalled, self.stalled = self.stalled, set()
-            for stream in stalled:
-                stream.release()
+    def remove_delay(self, delay_seconds: float, jitter_seconds: float) -> None:
+        """Removes one delay. Queued chunks keep their delivery times, so the order of the data is preserved."""
+        self._delays_and_jitters.remove((delay_seconds, jitter_seconds))
+        self._update_fault_free_flag()
 
-    def loses(self, piece: Piece) -> bool:
-        """Whether a piece that is about to arrive does not."""
-        return self._loss is not None and self._loss.takes(piece)
+    def _update_fault_free_flag(self) -> None:
+        self.is_fault_free = not (self.is_partitioned or self._delays_and_jitters or self._dropper or self._picker)
 
-    def slow(self, seconds: float, jitter: float) -> None:
-        self._delays.append((seconds, jitter))
-        self.free = False
+    def _resume_stalled_streams(self) -> None:
+        """Lets the stalled streams try again, after the faults of this link have changed."""
+        self._update_fault_free_flag()
+        if not self.is_partitioned:
+            streams, self.stalled_streams = self.stalled_streams, set()
+            for stream in streams:
+                stream.deliver_due_chunks()
 
-    def quicken(self, seconds: float, jitter: float) -> None:
-        """Ends one delay; what waits already waits to its end, since it must not overtake or be overtaken."""
-        self._delays.remove((seconds, jitter))
-        self._update_free()
+    def count_if_partitioned(self) -> None:
+        """Counts one chunk or connection attempt as blocked, if this link is partitioned."""
+        if self.is_partitioned:
+            self.blocked_count += 1
 
-    def delay(self) -> float:
-        """Seconds that what is said now has to wait: the delays of all faults together."""
-        return sum(seconds + self._draw.uniform(0.0, jitter) for seconds, jitter in self._delays)
+    def record_queued_chunk(self, stream: RelayStream, size_bytes: int) -> None:
+        self.count_if_partitioned()
+        self.response_chunk_count += 1
+        if self._picker is not None:
+            self._picker.sample_message(stream, size_bytes)
 
-    def longest_delay(self) -> float:
-        return sum(seconds + jitter for seconds, jitter in self._delays)
+    def is_blocking_stream(self, stream: RelayStream) -> bool:
+        return self.is_partitioned or (self._picker is not None and self._picker.is_picked_connection(stream))
+
+    def should_withhold_chunk(self, chunk: Chunk) -> bool:
+        return self._dropper is not None and self._dropper.should_withhold_chunk(chunk)
+
+    def draw_delay_seconds(self) -> float:
+        """Returns the delay for a new chunk: the sum of all delays, each with a random part of its jitter."""
+        return sum(delay + self._rng.uniform(0.0, jitter) for delay, jitter in self._delays_and_jitters)
+
+    def max_delay_seconds(self) -> float:
+        return sum(delay + jitter for delay, jitter in self._delays_and_jitters)
 
 
-class Stream:
-    """What one socket says to another."""
+class RelayStream:
+    """Copies one direction of a connection from a source socket to a target socket."""
 
-    def __init__(self, turns: EventLoop, lane: Lane, source: socket.socket, target: socket.socket) -> None:
-        """Neither socket may block; the target may still be connecting. Nothing is read before `begin`."""
-        self.back: Stream | None = None  # the other direction of the same connection
-        self.ended = False  # the end of the stream has arrived
-        self._turns = turns
-        self._lane = lane
+    def __init__(self, loop: EventLoop, link: ProxyLink, source: socket.socket, target: socket.socket) -> None:
+        """Creates an idle stream. Both sockets must be non-blocking, and the target may still be connecting."""
+        self.reverse_stream: RelayStream | None = None
+        self.has_delivered_end = False
+        self._loop = loop
+        self._link = link
         self._source = source
         self._target = target
-        self._waiting: deque[tuple[float, Piece]] = deque()  # (when due, what)
-        self._bytes = 0  # of these together
-        self._last_due = 0.0
-        self._reading = False
-        self._silent = False  # the source says nothing more that matters
-        self._torn = False  # the source was found to be gone: its last piece is a reset
-        self._full = False  # the target takes nothing now
-        self._timer: Timer | None = None
+        # Each chunk in the queue is stored with the time at which it is due.
+        self._queue: deque[tuple[float, Chunk]] = deque()
+        self._queued_bytes = 0
+        self._last_due_time = 0.0
+        self._is_reading = False
+        self._has_finished_reading = False
+        self._is_source_broken = False
+        self._is_target_full = False
+        self._delivery_timer: Timer | None = None
 
-    def begin(self) -> None:
-        self._lane.streams.add(self)
-        self._read(True)
+    def start_forwarding(self) -> None:
+        self._link.open_streams.add(self)
+        self._set_reading(enabled=True)
 
-    def _read(self, yes: bool) -> None:  # noqa: FBT001 - a switch
-        if yes != self._reading:
-            self._reading = yes
-            self._turns.set_reader(self._source.fileno(), self.hear if yes else None)
+    def _set_reading(self, *, enabled: bool) -> None:
+        if enabled != self._is_reading:
+            self._is_reading = enabled
+            self._loop.set_reader(self._source.fileno(), self.read_from_source if enabled else None)
 
-    def hear(self) -> None:
-        """Reads once what the source says, and passes it on if it may."""
-        piece: Piece
+    def read_from_source(self) -> None:
+        """Reads one chunk, and sends it to the target or queues it."""
+        chunk: Chunk
         try:
-            piece = self._source.recv(READ_BYTES)
+            chunk = self._source.recv(MAX_CHUNK_BYTES)
         except BlockingIOError:
             return
         except OSError:
-            piece = None
-        if piece and self._lane.free and not self._waiting:  # the common case
-            rest = self._say(piece)
-            if not rest:
+            chunk = None
+        if not chunk:
+            self._finish_reading()
+            if self._is_source_broken:
+                chunk = None
+        elif self._link.is_fault_free and not self._queue:
+            chunk = self._send_to_target(chunk)
+            if not chunk:
                 return
-            piece = rest
-        if not piece:
-            self._silence()
-            piece = None if self._torn else piece
-        self._hold(piece)
+        self._enqueue_chunk(chunk)
 
-    def stop(self) -> None:
-        """Nothing more arrives, whatever the source says."""
-        self._stop_waiting()
-        self._waiting.clear()
-        self._lane.streams.discard(self)
-        self._silence()
+    def stop_forwarding(self) -> None:
+        """Discards the queued chunks, and stops reading from the source."""
+        self._cancel_pending_delivery()
+        self._queue.clear()
+        self._link.open_streams.discard(self)
+        self._finish_reading()
 
-    def _silence(self) -> None:
-        self._silent = True
-        self._read(False)
+    def _finish_reading(self) -> None:
+        self._has_finished_reading = True
+        self._set_reading(enabled=False)
 
-    def _say(self, piece: bytes) -> bytes:
-        """Returns what the target did not take."""
+    def _send_to_target(self, data: bytes) -> bytes:
+        """Sends as much data as the target accepts, and returns the rest."""
         try:
-            return piece[self._target.send(piece) :]
+            return data[self._target.send(data) :]
         except BlockingIOError:
-            return piece
+            return data
         except OSError:
-            # The target is gone. Its peer hears of that as of anything that the target says.
-            self.stop()
-            if self.back is not None:
-                self.back.tear()
+            # The target has closed the connection. The reset reaches the source through the reverse stream, so the
+            # faults of the return link apply to the reset as they do to the target's data.
+            self.stop_forwarding()
+            if self.reverse_stream is not None:
+                self.reverse_stream.mark_source_broken()
             return b""
 
-    def tear(self) -> None:
-        """The source is gone, which is the last thing that is said."""
-        self._torn = True
-        if self._silent:
-            self._hold(None)
+    def mark_source_broken(self) -> None:
+        """Makes this stream end with a reset, after the data that can still be read from the source."""
+        self._is_source_broken = True
+        if self._has_finished_reading:
+            self._enqueue_chunk(None)
 
-    def _hold(self, piece: Piece) -> None:
-        self._last_due = max(self._last_due, time.monotonic() + self._lane.delay())
-        self._waiting.append((self._last_due, piece))
-        self._bytes += len(piece or b"")
-        self._lane.held += self._lane.cut
-        self._lane.said += 1
-        if self._lane.picker is not None:
-            self._lane.picker.observe(self, len(piece or b""))
-        if len(self._waiting) == 1:
-            self.release()
-        elif self._bytes > HELD_BYTES:
-            self._read(False)
+    def _enqueue_chunk(self, chunk: Chunk) -> None:
+        size_bytes = len(chunk or b"")
+        self._last_due_time = max(self._last_due_time, time.monotonic() + self._link.draw_delay_seconds())
+        self._queue.append((self._last_due_time, chunk))
+        self._queued_bytes += size_bytes
+        self._link.record_queued_chunk(self, size_bytes)
+        if len(self._queue) == 1:
+            self.deliver_due_chunks()
+        elif self._queued_bytes > MAX_QUEUED_BYTES:
+            self._set_reading(enabled=False)
 
-    def release(self) -> None:
-        """Lets everything arrive that may by now."""
-        self._stop_waiting()
-        while self._waiting:
-            due, piece = self._waiting[0]
-            if self._lane.holds(self):
-                self._lane.stalled.add(self)
-                break
-            left = due - time.monotonic()
-            if left > 0:
-                self._timer = self._turns.call_later(left, self.release)
-                break
-            if self._lane.loses(piece):
-                self._lane.stalled.add(self)
-                break
-            if not piece:
-                self._waiting.popleft()
-                self.end(piece)
-                continue
-            rest = self._say(piece)
-            self._bytes -= len(piece) - len(rest)
-            if rest:
-                self._waiting[0] = (due, rest)
-                self._full = True
-                self._turns.set_writer(self._target.fileno(), self.release)
-                break
-            if self._waiting:
-                self._waiting.popleft()
-        if not self._silent:
-            self._read(self._bytes <= HELD_BYTES)
+    def deliver_due_chunks(self) -> None:
+        """Sends queued chunks to the target until the queue is empty, or a fault or a full target stops that."""
+        self._cancel_pending_delivery()
+        while self._queue and self._try_deliver_first_chunk():
+            pass
+        if not self._has_finished_reading:
+            self._set_reading(enabled=self._queued_bytes <= MAX_QUEUED_BYTES)
 
-    def _stop_waiting(self) -> None:
-        self._lane.stalled.discard(self)
-        if self._full:
-            self._full = False
-            self._turns.set_writer(self._target.fileno(), None)
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
+    def _try_deliver_first_chunk(self) -> bool:
+        """Returns whether the first chunk left the queue. If not, arranges for `deliver_due_chunks` to run again."""
+        due_time, chunk = self._queue[0]
+        if self._link.is_blocking_stream(self):
+            self._link.stalled_streams.add(self)
+            return False
+        remaining_seconds = due_time - time.monotonic()
+        if remaining_seconds > 0:
+            self._delivery_timer = self._loop.call_later(remaining_seconds, self.deliver_due_chunks)
+            return False
+        if self._link.should_withhold_chunk(chunk):
+            self._link.stalled_streams.add(self)
+            return False
+        if not chunk:
+            self._queue.popleft()
+            if chunk is None:
+                self.reset_target()
+            else:
+                self._deliver_end_of_stream()
+            return True
+        unsent = self._send_to_target(chunk)
+        self._queued_bytes -= len(chunk) - len(unsent)
+        if unsent:
+            self._queue[0] = (due_time, unsent)
+            self._is_target_full = True
+            self._loop.set_writer(self._target.fileno(), self.deliver_due_chunks)
+            return False
+        # If the target has closed the connection, `_send_to_target` has cleared the queue already.
+        if self._queue:
+            self._queue.popleft()
+        return True
 
-    def end(self, piece: Piece) -> None:
-        """The last piece arrives: the end of the stream, or a reset."""
-        self.ended = True
-        if piece is None:
-            self._target.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, RESET_AT_CLOSE)
-        elif self.back is not None and not self.back.ended:
-            with contextlib.suppress(OSError):  # it is gone, as `back` will say
-                self._target.shutdown(socket.SHUT_WR)
+    def _cancel_pending_delivery(self) -> None:
+        self._link.stalled_streams.discard(self)
+        if self._is_target_full:
+            self._is_target_full = False
+            self._loop.set_writer(self._target.fileno(), None)
+        if self._delivery_timer is not None:
+            self._delivery_timer.cancel()
+            self._delivery_timer = None
+
+    def _deliver_end_of_stream(self) -> None:
+        """Half-closes the target, or closes the whole connection if the reverse stream has ended, too."""
+        self.has_delivered_end = True
+        if self.reverse_stream is None or self.reverse_stream.has_delivered_end:
+            self.close_connection()
             return
-        self.close()
+        # If the target has closed the connection, the reverse stream will notice that.
+        with contextlib.suppress(OSError):
+            self._target.shutdown(socket.SHUT_WR)
 
-    def close(self) -> None:
-        """Ends the connection, in both directions."""
-        self.stop()
-        if self.back is not None:
-            self.back.stop()
+    def reset_target(self) -> None:
+        """Sends a TCP reset to the target, and closes the connection."""
+        self.has_delivered_end = True
+        self._target.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, LINGER_WITH_ZERO_TIMEOUT)
+        self.close_connection()
+
+    def close_connection(self) -> None:
+        """Stops both directions of the connection, and closes both sockets."""
+        self.stop_forwarding()
+        if self.reverse_stream is not None:
+            self.reverse_stream.stop_forwarding()
         self._source.close()
         self._target.close()
+
+
+def start_relaying(
+    loop: EventLoop, client: socket.socket, server: socket.socket, forward_link: ProxyLink, return_link: ProxyLink
+) -> None:
+    """Starts to copy data between two non-blocking sockets in both directions."""
+    forward_stream = RelayStream(loop, forward_link, client, server)
+    return_stream = RelayStream(loop, return_link, server, client)
+    forward_stream.reverse_stream = return_stream
+    return_stream.reverse_stream = forward_stream
+    forward_stream.start_forwarding()
+    return_stream.start_forwarding()

@@ -1,4 +1,4 @@
-"""What a power cut leaves of a folder: all that was synced, and of the rest nothing, or any part."""
+"""Tests what a power cut leaves of a data folder: all synced data, and none or any part of the unsynced data."""
 
 from __future__ import annotations
 
@@ -7,10 +7,12 @@ from random import Random
 
 import pytest
 
-from splitbrain.harness.disk.durable_names import inode_of
-from splitbrain.harness.disk.durable_state import BLOCK, MAX_LOST_PATHS, DurableState, copy
+from splitbrain.harness.disk import durable_file
+from splitbrain.harness.disk.durable_names import inode_of_status
+from splitbrain.harness.disk.durable_state import MAX_LOST_PATHS, DurableState
+from splitbrain.harness.disk.sparse_files import BLOCK_BYTES, copy_sparse_file
 
-DRAWS = 200
+SEED_COUNT = 200
 
 
 @pytest.fixture
@@ -18,400 +20,407 @@ def data(tmp_path: Path) -> Path:
     folder = tmp_path / "data"
     (folder / "deep").mkdir(parents=True)
     (folder / "log").write_bytes(b"old")
-    (folder / "deep" / "table").write_bytes(b"1" * 3 * BLOCK)
+    (folder / "deep" / "table").write_bytes(b"1" * 3 * BLOCK_BYTES)
     return folder
 
 
 @pytest.fixture(autouse=True)
 def clock(monkeypatch: pytest.MonkeyPatch) -> list[float]:
-    """It stands still unless a test moves it, so copies take no time, and none is put off."""
+    """Replaces `time.monotonic` with a clock that only the test advances, so copying a file takes no time."""
     now = [0.0]
-    monkeypatch.setattr("splitbrain.harness.disk.durable_state.time.monotonic", lambda: now[0])
+    monkeypatch.setattr(durable_file.time, "monotonic", lambda: now[0])
     return now
 
 
-def begin(data: Path) -> DurableState:
-    synced = DurableState(data)
-    synced.start_tracking()
-    return synced
+def start_tracking_folder(data: Path) -> DurableState:
+    state = DurableState(data)
+    state.start_tracking()
+    return state
 
 
-def contents(folder: Path) -> dict[str, bytes]:
+def read_all_files(folder: Path) -> dict[str, bytes]:
     return {str(path.relative_to(folder)): path.read_bytes() for path in sorted(folder.rglob("*")) if path.is_file()}
 
 
-def test_what_was_there_stays(data: Path) -> None:
-    before, inode = contents(data), data.stat().st_ino
-    lost = begin(data).cut_power(None)
-    assert (lost.files, lost.blocks) == (0, 0)
-    assert contents(data) == before
-    assert data.stat().st_ino == inode  # a container may have it mounted
+def test_data_from_before_the_tracking_survives(data: Path) -> None:
+    before, inode = read_all_files(data), data.stat().st_ino
+    losses = start_tracking_folder(data).cut_power(None)
+    assert (losses.damaged_file_count, losses.lost_block_count) == (0, 0)
+    assert read_all_files(data) == before
+    assert data.stat().st_ino == inode  # The folder itself must stay, because a container may have mounted it.
     assert not data.with_name("synced").exists()
 
 
-def test_synced_data_is_kept_and_the_rest_is_lost(data: Path) -> None:
-    synced = begin(data)
+def test_synced_data_survives_and_unsynced_data_is_lost(data: Path) -> None:
+    state = start_tracking_folder(data)
     (data / "log").write_bytes(b"old and safe")
-    synced.sync(data / "log")
+    state.record_sync(data / "log")
     with (data / "log").open("ab") as log:
         log.write(b" and lost")
-    (data / "deep" / "table").write_bytes(b"2" * 3 * BLOCK)
-    lost = synced.cut_power(None)
-    assert contents(data) == {"log": b"old and safe", "deep/table": b"1" * 3 * BLOCK}
-    assert (lost.files, lost.blocks, lost.synced) == (2, 4, 1)
-    assert lost.paths == ["deep/table", "log"]
+    (data / "deep" / "table").write_bytes(b"2" * 3 * BLOCK_BYTES)
+    losses = state.cut_power(None)
+    assert read_all_files(data) == {"log": b"old and safe", "deep/table": b"1" * 3 * BLOCK_BYTES}
+    assert (losses.damaged_file_count, losses.lost_block_count, losses.sync_count) == (2, 4, 1)
+    assert losses.damaged_paths == ["deep/table", "log"]
 
 
-def test_a_cut_names_a_bounded_number_of_files_and_first_those_that_still_exist(data: Path) -> None:
-    synced = begin(data)
+def test_losses_list_a_bounded_number_of_paths_with_surviving_files_first(data: Path) -> None:
+    state = start_tracking_folder(data)
     (data / "log").write_bytes(b"changed")
     for number in range(MAX_LOST_PATHS):
         (data / f"added-{number}").write_bytes(b"new")
-    lost = synced.cut_power(None)
-    assert (lost.files, len(lost.paths)) == (MAX_LOST_PATHS + 1, MAX_LOST_PATHS)
-    assert lost.paths[:2] == ["log", "added-0"]
+    losses = state.cut_power(None)
+    assert (losses.damaged_file_count, len(losses.damaged_paths)) == (MAX_LOST_PATHS + 1, MAX_LOST_PATHS)
+    assert losses.damaged_paths[:2] == ["log", "added-0"]
 
 
-def test_names_are_safe_with_the_next_sync_of_anything(data: Path) -> None:
-    synced = begin(data)
+def test_sync_of_any_file_makes_all_names_durable(data: Path) -> None:
+    state = start_tracking_folder(data)
     (data / "new").write_bytes(b"never synced")
     (data / "deep" / "table").rename(data / "moved")
-    synced.sync(data / "log")
+    state.record_sync(data / "log")
     (data / "log").unlink()
     (data / "newer").write_bytes(b"not even its name")
-    synced.cut_power(None)
-    assert contents(data) == {"log": b"old", "new": b"", "moved": b"1" * 3 * BLOCK}
+    state.cut_power(None)
+    assert read_all_files(data) == {"log": b"old", "new": b"", "moved": b"1" * 3 * BLOCK_BYTES}
 
 
-def test_a_file_is_replaced_whole_or_not_at_all(data: Path) -> None:
-    """Write, sync, rename: whoever keeps to that finds the old file or the new one, whatever survives."""
-    for seed in range(DRAWS):
+def test_write_sync_and_rename_replaces_a_file_atomically(data: Path) -> None:
+    """Whichever unsynced changes survive, the store must find either the old file or the complete new one."""
+    for seed in range(SEED_COUNT):
         (data / "log").write_bytes(b"old")
-        synced = begin(data)
-        (data / "log.new").write_bytes(b"new" * BLOCK)
-        synced.sync(data / "log.new")
+        state = start_tracking_folder(data)
+        (data / "log.new").write_bytes(b"new" * BLOCK_BYTES)
+        state.record_sync(data / "log.new")
         (data / "log.new").rename(data / "log")
         if seed % 2:
-            synced.sync(data)
-        synced.cut_power(Random(seed))
-        assert (data / "log").read_bytes() in ({b"new" * BLOCK} if seed % 2 else {b"new" * BLOCK, b"old"})
+            state.record_sync(data)
+        state.cut_power(Random(seed))
+        assert (data / "log").read_bytes() in ({b"new" * BLOCK_BYTES} if seed % 2 else {b"new" * BLOCK_BYTES, b"old"})
         (data / "log.new").unlink(missing_ok=True)
 
 
-def test_any_part_of_what_was_not_synced_may_survive(data: Path) -> None:
-    """What was appended survives up to some place, and of what was overwritten any blocks do."""
+def test_prefix_of_appended_data_and_any_overwritten_blocks_may_survive(data: Path) -> None:
     logs, tables = set(), set()
-    for seed in range(DRAWS):
+    for seed in range(SEED_COUNT):
         (data / "log").write_bytes(b"old")
-        (data / "deep" / "table").write_bytes(b"1" * 3 * BLOCK)
-        synced = begin(data)
+        (data / "deep" / "table").write_bytes(b"1" * 3 * BLOCK_BYTES)
+        state = start_tracking_folder(data)
         (data / "log").write_bytes(b"older")
-        (data / "deep" / "table").write_bytes(b"2" * 3 * BLOCK)
-        synced.cut_power(Random(seed))
+        (data / "deep" / "table").write_bytes(b"2" * 3 * BLOCK_BYTES)
+        state.cut_power(Random(seed))
         logs.add((data / "log").read_bytes())
-        found = (data / "deep" / "table").read_bytes()
-        tables.add(tuple(found[place : place + BLOCK] == b"2" * BLOCK for place in range(0, len(found), BLOCK)))
+        table = (data / "deep" / "table").read_bytes()
+        tables.add(
+            tuple(
+                table[offset : offset + BLOCK_BYTES] == b"2" * BLOCK_BYTES
+                for offset in range(0, len(table), BLOCK_BYTES)
+            )
+        )
     assert logs == {b"old", b"olde", b"older"}
     assert len(tables) == 8
 
 
-def test_files_with_two_names_and_holes_stay_what_they_are(data: Path) -> None:
+def test_hard_links_holes_and_modes_are_preserved(data: Path) -> None:
     (data / "same").hardlink_to(data / "log")
     with (data / "sparse").open("wb") as file:
         file.truncate(1 << 30)
         file.seek(1 << 20)
         file.write(b"here")
     (data / "sparse").chmod(0o640)
-    begin(data).cut_power(None)
+    start_tracking_folder(data).cut_power(None)
     assert (data / "same").samefile(data / "log")
-    found = (data / "sparse").stat()
-    assert (found.st_size, found.st_mode & 0o777) == (1 << 30, 0o640)
-    assert found.st_blocks * 512 < 1 << 20
+    status = (data / "sparse").stat()
+    assert (status.st_size, status.st_mode & 0o777) == (1 << 30, 0o640)
+    assert status.st_blocks * 512 < 1 << 20
 
 
-def test_links_stay(data: Path) -> None:
+def test_symbolic_links_are_preserved(data: Path) -> None:
     (data / "current").symlink_to("log")
     (data / "elsewhere").symlink_to("deep", target_is_directory=True)
-    begin(data).cut_power(None)
+    start_tracking_folder(data).cut_power(None)
     assert ((data / "current").readlink(), (data / "elsewhere").readlink()) == (Path("log"), Path("deep"))
 
 
-def test_a_new_file_never_has_what_a_removed_one_had(data: Path) -> None:
-    """File systems give the number of a removed file to the next one."""
-    synced = begin(data)
+def test_new_file_does_not_get_the_content_of_a_removed_file(data: Path) -> None:
+    """File systems reuse the inode number of a removed file for the next new file."""
+    state = start_tracking_folder(data)
     for _ in range(20):
         (data / "log").unlink()
         (data / "log").touch()
-    synced.sync(data)
+    state.record_sync(data)
     (data / "log").write_bytes(b"new")
-    synced.cut_power(None)
+    state.cut_power(None)
     assert (data / "log").read_bytes() == b""
 
 
-def test_a_sync_that_could_not_be_copied_is_made_up_for(data: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    synced = begin(data)
+def test_failed_copy_is_repeated_at_the_power_cut(data: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    state = start_tracking_folder(data)
     (data / "log").write_bytes(b"older")
 
-    def torn(_source: int, target: Path) -> None:
+    def fail_during_copy(_source: int, target: Path) -> None:
         target.write_bytes(b"o")
         raise OSError("no space left")
 
     with monkeypatch.context() as patched:
-        patched.setattr("splitbrain.harness.disk.durable_state.copy", torn)
+        patched.setattr(durable_file, "copy_sparse_file", fail_during_copy)
         with pytest.raises(OSError, match="no space left"):
-            synced.sync(data / "log")
-    synced.cut_power(None)
+            state.record_sync(data / "log")
+    state.cut_power(None)
     assert (data / "log").read_bytes() == b"older"
 
 
-def test_a_file_that_is_synced_all_the_time_is_copied_seldom_until_a_cut_is_expected(
+def test_busy_file_is_copied_rarely_until_a_power_cut_is_prepared(
     data: Path, clock: list[float], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A sync that was passed over is never lost: all that the file has when it is copied next counts as synced."""
+    """A deferred sync is never lost, because all data that the file has at its next copy counts as synced."""
     copied: list[str] = []
 
-    def slow(source: int, target: Path) -> None:
-        copy(source, target)
+    def copy_slowly(source: int, target: Path) -> None:
+        copy_sparse_file(source, target)
         copied.append((data / "log").read_text())
         clock[0] += 1.0
 
-    synced = begin(data)
-    monkeypatch.setattr("splitbrain.harness.disk.durable_state.copy", slow)
+    state = start_tracking_folder(data)
+    monkeypatch.setattr(durable_file, "copy_sparse_file", copy_slowly)
     clock[0] += 1.0
     for content in ("1", "2", "3"):
         (data / "log").write_text(content)
-        synced.sync(data / "log")
+        state.record_sync(data / "log")
     assert copied == ["1"]
     (data / "log").write_text("4")
-    synced.prepare_power_cut()
+    state.prepare_power_cut()
     assert copied == ["1", "4"]
     (data / "log").write_text("5")
-    synced.sync(data / "log")
+    state.record_sync(data / "log")
     (data / "log").write_text("6")
-    synced.cut_power(None)
+    state.cut_power(None)
     assert (data / "log").read_text() == "5"
 
 
-def test_what_was_synced_long_ago_is_all_that_is_left(data: Path) -> None:
-    """However much else was synced since."""
-    synced = begin(data)
+def test_unsynced_change_is_lost_however_often_other_files_are_synced(data: Path) -> None:
+    state = start_tracking_folder(data)
     (data / "deep" / "table").write_bytes(b"2")
-    synced.sync(data / "deep" / "table")
+    state.record_sync(data / "deep" / "table")
     (data / "deep" / "table").write_bytes(b"3")
     for number in range(50):
         (data / "log").write_text(f"{number}")
-        synced.sync(data / "log")
-    synced.prepare_power_cut()
-    synced.cut_power(None)
-    assert contents(data) == {"log": b"49", "deep/table": b"2"}
+        state.record_sync(data / "log")
+    state.prepare_power_cut()
+    state.cut_power(None)
+    assert read_all_files(data) == {"log": b"49", "deep/table": b"2"}
 
 
-def test_a_file_that_was_synced_before_it_got_its_name_is_whole(data: Path) -> None:
-    synced = begin(data)
+def test_file_that_was_synced_before_it_moved_into_the_folder_survives(data: Path) -> None:
+    state = start_tracking_folder(data)
     before = data.with_name("elsewhere")
     before.write_bytes(b"whole")
-    synced.sync(before)
+    state.record_sync(before)
     before.rename(data / "moved")
-    synced.sync(data)
-    synced.cut_power(None)
+    state.record_sync(data)
+    state.cut_power(None)
     assert (data / "moved").read_bytes() == b"whole"
 
 
-def test_removed_files_take_no_space(data: Path) -> None:
-    synced = begin(data)
+def test_copies_of_removed_files_are_deleted(data: Path) -> None:
+    state = start_tracking_folder(data)
     for number in range(10):
-        (data / "log").write_bytes(b"1" * BLOCK)
-        synced.sync(data / "log")
+        (data / "log").write_bytes(b"1" * BLOCK_BYTES)
+        state.record_sync(data / "log")
         (data / "log").rename(data / f"{number}")
         (data / f"{number - 1}").unlink(missing_ok=True)
-        synced.sync(data)
+        state.record_sync(data)
     assert len(list(data.with_name("synced").iterdir())) == 2
 
 
-def test_holes_are_copied_as_such(data: Path) -> None:
-    """A file that has a hole where it had something is empty there."""
-    synced = begin(data)
+def test_synced_hole_replaces_earlier_data(data: Path) -> None:
+    state = start_tracking_folder(data)
     table = data / "deep" / "table"
     with table.open("r+b") as file:
-        file.truncate(BLOCK)
-        file.truncate(3 * BLOCK)
-    synced.sync(table)
-    synced.cut_power(None)
-    assert table.read_bytes() == b"1" * BLOCK + bytes(2 * BLOCK)
+        file.truncate(BLOCK_BYTES)
+        file.truncate(3 * BLOCK_BYTES)
+    state.record_sync(table)
+    state.cut_power(None)
+    assert table.read_bytes() == b"1" * BLOCK_BYTES + bytes(2 * BLOCK_BYTES)
 
 
-def test_a_write_that_is_a_sync_is_safe_and_those_beside_it_are_not(data: Path) -> None:
-    synced = begin(data)
-    synced.write_through(data / "deep" / "table", BLOCK, BLOCK + 1)
-    (data / "deep" / "table").write_bytes(b"2" * 3 * BLOCK)
-    synced.write_through(data / "log")
+def test_synchronous_write_makes_only_its_own_blocks_durable(data: Path) -> None:
+    state = start_tracking_folder(data)
+    state.record_sync_write(data / "deep" / "table", BLOCK_BYTES, BLOCK_BYTES + 1)
+    (data / "deep" / "table").write_bytes(b"2" * 3 * BLOCK_BYTES)
+    state.record_sync_write(data / "log")
     (data / "log").write_bytes(b"each write")
-    synced.cut_power(None)
-    assert contents(data) == {"log": b"each write", "deep/table": b"1" * BLOCK + b"2" * BLOCK + b"1" * BLOCK}
+    state.cut_power(None)
+    assert read_all_files(data) == {
+        "log": b"each write",
+        "deep/table": b"1" * BLOCK_BYTES + b"2" * BLOCK_BYTES + b"1" * BLOCK_BYTES,
+    }
 
 
-def test_a_write_that_is_a_sync_makes_it_safe_that_the_file_was_cut_short(data: Path) -> None:
-    synced = begin(data)
+def test_synchronous_write_makes_an_earlier_truncation_durable(data: Path) -> None:
+    state = start_tracking_folder(data)
     with (data / "deep" / "table").open("wb") as file:
-        synced.write_through(data / "deep" / "table", 0, 6)
+        state.record_sync_write(data / "deep" / "table", 0, 6)
         file.write(b"term 7")
-    synced.cut_power(None)
+    state.cut_power(None)
     assert (data / "deep" / "table").read_bytes() == b"term 7"
 
 
-def test_a_write_that_is_a_sync_vouches_for_no_later_one(data: Path) -> None:
-    synced, log = begin(data), data / "log"
-    synced.write_through(log, 0, 3)
+def test_synchronous_write_does_not_make_later_writes_durable(data: Path) -> None:
+    state, log = start_tracking_folder(data), data / "log"
+    state.record_sync_write(log, 0, 3)
     log.write_bytes(b"one")
-    synced.sync(log)
+    state.record_sync(log)
     log.write_bytes(b"two")
-    synced.cut_power(None)
+    state.cut_power(None)
     assert log.read_bytes() == b"one"
 
 
-def test_a_file_that_was_renamed_at_once_vouches_for_no_later_one(data: Path, clock: list[float]) -> None:
-    """NATS writes its votes like this, and then lost nothing at any power cut."""
-    synced = begin(data)
+def test_assuming_sync_writes_for_new_files_does_not_cover_later_files(data: Path, clock: list[float]) -> None:
+    """NATS renames its vote files right after opening them with O_SYNC. Its other files must still lose data."""
+    state = start_tracking_folder(data)
     clock[0] = 1.0
     (data / "vote").write_bytes(b"written through")
-    synced.trust_files_since(1.0)
+    state.assume_sync_writes_for_new_files(1.0)
     clock[0] = 2.0
     (data / "messages").write_bytes(b"never synced")
-    synced.cut_power(None)
-    assert contents(data).items() >= {"vote": b"written through", "messages": b""}.items()
+    state.cut_power(None)
+    assert read_all_files(data).items() >= {"vote": b"written through", "messages": b""}.items()
 
 
-def test_a_new_file_may_keep_its_name_and_lose_part_of_its_content(data: Path) -> None:
+def test_new_file_may_keep_its_name_and_lose_part_of_its_content(data: Path) -> None:
     outcomes = set()
     for seed in range(60):
-        synced = begin(data)
+        state = start_tracking_folder(data)
         (data / "new").write_bytes(b"ab")
-        synced.cut_power(Random(seed))
-        outcomes.add(contents(data).get("new"))
+        state.cut_power(Random(seed))
+        outcomes.add(read_all_files(data).get("new"))
         (data / "new").unlink(missing_ok=True)
     assert outcomes == {None, b"", b"a", b"ab"}
 
 
-def replace_log(synced: DurableState, data: Path) -> None:
+def replace_log_atomically(state: DurableState, data: Path) -> None:
     (data / "log.new").write_bytes(b"new")
-    synced.sync(data / "log.new")
+    state.record_sync(data / "log.new")
     (data / "log.new").rename(data / "log")
-    synced.sync(data / "log")
+    state.record_sync(data / "log")
 
 
-def test_strict_names_are_not_saved_by_the_sync_of_a_file_or_of_another_directory(data: Path) -> None:
-    before = contents(data)
-    synced = begin(data)
-    replace_log(synced, data)
+def test_strict_names_are_not_made_durable_by_the_sync_of_a_file_or_another_directory(data: Path) -> None:
+    before = read_all_files(data)
+    state = start_tracking_folder(data)
+    replace_log_atomically(state, data)
     (data / "created").write_bytes(b"synced")
-    synced.sync(data / "created")
-    synced.sync(data / "deep")
+    state.record_sync(data / "created")
+    state.record_sync(data / "deep")
     (data / "deep" / "table").unlink()
-    synced.sync(data / "log")
-    lost = synced.cut_power(None, strict_names=True)
-    assert contents(data) == before
-    assert lost.names == 3
+    state.record_sync(data / "log")
+    losses = state.cut_power(None, strict_names=True)
+    assert read_all_files(data) == before
+    assert losses.reverted_name_count == 3
 
 
-@pytest.mark.parametrize("sync", [lambda synced, data: synced.sync(data), lambda synced, _data: synced.sync_all()])
-def test_strict_names_are_saved_by_the_sync_of_their_directory(data: Path, sync) -> None:
-    synced = begin(data)
-    replace_log(synced, data)
+@pytest.mark.parametrize(
+    "sync", [lambda state, data: state.record_sync(data), lambda state, _data: state.record_sync_of_all_files()]
+)
+def test_strict_names_are_made_durable_by_the_sync_of_their_directory(data: Path, sync) -> None:
+    state = start_tracking_folder(data)
+    replace_log_atomically(state, data)
     (data / "current").symlink_to("log")
-    sync(synced, data)
-    assert synced.cut_power(None, strict_names=True).names == 0
+    sync(state, data)
+    assert state.cut_power(None, strict_names=True).reverted_name_count == 0
     assert (data / "current").read_bytes() == b"new"
 
 
 def test_strict_names_may_survive_in_one_directory_and_not_in_another(data: Path) -> None:
     outcomes = set()
     for seed in range(40):
-        synced = begin(data)
+        state = start_tracking_folder(data)
         paths = (data / f"{seed}", data / "deep" / f"{seed}")
         for path in paths:
             path.touch()
-        synced.cut_power(Random(seed), strict_names=True)
+        state.cut_power(Random(seed), strict_names=True)
         outcomes.add(tuple(path.exists() for path in paths))
     assert len(outcomes) == 4
 
 
 @pytest.mark.parametrize("directory", [".", "deep"])
-def test_a_rename_between_directories_is_atomic_with_strict_names(data: Path, directory: str) -> None:
-    synced = begin(data)
+def test_rename_between_directories_is_atomic_with_strict_names(data: Path, directory: str) -> None:
+    state = start_tracking_folder(data)
     (data / "log").rename(data / "deep" / "table")
-    synced.sync(data / directory)
-    synced.cut_power(None, strict_names=True)
-    assert contents(data) == {"deep/table": b"old"}
+    state.record_sync(data / directory)
+    state.cut_power(None, strict_names=True)
+    assert read_all_files(data) == {"deep/table": b"old"}
 
 
 @pytest.mark.parametrize("syncs_parent", [False, True])
-def test_a_directory_that_replaces_another_needs_the_sync_of_its_parent(data: Path, syncs_parent) -> None:
+def test_directory_that_replaces_another_needs_the_sync_of_its_parent(data: Path, syncs_parent) -> None:
     """The file system would give the new directory the inode number of the removed one."""
-    before = contents(data)
-    synced = begin(data)
+    before = read_all_files(data)
+    state = start_tracking_folder(data)
     (data / "deep" / "table").unlink()
     (data / "deep").rmdir()
     (data / "next.tmp").mkdir()
     (data / "next.tmp" / "state").write_bytes(b"state")
-    synced.sync(data / "next.tmp" / "state")
-    synced.sync(data / "next.tmp")
+    state.record_sync(data / "next.tmp" / "state")
+    state.record_sync(data / "next.tmp")
     (data / "next.tmp").rename(data / "next")
     if syncs_parent:
-        synced.sync(data)
-    synced.cut_power(None, strict_names=True)
-    assert contents(data) == ({"log": b"old", "next/state": b"state"} if syncs_parent else before)
+        state.record_sync(data)
+    state.cut_power(None, strict_names=True)
+    assert read_all_files(data) == ({"log": b"old", "next/state": b"state"} if syncs_parent else before)
 
 
-def test_a_small_file_that_is_synced_all_the_time_is_copied_only_after_a_pause(data, clock, monkeypatch):
-    synced, copies = begin(data), []
-    monkeypatch.setattr("splitbrain.harness.disk.durable_state.copy", lambda *_: copies.append(clock[0]))
+def test_small_busy_file_is_copied_again_only_after_a_pause(data, clock, monkeypatch):
+    state, copies = start_tracking_folder(data), []
+    monkeypatch.setattr(durable_file, "copy_sparse_file", lambda *_: copies.append(clock[0]))
     for _ in range(1000):
         clock[0] += 0.01
-        synced.sync(data / "log")
+        state.record_sync(data / "log")
     assert copies[:3] == [0.01, 0.02, 0.03]
     assert copies[-1] < 0.1
     clock[0] = 11.0
-    synced.sync(data / "log")
+    state.record_sync(data / "log")
     assert copies[-1] == 11.0
 
 
-def make_busy(synced, path):
-    """Syncs a file until its syncs are passed over, and returns its inode."""
+def make_file_busy(state, path):
+    """Syncs a file until its syncs are deferred, and returns its inode."""
     for _ in range(20):
-        synced.sync(path)
-    return inode_of(path.stat())
+        state.record_sync(path)
+    return inode_of_status(path.stat())
 
 
-@pytest.mark.parametrize("is_expected", [False, True])
-def test_a_sync_that_is_passed_over_saves_the_content_and_all_names(data, is_expected):
-    synced = begin(data)
-    inode = make_busy(synced, data / "log")
+@pytest.mark.parametrize("is_prepared", [False, True])
+def test_deferred_sync_makes_the_content_and_all_names_durable(data, is_prepared):
+    state = start_tracking_folder(data)
+    inode = make_file_busy(state, data / "log")
     (data / "log").write_bytes(b"safe")
     (data / "deep" / "table").rename(data / "moved")
-    assert synced.pass_over_sync(inode)
-    if is_expected:
-        synced.prepare_power_cut()
+    assert state.try_defer_sync(inode)
+    if is_prepared:
+        state.prepare_power_cut()
         (data / "log").write_bytes(b"lost")
         (data / "moved").unlink()
-    synced.cut_power(None)
-    assert contents(data) == {"log": b"safe", "moved": b"1" * 3 * BLOCK}
+    state.cut_power(None)
+    assert read_all_files(data) == {"log": b"safe", "moved": b"1" * 3 * BLOCK_BYTES}
 
 
-def test_no_sync_is_passed_over_while_a_cut_is_expected(data):
-    synced = begin(data)
-    inode = make_busy(synced, data / "log")
-    synced.prepare_power_cut()
-    assert not synced.pass_over_sync(inode)
-    synced.cancel_power_cut()
-    assert synced.pass_over_sync(inode)
+def test_no_sync_is_deferred_while_a_power_cut_is_prepared(data):
+    state = start_tracking_folder(data)
+    inode = make_file_busy(state, data / "log")
+    state.prepare_power_cut()
+    assert not state.try_defer_sync(inode)
+    state.cancel_power_cut()
+    assert state.try_defer_sync(inode)
 
 
-def test_a_name_that_changes_after_a_passed_over_sync_can_be_lost(data):
-    synced = begin(data)
-    inode = make_busy(synced, data / "log")
+def test_name_that_changes_after_a_deferred_sync_can_be_lost(data):
+    state = start_tracking_folder(data)
+    inode = make_file_busy(state, data / "log")
     (data / "log").rename(data / "safe")
-    assert synced.pass_over_sync(inode)
-    synced.catch_up_names()
+    assert state.try_defer_sync(inode)
+    state.record_deferred_names()
     (data / "safe").rename(data / "lost")
-    synced.cut_power(None)
-    assert contents(data).keys() == {"safe", "deep/table"}
+    state.cut_power(None)
+    assert read_all_files(data).keys() == {"safe", "deep/table"}

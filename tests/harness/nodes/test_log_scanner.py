@@ -1,4 +1,4 @@
-"""The log scanner finds what language runtimes print for bugs, and nothing that correct stores print under faults."""
+"""Tests that the log scanner finds the bug reports of language runtimes, but nothing that correct stores log."""
 
 import re
 
@@ -20,7 +20,7 @@ JAVA_WRAPPER = "java.io.IOException: failed\n\tat org.kv.Peer.run(Peer.java:3)\n
 HANDLED_TRACEBACK = 'Traceback (most recent call last):\n  File "kv.py", line 7, in load\n    cache[key]\n'
 CHAIN = "\nDuring handling of the above exception, another exception occurred:\n\n"
 
-BUGS = [
+BUG_REPORTS_WITH_FRAMES = [
     (f"panic: runtime error: index out of range [5] with length 3\n{GO_STACK}", "raft.(*Log).apply"),
     (f"2024/01/02 03:04:05 http: panic serving 10.0.0.1:5: runtime error: nil map{GO_STACK}", "raft.(*Log).apply"),
     (f"fatal error: concurrent map writes\n{GO_STACK}", "raft.(*Log).apply"),
@@ -59,7 +59,7 @@ BUGS = [
     (f"Exception in thread T:\n{TRACEBACK}AssertionError\n{CHAIN}{HANDLED_TRACEBACK}OSError: closed\n", "apply"),
     ("Fatal Python error: Segmentation fault\n", None),
 ]
-ABORTS = [
+ABORT_REPORTS = [
     f"panic: the log has a gap\n{GO_STACK}",
     f"panic: unreachable\n{GO_STACK}",
     "thread 'main' panicked at src/wal.rs:4:5:\nbad checksum\n",
@@ -67,7 +67,7 @@ ABORTS = [
     "Kernel pid terminated (application_controller)\n",
     "Crash dump is being written to: erl_crash.dump...done\n",
 ]
-HARMLESS = [
+HARMLESS_OUTPUTS = [
     f"WARN closing\njava.io.IOException: ZooKeeperServer not running\n{JAVA_STACK}",
     f'Exception in thread "peer" java.net.SocketException: Connection reset\n{JAVA_STACK}',
     f"WARN torn record\njava.lang.IndexOutOfBoundsException: 3\n{JAVA_STACK}",
@@ -90,53 +90,57 @@ HARMLESS = [
     "==7==ERROR: LeakSanitizer: detected memory leaks\n",
     "=CRASH REPORT====\n    exception error: no match of right hand side value {error,closed}\n",
     'put key=a value="panic: runtime error: x"\nput key=b value=java.lang.NullPointerException\n',
-    "panic: at the disco\njava.lang.NullPointerException\nfatal error: none\n",  # values on lines of their own
+    # A store may also print stored values on separate lines, without a stack trace.
+    "panic: at the disco\njava.lang.NullPointerException\nfatal error: none\n",
     '{"level":"info","on-panic: ":"restart","msg":"Assertion `x\' failed."}\n',
 ]
 
 
-def scan(tmp_path, content, patterns=()):
+def scan_log_content(tmp_path, content, patterns=()):
     path = tmp_path / "stderr.log"
     path.write_bytes(content if isinstance(content, bytes) else content.encode())
     return list(scan_log(path, 0, path.stat().st_size, patterns))
 
 
-@pytest.mark.parametrize("report, frame", BUGS)
-def test_a_bug_is_found_once_with_its_place(tmp_path, report, frame):
-    (error,) = scan(tmp_path, f"starting\n{report}serving\n")
+@pytest.mark.parametrize("report, frame", BUG_REPORTS_WITH_FRAMES)
+def test_bug_report_is_found_once_with_its_stack_frame(tmp_path, report, frame):
+    (error,) = scan_log_content(tmp_path, f"starting\n{report}serving\n")
     assert (error.frame, error.may_be_deliberate) == (frame, False)
     assert error.message in " ".join(report.split())
     assert re.search(suggest_ignore_pattern(error), error.frame or error.message)
 
 
-@pytest.mark.parametrize("report", ABORTS)
-def test_an_abort_may_be_deliberate(tmp_path, report):
-    (error,) = scan(tmp_path, report)
+@pytest.mark.parametrize("report", ABORT_REPORTS)
+def test_abort_is_marked_as_possibly_deliberate(tmp_path, report):
+    (error,) = scan_log_content(tmp_path, report)
     assert error.may_be_deliberate
 
 
 def test_every_default_pattern_has_an_example():
-    lines = [report for report, _ in BUGS] + ABORTS
+    lines = [report for report, _ in BUG_REPORTS_WITH_FRAMES] + ABORT_REPORTS
     examples = [text[start.start() :] for text in lines for start in re.finditer(r"(?m)^", text)]
-    assert [p.marker for p in DEFAULT_PATTERNS if not any(p.report.match(example) for example in examples)] == []
+    untested = [pattern.marker for pattern in DEFAULT_PATTERNS if not any(map(pattern.report.match, examples))]
+    assert untested == []
 
 
-@pytest.mark.parametrize("text", HARMLESS)
-def test_what_correct_stores_log_is_no_error(tmp_path, text):
-    assert scan(tmp_path, text) == []
+@pytest.mark.parametrize("text", HARMLESS_OUTPUTS)
+def test_routine_log_output_is_not_an_error(tmp_path, text):
+    assert scan_log_content(tmp_path, text) == []
 
 
-def test_an_adapter_adds_patterns_for_single_lines(tmp_path):
-    errors = scan(tmp_path, "ok\n\x1b[31mDATA corrupt\x1b[0m at 7\r\ndata\ncorrupt", [r"(?i)^data\s+corrupt"])
+def test_extra_patterns_of_an_adapter_match_single_lines(tmp_path):
+    errors = scan_log_content(
+        tmp_path, "ok\n\x1b[31mDATA corrupt\x1b[0m at 7\r\ndata\ncorrupt", [r"(?i)^data\s+corrupt"]
+    )
     assert [(error.offset, error.message) for error in errors] == [(3, "DATA corrupt at 7")]
 
 
 def test_binary_data_and_endless_lines_do_not_hide_an_error(tmp_path):
     noise = bytes(range(256)) * 4000 + b"panic: " * 500_000
-    (error,) = scan(tmp_path, noise + b"\n" + ABORTS[0].encode() + noise, ["corrupt"])
+    (error,) = scan_log_content(tmp_path, noise + b"\n" + ABORT_REPORTS[0].encode() + noise, ["corrupt"])
     assert (error.offset, error.message) == (len(noise) + 1, "panic: the log has a gap")
 
 
-def test_a_log_that_its_node_has_truncated_has_no_errors(tmp_path):
+def test_truncated_log_has_no_errors(tmp_path):
     (tmp_path / "stderr.log").touch()
     assert list(scan_log(tmp_path / "stderr.log", 10, 500)) == []

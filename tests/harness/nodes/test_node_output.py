@@ -1,4 +1,4 @@
-"""A report quotes the error that ended a node, not the stack traces that follow it."""
+"""Tests that a report quotes the error that ended a node, and not the stack traces that follow it."""
 
 import pytest
 
@@ -46,7 +46,7 @@ GO_STACKS = "goroutine 7 [running]:\nmain.apply(...)\n\t/src/error.go:12 +0x1d\n
         ("", None),
     ],
 )
-def test_the_first_error_is_quoted(tmp_path, log, quote):
+def test_quote_shows_the_error_that_caused_the_exit(tmp_path, log, quote):
     (tmp_path / "stderr.log").write_text(log)
     assert quote_output(NodeOutput(tmp_path).exit_details()) == quote
 

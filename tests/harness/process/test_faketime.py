@@ -1,7 +1,8 @@
-"""The clocks of a running process are bent, as it says itself, and are true again in the end."""
+"""Tests that the clocks of a running process can be skewed and reset, by asking that process for the time."""
 
 from __future__ import annotations
 
+import os
 import shutil
 import signal
 import subprocess
@@ -10,6 +11,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
+from typing import NamedTuple, TypeVar
 
 import pytest
 
@@ -21,64 +23,78 @@ from splitbrain.harness.process.faketime import (
     ProcessClocks,
     live_process_tree,
 )
+from splitbrain.harness.util.units import MILLISECOND, SECOND
+from tests.support.harness.real_time_polling import wait_until
 
-SECOND = 1_000_000_000
 HOUR = 3600 * SECOND
-SOURCE = Path(faketime.__file__).with_name("clock.c")
-COMPILED_BY = "12"  # the version of gcc
-FLAGS = (
+TENTH_OF_SECOND = 100 * MILLISECOND
+MAX_ROUND_TRIP_NS = 20 * MILLISECOND
+PID_MAX_LIMIT = 2**22
+
+CLOCK_SOURCE = Path(faketime.__file__).with_name("clock.c")
+GCC_VERSION = "12"
+GCC_FLAGS = (
     *("-Os", "-fPIC", "-ffreestanding", "-fno-builtin", "-fcf-protection=none", "-fno-stack-protector"),
     *("-fno-asynchronous-unwind-tables", "-fvisibility=hidden", "-nostdlib", "-static", "-Wl,-Ttext=0"),
     *("-Wl,--build-id=none", "-Wl,-e,time", "-Wl,-z,noseparate-code"),
 )
-TELLS = """
+
+PRINT_CLOCKS_SCRIPT = """
 import sys, time
 for _ in sys.stdin:
     print(time.time_ns(), time.monotonic_ns(), time.clock_gettime_ns(time.CLOCK_BOOTTIME), flush=True)
 """
 
+Result = TypeVar("Result")
 
-class Teller:
-    """A process that says what its clocks show."""
+
+class ClockOffsets(NamedTuple):
+    """Says by how many tenths of a second each clock of a process is ahead of the true time."""
+
+    realtime: int = 0
+    monotonic: int = 0
+    boottime: int = 0
+
+
+class ClockPrinter:
+    """Runs a process that prints its clocks on request."""
 
     def __init__(self) -> None:
         self._process = subprocess.Popen(
-            [sys.executable, "-c", TELLS], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+            [sys.executable, "-c", PRINT_CLOCKS_SCRIPT], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
         )
-        self.ahead()
+        self.measure_offsets()
 
-    def ahead(self) -> tuple[int, int, int]:
-        """By how many whole tenths of a second each of them is ahead: it takes less than that to answer, or is asked again."""
+    def measure_offsets(self) -> ClockOffsets:
+        """Repeats the request until the round trip is so short that it cannot affect the rounded offsets."""
         assert self._process.stdin
         assert self._process.stdout
         while True:
-            began = time.monotonic_ns()
+            start_ns = time.monotonic_ns()
             self._process.stdin.write("\n")
             self._process.stdin.flush()
-            shown = [int(word) for word in self._process.stdout.readline().split()]
-            now = [time.time_ns(), time.monotonic_ns(), time.clock_gettime_ns(time.CLOCK_BOOTTIME)]
-            if now[1] - began < SECOND // 50:
-                wall, monotonic, boot = (
-                    round((theirs - ours) / SECOND * 10) for theirs, ours in zip(shown, now, strict=True)
-                )
-                return wall, monotonic, boot
+            fake_times = [int(field) for field in self._process.stdout.readline().split()]
+            true_times = [time.time_ns(), time.monotonic_ns(), time.clock_gettime_ns(time.CLOCK_BOOTTIME)]
+            if time.monotonic_ns() - start_ns < MAX_ROUND_TRIP_NS:
+                pairs = zip(fake_times, true_times, strict=True)
+                return ClockOffsets(*(round((fake_ns - true_ns) / TENTH_OF_SECOND) for fake_ns, true_ns in pairs))
 
     @contextmanager
-    def stopped(self) -> Iterator[int]:
+    def stop_and_open_clocks(self) -> Iterator[ProcessClocks]:
         pid = self._process.pid
         self._process.send_signal(signal.SIGSTOP)
-        while "T" not in Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0]:
-            time.sleep(0.001)
+        wait_until(lambda: Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] == "T")
         try:
-            yield pid
+            with closing(ProcessClocks(pid)) as clocks:
+                yield clocks
         finally:
             self._process.send_signal(signal.SIGCONT)
 
-    def change(self, act: Callable[[ProcessClocks], object]) -> None:
+    def change_clocks(self, change: Callable[[ProcessClocks], Result]) -> Result:
+        """Applies a change, and retries for as long as the process happens to be reading a clock."""
         while True:
-            with suppress(ClockBusyError), self.stopped() as pid, closing(ProcessClocks(pid)) as found:
-                act(found)
-                return
+            with suppress(ClockBusyError), self.stop_and_open_clocks() as clocks:
+                return change(clocks)
 
     def close(self) -> None:
         self._process.kill()
@@ -86,91 +102,89 @@ class Teller:
 
 
 @pytest.fixture
-def teller() -> Iterator[Teller]:
-    with closing(Teller()) as made:
-        yield made
+def printer() -> Iterator[ClockPrinter]:
+    with closing(ClockPrinter()) as clock_printer:
+        yield clock_printer
 
 
-def test_each_clock_jumps_by_itself(teller: Teller) -> None:
-    assert teller.ahead() == (0, 0, 0)
-    teller.change(lambda found: found.skew_clock(CLOCK_REALTIME, jump_ns=HOUR))
-    assert teller.ahead() == (36_000, 0, 0)
-    teller.change(lambda found: found.skew_clock(CLOCK_MONOTONIC, jump_ns=SECOND))
-    assert teller.ahead() == (36_000, 10, 0)
-    teller.change(lambda found: found.skew_clock(CLOCK_REALTIME, jump_ns=-2 * HOUR))
-    assert teller.ahead() == (-36_000, 10, 0)
+def test_jump_affects_only_the_chosen_clock(printer: ClockPrinter) -> None:
+    assert printer.measure_offsets() == ClockOffsets()
+    printer.change_clocks(lambda clocks: clocks.skew_clock(CLOCK_REALTIME, jump_ns=HOUR))
+    assert printer.measure_offsets() == ClockOffsets(realtime=36_000)
+    printer.change_clocks(lambda clocks: clocks.skew_clock(CLOCK_MONOTONIC, jump_ns=SECOND))
+    assert printer.measure_offsets() == ClockOffsets(realtime=36_000, monotonic=10)
+    printer.change_clocks(lambda clocks: clocks.skew_clock(CLOCK_REALTIME, jump_ns=-2 * HOUR))
+    assert printer.measure_offsets() == ClockOffsets(realtime=-36_000, monotonic=10)
 
 
-def test_a_monotonic_clock_never_goes_back(teller: Teller) -> None:
-    """One that is ahead stands still until it is true."""
-    teller.change(lambda found: found.skew_clock(CLOCK_MONOTONIC, jump_ns=SECOND // 2))
-    left: list[int] = []
-    teller.change(lambda found: left.append(found.reset_clocks()))
-    assert 0 < left[0] <= SECOND // 2
-    assert 0 <= teller.ahead()[1] <= 5
-    time.sleep(left[0] / SECOND)
-    teller.change(lambda found: left.append(found.reset_clocks()))
-    assert left[1] == 0
-    assert teller.ahead() == (0, 0, 0)
+def test_reset_freezes_a_monotonic_clock_that_is_ahead_until_the_true_time_catches_up(printer: ClockPrinter) -> None:
+    printer.change_clocks(lambda clocks: clocks.skew_clock(CLOCK_MONOTONIC, jump_ns=SECOND // 2))
+    start_ns = time.monotonic_ns()
+    frozen_ns = printer.change_clocks(ProcessClocks.reset_clocks)
+    assert 0 < frozen_ns <= SECOND // 2
+    offset = printer.measure_offsets().monotonic
+    elapsed_tenths = (time.monotonic_ns() - start_ns) / TENTH_OF_SECOND
+    assert 5 - elapsed_tenths - 1 <= offset <= 5
+    time.sleep(frozen_ns / SECOND)
+    assert printer.change_clocks(ProcessClocks.reset_clocks) == 0
+    assert printer.measure_offsets() == ClockOffsets()
 
 
-def test_a_clock_runs_at_another_rate(teller: Teller) -> None:
-    """Three times as fast: as far ahead as twice the time since then."""
-    since = time.monotonic_ns()
-    teller.change(lambda found: found.skew_clock(CLOCK_MONOTONIC, rate_ppm=2_000_000))
+def test_clock_at_three_times_the_rate_gains_twice_the_elapsed_time(printer: ClockPrinter) -> None:
+    start_ns = time.monotonic_ns()
+    printer.change_clocks(lambda clocks: clocks.skew_clock(CLOCK_MONOTONIC, rate_ppm=2_000_000))
     time.sleep(0.5)
-    least = time.monotonic_ns()
-    ahead = teller.ahead()[1]
-    assert 9 <= ahead <= 2 * (time.monotonic_ns() - since) / SECOND * 10 + 1
-    assert least > since
+    offset = printer.measure_offsets().monotonic
+    assert 9 <= offset <= 2 * (time.monotonic_ns() - start_ns) / TENTH_OF_SECOND + 1
 
 
-def test_a_stopped_clock_is_corrected_although_threads_always_ask_for_the_time(
-    teller: Teller, monkeypatch: pytest.MonkeyPatch
+def test_frozen_clock_can_be_reset_while_a_thread_is_in_the_clock_system_call(
+    printer: ClockPrinter, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The threads of a JVM do that, because their timed waits end at once."""
+    """With a frozen clock, the timed waits of a JVM end at once, so one of its threads is always in that call."""
 
-    def stop_clock_and_spin(found: ProcessClocks) -> None:
-        found.skew_clock(CLOCK_MONOTONIC, rate_ppm=-1_000_000, jump_ns=-SECOND)
-        monkeypatch.setattr(faketime, "_place", lambda _task: found._after_syscall)
+    def freeze_clock_and_fake_spinning_thread(clocks: ProcessClocks) -> None:
+        clocks.skew_clock(CLOCK_MONOTONIC, rate_ppm=-1_000_000, jump_ns=-SECOND)
+        after_syscall = clocks._code_address + faketime.AFTER_SYSCALL_OFFSET
+        monkeypatch.setattr(faketime, "_read_program_counter", lambda _task: after_syscall)
 
-    teller.change(stop_clock_and_spin)
-    with teller.stopped() as pid, closing(ProcessClocks(pid)) as found:
-        assert found.offset_ns(CLOCK_MONOTONIC) < 0
+    printer.change_clocks(freeze_clock_and_fake_spinning_thread)
+    with printer.stop_and_open_clocks() as clocks:
+        assert clocks.offset_ns(CLOCK_MONOTONIC) < 0
         with pytest.raises(ClockBusyError):
-            found.skew_clock(CLOCK_MONOTONIC, rate_ppm=1_000_000)
-        assert found.reset_clocks() == 0
-    assert teller.ahead() == (0, 0, 0)
+            clocks.skew_clock(CLOCK_MONOTONIC, rate_ppm=1_000_000)
+        assert clocks.reset_clocks() == 0
+    assert printer.measure_offsets() == ClockOffsets()
 
 
-def test_the_processes_of_a_node_are_found() -> None:
+def test_live_process_tree_includes_the_process_and_its_child() -> None:
     with subprocess.Popen(["sh", "-c", "sleep 60 & echo; wait"], stdout=subprocess.PIPE) as shell:
         assert shell.stdout
         shell.stdout.readline()
-        found = live_process_tree(shell.pid)
-        assert len(found) == 2
-        for pid in found:
-            subprocess.run(["kill", "-9", str(pid)], check=True)
+        pids = live_process_tree(shell.pid)
+        assert len(pids) == 2
+        for pid in pids:
+            os.kill(pid, signal.SIGKILL)
 
 
-def test_the_machine_code_is_that_of_its_source(tmp_path: Path) -> None:
-    if not shutil.which("gcc") or subprocess.check_output(["gcc", "-dumpversion"], text=True).strip() != COMPILED_BY:
-        pytest.skip(f"needs gcc {COMPILED_BY}, which compiled it")
-    made, code = tmp_path / "clock", tmp_path / "code"
-    subprocess.run(["gcc", *FLAGS, "-o", made, SOURCE], check=True, stderr=subprocess.DEVNULL)
-    subprocess.run(["objcopy", "-O", "binary", "-j", ".text", made, code], check=True)
-    assert code.read_bytes()[: len(faketime.CODE)] == faketime.CODE
+def test_embedded_machine_code_matches_its_c_source(tmp_path: Path) -> None:
+    if not shutil.which("gcc") or subprocess.check_output(["gcc", "-dumpversion"], text=True).strip() != GCC_VERSION:
+        pytest.skip(f"the embedded code was compiled with gcc {GCC_VERSION}, which is not installed")
+    executable, text_section = tmp_path / "clock", tmp_path / "code"
+    subprocess.run(["gcc", *GCC_FLAGS, "-o", executable, CLOCK_SOURCE], check=True, stderr=subprocess.DEVNULL)
+    subprocess.run(["objcopy", "-O", "binary", "-j", ".text", executable, text_section], check=True)
+    assert text_section.read_bytes()[: len(faketime.CLOCK_CODE)] == faketime.CLOCK_CODE
 
 
-def test_a_process_that_has_just_ended_is_looked_for_again() -> None:
-    """A store may end because its clock is wrong, while that is being set right."""
+def test_opening_the_clocks_of_an_exited_process_raises_a_retryable_error() -> None:
+    """A store may exit because of its wrong clock just when the fault resets that clock."""
     with pytest.raises(ClockBusyError, match="has ended"):
-        ProcessClocks(2**22 + 1)  # more than any process has
+        ProcessClocks(PID_MAX_LIMIT + 1)
 
 
-def test_a_process_that_is_killed_during_a_change_is_looked_for_again() -> None:
-    teller = Teller()
-    with teller.stopped() as pid, closing(ProcessClocks(pid)) as found:
-        teller.close()
+def test_skewing_the_clock_of_a_killed_process_raises_a_retryable_error() -> None:
+    printer = ClockPrinter()
+    with printer.stop_and_open_clocks() as clocks:
+        printer.close()
         with pytest.raises(ClockBusyError, match="has ended"):
-            found.skew_clock(CLOCK_REALTIME, jump_ns=HOUR)
+            clocks.skew_clock(CLOCK_REALTIME, jump_ns=HOUR)

@@ -1,4 +1,4 @@
-"""The process from which keepers are forked: how long it lives, and what its death means."""
+"""Tests when the fork server starts and stops, and that its death does not affect the daemons that it has forked."""
 
 from __future__ import annotations
 
@@ -11,61 +11,64 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.harness.disk import daemon_client
+from splitbrain.harness.disk.daemon_client import DISK_DAEMON_MODULE
 from splitbrain.harness.process.fork_client import FORK_SERVER
 from splitbrain.harness.process.rpc_client import DaemonProcess
-from tests.support.harness.local_clusters import eventually, is_running
+from tests.support.harness.local_clusters import is_running
+from tests.support.harness.real_time_polling import wait_until
 
 
-def start_keeper(folder: Path) -> tuple[DaemonProcess, int]:
-    """Returns a disk keeper, and the id of its parent."""
-    with (folder / "errors").open("ab") as errors:
-        keeper = DaemonProcess("a keeper", daemon_client.MODULE, errors, pytest.fail)
-    keeper.rpc.await_reply(keeper.rpc.startup_reply)
-    return keeper, int(Path(f"/proc/{keeper.pid}/stat").read_text().rpartition(")")[2].split()[1])
+def start_disk_daemon(folder: Path) -> tuple[DaemonProcess, int]:
+    """Returns a disk daemon and the process id of the fork server that has started it."""
+    with (folder / "errors").open("ab") as error_log:
+        daemon = DaemonProcess("a daemon", DISK_DAEMON_MODULE, error_log, pytest.fail)
+    daemon.rpc.await_reply(daemon.rpc.startup_reply)
+    return daemon, int(Path(f"/proc/{daemon.pid}/stat").read_text().rpartition(")")[2].split()[1])
 
 
-def use_keeper(folder: Path) -> int:
-    keeper, parent = start_keeper(folder)
-    keeper.close()
-    assert not is_running(keeper.pid)
-    return parent
+def start_and_stop_disk_daemon(folder: Path) -> int:
+    """Returns the process id of the fork server that has started the daemon."""
+    daemon, fork_server_pid = start_disk_daemon(folder)
+    daemon.close()
+    assert not is_running(daemon.pid)
+    return fork_server_pid
 
 
-def test_a_search_uses_one_fork_server_and_has_no_thread_for_it(tmp_path):
-    """With another thread, the checker would not fork its workers."""
-    threads = set(threading.enumerate())
+def test_keep_alive_reuses_one_fork_server_without_starting_a_thread(tmp_path):
+    """The checker forks its workers only while the harness has a single thread."""
+    threads_before = set(threading.enumerate())
     with FORK_SERVER.keep_alive():
-        assert use_keeper(tmp_path) == use_keeper(tmp_path)
-        assert set(threading.enumerate()) <= threads
+        assert start_and_stop_disk_daemon(tmp_path) == start_and_stop_disk_daemon(tmp_path)
+        assert set(threading.enumerate()) <= threads_before
 
 
-def test_a_fork_server_that_has_died_is_replaced_and_breaks_no_run(tmp_path):
-    keeper, server = start_keeper(tmp_path)
-    os.kill(server, signal.SIGKILL)
-    os.waitid(os.P_PID, server, os.WEXITED | os.WNOWAIT)
-    assert use_keeper(tmp_path) != server
-    assert is_running(keeper.pid)
-    keeper.close()
+def test_dead_fork_server_is_replaced_and_its_daemons_keep_running(tmp_path):
+    daemon, fork_server_pid = start_disk_daemon(tmp_path)
+    os.kill(fork_server_pid, signal.SIGKILL)
+    os.waitid(os.P_PID, fork_server_pid, os.WEXITED | os.WNOWAIT)
+    assert start_and_stop_disk_daemon(tmp_path) != fork_server_pid
+    assert is_running(daemon.pid)
+    daemon.close()
 
 
-HARNESS = """
+HARNESS_SCRIPT = """
 import sys
-from splitbrain.harness.disk import client as disks
-from splitbrain.harness.process import init
-from splitbrain.harness.process.rpc_client import RpcServerProcess
-RpcServerProcess("a keeper", disks.MODULE, sys.stderr.buffer, print).close()
-print(*init.descendants(), flush=True)
-RpcServerProcess("a keeper", disks.MODULE, sys.stderr.buffer, print)
-print(*init.descendants(), flush=True)
+from splitbrain.harness.disk.daemon_client import DISK_DAEMON_MODULE
+from splitbrain.harness.process.init import list_descendants
+from splitbrain.harness.process.rpc_client import DaemonProcess
+DaemonProcess("a daemon", DISK_DAEMON_MODULE, sys.stderr.buffer, print).close()
+print(*list_descendants(), flush=True)
+DaemonProcess("a daemon", DISK_DAEMON_MODULE, sys.stderr.buffer, print)
+print(*list_descendants(), flush=True)
 input()
 """
 
 
-def test_the_fork_server_ends_with_its_last_child_and_with_a_harness_that_is_killed():
-    command = [sys.executable, "-P", "-c", HARNESS]
+def test_fork_server_exits_after_its_last_daemon_and_when_the_harness_is_killed():
+    command = [sys.executable, "-P", "-c", HARNESS_SCRIPT]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as harness:
-        after_close, running = (harness.stdout.readline().split() for _ in range(2))
+        pids_after_close = harness.stdout.readline().split()
+        pids_before_kill = harness.stdout.readline().split()
         harness.kill()
-    assert (after_close, len(running)) == ([], 2)
-    eventually(lambda: not any(is_running(int(pid)) for pid in running), "the end of the fork server and its child")
+    assert (pids_after_close, len(pids_before_kill)) == ([], 2)
+    wait_until(lambda: not any(is_running(int(pid)) for pid in pids_before_kill))

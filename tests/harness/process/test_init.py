@@ -1,7 +1,8 @@
-"""The first process of a node: how it ends, and what it holds together."""
+"""Tests the init process of a node: its exit status, and how it handles the processes that a program leaves behind."""
 
 from __future__ import annotations
 
+import platform
 import signal
 import subprocess
 import sys
@@ -11,36 +12,33 @@ from pathlib import Path
 import pytest
 
 from splitbrain.harness.process import init, tree
-from tests.support.harness.local_clusters import eventually, is_running
+from tests.support.harness.local_clusters import is_running
+from tests.support.harness.real_time_polling import TIMEOUT_SECONDS, wait_until
 
-Start = Callable[..., subprocess.Popen[str]]
+StartNode = Callable[..., subprocess.Popen[str]]
 
 
 @pytest.fixture
-def start() -> Iterator[Start]:
-    """Starts a node's program."""
-    begun: list[subprocess.Popen[str]] = []
+def start_node() -> Iterator[StartNode]:
+    """Provides a function that runs a command under the init process, and kills all such nodes after the test."""
+    nodes: list[subprocess.Popen[str]] = []
 
-    def begin(*command: str) -> subprocess.Popen[str]:
-        words = [sys.executable, "-I", "-S", str(init.__file__), *command]
-        begun.append(subprocess.Popen(words, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True))
-        return begun[-1]
+    def start_under_init(*command: str) -> subprocess.Popen[str]:
+        init_command = [sys.executable, "-I", "-S", str(init.__file__), *command]
+        nodes.append(subprocess.Popen(init_command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True))
+        return nodes[-1]
 
-    yield begin
-    for each in begun:
-        if each.poll() is None:
-            tree.signal_tree(each.pid, signal.SIGKILL)
-        each.wait()
-        assert each.stdout
-        each.stdout.close()
-
-
-def shell(words: str) -> tuple[str, ...]:
-    return "sh", "-c", words
+    yield start_under_init
+    for node in nodes:
+        if node.poll() is None:
+            tree.signal_tree(node.pid, signal.SIGKILL)
+        node.wait()
+        assert node.stdout
+        node.stdout.close()
 
 
 @pytest.mark.parametrize(
-    "words, status",
+    "script, exit_status",
     [
         ("exit 7", 7),
         ("exit 255", 255),
@@ -51,60 +49,63 @@ def shell(words: str) -> tuple[str, ...]:
         ("(sleep 0.1 &)", 0),
     ],
 )
-def test_a_node_ends_as_its_program_or_what_that_has_left(start: Start, words: str, status: int) -> None:
-    assert start(*shell(words)).wait(30) == status
+def test_init_exits_with_the_status_of_the_program_or_of_its_failed_daemon(
+    start_node: StartNode, script: str, exit_status: int
+) -> None:
+    assert start_node("sh", "-c", script).wait(TIMEOUT_SECONDS) == exit_status
 
 
-def test_what_a_program_has_left_ends_when_it_fails(start: Start) -> None:
-    failed = start(*shell("(setsid sleep 1000 & echo $!); exit 3"))
-    assert failed.wait(30) == 3
-    assert failed.stdout
-    assert not is_running(int(failed.stdout.readline()))
-
-
-def test_a_program_that_is_missing_is_named(start: Start) -> None:
-    missing = start("no-such-store", "--option")
-    assert missing.communicate()[0] == "no-such-store cannot be started: No such file or directory\n"
-    assert missing.returncode == init.EXIT_NOT_STARTED
-
-
-def test_daemons_are_asked_to_stop_and_have_the_time_for_it(start: Start) -> None:
-    orderly = 'trap "sleep 0.2; echo stopped; exit 0" TERM; echo there; while :; do sleep 0.01; done'
-    node = start(*shell(f"setsid sh -c '{orderly}' & wait"))
+def test_leftover_processes_are_killed_when_the_program_fails(start_node: StartNode) -> None:
+    node = start_node("sh", "-c", "(setsid sleep 1000 & echo $!); exit 3")
+    assert node.wait(TIMEOUT_SECONDS) == 3
     assert node.stdout
-    assert node.stdout.readline() == "there\n"
+    assert not is_running(int(node.stdout.readline()))
+
+
+def test_error_for_a_missing_program_names_the_program(start_node: StartNode) -> None:
+    node = start_node("no-such-store", "--option")
+    assert node.communicate()[0] == "no-such-store cannot be started: No such file or directory\n"
+    assert node.returncode == init.EXIT_NOT_STARTED
+
+
+def test_sigterm_is_forwarded_to_daemons_and_init_waits_for_their_shutdown(start_node: StartNode) -> None:
+    daemon_script = 'trap "sleep 0.2; echo stopped; exit 0" TERM; echo started; while :; do sleep 0.01; done'
+    node = start_node("sh", "-c", f"setsid sh -c '{daemon_script}' & wait")
+    assert node.stdout
+    assert node.stdout.readline() == "started\n"
     node.terminate()
-    assert node.stdout.read().endswith("stopped\n")  # the shell may say that it was terminated
+    # The shell may print "Terminated" before the daemon's last line.
+    assert node.stdout.read().endswith("stopped\n")
 
 
-def test_a_program_finds_the_environment_that_its_node_was_given(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Python sets LC_CTYPE where nothing is said of a locale, and databases choose their encoding by that."""
+def test_program_does_not_see_variables_that_python_has_added(
+    start_node: StartNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Python sets LC_CTYPE if no locale is configured, and databases choose their encoding from that variable."""
     for name in ("LANG", "LC_ALL", "LC_CTYPE"):
         monkeypatch.delenv(name, raising=False)
-    assert "LC_CTYPE" not in start("env").communicate()[0]
+    assert "LC_CTYPE" not in start_node("env").communicate()[0]
 
 
-THREADS = """
+EXITING_MAIN_THREAD_SCRIPT = """
 import ctypes, os, threading, time
-def go_on():
+def print_pid_and_spin():
     time.sleep(0.1)
     print(os.getpid(), flush=True)
     while True: pass
-threading.Thread(target=go_on).start()
-ctypes.CDLL(None).syscall(60, 0)  # ends this thread alone
+threading.Thread(target=print_pid_and_spin).start()
+ctypes.CDLL(None).syscall(60, 0)  # The system call exit(2) ends only the calling thread.
 """
 
 
-@pytest.mark.skipif(
-    not Path("/lib64/ld-linux-x86-64.so.2").exists(), reason="the number of a system call is that of x86-64"
-)
-def test_a_process_whose_first_thread_has_ended_is_stopped_only_with_its_others(start: Start) -> None:
-    node = start(sys.executable, "-c", THREADS)
+@pytest.mark.skipif(platform.machine() != "x86_64", reason="the script uses a system call number of x86-64")
+def test_process_with_an_exited_main_thread_counts_as_stopped_only_if_all_threads_are(start_node: StartNode) -> None:
+    node = start_node(sys.executable, "-c", EXITING_MAIN_THREAD_SCRIPT)
     assert node.stdout
-    store = int(node.stdout.readline())
-    assert tree.descendant_pids(node.pid) == {store}
+    store_pid = int(node.stdout.readline())
+    assert tree.descendant_pids(node.pid) == {store_pid}
     node.send_signal(signal.SIGSTOP)
-    eventually(lambda: Path(f"/proc/{node.pid}/stat").read_text().split()[2] == "T", "a first process that is stopped")
+    wait_until(lambda: Path(f"/proc/{node.pid}/stat").read_text().split()[2] == "T")
     assert not tree.is_tree_stopped(node.pid)
     tree.signal_tree(node.pid, signal.SIGSTOP)
-    eventually(lambda: tree.is_tree_stopped(node.pid), "all stopped")
+    wait_until(lambda: tree.is_tree_stopped(node.pid))

@@ -1,4 +1,4 @@
-"""What runs leave behind is found by its process id and the time at which it began, and by nothing else."""
+"""Tests the cleanup after dead runs, which identifies each process by its id and its start time."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ import pytest
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.clusters.reap_orphans import reap_all_orphans
 from splitbrain.harness.process.orphans import (
-    SCRATCH,
+    TEMP_FOLDER_PREFIX,
     LedgerRecord,
     ProcessLedger,
     RecordedProcess,
@@ -25,12 +25,11 @@ from splitbrain.harness.process.orphans import (
     remove_orphaned_temp_folders,
     temp_folder_prefix,
 )
-
-SECONDS = 10
+from tests.support.harness.real_time_polling import TIMEOUT_SECONDS
 
 
 @pytest.fixture
-def runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+def ledger_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
     folder = tmp_path / "splitbrain" / "runs"
     folder.mkdir(parents=True)
@@ -45,39 +44,41 @@ def child() -> Iterator[subprocess.Popen[bytes]]:
     process.wait()
 
 
-def note(runs: Path, owner: RecordedProcess, *children: RecordedProcess) -> Path:
-    path = runs / "r1.json"
+def write_ledger(ledger_folder: Path, owner: RecordedProcess, *children: RecordedProcess) -> Path:
+    path = ledger_folder / "r1.json"
     path.write_bytes(msgspec.json.encode(LedgerRecord("r1", pid_namespace_id(), owner, list(children))))
     return path
 
 
-def gone() -> RecordedProcess:
-    """A harness that is gone."""
+def create_dead_harness() -> RecordedProcess:
     process = subprocess.Popen(["true"])
     owner = RecordedProcess(process.pid, process_start_ticks(process.pid) or 1, "harness")
     process.wait()
     return owner
 
 
-def test_processes_of_a_run_whose_harness_is_gone_are_killed(runs: Path, child: subprocess.Popen[bytes]) -> None:
-    path = note(runs, gone(), RecordedProcess(child.pid, process_start_ticks(child.pid), "n1"))
+def test_processes_of_a_run_with_a_dead_harness_are_killed(ledger_folder: Path, child: subprocess.Popen[bytes]) -> None:
+    path = write_ledger(
+        ledger_folder, create_dead_harness(), RecordedProcess(child.pid, process_start_ticks(child.pid), "n1")
+    )
     assert kill_orphaned_processes() == ([f"n1 of run r1 (process {child.pid})"], [])
-    assert child.wait(SECONDS) == -9
+    assert child.wait(TIMEOUT_SECONDS) == -9
     assert not path.exists()
     assert kill_orphaned_processes() == ([], [])
 
 
-def test_a_process_that_began_at_another_time_is_not_ours(runs: Path, child: subprocess.Popen[bytes]) -> None:
-    """Process ids are used again."""
-    path = note(runs, gone(), RecordedProcess(child.pid, process_start_ticks(child.pid) - 1, "n1"))
+def test_process_with_a_reused_id_is_not_killed(ledger_folder: Path, child: subprocess.Popen[bytes]) -> None:
+    path = write_ledger(
+        ledger_folder, create_dead_harness(), RecordedProcess(child.pid, process_start_ticks(child.pid) - 1, "n1")
+    )
     assert kill_orphaned_processes() == ([], [])
     assert child.poll() is None
     assert not path.exists()
 
 
-def test_a_run_under_way_is_left_alone(runs: Path, child: subprocess.Popen[bytes]) -> None:
-    path = note(
-        runs,
+def test_processes_of_a_live_run_are_not_killed(ledger_folder: Path, child: subprocess.Popen[bytes]) -> None:
+    path = write_ledger(
+        ledger_folder,
         RecordedProcess(os.getpid(), process_start_ticks(os.getpid()), "harness"),
         RecordedProcess(child.pid, process_start_ticks(child.pid), "n1"),
     )
@@ -86,41 +87,42 @@ def test_a_run_under_way_is_left_alone(runs: Path, child: subprocess.Popen[bytes
     assert path.exists()
 
 
-def test_a_run_on_another_machine_is_left_alone(runs: Path, child: subprocess.Popen[bytes]) -> None:
-    """A home folder may be shared, and so may the folder of a container: its process ids mean nothing here."""
-    path = runs / "r1.json"
-    state = LedgerRecord(
+def test_run_in_another_pid_namespace_is_left_alone(ledger_folder: Path, child: subprocess.Popen[bytes]) -> None:
+    """Machines and containers may share a home folder, but their process ids mean nothing here."""
+    path = ledger_folder / "r1.json"
+    record = LedgerRecord(
         "r1",
         "another boot:pid:[1]",
-        gone(),
+        create_dead_harness(),
         [RecordedProcess(child.pid, process_start_ticks(child.pid), "n1")],
-        in_engine=True,
+        uses_containers=True,
     )
-    path.write_bytes(msgspec.json.encode(state))
+    path.write_bytes(msgspec.json.encode(record))
     assert kill_orphaned_processes() == ([], [])
     assert child.poll() is None
     assert path.exists()
 
 
-def test_a_harness_whose_id_belongs_to_another_process_now_is_gone(runs: Path, child: subprocess.Popen[bytes]) -> None:
-    note(
-        runs,
+def test_harness_counts_as_dead_if_its_id_was_reused(ledger_folder: Path, child: subprocess.Popen[bytes]) -> None:
+    write_ledger(
+        ledger_folder,
         RecordedProcess(os.getpid(), process_start_ticks(os.getpid()) - 1, "harness"),
         RecordedProcess(child.pid, process_start_ticks(child.pid), "n1"),
     )
     assert kill_orphaned_processes() == ([f"n1 of run r1 (process {child.pid})"], [])
 
 
-def test_a_file_that_is_no_state_is_removed(runs: Path) -> None:
-    (runs / "r2.json").write_text("{")
+def test_invalid_ledger_file_is_deleted(ledger_folder: Path) -> None:
+    (ledger_folder / "r2.json").write_text("{")
     assert kill_orphaned_processes() == ([], [])
-    assert list(runs.iterdir()) == []
+    assert list(ledger_folder.iterdir()) == []
 
 
-def test_a_run_that_used_the_engine_is_remembered_until_the_engine_has_been_swept(runs: Path) -> None:
-    """Quote: 'swept: ... after kill -9 of the harness (at the next start)', which may be one on local."""
-    path = runs / "r1.json"
-    path.write_bytes(msgspec.json.encode(LedgerRecord("r1", pid_namespace_id(), gone(), in_engine=True)))
+def test_ledger_of_a_run_with_containers_stays_until_it_is_removed_explicitly(ledger_folder: Path) -> None:
+    path = ledger_folder / "r1.json"
+    path.write_bytes(
+        msgspec.json.encode(LedgerRecord("r1", pid_namespace_id(), create_dead_harness(), uses_containers=True))
+    )
     assert kill_orphaned_processes() == ([], ["r1"])
     assert kill_orphaned_processes() == ([], ["r1"])
     remove_ledgers(["r1"])
@@ -128,30 +130,35 @@ def test_a_run_that_used_the_engine_is_remembered_until_the_engine_has_been_swep
     assert kill_orphaned_processes() == ([], [])
 
 
-@pytest.mark.filterwarnings("ignore:unclosed:ResourceWarning")  # the SDK forgets a socket that did not connect
-def test_an_engine_that_is_gone_is_swept_later(runs: Path, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    path = runs / "r1.json"
-    path.write_bytes(msgspec.json.encode(LedgerRecord("r1", pid_namespace_id(), gone(), in_engine=True)))
+# The Docker SDK does not close a socket that failed to connect.
+@pytest.mark.filterwarnings("ignore:unclosed:ResourceWarning")
+def test_ledger_stays_if_the_container_engine_is_unreachable(
+    ledger_folder: Path, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    path = ledger_folder / "r1.json"
+    path.write_bytes(
+        msgspec.json.encode(LedgerRecord("r1", pid_namespace_id(), create_dead_harness(), uses_containers=True))
+    )
     monkeypatch.setenv("DOCKER_HOST", f"unix://{tmp_path}/nobody.sock")
     assert reap_all_orphans() == []
     assert path.exists()
-    gc.collect()  # while the warning is ignored
+    gc.collect()  # The unclosed socket must be collected while its warning is still ignored.
 
 
-def test_the_ledger_keeps_the_last_process_of_each_name(runs: Path, child: subprocess.Popen[bytes]) -> None:
+def test_ledger_keeps_only_the_latest_process_of_each_name(ledger_folder: Path, child: subprocess.Popen[bytes]) -> None:
     ledger = ProcessLedger("r3")
     ledger.record_process(os.getpid(), "n1")
     ledger.record_process(child.pid, "n1")
-    state = msgspec.json.decode((runs / "r3.json").read_bytes(), type=LedgerRecord)
-    assert state.machine == pid_namespace_id()
-    assert state.owner == RecordedProcess(os.getpid(), process_start_ticks(os.getpid()), "harness")
-    assert state.children == [RecordedProcess(child.pid, process_start_ticks(child.pid), "n1")]
+    record = msgspec.json.decode((ledger_folder / "r3.json").read_bytes(), type=LedgerRecord)
+    assert record.pid_namespace == pid_namespace_id()
+    assert record.owner == RecordedProcess(os.getpid(), process_start_ticks(os.getpid()), "harness")
+    assert record.children == [RecordedProcess(child.pid, process_start_ticks(child.pid), "n1")]
     ledger.delete_file()
     ledger.delete_file()
-    assert list(runs.iterdir()) == []
+    assert list(ledger_folder.iterdir()) == []
 
 
-def test_a_folder_that_cannot_be_written_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_error_for_an_unwritable_cache_folder_names_the_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "file").write_text("")
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "file"))
     with pytest.raises(
@@ -160,16 +167,16 @@ def test_a_folder_that_cannot_be_written_is_named(tmp_path: Path, monkeypatch: p
         ProcessLedger("r4")
 
 
-def test_the_folder_of_a_playground_that_was_killed_is_swept_and_that_of_a_living_one_stays(
+def test_only_temp_folders_of_dead_processes_in_this_pid_namespace_are_removed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
     with subprocess.Popen(["true"]) as ended:
         ended.wait()
-    left, kept = tmp_path / f"{temp_folder_prefix(ended.pid)}x", tmp_path / f"{temp_folder_prefix()}y"
-    (left / "n1").mkdir(parents=True)
-    kept.mkdir()
-    in_a_container = tmp_path / f"{SCRATCH}0123abcd-{ended.pid}-z"
-    in_a_container.mkdir()
-    assert remove_orphaned_temp_folders() == [str(left)]
-    assert (left.exists(), kept.exists(), in_a_container.exists()) == (False, True, True)
+    orphaned_folder, live_folder = tmp_path / f"{temp_folder_prefix(ended.pid)}x", tmp_path / f"{temp_folder_prefix()}y"
+    (orphaned_folder / "n1").mkdir(parents=True)
+    live_folder.mkdir()
+    other_namespace_folder = tmp_path / f"{TEMP_FOLDER_PREFIX}0123abcd-{ended.pid}-z"
+    other_namespace_folder.mkdir()
+    assert remove_orphaned_temp_folders() == [str(orphaned_folder)]
+    assert (orphaned_folder.exists(), live_folder.exists(), other_namespace_folder.exists()) == (False, True, True)

@@ -1,125 +1,121 @@
-"""Answers that get lost between two real processes: the asked one acts, and the asking one never hears of it."""
+"""Tests lost responses on both local networks: the server receives a request, but the client gets no response."""
 
 from __future__ import annotations
 
 import os
 import sys
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from splitbrain.harness.net.interface import FIRST_CLIENT_OCTET, FIRST_NODE_OCTET, ProcessHandle
+from splitbrain.harness.net.interface import FIRST_CLIENT_OCTET, FIRST_NODE_OCTET
 from splitbrain.harness.net.local_network import LocalNetwork, NamespaceNetwork, ProxyNetwork
 from splitbrain.harness.util.errors import HostError
+from tests.support.harness.real_time_polling import wait_until
 
-PATIENCE = 20.0
-ANSWERING = """
+ECHO_SERVER = """
 import socket, sys, threading
-def serve(connection):
-    while said := connection.recv(100):
-        print(said.decode(), end="", flush=True)
-        connection.sendall(said)
+def echo_connection(connection):
+    while request := connection.recv(100):
+        # The server responds before it logs, so a test that sees the log knows that the response was sent.
+        connection.sendall(request)
+        print(request.decode(), end="", flush=True)
 with socket.create_server((sys.argv[1], 80)) as server:
     print("listening", flush=True)
     while True:
-        threading.Thread(target=serve, args=(server.accept()[0],)).start()
+        threading.Thread(target=echo_connection, args=(server.accept()[0],)).start()
 """
-ASKING = """
+ECHO_CLIENT = """
 import socket, sys
 with socket.create_connection((sys.argv[1], 80)) as connection:
-    print("opened", flush=True)
+    print("connected", flush=True)
     connection.sendall(sys.argv[2].encode() + b"\\n")
     try:
-        print("heard", connection.recv(100).decode(), end="", flush=True)
+        print("received", connection.recv(100).decode(), end="", flush=True)
     except OSError as error:
         print(type(error).__name__, flush=True)
 """
 
 
-class Talk:
-    """A process that answers, and others that ask it."""
+class EchoFixture:
+    """Runs an echo server on a local network, and starts a client for each request."""
 
-    def __init__(self, folder: Path, opened: Callable[..., LocalNetwork]) -> None:
+    def __init__(self, folder: Path, network_class: type[LocalNetwork]) -> None:
         self._folder = folder
-        with (folder / "ground.log").open("wb") as errors:
-            self.lab = opened(errors, lambda error: None)
-        self.node, self.home = self.lab.address(FIRST_NODE_OCTET), self.lab.address(FIRST_CLIENT_OCTET)
-        self.start("node", self.node, ANSWERING, self.node)
-        until(lambda: self.says("node"))
+        with (folder / "daemon.log").open("wb") as error_log:
+            self.daemon = network_class(error_log, lambda error: None)
+        self.network = self.daemon.network
+        self.server_address = self.daemon.address(FIRST_NODE_OCTET)
+        self.client_address = self.daemon.address(FIRST_CLIENT_OCTET)
+        self.response_pair = (self.server_address, self.client_address)
+        self._start_script("server", self.server_address, ECHO_SERVER, self.server_address)
+        wait_until(lambda: self.read_log("server"))
 
-    def start(self, name: str, address: str, program: str, *words: str) -> ProcessHandle:
-        with (self._folder / name).open("ab") as output, open(os.devnull, "rb") as nothing:
-            streams = (nothing.fileno(), output.fileno(), output.fileno())
-            return self.lab.start(
-                address, (sys.executable, "-I", "-S", "-c", program, *words), os.environ, self._folder, streams
-            )
+    def _start_script(self, log: str, address: str, script: str, *arguments: str) -> None:
+        with (self._folder / log).open("ab") as output, open(os.devnull, "rb") as devnull:
+            streams = (devnull.fileno(), output.fileno(), output.fileno())
+            command = (sys.executable, "-I", "-S", "-c", script, *arguments)
+            self.daemon.start(address, command, os.environ, self._folder, streams)
 
-    def ask(self, words: str) -> None:
-        self.start(words, self.home, ASKING, self.node, words)
+    def send_request(self, request: str) -> None:
+        """Starts a client that sends `request`. The client's log is named after the request."""
+        self._start_script(request, self.client_address, ECHO_CLIENT, self.server_address, request)
 
-    def says(self, name: str) -> list[str]:
-        return (self._folder / name).read_text().splitlines()
-
-
-def until(holds: Callable[[], object]) -> None:
-    end = time.monotonic() + PATIENCE
-    while not holds():
-        assert time.monotonic() < end
-        time.sleep(0.01)
+    def read_log(self, log: str) -> list[str]:
+        return (self._folder / log).read_text().splitlines()
 
 
 @pytest.fixture(params=[NamespaceNetwork, ProxyNetwork])
-def talk(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Talk]:
+def echo(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[EchoFixture]:
     try:
-        made = Talk(tmp_path, request.param)
+        fixture = EchoFixture(tmp_path, request.param)
     except HostError as error:
         if "user namespace is allowed here" not in str(error):
             raise
         pytest.skip(str(error))
-    yield made
-    made.lab.close()
+    yield fixture
+    fixture.daemon.close()
 
 
-def test_what_is_asked_arrives_and_its_answer_does_not_until_the_end(talk: Talk) -> None:
-    talk.lab.network.mute([(talk.node, talk.home)], 0)
-    talk.ask("first")
-    until(lambda: "first" in talk.says("node"))
-    assert talk.says("first") == ["opened"]
-    assert talk.lab.network.unmute()[talk.node, talk.home] >= 1
-    until(lambda: talk.says("first") == ["opened", "heard first"])
-    assert talk.says("node").count("first") == 1
+def test_request_arrives_once_and_its_response_only_after_the_fault_ends(echo: EchoFixture) -> None:
+    echo.network.drop_responses([echo.response_pair], 0)
+    echo.send_request("first")
+    wait_until(lambda: "first" in echo.read_log("server"))
+    assert echo.read_log("first") == ["connected"]
+    assert echo.network.stop_dropping_responses()[echo.response_pair] >= 1
+    wait_until(lambda: echo.read_log("first") == ["connected", "received first"])
+    assert echo.read_log("server").count("first") == 1
 
 
-def test_a_connection_that_breaks_is_heard_of_though_its_answer_is_lost(talk: Talk) -> None:
-    talk.lab.network.mute([(talk.node, talk.home)], 0)
-    talk.ask("second")
-    until(lambda: "second" in talk.says("node"))
-    talk.lab.network.break_off([(talk.node, talk.home)])
-    until(lambda: talk.says("second") == ["opened", "ConnectionResetError"])
+def test_connection_reset_reaches_the_client_while_responses_are_dropped(echo: EchoFixture) -> None:
+    echo.network.drop_responses([echo.response_pair], 0)
+    echo.send_request("second")
+    wait_until(lambda: "second" in echo.read_log("server"))
+    echo.network.reset_connections([echo.response_pair])
+    wait_until(lambda: echo.read_log("second") == ["connected", "ConnectionResetError"])
 
 
-def test_other_pairs_are_not_concerned(talk: Talk) -> None:
-    talk.lab.network.mute([(talk.node, talk.lab.address(FIRST_CLIENT_OCTET + 1))], 0)
-    talk.ask("third")
-    until(lambda: talk.says("third") == ["opened", "heard third"])
-    assert list(talk.lab.network.unmute().values()) == [0]
+def test_responses_to_other_addresses_are_not_dropped(echo: EchoFixture) -> None:
+    echo.network.drop_responses([(echo.server_address, echo.daemon.address(FIRST_CLIENT_OCTET + 1))], 0)
+    echo.send_request("third")
+    wait_until(lambda: echo.read_log("third") == ["connected", "received third"])
+    assert list(echo.network.stop_dropping_responses().values()) == [0]
 
 
-def test_so_many_answers_may_pass_first(talk: Talk) -> None:
-    talk.lab.network.mute([(talk.node, talk.home)], 2)
-    for number in range(2):
-        talk.ask(f"heard {number}")
-        until(lambda number=number: talk.says(f"heard {number}") == ["opened", f"heard heard {number}"])
-    talk.ask("lost")
-    until(lambda: "lost" in talk.says("node"))
-    assert talk.says("lost") == ["opened"]
-    assert talk.lab.network.unmute()[talk.node, talk.home] >= 3
-    until(lambda: talk.says("lost") == ["opened", "heard lost"])
+def test_allowed_number_of_responses_passes_before_the_first_is_dropped(echo: EchoFixture) -> None:
+    echo.network.drop_responses([echo.response_pair], 2)
+    for request in ("allowed-1", "allowed-2"):
+        echo.send_request(request)
+        wait_until(lambda request=request: echo.read_log(request) == ["connected", f"received {request}"])
+    echo.send_request("dropped")
+    wait_until(lambda: "dropped" in echo.read_log("server"))
+    assert echo.read_log("dropped") == ["connected"]
+    assert echo.network.stop_dropping_responses()[echo.response_pair] >= 3
+    wait_until(lambda: echo.read_log("dropped") == ["connected", "received dropped"])
 
 
-def test_two_losses_at_once_are_refused(talk: Talk) -> None:
-    talk.lab.network.mute([(talk.node, talk.home)], 0)
-    with pytest.raises(HostError, match="answers get lost already"):
-        talk.lab.network.mute([(talk.node, talk.home)], 0)
+def test_dropping_responses_twice_at_the_same_time_fails(echo: EchoFixture) -> None:
+    echo.network.drop_responses([echo.response_pair], 0)
+    with pytest.raises(HostError, match="responses are already being dropped"):
+        echo.network.drop_responses([echo.response_pair], 0)

@@ -1,24 +1,24 @@
-"""What links suffer is undone as often as it was done, and once more does no harm."""
+"""Tests the error handling of the controller that diverts packets to the impairment daemon."""
 
 from __future__ import annotations
 
 import pytest
 
-from splitbrain.harness.net.netns.impairment import Detour
+from splitbrain.harness.net.netns.impairment import ImpairmentController
 from splitbrain.harness.util.errors import HostError
 
 PAIR = ("10.0.0.1", "10.0.0.2")
 
 
-def test_what_was_refused_can_be_mended(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Whoever hears a refusal makes sure, since only the answer may have been late: that ended the fault with a mistake of ours."""
-    detour = Detour("table", "bridge", own=False)
+def test_removing_an_impairment_that_could_not_be_added_raises_only_host_error(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A fault removes its impairment even after an error, because the call may have worked and only timed out."""
+    controller = ImpairmentController("table", "bridge", has_host_addresses=False)
 
-    def refuse(*_: object) -> None:
-        raise HostError("no detour today")
+    def fail_to_start_daemon(*_: object) -> None:
+        raise HostError("the daemon cannot start")
 
-    monkeypatch.setattr(Detour, "_start", refuse)
-    with pytest.raises(HostError, match="no detour today"):
-        detour.spoil([PAIR], {"loss": 1.0})
+    monkeypatch.setattr(ImpairmentController, "_start_daemon", fail_to_start_daemon)
+    with pytest.raises(HostError, match="the daemon cannot start"):
+        controller.add_impairment([PAIR], {"loss": 1.0})
     with pytest.raises(HostError, match="the process that delays packets died"):
-        detour.mend([PAIR], {"loss": 1.0})
+        controller.remove_impairment([PAIR], {"loss": 1.0})

@@ -1,4 +1,4 @@
-"""Clients at an address of their own, whatever opens their connections."""
+"""Tests that all connections of a client process come from the given address, however the client opens them."""
 
 from __future__ import annotations
 
@@ -10,73 +10,80 @@ from pathlib import Path
 
 import pytest
 
-ADDRESS, PATIENCE = "127.0.0.77", 20.0
+from splitbrain.harness.net.proxy import bind_source
+from tests.support.harness.real_time_polling import TIMEOUT_SECONDS
 
-CLIENT = """
+SOURCE_ADDRESS = "127.0.0.77"
+
+CLIENT_MODULE = """
 import asyncio, os, socket, subprocess, sys
 
-place = ("127.0.0.1", int(os.environ["PORT"]))
-again = "import os, socket; socket.create_connection(('127.0.0.1', int(os.environ['PORT'])))"
+server = ("127.0.0.1", int(os.environ["PORT"]))
+child_script = "import os, socket; socket.create_connection(('127.0.0.1', int(os.environ['PORT'])))"
 
 
-async def dial():
-    await asyncio.open_connection(*place)
+async def connect_with_asyncio():
+    await asyncio.open_connection(*server)
 
 
-socket.create_connection(place)
-socket.socket().connect_ex(place)
-asyncio.run(dial())
-subprocess.run([sys.executable, "-c", again], check=True)  # as any program, in any language
-socket.socket(socket.AF_INET6).connect(("::ffff:127.0.0.1", place[1]))  # as Java does
-socket.create_connection(place, source_address=("127.0.0.5", 0))
-print("said", sys.stdin.read())
+socket.create_connection(server)
+socket.socket().connect_ex(server)
+asyncio.run(connect_with_asyncio())
+subprocess.run([sys.executable, "-c", child_script], check=True)  # This stands for a program in any language.
+socket.socket(socket.AF_INET6).connect(("::ffff:127.0.0.1", server[1]))  # The JVM connects like this.
+socket.create_connection(server, source_address=("127.0.0.5", 0))
+print("read", sys.stdin.read())
 sys.exit(3)
 """
 
 
-def run(folder: Path, network: str, port: int, module: str = "client") -> subprocess.CompletedProcess[str]:
-    """What became of a module that is run at the address."""
-    paths = os.pathsep.join([str(folder), os.environ.get("PYTHONPATH", "")])
+def run_with_bound_source(
+    folder: Path, subnet: str, port: int, module: str = "client"
+) -> subprocess.CompletedProcess[str]:
+    """Runs a module from `folder` so that its connections to `subnet` come from `SOURCE_ADDRESS`."""
+    python_path = os.pathsep.join([str(folder), os.environ.get("PYTHONPATH", "")])
     return subprocess.run(
-        [sys.executable, "-P", "-m", "splitbrain.harness.net.proxy.bind_source", ADDRESS, network, module],
-        env={**os.environ, "PYTHONPATH": paths, "PORT": str(port)},
+        [sys.executable, "-P", "-m", bind_source.__name__, SOURCE_ADDRESS, subnet, module],
+        env={**os.environ, "PYTHONPATH": python_path, "PORT": str(port)},
         input="hello",
         capture_output=True,
         text=True,
-        timeout=PATIENCE,
+        timeout=TIMEOUT_SECONDS,
         check=False,
     )
 
 
-@pytest.mark.parametrize("network, seen", [("127.0.0.0/24", ADDRESS), ("10.9.9.0/24", "127.0.0.1")])
-def test_every_connection_to_the_network_comes_from_the_address(tmp_path: Path, network: str, seen: str) -> None:
-    (tmp_path / "client.py").write_text(CLIENT)
+@pytest.mark.parametrize("subnet, expected_source", [("127.0.0.0/24", SOURCE_ADDRESS), ("10.9.9.0/24", "127.0.0.1")])
+def test_only_unbound_sockets_that_connect_to_the_subnet_get_the_source_address(
+    tmp_path: Path, subnet: str, expected_source: str
+) -> None:
+    (tmp_path / "client.py").write_text(CLIENT_MODULE)
     with socket.create_server(("127.0.0.1", 0)) as server:
-        done = run(tmp_path, network, server.getsockname()[1])
-        assert (done.returncode, done.stdout) == (3, "said hello\n"), done.stderr
-        server.settimeout(PATIENCE)
-        dialled = []
+        result = run_with_bound_source(tmp_path, subnet, server.getsockname()[1])
+        assert (result.returncode, result.stdout) == (3, "read hello\n"), result.stderr
+        server.settimeout(TIMEOUT_SECONDS)
+        sources = []
         for _ in range(6):
             connection, (source, _port) = server.accept()
             connection.close()
-            dialled.append(source)
-    assert dialled == [seen] * 5 + ["127.0.0.5"]
+            sources.append(source)
+    assert sources == [expected_source] * 5 + ["127.0.0.5"]
 
 
-def test_its_end_is_that_of_the_module(tmp_path: Path) -> None:
+def test_wrapper_exits_with_the_status_of_the_module(tmp_path: Path) -> None:
     (tmp_path / "client.py").write_text("import os; os._exit(7)")
-    assert run(tmp_path, "127.0.0.0/24", 0).returncode == 7
+    assert run_with_bound_source(tmp_path, "127.0.0.0/24", 0).returncode == 7
 
 
-def test_what_goes_wrong_in_the_module_is_told(tmp_path: Path) -> None:
+def test_exception_in_the_module_is_printed_and_fails_the_wrapper(tmp_path: Path) -> None:
     (tmp_path / "client.py").write_text("1 / 0")
-    done = run(tmp_path, "127.0.0.0/24", 0)
-    assert "ZeroDivisionError" in done.stderr
-    assert done.returncode != 0
+    result = run_with_bound_source(tmp_path, "127.0.0.0/24", 0)
+    assert "ZeroDivisionError" in result.stderr
+    assert result.returncode != 0
 
 
-def test_where_the_kernel_reports_nothing_it_says_so(tmp_path: Path) -> None:
-    """As within itself: only one process may hear of a program's connections."""
-    done = run(tmp_path, "127.0.0.0/24", 0, module="splitbrain.harness.net.proxy.bind_source")
-    assert done.stderr == "the kernel does not report the connections of clients: Device or resource busy\n"
-    assert done.returncode == 1
+def test_rejected_seccomp_filter_is_reported(tmp_path: Path) -> None:
+    """The kernel allows only one seccomp listener for a process, so a wrapper inside a wrapper fails."""
+    result = run_with_bound_source(tmp_path, "127.0.0.0/24", 0, module=bind_source.__name__)
+    assert result.stderr == "the connections of clients cannot be intercepted: Device or resource busy\n"
+    assert result.returncode == 1

@@ -1,4 +1,4 @@
-"""What passes between two sockets, and what is held: by cuts, by delays, and where a socket is full or gone."""
+"""Tests how the proxy forwards a connection's data during partitions and delays, and when a socket is full or reset."""
 
 from __future__ import annotations
 
@@ -6,206 +6,141 @@ import contextlib
 import socket
 import struct
 import time
-from collections.abc import Callable, Iterator
-from functools import partial
+from collections.abc import Iterator
 
 import pytest
 
-from splitbrain.harness.net.proxy.streams import HELD_BYTES, Lane, Stream
-from splitbrain.harness.process.event_loop import EventLoop
-
-PATIENCE = 20.0
-TURNS = 20  # in which nothing more happens
+from splitbrain.harness.net.proxy.streams import MAX_QUEUED_BYTES
+from tests.support.harness.relayed_connection import RelayedConnection, has_received_anything
 
 
-class Wire:
-    """A connection through two streams, with the tests at both ends."""
-
-    def __init__(self, stack: contextlib.ExitStack) -> None:
-        self.turns = EventLoop()
-        self.there, self.back = Lane("there"), Lane("back")
-        self.near, front = connected(stack)
-        self.far, behind = connected(stack)
-        there = Stream(self.turns, self.there, front, behind)
-        back = Stream(self.turns, self.back, behind, front)
-        there.back, back.back = back, there
-        there.begin()
-        back.begin()
-
-    def until(self, holds: Callable[[], object]) -> None:
-        """Takes turns until something holds."""
-        late: list[str] = []
-        timer = self.turns.call_later(PATIENCE, lambda: late.append("late"))
-        while not late and not holds():
-            self.settle(1)
-        timer.cancel()
-        assert not late
-
-    def settle(self, turns: int = TURNS) -> None:
-        """Lets happen what can happen now."""
-        for _ in range(turns):
-            taken: list[str] = []
-            self.turns.call_later(0.001, partial(taken.append, "turn"))
-            self.turns.run_until(partial(len, taken))
-
-    def hears(self, at: socket.socket, count: int) -> bytes:
-        """Exactly so many bytes."""
-        heard = bytearray()
-
-        def all_there() -> bool:
-            with contextlib.suppress(BlockingIOError):
-                heard.extend(at.recv(count - len(heard)))
-            return len(heard) == count
-
-        self.until(all_there)
-        return bytes(heard)
+@pytest.fixture
+def relay() -> Iterator[RelayedConnection]:
+    with contextlib.ExitStack() as stack:
+        yield RelayedConnection(stack)
 
 
-def connected(stack: contextlib.ExitStack) -> tuple[socket.socket, socket.socket]:
-    """Both ends of a TCP connection; neither blocks."""
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        near = stack.enter_context(socket.create_connection(server.getsockname()))
-        far = stack.enter_context(server.accept()[0])
-    for each in (near, far):
-        each.setblocking(False)
-    return near, far
-
-
-def silent(at: socket.socket) -> bool:
-    try:
-        at.recv(1)
-    except BlockingIOError:
-        return True
-    return False
-
-
-def reset(connection: socket.socket) -> None:
-    """Ends a connection as a process does that was killed with something unread."""
+def close_with_reset(connection: socket.socket) -> None:
+    """Closes a connection as the kernel does for a killed process that has unread data."""
     connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("=ii", 1, 0))
     connection.close()
 
 
-@pytest.fixture
-def wire() -> Iterator[Wire]:
-    with contextlib.ExitStack() as stack:
-        yield Wire(stack)
-
-
-def test_what_is_said_passes_both_ways(wire: Wire) -> None:
-    wire.near.send(b"there")
-    assert wire.hears(wire.far, 5) == b"there"
-    wire.far.send(b"back")
-    assert wire.hears(wire.near, 4) == b"back"
-
-
-def test_a_cut_holds_one_direction_in_order_and_counts_what_it_holds(wire: Wire) -> None:
-    wire.there.change(cut=True)
-    for word in (b"one ", b"two ", b"three"):
-        wire.near.send(word)
-        wire.settle()
-    wire.far.send(b"back")
-    assert wire.hears(wire.near, 4) == b"back"
-    assert silent(wire.far)
-    assert (wire.there.held, wire.back.held) == (3, 0)
-    wire.there.change(cut=False)
-    wire.near.send(b" four")
-    assert wire.hears(wire.far, 18) == b"one two three four"
-    wire.there.change(cut=True)
-    assert wire.there.held == 0
-
-
-def test_a_sender_is_not_read_from_for_ever(wire: Wire) -> None:
-    wire.there.change(cut=True)
-    sent = 0
-    while (taken := taken_by(wire)) and sent < 100 * HELD_BYTES:
-        sent += taken
-    assert HELD_BYTES < sent < 100 * HELD_BYTES
-    wire.there.change(cut=False)
-    assert wire.hears(wire.far, sent) == b"x" * sent
-
-
-def taken_by(wire: Wire) -> int:
-    """How many bytes the near end can send, after the wire had its turns; 0 if nothing moves any more."""
-    wire.settle()
+def send_as_much_as_possible(relay: RelayedConnection) -> int:
+    """Lets the relay forward data, and returns how many more bytes the client can then send without blocking."""
+    relay.run_loop_briefly()
     try:
-        return wire.near.send(b"x" * HELD_BYTES)
+        return relay.client.send(b"x" * MAX_QUEUED_BYTES)
     except BlockingIOError:
         return 0
 
 
-def test_the_end_of_a_stream_comes_after_what_was_held_and_leaves_the_other_direction_open(wire: Wire) -> None:
-    wire.there.change(cut=True)
-    wire.near.send(b"last")
-    wire.near.shutdown(socket.SHUT_WR)
-    wire.settle()
-    assert silent(wire.far)
-    wire.there.change(cut=False)
-    assert wire.hears(wire.far, 4) == b"last"
-    wire.until(lambda: not silent(wire.far))
-    assert wire.far.recv(1) == b""
-    wire.far.send(b"answer")
-    assert wire.hears(wire.near, 6) == b"answer"
-    wire.far.close()
-    wire.until(lambda: not silent(wire.near))
-    assert wire.near.recv(1) == b""
+def test_data_passes_in_both_directions(relay: RelayedConnection) -> None:
+    relay.client.send(b"there")
+    assert relay.receive_exactly(relay.server, 5) == b"there"
+    relay.server.send(b"back")
+    assert relay.receive_exactly(relay.client, 4) == b"back"
 
 
-def test_a_reset_arrives_as_one_after_what_was_said_before(wire: Wire) -> None:
-    """The way in which uvloop watches sockets loses what was said before a reset."""
-    wire.there.change(cut=True)
-    wire.near.send(b"x" * 100_000)
-    reset(wire.near)
-    wire.settle()
-    assert silent(wire.far)
-    wire.there.change(cut=False)
-    assert wire.hears(wire.far, 100_000)
+def test_one_way_partition_counts_chunks_and_delivers_them_in_order_after_the_heal(relay: RelayedConnection) -> None:
+    relay.forward_link.set_partitioned(is_partitioned=True)
+    for chunk in (b"one ", b"two ", b"three"):
+        relay.client.send(chunk)
+        relay.run_loop_briefly()
+    relay.server.send(b"back")
+    assert relay.receive_exactly(relay.client, 4) == b"back"
+    assert not has_received_anything(relay.server)
+    assert (relay.forward_link.blocked_count, relay.return_link.blocked_count) == (3, 0)
+    relay.forward_link.set_partitioned(is_partitioned=False)
+    relay.client.send(b" four")
+    assert relay.receive_exactly(relay.server, 18) == b"one two three four"
+    relay.forward_link.set_partitioned(is_partitioned=True)
+    assert relay.forward_link.blocked_count == 0
+
+
+def test_full_queue_blocks_the_sender_and_loses_no_data(relay: RelayedConnection) -> None:
+    relay.forward_link.set_partitioned(is_partitioned=True)
+    total_bytes = 0
+    while (sent_bytes := send_as_much_as_possible(relay)) and total_bytes < 100 * MAX_QUEUED_BYTES:
+        total_bytes += sent_bytes
+    assert MAX_QUEUED_BYTES < total_bytes < 100 * MAX_QUEUED_BYTES
+    relay.forward_link.set_partitioned(is_partitioned=False)
+    assert relay.receive_exactly(relay.server, total_bytes) == b"x" * total_bytes
+
+
+def test_half_close_arrives_after_queued_data_and_leaves_the_other_direction_open(relay: RelayedConnection) -> None:
+    relay.forward_link.set_partitioned(is_partitioned=True)
+    relay.client.send(b"last")
+    relay.client.shutdown(socket.SHUT_WR)
+    relay.run_loop_briefly()
+    assert not has_received_anything(relay.server)
+    relay.forward_link.set_partitioned(is_partitioned=False)
+    assert relay.receive_exactly(relay.server, 4) == b"last"
+    relay.run_loop_until(lambda: has_received_anything(relay.server))
+    assert relay.server.recv(1) == b""
+    relay.server.send(b"answer")
+    assert relay.receive_exactly(relay.client, 6) == b"answer"
+    relay.server.close()
+    relay.run_loop_until(lambda: has_received_anything(relay.client))
+    assert relay.client.recv(1) == b""
+
+
+def test_reset_arrives_after_the_data_that_was_sent_before_it(relay: RelayedConnection) -> None:
+    """With uvloop as the event loop, the data that precedes a reset would be lost."""
+    relay.forward_link.set_partitioned(is_partitioned=True)
+    relay.client.send(b"x" * 100_000)
+    close_with_reset(relay.client)
+    relay.run_loop_briefly()
+    assert not has_received_anything(relay.server)
+    relay.forward_link.set_partitioned(is_partitioned=False)
+    assert relay.receive_exactly(relay.server, 100_000)
     with pytest.raises(ConnectionResetError):
-        wire.until(lambda: not silent(wire.far))
+        relay.run_loop_until(lambda: has_received_anything(relay.server))
 
 
-def test_who_speaks_to_one_that_is_gone_hears_of_it_when_the_way_back_is_open(wire: Wire) -> None:
-    wire.back.change(cut=True)
-    reset(wire.far)
+def test_client_sees_the_reset_of_the_server_only_after_the_return_link_heals(relay: RelayedConnection) -> None:
+    relay.return_link.set_partitioned(is_partitioned=True)
+    close_with_reset(relay.server)
     for _ in range(3):
-        wire.near.send(b"anybody there?")
-        wire.settle()
-    assert silent(wire.near)
-    wire.back.change(cut=False)
+        relay.client.send(b"anybody there?")
+        relay.run_loop_briefly()
+    assert not has_received_anything(relay.client)
+    relay.return_link.set_partitioned(is_partitioned=False)
     with pytest.raises(ConnectionResetError):
-        wire.until(lambda: not silent(wire.near))
+        relay.run_loop_until(lambda: has_received_anything(relay.client))
 
 
-def test_a_far_end_that_closed_in_order_and_is_spoken_to_resets(wire: Wire) -> None:
-    wire.far.close()
-    wire.until(lambda: not silent(wire.near))
-    wire.near.send(b"anybody there?")
-    wire.settle()
+def test_sending_to_a_server_that_has_closed_its_socket_causes_a_reset(relay: RelayedConnection) -> None:
+    relay.server.close()
+    relay.run_loop_until(lambda: has_received_anything(relay.client))
+    relay.client.send(b"anybody there?")
+    relay.run_loop_briefly()
     with pytest.raises((ConnectionResetError, BrokenPipeError)):
-        wire.until(lambda: not wire.near.send(b"hello?"))
+        relay.run_loop_until(lambda: not relay.client.send(b"hello?"))
 
 
-def test_delays_add_up_keep_the_order_and_end(wire: Wire) -> None:
-    wire.there.slow(0.02, 0.01)
-    wire.there.slow(0.03, 0.0)
-    began = time.monotonic()
+def test_overlapping_delays_add_up_preserve_the_order_and_can_be_removed(relay: RelayedConnection) -> None:
+    relay.forward_link.add_delay(0.02, 0.01)
+    relay.forward_link.add_delay(0.03, 0.0)
+    start_time = time.monotonic()
     for number in range(50):
-        wire.near.send(b"%02d" % number)
-        wire.settle(1)
-    assert wire.hears(wire.far, 2) == b"00"
-    assert time.monotonic() - began >= 0.05
-    assert wire.hears(wire.far, 98) == b"".join(b"%02d" % number for number in range(1, 50))
-    wire.there.quicken(0.02, 0.01)
-    wire.there.quicken(0.03, 0.0)
-    assert wire.there.free
+        relay.client.send(b"%02d" % number)
+        relay.run_loop_briefly(1)
+    assert relay.receive_exactly(relay.server, 2) == b"00"
+    assert time.monotonic() - start_time >= 0.05
+    assert relay.receive_exactly(relay.server, 98) == b"".join(b"%02d" % number for number in range(1, 50))
+    relay.forward_link.remove_delay(0.02, 0.01)
+    relay.forward_link.remove_delay(0.03, 0.0)
+    assert relay.forward_link.is_fault_free
 
 
-def test_what_is_on_its_way_when_a_cut_begins_is_held(wire: Wire) -> None:
-    wire.there.slow(0.2, 0.0)
-    wire.near.send(b"late")
-    wire.settle(1)
-    wire.there.change(cut=True)
+def test_partition_blocks_delayed_data_that_is_already_in_flight(relay: RelayedConnection) -> None:
+    relay.forward_link.add_delay(0.2, 0.0)
+    relay.client.send(b"late")
+    relay.run_loop_briefly(1)
+    relay.forward_link.set_partitioned(is_partitioned=True)
     time.sleep(0.25)
-    wire.settle()
-    assert silent(wire.far)
-    wire.there.change(cut=False)
-    assert wire.hears(wire.far, 4) == b"late"
+    relay.run_loop_briefly()
+    assert not has_received_anything(relay.server)
+    relay.forward_link.set_partitioned(is_partitioned=False)
+    assert relay.receive_exactly(relay.server, 4) == b"late"

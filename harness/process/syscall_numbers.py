@@ -1,0 +1,92 @@
+"""The numbers of the Linux system calls that the harness intercepts or makes itself, for each architecture."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import NamedTuple
+
+# The following values are from linux/audit.h.
+AUDIT_ARCH_X86_64 = 0xC000003E
+AUDIT_ARCH_AARCH64 = 0xC00000B7
+
+# On x86-64, the system calls of the x32 ABI have this bit in their numbers (__X32_SYSCALL_BIT in asm/unistd.h).
+X32_SYSCALL_BIT = 0x40000000
+
+# The system call numbers are the __NR_* values of asm/unistd_64.h.
+X86_64_SYSCALL_NUMBERS = {
+    "write": 1,
+    "open": 2,
+    "pwrite64": 18,
+    "writev": 20,
+    "msync": 26,
+    "connect": 42,
+    "fsync": 74,
+    "fdatasync": 75,
+    "truncate": 76,
+    "ftruncate": 77,
+    "rename": 82,
+    "mkdir": 83,
+    "rmdir": 84,
+    "creat": 85,
+    "link": 86,
+    "unlink": 87,
+    "sync": 162,
+    "tkill": 200,
+    "io_submit": 209,
+    "openat": 257,
+    "mkdirat": 258,
+    "unlinkat": 263,
+    "renameat": 264,
+    "linkat": 265,
+    "fallocate": 285,
+    "pwritev": 296,
+    "syncfs": 306,
+    "renameat2": 316,
+    "seccomp": 317,
+    "pwritev2": 328,
+    "io_uring_setup": 425,
+    "openat2": 437,
+}
+
+# The system call numbers are the __NR_* values of asm-generic/unistd.h, which lacks old calls such as open and rename.
+AARCH64_SYSCALL_NUMBERS = {
+    "io_submit": 2,
+    "mkdirat": 34,
+    "unlinkat": 35,
+    "linkat": 37,
+    "renameat": 38,
+    "truncate": 45,
+    "ftruncate": 46,
+    "fallocate": 47,
+    "openat": 56,
+    "write": 64,
+    "writev": 66,
+    "pwrite64": 68,
+    "pwritev": 70,
+    "sync": 81,
+    "fsync": 82,
+    "fdatasync": 83,
+    "tkill": 130,
+    "connect": 203,
+    "msync": 227,
+    "syncfs": 267,
+    "renameat2": 276,
+    "seccomp": 277,
+    "pwritev2": 287,
+    "io_uring_setup": 425,
+    "openat2": 437,
+}
+
+
+class Architecture(NamedTuple):
+    """Holds the constants that a seccomp filter needs for one processor architecture."""
+
+    audit_arch: int
+    syscall_numbers: Mapping[str, int]
+
+
+ARCHITECTURES = {
+    "x86_64": Architecture(AUDIT_ARCH_X86_64, X86_64_SYSCALL_NUMBERS),
+    "aarch64": Architecture(AUDIT_ARCH_AARCH64, AARCH64_SYSCALL_NUMBERS),
+}
+"""The keys are values of `platform.machine()`."""
