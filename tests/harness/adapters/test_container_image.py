@@ -43,9 +43,9 @@ def image_requests(monkeypatch: pytest.MonkeyPatch) -> list[ImageRequest]:
         return f"{program} {' '.join(arguments)} in {image}\nand more\n"
 
     container_image.run_in_system_image.cache_clear()
-    monkeypatch.setattr(container_image, "connect", lambda: SimpleNamespace(close=lambda: None))
-    monkeypatch.setattr(container_image, "store_image", record_request)
-    monkeypatch.setattr(container_image, "said_by_image", fake_run_in_image)
+    monkeypatch.setattr(container_image, "connect_to_engine", lambda: SimpleNamespace(close=lambda: None))
+    monkeypatch.setattr(container_image, "ensure_store_image", record_request)
+    monkeypatch.setattr(container_image, "run_in_image", fake_run_in_image)
     return requests
 
 

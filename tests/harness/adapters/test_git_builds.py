@@ -141,7 +141,7 @@ def test_root_builds_outside_its_private_home(
     store: Repository, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delenv("XDG_CACHE_HOME")
-    monkeypatch.setattr(git_builds, "OF_ROOT", tmp_path / "var")
+    monkeypatch.setattr(git_builds, "ROOT_CACHE_FOLDER", tmp_path / "var")
     monkeypatch.setattr(os, "geteuid", lambda: 0)
     monkeypatch.setenv("HOME", str(tmp_path / "root"))
     (tmp_path / "root").mkdir(mode=0o700)
