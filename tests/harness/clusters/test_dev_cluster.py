@@ -1,4 +1,4 @@
-"""`splitbrain node` and `splitbrain kv` as a user meets them: a cluster to play with, answers, errors, and nothing left behind."""
+"""Tests `splitbrain node` and `splitbrain kv` as a user runs them: responses, errors and the clean-up at the end."""
 
 from __future__ import annotations
 
@@ -26,22 +26,21 @@ from splitbrain.harness.clusters.dev_cluster import (
     write_access_file,
 )
 from splitbrain.harness.commands.node import start_builtin_cluster
-from tests.support.raftnode import loopback_cluster as real
+from tests.support.raftnode import loopback_cluster
+from tests.support.source_tree import ROOT
 
-ROOT = Path(__file__).resolve().parents[3]
 
-
-class Answered(NamedTuple):
+class KvOutput(NamedTuple):
     status: int
     out: str
     error: str
 
 
-Kv = Callable[..., Answered]
+RunKv = Callable[..., KvOutput]
 
 
-class Playground(NamedTuple):
-    """A running `splitbrain node`, and where it and `kv` look for each other."""
+class RunningDevCluster(NamedTuple):
+    """Holds a `splitbrain node` process, the cache folder with its access file, and its temporary folder."""
 
     process: subprocess.Popen[str]
     cache: Path
@@ -49,9 +48,9 @@ class Playground(NamedTuple):
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Playground]:
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningDevCluster]:
     cache, scratch = tmp_path_factory.mktemp("cache"), tmp_path_factory.mktemp("scratch")
-    (port,) = real.find_free_ports(1)
+    (port,) = loopback_cluster.find_free_ports(1)
     with subprocess.Popen(
         [sys.executable, "-m", "splitbrain.harness", "node", "--cluster", "3", "--port", str(port)],
         cwd=ROOT,
@@ -61,31 +60,31 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Playground]:
         text=True,
     ) as process:
         assert process.stdout is not None
-        told = []
+        startup_lines = []
         for line in process.stdout:
-            told.append(line.strip())
+            startup_lines.append(line.strip())
             if "Ctrl-C stops the cluster" in line:
                 break
-        assert told[3] in {"n1 leads", "n2 leads", "n3 leads"}, told
-        yield Playground(process, cache, scratch)
+        assert startup_lines[3] in {"n1 leads", "n2 leads", "n3 leads"}, startup_lines
+        yield RunningDevCluster(process, cache, scratch)
         process.terminate()
-        process.wait(real.TIMEOUT_SECONDS)
+        process.wait(loopback_cluster.TIMEOUT_SECONDS)
 
 
 @pytest.fixture
-def kv(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, cluster: Playground) -> Kv:
+def kv(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, cluster: RunningDevCluster) -> RunKv:
     monkeypatch.setenv("COLUMNS", "160")
     monkeypatch.setenv("XDG_CACHE_HOME", str(cluster.cache))
 
-    def call(*arguments: str) -> Answered:
+    def run_kv(*arguments: str) -> KvOutput:
         capsys.readouterr()
         status = run_command_line(["kv", *arguments])
-        return Answered(status, *capsys.readouterr())
+        return KvOutput(status, *capsys.readouterr())
 
-    return call
+    return run_kv
 
 
-def test_values_are_put_and_got_and_swapped(kv: Kv) -> None:
+def test_put_get_cas_append_and_delete_print_their_results(kv: RunKv) -> None:
     assert kv("put", "x", "5").status == 0
     assert json.loads(kv("get", "x", "--json").out)["value"] == 5
     assert kv("cas", "x", "5", "[6]").out.startswith("swapped: true\n")
@@ -97,19 +96,19 @@ def test_values_are_put_and_got_and_swapped(kv: Kv) -> None:
     assert (kv("get", "x").status, kv("get", "x").out) == (1, "found: false\n")
 
 
-def test_objects_are_shown_as_json(kv: Kv) -> None:
+def test_object_values_are_printed_as_json(kv: RunKv) -> None:
     assert kv("put", "o/a", '{"a": [1, null]}').status == 0
     assert kv("get", "o/a").out.startswith('value: {"a":[1,null]}\n')
     assert kv("scan", "o/").out == 'items: {"o/a":{"a":[1,null]}}\nnext: null\n'
 
 
-def test_keys_of_dots_are_keys(kv: Kv) -> None:
+def test_keys_consisting_of_dots_are_valid(kv: RunKv) -> None:
     for key in (".", ".."):
         assert kv("put", key, f'"{key}"').status == 0
         assert kv("get", key).out.startswith(f'value: "{key}"\n')
 
 
-def test_several_keys_at_once(kv: Kv) -> None:
+def test_batch_scan_and_txn_work_on_several_keys(kv: RunKv) -> None:
     put = [{"op": "put", "key": key, "value": 1} for key in ("m/b", "m/a", "m/c")]
     assert kv("batch", json.dumps({"operations": put})).status == 0
     assert json.loads(kv("scan", "m/", "--limit", "2", "--json").out) == {"items": {"m/a": 1, "m/b": 1}, "next": "m/b"}
@@ -119,51 +118,55 @@ def test_several_keys_at_once(kv: Kv) -> None:
     assert kv("txn", json.dumps(move)).status == 1
 
 
-def test_the_leadership_is_moved(kv: Kv) -> None:
+def test_transfer_moves_the_leadership(kv: RunKv) -> None:
     for node in ("n2", "n3"):
         moved = kv("transfer", node)
         assert (moved.status, moved.out) == (0, f'leader: "{node}"\n')
 
 
-def test_the_membership_is_changed_and_shown(kv: Kv) -> None:
+def test_membership_changes_appear_in_the_member_list(kv: RunKv) -> None:
     for body, votes in (({"learners": [{"id": "n3"}]}, [True, True, False]), ({"voters": [{"id": "n3"}]}, [True] * 3)):
         assert kv("change", json.dumps(body)).out == "changed: true\n"
 
-        def all_show(votes: list[bool] = votes) -> bool | None:  # whoever has no vote any more may have led until now
-            answers = [kv("members", node, "--json") for node in ("n1", "n2")]
-            shown = [[each["vote"] for each in json.loads(answer.out)["members"]] for answer in answers if answer.out]
-            return True if shown == [votes] * 2 else None
+        # The node that has lost its vote may have been the leader, so the other nodes may need an election first.
+        def all_nodes_list_the_votes(votes: list[bool] = votes) -> bool | None:
+            outputs = [kv("members", node, "--json") for node in ("n1", "n2")]
+            printed = [
+                [member["vote"] for member in json.loads(output.out)["members"]] for output in outputs if output.out
+            ]
+            return True if printed == [votes] * 2 else None
 
-        real.wait_for(all_show, f"votes {votes}")
-    for word, members in (("leave", 2), ("join", 3)):
-        assert kv(word, "n3").out == "changed: true\n"
+        loopback_cluster.wait_for(all_nodes_list_the_votes, f"votes {votes}")
+    for command, members in (("leave", 2), ("join", 3)):
+        assert kv(command, "n3").out == "changed: true\n"
 
-        def all_know(members: int = members) -> bool | None:
-            told = [json.loads(kv("members", node, "--json").out)["members"] for node in ("n1", "n2")]
-            return True if [len(each) for each in told] == [members] * 2 else None
+        def all_nodes_list_the_members(members: int = members) -> bool | None:
+            member_lists = [json.loads(kv("members", node, "--json").out)["members"] for node in ("n1", "n2")]
+            return True if list(map(len, member_lists)) == [members] * 2 else None
 
-        real.wait_for(all_know, f"{members} members")
-    assert kv("change", "{}").status == 0, "it is like that already"
+        loopback_cluster.wait_for(all_nodes_list_the_members, f"{members} members")
+    assert kv("change", "{}").status == 0, "an empty change succeeds"
     assert kv("change", '{"remove": ["n9"]}').status == 4
 
 
-def test_a_snapshot_is_taken_on_request(kv: Kv) -> None:
+def test_snapshot_command_makes_the_node_take_a_snapshot(kv: RunKv) -> None:
     assert kv("put", "x", "1").status == 0
     applied = json.loads(kv("snapshot", "n1", "--json").out)["applied"]
     while json.loads(kv("status", "--json").out)["n1"]["snapshot"] < applied:
         pass
 
 
-def test_the_life_of_a_request_is_explained(kv: Kv) -> None:
-    """`splitbrain kv put X 5 --explain` shows the eight steps with terms, indices, nodes and times."""
-    answered = kv("put", "X", "5", "--explain")
-    assert answered.status == 0
-    last = answered.out[answered.out.rindex("PUT /kv/X at n") :].splitlines()
-    steps = [line.split(maxsplit=2) for line in last[1:]]
-    order = ["received", "appended to its log at index", "sent it to n", "has it on disk", "committed by n"]
-    order += ["has applied index", "reports the commit to n", "answered with status 200"]
-    found = [next(place for place, step in enumerate(steps) if step[2].startswith(each)) for each in order]
-    assert found == sorted(found)
+def test_explain_prints_the_steps_of_a_request_in_order(kv: RunKv) -> None:
+    output = kv("put", "X", "5", "--explain")
+    assert output.status == 0
+    trace_lines = output.out[output.out.rindex("PUT /kv/X at n") :].splitlines()
+    steps = [line.split(maxsplit=2) for line in trace_lines[1:]]
+    expected_prefixes = ["received", "appended to its log at index", "sent it to n", "has it on disk", "committed by n"]
+    expected_prefixes += ["has applied index", "reports the commit to n", "answered with status 200"]
+    step_indexes = [
+        next(index for index, step in enumerate(steps) if step[2].startswith(prefix)) for prefix in expected_prefixes
+    ]
+    assert step_indexes == sorted(step_indexes)
     assert all(step[1] in {"n1", "n2", "n3"} for step in steps)
     times = [float(step[0]) for step in steps]
     assert times == sorted(times)
@@ -173,28 +176,28 @@ def test_the_life_of_a_request_is_explained(kv: Kv) -> None:
     assert "attempts" not in json.loads(kv("get", "X", "--json").out)
 
 
-def test_the_log_of_a_node_is_shown(kv: Kv) -> None:
+def test_log_command_prints_the_entries_of_a_node(kv: RunKv) -> None:
     assert kv("put", "logged", "5").status == 0
     leader = next(iter(json.loads(kv("status", "--json").out).values()))["leader"]
-    shown = kv("log", leader, "--limit", "1000").out
-    assert '{"op":"put","key":"logged","value":5}' in shown
-    assert '{"op":"noop"}' in shown
+    printed = kv("log", leader, "--limit", "1000").out
+    assert '{"op":"put","key":"logged","value":5}' in printed
+    assert '{"op":"noop"}' in printed
     assert json.loads(kv("log", leader, "--limit", "1", "--json").out)["commit"] > 1
     assert "unknown node 'n9'" in kv("log", "n9").error
 
 
-def test_the_status_of_each_node_is_told(kv: Kv) -> None:
+def test_status_command_describes_each_node(kv: RunKv) -> None:
     statuses = json.loads(kv("status", "--json").out)
     assert sorted(statuses) == ["n1", "n2", "n3"]
     assert sorted(status["role"] for status in statuses.values()) == ["follower", "follower", "leader"]
-    shown = kv("status").out
-    assert shown.count("; members n1, n2, n3; log up to ") == 3
-    assert len(re.findall(r"n\d: leader of term \d+ for [\d.]+ s;", shown)) == 1
-    assert len(re.findall(r"n\d: follower in term \d+, n\d leads;", shown)) == 2
+    printed = kv("status").out
+    assert printed.count("; members n1, n2, n3; log up to ") == 3
+    assert len(re.findall(r"n\d: leader of term \d+ for [\d.]+ s;", printed)) == 1
+    assert len(re.findall(r"n\d: follower in term \d+, n\d leads;", printed)) == 2
 
 
 @pytest.mark.parametrize(
-    "arguments,status,sentence",
+    "arguments, status, message",
     [
         (["gett", "x"], 2, "unknown kv command 'gett'; did you mean get?"),
         (["get"], 2, "kv get takes KEY, not nothing"),
@@ -211,48 +214,47 @@ def test_the_status_of_each_node_is_told(kv: Kv) -> None:
         (["append", "n", "1"], 4, "the value at this key is no list (it did not happen)"),
     ],
 )
-def test_a_mistake_gets_one_sentence(kv: Kv, arguments: list[str], status: int, sentence: str) -> None:
+def test_invalid_kv_command_prints_a_one_line_error(kv: RunKv, arguments: list[str], status: int, message: str) -> None:
     assert kv("put", "n", "1").status == 0
-    answered = kv(*arguments)
-    assert answered.status == status
-    assert sentence in answered.error
-    assert len(answered.error.splitlines()) == 1
+    output = kv(*arguments)
+    assert output.status == status
+    assert message in output.error
+    assert len(output.error.splitlines()) == 1
 
 
-def test_a_secure_cluster_is_found_with_its_token_and_certificates(
+def test_secure_cluster_requires_its_token_and_certificates(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Real processes with TLS; without the token there is nothing but health."""
     if shutil.which("openssl") is None:
         pytest.skip("no openssl command here: certificates cannot be made")
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
-    (port,) = real.find_free_ports(1)
+    (port,) = loopback_cluster.find_free_ports(1)
     with start_builtin_cluster(3, resolve_build("current", "local"), tmp_path, port, secure=True) as (access, _):
         assert run_command_line(["kv", "put", "x", "5"]) == 0
         assert run_command_line(["kv", "get", "x"]) == 0
         assert "value: 5" in capsys.readouterr().out
         urls = ",".join(f"{node}={url}" for node, url in access.urls.items())
-        words = ["kv", "get", "x", "--endpoints", urls, "--authority", access.authority]
-        assert run_command_line(words) == 4
+        arguments = ["kv", "get", "x", "--endpoints", urls, "--authority", access.authority]
+        assert run_command_line(arguments) == 4
         assert "unauthorized" in capsys.readouterr().err
-        assert run_command_line([*words, "--token-file", str(tmp_path / "secrets" / "token")]) == 0
+        assert run_command_line([*arguments, "--token-file", str(tmp_path / "secrets" / "token")]) == 0
         # The message quotes the last attempt, which the deadline can cut off before the certificate is checked.
         for _ in range(20):
-            assert run_command_line([*words[:-2], "--timeout", "1"]) == 4
+            assert run_command_line([*arguments[:-2], "--timeout", "1"]) == 4
             message = capsys.readouterr().err
             if "timed out" not in message:
                 break
         assert "certificate verify failed" in message
-        hidden = [tmp_path / "secrets" / name for name in ("token", "n1.key", "authority.key")]
-        assert {path.stat().st_mode & 0o077 for path in (*hidden, access_file_path())} == {0}
+        secret_files = [tmp_path / "secrets" / name for name in ("token", "n1.key", "authority.key")]
+        assert {path.stat().st_mode & 0o077 for path in (*secret_files, access_file_path())} == {0}
 
 
-def test_a_node_without_data_waits_until_the_cluster_that_is_there_takes_it_in(
+def test_node_without_data_waits_to_be_added_to_the_existing_cluster(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Four new ones of seven, started as founders, would be a majority of their own."""
+    """If four new nodes of seven started as founders, they would form a majority and a second cluster."""
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
-    (port,) = real.find_free_ports(1)
+    (port,) = loopback_cluster.find_free_ports(1)
     current = resolve_build("current", "local")
     with start_builtin_cluster(3, current, tmp_path, port):
         assert run_command_line(["kv", "put", "x", "5"]) == 0
@@ -263,65 +265,71 @@ def test_a_node_without_data_waits_until_the_cluster_that_is_there_takes_it_in(
         capsys.readouterr()
         assert run_command_line(["kv", "status"]) == 0
         assert "n1 has lost its disk and is ignored" in capsys.readouterr().out
-        for words in (["leave", "n1"], ["join", "n1"], ["join", "n4"]):
-            assert run_command_line(["kv", *words]) == 0
+        for arguments in (["leave", "n1"], ["join", "n1"], ["join", "n4"]):
+            assert run_command_line(["kv", *arguments]) == 0
         assert run_command_line(["kv", "status"]) == 0
         assert "has lost its disk" not in capsys.readouterr().out
     assert find_joining_nodes(tmp_path, 4) == []
 
 
-def test_without_a_cluster_kv_says_how_to_start_one(kv: Kv, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_kv_without_a_cluster_explains_how_to_start_one(
+    kv: RunKv, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
-    answered = kv("get", "x")
-    assert answered.status == 2
-    assert "start one with `splitbrain node`" in answered.error
+    output = kv("get", "x")
+    assert output.status == 2
+    assert "start one with `splitbrain node`" in output.error
 
 
-def test_a_cluster_whose_owner_was_killed_is_none(
+def test_access_file_of_a_killed_process_is_ignored(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
     access = DevClusterAccess({"n1": "http://127.0.0.1:1"})
     write_access_file(access)
     assert read_dev_cluster_access() == access
-    killed = f"import os, splitbrain.harness.clusters.dev_cluster as p; p.announce(p.Access({access.urls})); os.kill(os.getpid(), 9)"
-    assert subprocess.run([sys.executable, "-c", killed], cwd=ROOT, check=False).returncode == -signal.SIGKILL
+    program = (
+        "import os, splitbrain.harness.clusters.dev_cluster as dev\n"
+        f"dev.write_access_file(dev.DevClusterAccess({access.urls}))\n"
+        "os.kill(os.getpid(), 9)"
+    )
+    assert subprocess.run([sys.executable, "-c", program], cwd=ROOT, check=False).returncode == -signal.SIGKILL
     assert run_command_line(["kv", "get", "x", "--timeout", "0.1"]) == 2
     assert "no cluster runs here; start one with `splitbrain node`" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(
-    "arguments,sentence",
+    "arguments, message",
     [
         (["--cluster", "0"], "--cluster must be between 1 and 25, not 0"),
         (["--port", "70000"], "--port must be between 1 and 65535, not 70000"),
         (["--build", "bug:quorum-haf"], "unknown bug 'quorum-haf'; did you mean quorum-half?"),
     ],
 )
-def test_a_cluster_that_cannot_be_is_refused(
-    capsys: pytest.CaptureFixture[str], arguments: list[str], sentence: str
+def test_invalid_node_options_are_refused(
+    capsys: pytest.CaptureFixture[str], arguments: list[str], message: str
 ) -> None:
     assert run_command_line(["node", *arguments]) == 2
-    assert sentence in capsys.readouterr().err
+    assert message in capsys.readouterr().err
 
 
-def test_a_node_that_is_only_slow_is_not_said_to_have_failed(
+def test_slow_node_is_reported_as_not_ready_instead_of_failed(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
-    monkeypatch.setattr("splitbrain.harness.clusters.dev_cluster.READY_SECONDS", 0.0)
+    monkeypatch.setattr("splitbrain.harness.clusters.dev_cluster.START_TIMEOUT_SECONDS", 0.0)
     assert run_command_line(["node", "--cluster", "1"]) == 4
     assert "n1 was not ready in 0 s" in capsys.readouterr().err
 
 
-def test_a_dead_node_is_told_of_and_ctrl_c_stops_the_others_and_leaves_nothing(kv: Kv, cluster: Playground) -> None:
+def test_node_exit_is_printed_and_ctrl_c_stops_the_cluster_and_cleans_up(kv: RunKv, cluster: RunningDevCluster) -> None:
     statuses = json.loads(kv("status", "--json").out)
     os.kill(statuses["n1"]["pid"], signal.SIGKILL)
     assert cluster.process.stdout is not None
-    assert select.select([cluster.process.stdout], [], [], real.TIMEOUT_SECONDS)[0]
+    assert select.select([cluster.process.stdout], [], [], loopback_cluster.TIMEOUT_SECONDS)[0]
     assert cluster.process.stdout.readline() == "n1 ended (signal 9)\n"
     cluster.process.send_signal(signal.SIGINT)
-    assert cluster.process.wait(real.TIMEOUT_SECONDS) == 0
+    assert cluster.process.wait(loopback_cluster.TIMEOUT_SECONDS) == 0
     for status in statuses.values():
         with pytest.raises(ProcessLookupError):
             os.kill(status["pid"], 0)

@@ -1,4 +1,4 @@
-"""Faults that wait for acknowledged updates must not be satisfied by reads."""
+"""Tests that reads do not count as updates, because some faults wait for acknowledged updates."""
 
 import pytest
 
@@ -9,7 +9,7 @@ from splitbrain.workloads.generator import is_read
 
 
 @pytest.mark.parametrize("steps", [[["r", 1, None]], [["r", 1, None], ["append", 1, 2]]])
-def test_the_request_for_a_read_is_no_update_whatever_its_method_is_called(steps):
+def test_read_requests_of_all_workloads_are_not_updates(steps):
     for workload in WORKLOADS.values():
         for kind in workload.kinds:
             request = OperationRequest(0, "c0-1", workload.asked(kind), "key", steps, "", 1, 1)

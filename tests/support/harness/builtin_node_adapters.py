@@ -1,4 +1,4 @@
-"""Adapters of our own node that tests of clusters use: one that also hands out the node's status, and some that fail."""
+"""Provides variants of the built-in store's adapter for cluster tests: with status access, failing, and daemonizing."""
 
 from __future__ import annotations
 
@@ -6,70 +6,70 @@ import sys
 from collections.abc import Sequence
 from typing import Any
 
-from splitbrain.harness.adapters.api import Node, ask
+from splitbrain.harness.adapters.api import Node, http_request
 from splitbrain.harness.adapters.builtin.adapter import Splitbrain
 
 
-class Told(Splitbrain):
-    """Our node, and what it says of itself."""
+class BuiltinWithStatus(Splitbrain):
+    """Adds a method with which tests read a node's /status through the node's own client process."""
 
     def status(self, node: Node) -> Any:
-        return ask(node, "GET", "/status").json
+        return http_request(node, "GET", "/status").json
 
 
-class DiesAtOnce(Splitbrain):
+class ExitsAtStart(Splitbrain):
     def command(self, node: Node, nodes: Sequence[Node]) -> Sequence[object]:
         return [sys.executable, "-c", "import sys; sys.exit('no disk, no node')"]
 
 
-class DiesContained(Splitbrain):
+class ExitsAtStartInContainer(Splitbrain):
     def command(self, node: Node, nodes: Sequence[Node]) -> Sequence[object]:
         return ["python3", "-c", "import sys; sys.exit('no disk, no node')"]
 
 
-class LeavesLogger(Told):
-    """A program that ends in order while a helper of it goes on."""
+class LeavesHelperProcess(BuiltinWithStatus):
+    """Starts a helper process that keeps running after the node has exited."""
 
     def command(self, node: Node, nodes: Sequence[Node]) -> Sequence[object]:
         return ["sh", "-c", 'sleep 1000 & exec "$@"', "sh", *super().command(node, nodes)]
 
 
-LEFT = """
+DAEMONIZING_LAUNCHER = """
 import os, sys, time
-way, *command = sys.argv[1:]
-def daemon():
+style, *command = sys.argv[1:]
+def daemonize():
     if os.fork():
         return
     os.setsid()
     if os.fork():
         os._exit(0)
-    if way == "supervised":
+    if style == "supervised":
         while True:
             os.waitpid(os.spawnvp(os.P_NOWAIT, command[0], command), 0)
-    if way == "forgotten":
+    if style == "detached":
         os.chdir("/")
         for stream in 0, 2:
             os.dup2(os.open(os.devnull, os.O_RDWR), stream)
     os.execvp(command[0], command)
-if way == "session":
+if style == "session":
     child = os.fork()
     if not child:
         os.setsid()
         os.execvp(command[0], command)
     os.waitpid(child, 0)
-elif way == "script":
+elif style == "script":
     os.spawnvp(os.P_NOWAIT, command[0], command)
 else:
-    daemon()
-    while way == "forgotten":
+    daemonize()
+    while style == "detached":
         time.sleep(1)
 """
-WAYS = {"n1": "double fork", "n2": "session", "n3": "script", "n4": "supervised", "n5": "forgotten"}
-"""How stores leave the process that started them: `script` returns at once, `forgotten` has a launcher that stays and knows nothing."""
+DAEMON_STYLE_BY_NODE = {"n1": "double fork", "n2": "session", "n3": "script", "n4": "supervised", "n5": "detached"}
+"""With "script", the launcher exits at once. With "detached", it keeps running but has no link to the store."""
 
 
-class Daemonised(Told):
-    """Each node is started in another way."""
+class Daemonizes(BuiltinWithStatus):
+    """Starts each of five nodes with a launcher that daemonizes the store in a different way."""
 
     def command(self, node: Node, nodes: Sequence[Node]) -> Sequence[object]:
-        return ["python3", "-c", LEFT, WAYS[node.name], *super().command(node, nodes)]
+        return ["python3", "-c", DAEMONIZING_LAUNCHER, DAEMON_STYLE_BY_NODE[node.name], *super().command(node, nodes)]

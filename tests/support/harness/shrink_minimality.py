@@ -1,4 +1,4 @@
-"""What a scenario is when one thing of it is taken away, and whether that passes, for the tests that show that nothing more can go."""
+"""Helps tests to prove that a shrunk scenario is 1-minimal: removing any single part of it must be rejected."""
 
 from __future__ import annotations
 
@@ -7,37 +7,46 @@ from collections.abc import Sequence
 from splitbrain.harness.analysis.findings import Failure
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.failures import shrink_passes
-from splitbrain.harness.failures.shrink_passes import replace_scenario_fields
-from splitbrain.harness.failures.shrink_sim import AcceptanceRule, FailureRate, reproduces_failure, reproduces_per_salt
+from splitbrain.harness.failures.acceptance_rule import AcceptanceRule
+from splitbrain.harness.failures.scenario_metrics import FailureRate
+from splitbrain.harness.failures.shrink_sim import reproduces_failure, reproduces_per_salt
 
 
 def single_removal_candidates(scenario: Scenario) -> dict[str, Scenario]:
-    """The scenario without each single thing of it."""
-    without = {}
+    """Maps the name of each fault, operation, node and client to the scenario without that part."""
+    candidates = {}
     for fault in scenario.faults:
-        without[fault.id] = replace_scenario_fields(
-            scenario, faults=tuple(each for each in scenario.faults if each != fault)
-        )
-    asked = shrink_passes.planned_operations(scenario)
-    for place in range(len(asked)):
-        left = asked[:place] + asked[place + 1 :]
-        without[f"operation {place}"] = shrink_passes.remove_unused_parts(
-            replace_scenario_fields(scenario, operations=left)
-        )
-    ids = scenario.plan.node_ids
-    for node in ids if len(ids) > 1 else ():
-        without[node] = shrink_passes.keep_nodes(scenario, [each for each in ids if each != node])
+        other_faults = [other for other in scenario.faults if other != fault]
+        candidates[fault.id] = shrink_passes.keep_faults(scenario, other_faults)
+    operations = shrink_passes.planned_operations(scenario)
+    for index in range(len(operations)):
+        other_operations = operations[:index] + operations[index + 1 :]
+        candidates[f"operation {index}"] = shrink_passes.keep_operations(scenario, other_operations)
+    node_ids = scenario.plan.node_ids
+    if len(node_ids) > 1:
+        for node in node_ids:
+            candidates[node] = shrink_passes.keep_nodes(scenario, [other for other in node_ids if other != node])
     workers = shrink_passes.active_workers(scenario)
     for worker in workers:
-        without[f"client {worker}"] = shrink_passes.keep_workers(scenario, [each for each in workers if each != worker])
-    return without
+        other_workers = [other for other in workers if other != worker]
+        candidates[f"client {worker}"] = shrink_passes.keep_workers(scenario, other_workers)
+    return candidates
 
 
-def salt_if_accepted(scenario: Scenario, failure: Failure, asked: Sequence[FailureRate]) -> int | None:
-    """The salt of a world in which the scenario fails, its own if it does there, if it passes; else None."""
-    trial = AcceptanceRule(asked)
-    while worlds := trial.next_salts():
-        trial.record_results(reproduces_per_salt(scenario, failure, worlds))
-    if not trial.passed:
+def salt_if_accepted(scenario: Scenario, failure: Failure, required_rates: Sequence[FailureRate]) -> int | None:
+    """Returns None if the shrinker would reject the scenario, or else a failing salt, preferably the scenario's own."""
+    rule = AcceptanceRule(required_rates)
+    while salts := rule.next_salts():
+        rule.record_results(reproduces_per_salt(scenario, failure, salts))
+    if not rule.is_accepted:
         return None
-    return scenario.salt if reproduces_failure(scenario, failure) else trial.salt
+    return scenario.salt if reproduces_failure(scenario, failure) else rule.first_failing_salt
+
+
+def find_removable_parts(scenario: Scenario, failure: Failure, required_rates: Sequence[FailureRate]) -> list[str]:
+    """Returns the names of the parts whose removal the shrinker would accept. A minimal scenario has none."""
+    return [
+        name
+        for name, candidate in single_removal_candidates(scenario).items()
+        if salt_if_accepted(candidate, failure, required_rates) is not None
+    ]

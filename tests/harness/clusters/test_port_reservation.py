@@ -1,4 +1,4 @@
-"""Ports that stay a run's own."""
+"""Tests that a reserved port stays available to one node of a dev cluster."""
 
 from __future__ import annotations
 
@@ -9,10 +9,11 @@ import pytest
 from splitbrain.harness.clusters.dev_cluster import HOST, PortReservation
 
 
-def test_a_reserved_port_can_be_listened_on_again_and_again_but_not_be_bound_by_others() -> None:
+def test_reserved_port_can_be_listened_on_repeatedly_but_not_bound_without_reuseaddr() -> None:
     reservation = PortReservation()
     try:
-        for _ in range(2):  # a node, and the node after its restart
+        # The second listener stands for the node after a restart.
+        for _ in range(2):
             with socket.create_server((HOST, reservation.port)) as listener:
                 assert listener.getsockname()[1] == reservation.port
         with socket.socket() as other, pytest.raises(OSError, match="in use"):
