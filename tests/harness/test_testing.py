@@ -1,8 +1,9 @@
-"""The plugin for pytest, in somebody else's project with a store of theirs."""
+"""Tests the pytest plugin, mostly in a separate project with its own store."""
 
 from __future__ import annotations
 
 import os
+import shutil
 import subprocess
 import sys
 import threading
@@ -15,9 +16,9 @@ from splitbrain.harness.adapters import skeleton
 from splitbrain.harness.testing import open_test_cluster
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.testing import NotDone, Recorder, Unknown, assert_linearizable
+from tests.support.source_tree import ROOT
 
-ROOT = Path(__file__).resolve().parents[2]
-THEIRS = """
+USERS_TEST_FILE = """
 import pytest
 from splitbrain.testing import NotDone, Unknown, assert_linearizable
 
@@ -35,27 +36,34 @@ def test_our_store(cluster, history, value):
     assert_linearizable(history, "register")
 
 
-def test_a_client_of_our_own(history):
-    ours = {}
+def test_custom_client(history):
+    cache = {}
     with history.call("write", "x", 1):
-        ours["x"] = 1
+        cache["x"] = 1
     with history.call("read", "x") as call:
-        call.result = ours["x"] + 1
+        call.result = cache["x"] + 1
     assert_linearizable(history, "register")
 """
 
 
-def write_store(folder: Path) -> None:
-    for name, ours in (("my_store.py", "adapter.py"), ("store.py", "store.py")):
-        (folder / name).write_text(
-            (Path(str(skeleton.__file__)).parent / ours).read_text(encoding="utf-8"), encoding="utf-8"
-        )
+def copy_example_store(folder: Path) -> None:
+    skeleton_folder = Path(skeleton.__file__).parent
+    shutil.copy(skeleton_folder / "adapter.py", folder / "my_store.py")
+    shutil.copy(skeleton_folder / "store.py", folder / "store.py")
+
+
+def run_pytest_with_plugin(folder: Path, *options: str) -> str:
+    command = [sys.executable, "-P", "-m", "pytest", "-q", "-p", "splitbrain.pytest_plugin", "-p", "no:cacheprovider"]
+    environment = {**os.environ, "PYTHONPATH": str(ROOT / "packaging")}
+    return subprocess.run(
+        [*command, *options], cwd=folder, env=environment, capture_output=True, text=True, check=False
+    ).stdout
 
 
 @pytest.mark.slow
-def test_values_come_back_as_they_were_written(tmp_path: Path) -> None:
-    """Adapters get texts, and 5 may be an answer for "5": a correct store was accused."""
-    write_store(tmp_path)
+def test_reads_return_values_with_the_type_that_was_written(tmp_path: Path) -> None:
+    """Adapters receive text, and "5" may come back as 5. That must not make a correct store look wrong."""
+    copy_example_store(tmp_path)
     history = Recorder()
     with open_test_cluster({"system": str(tmp_path / "my_store.py"), "nodes": 1}, tmp_path, history) as cluster:
         for value in ("5", "007", 6, 1.5, True):
@@ -64,39 +72,32 @@ def test_values_come_back_as_they_were_written(tmp_path: Path) -> None:
     assert_linearizable(history)
 
 
+def test_invoke_still_works_under_its_earlier_name_ask(tmp_path: Path) -> None:
+    copy_example_store(tmp_path)
+    with open_test_cluster({"system": str(tmp_path / "my_store.py"), "nodes": 1}, tmp_path, Recorder()) as cluster:
+        cluster.ask("write", "x", 1, node="n1", seconds=30)
+        assert cluster.invoke("read", "x", node="n1", seconds=30) == 1
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("workers", ["0", pytest.param("2", marks=pytest.mark.thorough)], ids=["alone", "xdist"])
-def test_it_works_in_a_project_of_their_own(tmp_path: Path, workers: str) -> None:
-    write_store(tmp_path)
-    (tmp_path / "test_theirs.py").write_text(THEIRS, encoding="utf-8")
-    words = [
-        sys.executable,
-        "-P",
-        "-m",
-        "pytest",
-        "-q",
-        "-p",
-        "splitbrain.pytest_plugin",
-        "-p",
-        "no:cacheprovider",
-        "-n",
-        workers,
-    ]
-    environment = {**os.environ, "PYTHONPATH": str(ROOT / "packaging")}
-    done = subprocess.run(words, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
-    assert "2 passed" in done.stdout, done.stdout
-    assert "1 failed" in done.stdout
-    assert "AssertionError: invalid" in done.stdout
+def test_plugin_works_in_a_users_project(tmp_path: Path, workers: str) -> None:
+    copy_example_store(tmp_path)
+    (tmp_path / "test_theirs.py").write_text(USERS_TEST_FILE, encoding="utf-8")
+    output = run_pytest_with_plugin(tmp_path, "-n", workers)
+    assert "2 passed" in output, output
+    assert "1 failed" in output
+    assert "AssertionError: invalid" in output
 
 
-OWN_WORKLOAD = """
+WORKLOAD_FILE = """
 from msgspec.structs import replace
 from splitbrain.workloads.catalog import WORKLOADS
 
 FIRST = replace(WORKLOADS["read-write"], name="first")
 SECOND = replace(WORKLOADS["read-write"], name="second")
 """
-WITH_SETTINGS = """
+ADAPTER_WITH_SETTINGS = """
 from my_store import MyStore
 
 class WithSettings(MyStore):
@@ -108,7 +109,7 @@ class WithSettings(MyStore):
 class Other(MyStore):
     pass
 """
-MARKED = """
+TEST_FILE_WITH_MARKS = """
 import pytest
 from splitbrain.testing import assert_linearizable
 
@@ -127,17 +128,19 @@ def test_ambiguous(cluster):
 
 
 @pytest.mark.slow
-def test_the_mark_takes_settings_and_a_workload_file_beside_the_test(tmp_path: Path) -> None:
+def test_mark_takes_settings_and_a_workload_file_next_to_the_test(tmp_path: Path) -> None:
     folder = tmp_path / "tests"
     folder.mkdir()
-    write_store(folder)
-    for name, text in {"stores.py": WITH_SETTINGS, "loads.py": OWN_WORKLOAD, "test_marked.py": MARKED}.items():
+    copy_example_store(folder)
+    for name, text in {
+        "stores.py": ADAPTER_WITH_SETTINGS,
+        "loads.py": WORKLOAD_FILE,
+        "test_marked.py": TEST_FILE_WITH_MARKS,
+    }.items():
         (folder / name).write_text(text)
-    command = [sys.executable, "-P", "-m", "pytest", "-q", "-p", "splitbrain.pytest_plugin", "-p", "no:cacheprovider"]
-    environment = {**os.environ, "PYTHONPATH": str(ROOT / "packaging")}
-    done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
-    assert "1 passed, 1 error" in done.stdout, done.stdout
-    assert "has the workloads first and second: choose one, as in loads.py:first" in done.stdout
+    output = run_pytest_with_plugin(tmp_path)
+    assert "1 passed, 1 error" in output, output
+    assert "has the workloads first and second: choose one, as in loads.py:first" in output
 
 
 @pytest.mark.parametrize(
@@ -148,14 +151,13 @@ def test_the_mark_takes_settings_and_a_workload_file_beside_the_test(tmp_path: P
         ({"nodes": 0}, "nodes must be between 1 and 25"),
     ],
 )
-def test_a_wrong_mark_is_explained(tmp_path: Path, mark: dict[str, object], message: str) -> None:
+def test_invalid_mark_is_explained(tmp_path: Path, mark: dict[str, object], message: str) -> None:
     with pytest.raises(UsageError, match=message), open_test_cluster(mark, tmp_path, Recorder()):
         pass
 
 
-@pytest.mark.parametrize("value, right", [(None, True), (1, True), (2, False)])
-def test_what_a_client_does_not_know_is_no_failure(value: int | None, *, right: bool) -> None:
-    """The first write may have taken effect, or not; the second one certainly has not."""
+@pytest.mark.parametrize("value, is_linearizable", [(None, True), (1, True), (2, False)])
+def test_read_may_see_an_unknown_write_but_not_a_failed_write(value: int | None, *, is_linearizable: bool) -> None:
     history = Recorder()
     with pytest.raises(TimeoutError), history.call("write", "x", 1):
         raise TimeoutError
@@ -163,30 +165,30 @@ def test_what_a_client_does_not_know_is_no_failure(value: int | None, *, right: 
         raise NotDone("no leader")
     with history.call("read", "x") as call:
         call.result = value
-    if right:
+    if is_linearizable:
         assert_linearizable(history)
     else:
         with pytest.raises(AssertionError, match="invalid"):
             assert_linearizable(history)
 
 
-def test_a_test_that_recorded_nothing_or_no_answer_proves_nothing() -> None:
+def test_empty_history_and_read_without_a_result_are_refused() -> None:
     history = Recorder()
     with pytest.raises(AssertionError, match="the history is empty"):
         assert_linearizable(history)
-    with pytest.raises(UsageError, match="read x has no answer"), history.call("read", "x"):
+    with pytest.raises(UsageError, match="read x has no result"), history.call("read", "x"):
         pass
 
 
-def test_threads_are_clients_of_their_own() -> None:
+def test_each_thread_is_recorded_as_a_separate_client() -> None:
     history = Recorder()
-    inside = threading.Barrier(2)
+    both_in_progress = threading.Barrier(2)
 
-    def client(value: int) -> None:
+    def write_concurrently(value: int) -> None:
         with history.call("write", "x", value):
-            inside.wait()
+            both_in_progress.wait()
 
-    threads = [threading.Thread(target=client, args=(value,)) for value in (1, 2)]
+    threads = [threading.Thread(target=write_concurrently, args=(value,)) for value in (1, 2)]
     for thread in threads:
         thread.start()
     for thread in threads:
@@ -195,15 +197,17 @@ def test_threads_are_clients_of_their_own() -> None:
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("build, right", [("bug:read-without-quorum", False), ("current", True)])
-def test_a_fault_hits_a_leader_whose_stale_answers_are_seen(tmp_path: Path, build: str, *, right: bool) -> None:
-    """The test itself begins with the fault, and never reads: who leads is awaited, and every node is read before the cut ends."""
+@pytest.mark.parametrize("build, is_linearizable", [("bug:read-without-quorum", False), ("current", True)])
+def test_isolating_the_leader_reveals_stale_reads_although_the_test_never_reads(
+    tmp_path: Path, build: str, *, is_linearizable: bool
+) -> None:
+    """The plugin must wait for a leader before the fault, and read at every node before the heal."""
     history = Recorder()
     with open_test_cluster({"build": build}, tmp_path, history) as cluster, cluster.fault("isolate-leader"):
         for value, node in enumerate(cluster.nodes):
             with suppress(NotDone, Unknown):
                 cluster.write("x", value, node=node)
-    if right:
+    if is_linearizable:
         assert_linearizable(history)
     else:
         with pytest.raises(AssertionError, match="a stale read"):

@@ -1,4 +1,4 @@
-"""No worker process outlives the command that started it, even after SIGKILL."""
+"""Tests that no worker process outlives the command that started it, even after SIGKILL."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from splitbrain.harness.process.orphans import process_start_ticks
+from tests.support.source_tree import ROOT
 
 TIMEOUT_SECONDS = 60
 
@@ -20,33 +21,34 @@ TIMEOUT_SECONDS = 60
 PREAMBLE = """
 import os, sys, time
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.util.progress import Quiet
+from splitbrain.harness.util.progress import SilentProgress
 
-def sleep(*_):
+def print_pid_and_sleep(*_, **__):
     print(os.getpid(), flush=True)
     time.sleep(600)
 """
 PROGRAMS = {
     "shrink": """
-from splitbrain.harness.failures.shrink_sim import _Cores
-_Cores(0.0, Quiet(), 1).submit(sleep).result()
+from splitbrain.harness.failures.shrink_sim import _SimulationPool
+_SimulationPool(0.0, SilentProgress(), 1).submit(print_pid_and_sleep).result()
 """,
     "seed search": """
-from splitbrain.harness.campaigns import seed_search as hunt
-hunt._search = sleep
-hunt.hunt(Plan(cluster="sim"), [1], None, Quiet(), 1)
+from splitbrain.harness.campaigns import seed_search
+seed_search.try_seeds = print_pid_and_sleep
+seed_search.search_seeds(Plan(cluster="sim"), [1], None, SilentProgress(), 1)
 """,
     "campaign and compare": """
 from splitbrain.harness.campaigns.jobs import Job
-from splitbrain.harness.campaigns.executors.local import Processes
-Processes(work=sleep).begin(Job(0, 0, Plan(), (1,)))
+from splitbrain.harness.campaigns.executors.local import LocalProcessPool
+LocalProcessPool(job_runner=print_pid_and_sleep).submit_job(Job(0, 0, Plan(), (1,)))
 time.sleep(600)
 """,
     "simulator of another revision": """
 import subprocess, types
-from splitbrain.harness.runner import other_revision as other_node
-other_node.resolve_build = lambda *_: types.SimpleNamespace(source=other_node.ROOT)
-with other_node._called("git:HEAD") as (python, environment):
+from pathlib import Path
+from splitbrain.harness.runner import other_revision
+other_revision.resolve_build = lambda *_: types.SimpleNamespace(source=Path(sys.argv[1]))
+with other_revision._called("git:HEAD") as (python, environment):
     child = "import os, time; print(os.getpid(), flush=True); time.sleep(600)"
     subprocess.run([*python, "-c", child], env=environment)
 """,
@@ -63,7 +65,7 @@ def wait_until(condition: Callable[[], bool]) -> bool:
 @pytest.mark.skipif(sys.platform != "linux", reason="needs prctl(2)")
 @pytest.mark.parametrize("name", PROGRAMS)
 def test_workers_end_when_their_parent_is_killed(name: str, tmp_path: Path) -> None:
-    command = [sys.executable, "-P", "-c", PREAMBLE + PROGRAMS[name]]
+    command = [sys.executable, "-P", "-c", PREAMBLE + PROGRAMS[name], str(ROOT)]
     with subprocess.Popen(command, stdout=subprocess.PIPE, env={**os.environ, "TMPDIR": str(tmp_path)}) as parent:
         assert parent.stdout is not None
         try:

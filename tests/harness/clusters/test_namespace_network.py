@@ -519,7 +519,8 @@ null = os.open(os.devnull, os.O_RDWR)
 for last in (11, 12):
     daemon = [sys.executable, "-I", "-S", "-c", {DAEMONIZE!r}, sys.argv[1]]
     namespaces.start(namespaces.address(last), daemon, {{}}, Path("/"), (null, 1, 2))
-    print(namespaces.start(namespaces.address(last), ["sleep", "1000"], {{}}, Path("/"), (null, null, 2)).pid, flush=True)
+    sleeping = namespaces.start(namespaces.address(last), ["sleep", "1000"], {{}}, Path("/"), (null, null, 2))
+    print(sleeping.pid, flush=True)
 input()
 """
     marker = str(tmp_path)

@@ -1,4 +1,4 @@
-"""Runs made again: the same failure and the same trace in the simulator; on real clusters the same faults and operations."""
+"""Tests replays: the same failure and trace in the simulator, and the same faults and operations on real clusters."""
 
 from __future__ import annotations
 
@@ -11,16 +11,21 @@ import pytest
 
 from splitbrain.harness.__main__ import run_command_line
 from splitbrain.harness.adapters.builtin.builds import apply_limits, resolve_build, simulator_digest
-from splitbrain.harness.analysis.findings import Failure, extract_failures
-from splitbrain.harness.analysis.legacy import parse_legacy_reasons
+from splitbrain.harness.analysis.findings import Failure, Finding, extract_failures
 from splitbrain.harness.campaigns.seed_search import simulate_seed
 from splitbrain.harness.cluster import ClusterError, Fault, Trigger
 from splitbrain.harness.commands.replay import _format_recurrence
 from splitbrain.harness.commands.run import print_run_result
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario, generate_scenario, scenario_as_run
-from splitbrain.harness.failures.replay import _recurrence, format_run_timeline, load_replay_source, replay_simulated
+from splitbrain.harness.failures.replay import (
+    _compute_replay_statistics,
+    format_run_timeline,
+    load_replay_source,
+    replay_simulated,
+)
 from splitbrain.harness.failures.sim_to_real import is_failure_reproduced, translate_faults
+from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.sim.run import simulate
@@ -29,149 +34,158 @@ from splitbrain.raftnode.__main__ import parse_limits
 from splitbrain.raftnode.bugs import BUGS
 from splitbrain.raftnode.messages import Limits
 from tests.support.sampling import some
+from tests.support.source_tree import ROOT
 
-CHAOS = Plan(cluster="sim", faults=("chaos",))
-# Bugs that every few seeds show, by checks of all sorts: invariants of many names, histories, liveness.
-OFTEN = (
+CHAOS_PLAN = Plan(cluster="sim", faults=("chaos",))
+# Every few seeds show these bugs. Together they cover many invariants, invalid histories and liveness.
+FREQUENT_BUGS = (
     *("vote-twice", "vote-not-persisted", "votes-counted-by-message", "commits-older-term", "quorum-half"),
     *("truncates-on-reorder", "bad-conflict-hint", "no-dedup", "timeout-says-no", "step-down-says-no"),
 )
 
-LATER = pytest.mark.thorough
-SCENARIO = Path(__file__).with_name("scenarios") / "no-dedup.json"
+STORED_SCENARIO = Path(__file__).with_name("scenarios") / "no-dedup.json"
 
 
-def failing(bug: str, count: int) -> list[RunResult]:
-    """The first seeds that show a bug."""
-    found: list[RunResult] = []
+def find_failing_seeds(bug: str, count: int) -> list[RunResult]:
+    """Returns the results of the first seeds that show the bug."""
+    results: list[RunResult] = []
     for seed in range(1, 500):
-        record = simulate_seed(msgspec.structs.replace(CHAOS, seed=seed, build=f"bug:{bug}"))
-        if record.failure:
-            found.append(record)
-        if len(found) == count:
+        result = simulate_seed(msgspec.structs.replace(CHAOS_PLAN, seed=seed, build=f"bug:{bug}"))
+        if result.failure:
+            results.append(result)
+        if len(results) == count:
             break
-    return found
+    return results
 
 
-def planned(record: RunResult) -> Plan:
-    """The plan of a seed that was tried in memory."""
-    return msgspec.structs.replace(CHAOS, seed=record.seed, build=record.build)
+def plan_of_result(result: RunResult) -> Plan:
+    """Returns the plan of a seed that was simulated in memory."""
+    return msgspec.structs.replace(CHAOS_PLAN, seed=result.seed, build=result.build)
 
 
 @pytest.mark.thorough
-def test_replay_of_failing_seeds_comes_to_the_same_failures() -> None:
-    """From the resolved scenario, as JSON, as a file has it: 50 seeds in the thorough suite."""
+def test_stored_scenarios_of_failing_seeds_reproduce_their_failure_and_trace() -> None:
     replayed = 0
     checks = set()
-    for bug in OFTEN:
-        for first in failing(bug, some(5)):
-            drawn = generate_scenario(planned(first))
-            done = simulate(drawn)
-            kept = msgspec.json.encode(scenario_as_run(drawn, done.log, first.failure))
-            again = simulate(msgspec.json.decode(kept, type=Scenario))
-            assert (again.failure, again.log.trace_hash) == (first.failure, first.trace_hash), (bug, first.seed)
+    for bug in FREQUENT_BUGS:
+        for failed_seed in find_failing_seeds(bug, some(5)):
+            generated = generate_scenario(plan_of_result(failed_seed))
+            run = simulate(generated)
+            encoded = msgspec.json.encode(scenario_as_run(generated, run.log, failed_seed.failure))
+            replayed_run = simulate(msgspec.json.decode(encoded, type=Scenario))
+            assert (replayed_run.failure, replayed_run.log.trace_hash) == (
+                failed_seed.failure,
+                failed_seed.trace_hash,
+            ), (bug, failed_seed.seed)
             replayed += 1
-            checks.add(str(first.failure))
-    assert replayed == len(OFTEN) * some(5)
+            checks.add(str(failed_seed.failure))
+    assert replayed == len(FREQUENT_BUGS) * some(5)
     assert len(checks) >= 8, checks
 
 
 @pytest.fixture(scope="module")
-def first(tmp_path_factory: pytest.TempPathFactory) -> RunResult:
-    """A failing run with a folder."""
+def original_run(tmp_path_factory: pytest.TempPathFactory) -> RunResult:
+    """Returns a failing simulated run that has a folder."""
     out = tmp_path_factory.mktemp("first")
     return run_plan(
-        msgspec.structs.replace(planned(failing("commits-older-term", 1)[0]), out=str(out)), SilentProgress()
+        msgspec.structs.replace(plan_of_result(find_failing_seeds("commits-older-term", 1)[0]), out=str(out)),
+        SilentProgress(),
     )
 
 
-@pytest.mark.parametrize("bug", [pytest.param("commits-older-term", marks=LATER), "timeout-says-no"])
-def test_the_command_comes_to_the_same_failure_on_the_same_way(
+@pytest.mark.parametrize("bug", [pytest.param("commits-older-term", marks=pytest.mark.thorough), "timeout-says-no"])
+def test_replay_command_reproduces_the_failure_and_the_trace(
     bug: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    out, seed = str(tmp_path), failing(bug, 1)[0].seed
-    made = ["--cluster", "sim", "--faults", "chaos", "--build", f"bug:{bug}", "--seed", str(seed), "--out", out]
-    assert run_command_line(["run", *made]) == 1
+    out, seed = str(tmp_path), find_failing_seeds(bug, 1)[0].seed
+    options = ["--cluster", "sim", "--faults", "chaos", "--build", f"bug:{bug}", "--seed", str(seed), "--out", out]
+    assert run_command_line(["run", *options]) == 1
     capsys.readouterr()
     assert run_command_line(["replay", "latest-violation", "--out", out, "--json"]) == 1
-    told = json.loads(capsys.readouterr().out)
-    assert (told["same_failure"], told["same_trace"], told["differs"]) == (True, True, [])
-    assert told["expected"] == told["run"]["failure"]
-    assert run_command_line(["replay", told["run"]["run"], "--out", out]) == 1  # a replay is a run, too
-    page = capsys.readouterr().out
-    assert "the same failure: " in page
-    assert "every event was identical" in page
-    assert " is elected in term " in page
-    assert "splitbrain replay" in page
+    output = json.loads(capsys.readouterr().out)
+    assert (output["same_failure"], output["same_trace"], output["differs"]) == (True, True, [])
+    assert output["expected"] == output["run"]["failure"]
+    # The folder of a replay can itself be replayed.
+    assert run_command_line(["replay", output["run"]["run"], "--out", out]) == 1
+    printed = capsys.readouterr().out
+    assert "the same failure: " in printed
+    assert "every event was identical" in printed
+    assert " is elected in term " in printed
+    assert "splitbrain replay" in printed
 
 
-def test_a_scenario_file_is_replayed_and_another_build_does_not_fail(first: RunResult, tmp_path: Path) -> None:
-    file = tmp_path / "story.json"
-    file.write_bytes((Path(first.run) / "scenario.json").read_bytes())
-    original = load_replay_source(tmp_path, str(file))
-    again = replay_simulated(original, tmp_path, "", SilentProgress(), [])
-    assert (again.outcome, again.same_failure, again.same_trace) == ("violation", True, None)
-    right = replay_simulated(original, tmp_path, "current", SilentProgress(), [])
-    assert (right.run.failure, right.same_failure) == (None, False)
-    assert right.outcome != "violation"
-
-
-def test_the_command_of_a_run_names_its_own_place_from_where_the_user_is(
-    first: RunResult, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+def test_scenario_file_fails_with_its_own_build_but_not_with_the_correct_build(
+    original_run: RunResult, tmp_path: Path
 ) -> None:
-    """What `latest-violation` names is another run as soon as the replay has ended, and is looked for below --out only."""
-    monkeypatch.chdir(Path(first.run).parents[1])
-    print_run_result(first)
+    file = tmp_path / "standalone.json"
+    file.write_bytes((Path(original_run.run) / "scenario.json").read_bytes())
+    source = load_replay_source(tmp_path, str(file))
+    replayed_run = replay_simulated(source, tmp_path, "", SilentProgress(), [])
+    assert (replayed_run.outcome, replayed_run.same_failure, replayed_run.same_trace) == (Outcome.VIOLATION, True, None)
+    correct_replay = replay_simulated(source, tmp_path, "current", SilentProgress(), [])
+    assert (correct_replay.run.failure, correct_replay.same_failure) == (None, False)
+    assert correct_replay.outcome != Outcome.VIOLATION
+
+
+def test_printed_replay_command_names_the_run_by_its_path(
+    original_run: RunResult, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """`latest-violation` would mean another run after the replay, and is only looked up below `--out`."""
+    monkeypatch.chdir(Path(original_run.run).parents[1])
+    print_run_result(original_run)
     command = next(line for line in capsys.readouterr().out.splitlines() if line.startswith("replay "))
-    here = Path(first.run).relative_to(Path.cwd())
-    assert command.split() == ["replay", "./splitbrain", "replay", str(here)]
-    original = load_replay_source(Path.cwd(), "latest-violation")
-    elsewhere = tmp_path / "else where"
-    again = replay_simulated(original, elsewhere, "", SilentProgress(), []).run
-    words = shlex.split(again.command)
-    assert words == ["./splitbrain", "replay", str(here), "--out", str(elsewhere)]
-    assert run_command_line(words[1:]) == 1
+    relative_path = Path(original_run.run).relative_to(Path.cwd())
+    assert command.split() == ["replay", "./splitbrain", "replay", str(relative_path)]
+    source = load_replay_source(Path.cwd(), "latest-violation")
+    other_results = tmp_path / "else where"
+    replayed_run = replay_simulated(source, other_results, "", SilentProgress(), []).run
+    arguments = shlex.split(replayed_run.command)
+    assert arguments == ["./splitbrain", "replay", str(relative_path), "--out", str(other_results)]
+    assert run_command_line(arguments[1:]) == 1
     monkeypatch.chdir(tmp_path)
-    far = shlex.split(replay_simulated(original, tmp_path / "results", "", SilentProgress(), []).run.command)
-    assert far == ["./splitbrain", "replay", first.run]
+    absolute_arguments = shlex.split(
+        replay_simulated(source, tmp_path / "results", "", SilentProgress(), []).run.command
+    )
+    assert absolute_arguments == ["./splitbrain", "replay", original_run.run]
 
 
-def changed(run_folder: Path, tmp_path: Path, **facts: object) -> Path:
-    """A copy of a run's folder with other facts in its run.json."""
+def copy_run_with_metadata(run_folder: Path, tmp_path: Path, **metadata: object) -> Path:
+    """Copies a run's scenario and run.json into a new folder, and replaces some of the metadata."""
     copy = tmp_path / "copied"
     copy.mkdir()
-    known = json.loads((run_folder / "run.json").read_text())
-    (copy / "run.json").write_text(json.dumps({**known, **facts}))
+    original_metadata = json.loads((run_folder / "run.json").read_text())
+    (copy / "run.json").write_text(json.dumps({**original_metadata, **metadata}))
     (copy / "scenario.json").write_bytes((run_folder / "scenario.json").read_bytes())
     return copy
 
 
-def test_what_differs_is_said_and_another_trace_is_no_fault_then(first: RunResult, tmp_path: Path) -> None:
-    """The same trace is promised within one minor version of Python and one build; run.json names both."""
+def test_different_trace_is_expected_if_python_or_the_simulator_has_changed(
+    original_run: RunResult, tmp_path: Path
+) -> None:
     host = {
         "python": "3.9.1",
         "system": "",
-        "machine": json.loads((Path(first.run) / "run.json").read_text())["host"]["machine"],
+        "machine": json.loads((Path(original_run.run) / "run.json").read_text())["host"]["machine"],
     }
-    copy = changed(Path(first.run), tmp_path, host=host, simulator="other", trace_hash="0" * 16)
+    copy = copy_run_with_metadata(Path(original_run.run), tmp_path, host=host, simulator="other", trace_hash="0" * 16)
     replay = replay_simulated(load_replay_source(tmp_path, str(copy)), tmp_path, "", SilentProgress(), [])
     assert replay.same_trace is False
     assert not replay.nondeterministic
-    assert [sentence.split()[0] for sentence in replay.differences] == ["Python", "simulator"]
+    assert [message.split()[0] for message in replay.differences] == ["Python", "simulator"]
     assert simulator_digest() in replay.differences[1]
     assert replay.same_failure
 
 
-def test_another_trace_of_the_same_build_exits_with_4(
-    first: RunResult, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+def test_different_trace_with_the_same_versions_exits_with_status_4(
+    original_run: RunResult, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    copy = changed(Path(first.run), tmp_path, trace_hash="0" * 16)
+    copy = copy_run_with_metadata(Path(original_run.run), tmp_path, trace_hash="0" * 16)
     assert run_command_line(["replay", str(copy), "--out", str(tmp_path)]) == 4
     assert "an internal error" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize(
-    "arguments, sentence",
+    "arguments, message",
     [
         (("nonsense",), "no run 'nonsense'"),
         (("README.md",), "README.md cannot be replayed"),
@@ -179,19 +193,19 @@ def test_another_trace_of_the_same_build_exits_with_4(
         (("README.md", "--times", "0"), "--times must be 1 or more"),
     ],
 )
-def test_a_users_mistake_is_one_sentence(
-    arguments: tuple[str, ...], sentence: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+def test_invalid_replay_command_prints_a_usage_error(
+    arguments: tuple[str, ...], message: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.chdir(Path(__file__).resolve().parents[3])
+    monkeypatch.chdir(ROOT)
     assert run_command_line(["replay", *arguments]) == 2
-    assert sentence in capsys.readouterr().err
+    assert message in capsys.readouterr().err
 
 
-def test_what_happened_is_told_in_order_and_the_last_of_much(first: RunResult, tmp_path: Path) -> None:
-    told = format_run_timeline(Path(first.run))
-    times = [float(line.split()[0]) for line in told if not line.startswith("(")]
+def test_timeline_is_ordered_and_keeps_only_its_last_lines(original_run: RunResult, tmp_path: Path) -> None:
+    timeline = format_run_timeline(Path(original_run.run))
+    times = [float(line.split()[0]) for line in timeline if not line.startswith("(")]
     assert times == sorted(times)
-    assert first.reasons[0].removeprefix("safety: ") in told[-1]
+    assert original_run.reasons[0].removeprefix("safety: ") in timeline[-1]
     with (tmp_path / "cluster.jsonl").open("w") as file:
         for number in range(100):
             file.write(json.dumps({"t": number, "node": "n1", "kind": "leader-elected", "term": number}) + "\n")
@@ -199,31 +213,33 @@ def test_what_happened_is_told_in_order_and_the_last_of_much(first: RunResult, t
     assert format_run_timeline(tmp_path)[-1].endswith("n1 is elected in term 99")
 
 
-# --- what real clusters can do -------------------------------------------------------------------------------------------
+# --- Replays on real clusters ---
 
 
-def fault(id_: str, family: str, *targets: str, at: int | Trigger = 0, kind: str = "", **parameters: object) -> Fault:
-    drawn = {"order": ("n1", "n2", "n3"), **parameters}
-    return Fault(id_, family, kind or family, targets, drawn, at, 10**9)
+def make_fault(
+    id_: str, fault_type: str, *targets: str, at: int | Trigger = 0, kind: str = "", **parameters: object
+) -> Fault:
+    generated = {"order": ("n1", "n2", "n3"), **parameters}
+    return Fault(id_, fault_type, kind or fault_type, targets, generated, at, 10**9)
 
 
-def test_counterparts_are_what_the_table_says() -> None:
+def test_simulated_faults_are_translated_to_their_real_counterparts() -> None:
     schedule = (
-        fault("a", "partition", "leader", kind="isolate", hold=True),
-        fault("b", "power", "all", effects=3),
-        fault("c", "clog", "actor", hold=True),
-        fault("d", "stall", "n1", slow_ns=5),
-        fault("e", "kill", "one", effects=2),
-        fault("f", "delay", "n1", kind="slow-one", delay_ms=5, jitter_ms=0),
-        fault("g", "disk", "n2", kind="full", room=20),
-        fault("h", "pause", "n2"),
-        fault("i", "members", "leader", kind="remove"),
-        fault("j", "transfer", "leader", heir="n2"),
-        fault("k", "power", "one", at=Trigger(on="leader-elected")),
-        fault("l", "lie", "n1"),
+        make_fault("a", "partition", "leader", kind="isolate", hold=True),
+        make_fault("b", "power", "all", effects=3),
+        make_fault("c", "clog", "actor", hold=True),
+        make_fault("d", "stall", "n1", slow_ns=5),
+        make_fault("e", "kill", "one", effects=2),
+        make_fault("f", "delay", "n1", kind="slow-one", delay_ms=5, jitter_ms=0),
+        make_fault("g", "disk", "n2", kind="full", room=20),
+        make_fault("h", "pause", "n2"),
+        make_fault("i", "members", "leader", kind="remove"),
+        make_fault("j", "transfer", "leader", heir="n2"),
+        make_fault("k", "power", "one", at=Trigger(on="leader-elected")),
+        make_fault("l", "lie", "n1"),
     )
     local = translate_faults(schedule, 3)
-    assert [(each.id, each.family, each.kind) for each in local.faults] == [
+    assert [(fault.id, fault.fault_type, fault.kind) for fault in local.faults] == [
         ("a", "partition", "isolate"),
         ("b", "power", "power"),
         ("c", "clog", "clog"),
@@ -236,41 +252,43 @@ def test_counterparts_are_what_the_table_says() -> None:
         ("j", "transfer", "transfer"),
         ("k", "kill", "kill"),
     ]
-    assert all("effects" not in each.parameters for each in local.faults)
+    assert all("effects" not in fault.parameters for fault in local.faults)
     assert local.left_out == ("l: lie: sim only",)
-    assert len(local.changed) == 4
-    alone = translate_faults(schedule, 1)
-    assert [each.id for each in alone.faults] == ["b", "d", "e", "g", "h", "k"]
+    assert len(local.copy_run_with_metadata) == 4
+    single_node = translate_faults(schedule, 1)
+    assert [fault.id for fault in single_node.faults] == ["b", "d", "e", "g", "h", "k"]
 
 
-def test_what_waits_for_a_fault_that_is_left_out_is_left_out_too() -> None:
+def test_faults_that_depend_on_an_omitted_fault_are_omitted_too() -> None:
     schedule = (
-        fault("a", "lie", "n1"),
-        fault("b", "kill", "n1", at=Trigger(on="a:healed")),
-        fault("c", "pause", "$b"),
-        fault("d", "kill", "n2", at=Trigger(on="installed")),
+        make_fault("a", "lie", "n1"),
+        make_fault("b", "kill", "n1", at=Trigger(on="a:healed")),
+        make_fault("c", "pause", "$b"),
+        make_fault("d", "kill", "n2", at=Trigger(on="installed")),
     )
-    found = translate_faults(schedule, 3)
-    assert [each.id for each in found.faults] == ["d"]
-    assert found.left_out == (
+    translated = translate_faults(schedule, 3)
+    assert [fault.id for fault in translated.faults] == ["d"]
+    assert translated.left_out == (
         "a: lie: sim only",
         "b: waits for a, which is left out",
         "c: waits for b, which is left out",
     )
 
 
-def test_limits_reach_the_nodes_command_line_and_a_bugs_own_stay() -> None:
-    wanted = Limits(election_min=150_000_000, pre_vote=False, check_quorum=1)
-    build = apply_limits(resolve_build("current", "local"), wanted)
+def test_limits_are_passed_to_the_node_without_overriding_those_of_a_bug() -> None:
+    limits = Limits(election_min=150_000_000, pre_vote=False, check_quorum=1)
+    build = apply_limits(resolve_build("current", "local"), limits)
     assert build.argv[-2:] == build.node_options[-2:]
-    assert parse_limits(build.argv[-1], Limits()) == wanted
-    bug = apply_limits(resolve_build("bug:read-without-quorum", "local"), wanted)
-    own = BUGS["read-without-quorum"].build.limits
-    assert parse_limits(bug.argv[-1], own) == msgspec.structs.replace(wanted, check_quorum=own.check_quorum)
+    assert parse_limits(build.argv[-1], Limits()) == limits
+    bug = apply_limits(resolve_build("bug:read-without-quorum", "local"), limits)
+    bug_limits = BUGS["read-without-quorum"].build.limits
+    assert parse_limits(bug.argv[-1], bug_limits) == msgspec.structs.replace(
+        limits, check_quorum=bug_limits.check_quorum
+    )
     assert apply_limits(build, Limits()) == build
 
 
-def test_a_revision_whose_node_takes_no_limits_is_said_so(tmp_path: Path) -> None:
+def test_revision_without_support_for_limits_raises_an_error(tmp_path: Path) -> None:
     (tmp_path / "raftnode").mkdir()
     (tmp_path / "raftnode" / "__init__.py").touch()
     (tmp_path / "raftnode" / "__main__.py").write_text("print('usage: raftnode --id ID')")
@@ -283,83 +301,93 @@ def test_a_revision_whose_node_takes_no_limits_is_said_so(tmp_path: Path) -> Non
 
 
 @pytest.mark.parametrize(
-    "expected, found, same",
+    "expected, actual_failures, is_reproduced",
     [
-        (Failure("invariant", "log-matching"), [Failure("invariant", "log-matching")], True),
-        (Failure("invariant", "log-matching"), [Failure("history", "append")], True),
-        (Failure("invariant", "log-matching"), [Failure("invariant", "one-vote-a-term")], False),
-        (Failure("invariant", "match-is-true"), [Failure("invariant", "commit-on-quorum")], True),
-        (Failure("invariant", "commit-not-late"), [Failure("history", "append")], False),
-        (Failure("invariant", "log-matching"), [Failure("liveness", "reads")], False),
-        (Failure("history", "append"), [Failure("history", "register")], True),
-        (Failure("history", "append"), [Failure("invariant", "promise-kept")], False),
-        (Failure("history", "append"), [Failure("invariant", "promise-kept"), Failure("history", "append")], True),
-        (Failure("liveness", "commit"), [Failure("liveness", "reads")], True),
-        (Failure("assertion", "no such command"), [Failure("assertion", "no such command")], True),
-        (Failure("assertion", "no such command"), [Failure("assertion", "term # falls")], False),
-        (Failure("liveness", "commit"), [], False),
-        (None, [Failure("history", "append")], True),
+        (Failure(Check.INVARIANT, "log-matching"), [Failure(Check.INVARIANT, "log-matching")], True),
+        (Failure(Check.INVARIANT, "log-matching"), [Failure(Check.HISTORY, "append")], True),
+        (Failure(Check.INVARIANT, "log-matching"), [Failure(Check.INVARIANT, "one-vote-a-term")], False),
+        (Failure(Check.INVARIANT, "match-is-true"), [Failure(Check.INVARIANT, "commit-on-quorum")], True),
+        (Failure(Check.INVARIANT, "commit-not-late"), [Failure(Check.HISTORY, "append")], False),
+        (Failure(Check.INVARIANT, "log-matching"), [Failure(Check.LIVENESS, "reads")], False),
+        (Failure(Check.HISTORY, "append"), [Failure(Check.HISTORY, "register")], True),
+        (Failure(Check.HISTORY, "append"), [Failure(Check.INVARIANT, "promise-kept")], False),
+        (
+            Failure(Check.HISTORY, "append"),
+            [Failure(Check.INVARIANT, "promise-kept"), Failure(Check.HISTORY, "append")],
+            True,
+        ),
+        (Failure(Check.LIVENESS, "commit"), [Failure(Check.LIVENESS, "reads")], True),
+        (Failure(Check.ASSERTION, "no such command"), [Failure(Check.ASSERTION, "no such command")], True),
+        (Failure(Check.ASSERTION, "no such command"), [Failure(Check.ASSERTION, "term # falls")], False),
+        (Failure(Check.LIVENESS, "commit"), [], False),
+        (None, [Failure(Check.HISTORY, "append")], True),
         (None, [], False),
     ],
 )
-def test_a_failure_recurs_where_its_own_counterpart_is_seen(
-    expected: Failure | None, found: list[Failure], same: object
+def test_failure_is_reproduced_only_by_itself_or_its_real_counterpart(
+    expected: Failure | None, actual_failures: list[Failure], is_reproduced: object
 ) -> None:
-    """Another violation of safety is not the same failure."""
-    assert is_failure_reproduced(expected, found) is same
+    assert is_failure_reproduced(expected, actual_failures) is is_reproduced
 
 
-def test_what_recurs_what_is_another_what_passes_and_what_could_not_run_are_counted_apart(first: RunResult) -> None:
-    """The rate is that of the same failure among all that ran."""
-    expected = Failure("invariant", "log-matching")
+def test_statistics_count_same_other_passed_and_broken_runs_separately(original_run: RunResult) -> None:
+    expected = Failure(Check.INVARIANT, "log-matching")
 
-    def came(outcome: str, *reasons: str) -> RunResult:
-        found = parse_legacy_reasons(reasons)
-        failure = next(iter(extract_failures(found)), None)
-        return msgspec.structs.replace(first, outcome=outcome, reasons=list(reasons), failure=failure, findings=found)
+    def make_result(outcome: Outcome, reason: str, *findings: Finding) -> RunResult:
+        failure = next(iter(extract_failures(findings)), None)
+        return msgspec.structs.replace(
+            original_run, outcome=outcome, reasons=[reason], failure=failure, findings=[*findings]
+        )
 
-    same = came("violation", "safety: append is not linearizable: ...", "safety: log-matching: n1 has ...")
-    another = came("violation", "safety: one-vote-a-term: n1 votes twice")
-    passed, idle = came("pass", "linearizable"), came("inconclusive", "not earned: ...")
-    broken = came("infrastructure", "no port was free")
-    found = _recurrence("local", expected, [same, same, another, passed, idle, broken], (), ())
-    assert (found.times, found.same, found.another, found.passed, found.could_not_run) == (5, 2, 1, 2, 1)
-    assert found.rate.value == 2 / 5
-    sentence = _format_recurrence(found)
-    assert "the same in 2 of 5 runs on local" in sentence
-    assert "another failure in 1, none in 2 (1 of them inconclusive: not earned: ...); 1 could not run" in sentence
-    none = _recurrence("local", expected, [broken, broken], (), ())
-    assert none.rate.low is None
-    assert "2 could not run" in _format_recurrence(none)
+    invalid_history = Finding(Outcome.VIOLATION, Check.HISTORY, subject="append")
+    log_mismatch = Finding(Outcome.VIOLATION, Check.INVARIANT, "log-matching")
+    double_vote = Finding(Outcome.VIOLATION, Check.INVARIANT, "one-vote-a-term")
+    same = make_result(Outcome.VIOLATION, "the logs differ", invalid_history, log_mismatch)
+    another = make_result(Outcome.VIOLATION, "n1 votes twice", double_vote)
+    passed = make_result(Outcome.PASS, "linearizable")
+    idle = make_result(Outcome.INCONCLUSIVE, "too few operations")
+    broken = make_result(Outcome.INFRASTRUCTURE, "no port was free")
+    statistics = _compute_replay_statistics("local", expected, [same, same, another, passed, idle, broken], (), ())
+    assert (statistics.times, statistics.same, statistics.another) == (5, 2, 1)
+    assert (statistics.passed, statistics.could_not_run) == (2, 1)
+    assert statistics.rate.value == 2 / 5
+    message = _format_recurrence(statistics)
+    assert "the same in 2 of 5 runs on local" in message
+    assert "another failure in 1, none in 2 (1 of them inconclusive: too few operations); 1 could not run" in message
+    without_results = _compute_replay_statistics("local", expected, [broken, broken], (), ())
+    assert without_results.rate.low is None
+    assert "2 could not run" in _format_recurrence(without_results)
 
 
 @pytest.mark.thorough
-def test_a_simulated_failure_recurs_on_local_processes(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """`--cluster local|docker` runs the resolved schedule there, k of n times, and reports the rate with an interval."""
-    made = run_plan(
-        msgspec.structs.replace(planned(failing("cas-before-log", 1)[0]), out=str(tmp_path)), SilentProgress()
-    )
-    assert run_command_line(
-        ["replay", made.run, "--cluster", "local", "--times", "2", "--out", str(tmp_path), "--json"]
-    ) in {0, 1, 3}
-    told = json.loads(capsys.readouterr().out)
-    assert told["times"] == len(told["runs"]) == 2
-    assert told["rate"]["low"] <= told["rate"]["value"] <= told["rate"]["high"]
-    scenario = msgspec.json.decode((Path(made.run) / "scenario.json").read_bytes(), type=Scenario)
-    for one in told["runs"]:
-        folder = Path(one["run"])
-        assert one["cluster"] == "local"
-        asked = msgspec.json.decode((folder / "scenario.json").read_bytes(), type=Scenario).operations
-        assert asked is not None
-        assert len(asked) > 0
-        assert scenario.operations is not None
-        assert {op.key for op in asked} <= {op.key for op in scenario.operations}
-
-
-def test_a_run_of_another_store_is_not_made_again_with_our_own(
+def test_replay_on_local_processes_uses_the_recorded_operations_and_reports_a_rate(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    scenario = msgspec.json.decode(SCENARIO.read_bytes())
+    simulated_run = run_plan(
+        msgspec.structs.replace(plan_of_result(find_failing_seeds("cas-before-log", 1)[0]), out=str(tmp_path)),
+        SilentProgress(),
+    )
+    assert run_command_line(
+        ["replay", simulated_run.run, "--cluster", "local", "--times", "2", "--out", str(tmp_path), "--json"]
+    ) in {0, 1, 3}
+    output = json.loads(capsys.readouterr().out)
+    assert output["times"] == len(output["runs"]) == 2
+    assert output["rate"]["low"] <= output["rate"]["value"] <= output["rate"]["high"]
+    scenario = msgspec.json.decode((Path(simulated_run.run) / "scenario.json").read_bytes(), type=Scenario)
+    for real_run in output["runs"]:
+        folder = Path(real_run["run"])
+        assert real_run["cluster"] == "local"
+        operations = msgspec.json.decode((folder / "scenario.json").read_bytes(), type=Scenario).operations
+        assert operations is not None
+        assert len(operations) > 0
+        assert scenario.operations is not None
+        assert {op.key for op in operations} <= {op.key for op in scenario.operations}
+
+
+def test_run_of_another_store_cannot_be_replayed_in_the_simulator(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    scenario = msgspec.json.decode(STORED_SCENARIO.read_bytes())
     scenario["plan"] |= {"system": "etcd", "cluster": "local", "build": "current"}
     file = tmp_path / "foreign.json"
     file.write_bytes(msgspec.json.encode(scenario))

@@ -1,4 +1,4 @@
-"""Scenarios of the right form that make no sense are users' mistakes, and those beyond Raft accuse nobody."""
+"""Tests that invalid values in scenarios are explained, and that faults which Raft need not survive are recognized."""
 
 from __future__ import annotations
 
@@ -30,40 +30,43 @@ ORDER = ("n1", "n2", "n3")
 PLAN = Plan(cluster="sim", nodes=3, seconds=3.0, concurrency=3, faults=("chaos",))
 KILL = Fault("k", "kill", "kill", ("leader",), {"order": ORDER}, Trigger(on="leader-elected"), 2 * 10**9)
 WRITE = PlannedOp(5, 0, "register", "write", "r1", 7)
-SOUND = Scenario(PLAN, Conditions(), (KILL,), (WRITE,), failure=Failure("history", "register"))
+VALID_SCENARIO = Scenario(PLAN, Conditions(), (KILL,), (WRITE,), failure=Failure("history", "register"))
 
 
-def planned(**changes: object) -> Scenario:
-    return msgspec.structs.replace(SOUND, plan=msgspec.structs.replace(PLAN, **changes))
+def with_plan(**changes: object) -> Scenario:
+    return msgspec.structs.replace(VALID_SCENARIO, plan=msgspec.structs.replace(PLAN, **changes))
 
 
 def with_fault(**changes: object) -> Scenario:
-    return msgspec.structs.replace(SOUND, faults=(msgspec.structs.replace(KILL, **changes),))
+    return msgspec.structs.replace(VALID_SCENARIO, faults=(msgspec.structs.replace(KILL, **changes),))
 
 
-def asked(**changes: object) -> Scenario:
-    return msgspec.structs.replace(SOUND, operations=(msgspec.structs.replace(WRITE, **changes),))
+def with_operation(**changes: object) -> Scenario:
+    return msgspec.structs.replace(VALID_SCENARIO, operations=(msgspec.structs.replace(WRITE, **changes),))
 
 
-def asked_of(workload: str, f: str, value: object) -> Scenario:
-    plan = msgspec.structs.replace(SOUND.plan, workloads=(workload,))
-    return msgspec.structs.replace(asked(workload=workload, f=f, value=value), plan=plan)
+def with_workload_operation(workload: str, f: str, value: object) -> Scenario:
+    plan = msgspec.structs.replace(VALID_SCENARIO.plan, workloads=(workload,))
+    return msgspec.structs.replace(with_operation(workload=workload, f=f, value=value), plan=plan)
 
 
-def limited(**changes: int) -> Scenario:
-    return msgspec.structs.replace(SOUND, conditions=Conditions(limits=Limits(**changes)))
+def with_limits(**changes: int) -> Scenario:
+    return msgspec.structs.replace(VALID_SCENARIO, conditions=Conditions(limits=Limits(**changes)))
 
 
-WRONG = [
-    (planned(nodes=0), "plan.nodes is 0; expected: a number from 1 to 25"),
-    (planned(cluster="mars"), "plan.cluster is 'mars'; expected: one of docker, elsewhere, local, sim"),
-    (planned(workloads=("quarrel",)), f"plan.workloads is 'quarrel'; expected: one of {', '.join(sorted(WORKLOADS))}"),
-    (planned(seconds=float("nan")), "plan.seconds is nan"),
-    (planned(recovery_seconds=-1.0), "plan.recovery_seconds is -1.0"),
-    (planned(build="bug:no-such"), "plan.build is 'bug:no-such'; expected: current, bug:"),
-    (limited(election_min=-5), "conditions.limits.election_min is -5; expected: a number from 1"),
-    (limited(window=0), "conditions.limits.window is 0"),
-    (limited(election_min=10**18), "conditions.limits.election_min is 1000000000000000000"),
+INVALID_SCENARIOS = [
+    (with_plan(nodes=0), "plan.nodes is 0; expected: a number from 1 to 25"),
+    (with_plan(cluster="mars"), "plan.cluster is 'mars'; expected: one of docker, elsewhere, local, sim"),
+    (
+        with_plan(workloads=("quarrel",)),
+        f"plan.workloads is 'quarrel'; expected: one of {', '.join(sorted(WORKLOADS))}",
+    ),
+    (with_plan(seconds=float("nan")), "plan.seconds is nan"),
+    (with_plan(recovery_seconds=-1.0), "plan.recovery_seconds is -1.0"),
+    (with_plan(build="bug:no-such"), "plan.build is 'bug:no-such'; expected: current, bug:"),
+    (with_limits(election_min=-5), "conditions.limits.election_min is -5; expected: a number from 1"),
+    (with_limits(window=0), "conditions.limits.window is 0"),
+    (with_limits(election_min=10**18), "conditions.limits.election_min is 1000000000000000000"),
     (with_fault(family="gremlin"), "faults[0].family is 'gremlin'; expected: one of clock, clog"),
     (with_fault(targets=("n9",)), "faults[0].targets is 'n9'; "),
     (with_fault(targets=("$f",)), "faults[0].targets is '$f'; expected: one of $k"),
@@ -74,19 +77,22 @@ WRONG = [
         with_fault(family="partition", kind="leaders-apart", parameters={"order": ("n1",)}),
         "faults[0].parameters.order is ('n1',); expected: at least two of n1, n2, n3",
     ),
-    (with_fault(parameters={"order": ORDER, "effects": "2"}), "faults[0].parameters.effects is '2'; expected: a whole"),
-    (with_fault(parameters={"order": ORDER, "times": 1.5}), "faults[0].parameters.times is 1.5; expected: a whole"),
+    (
+        with_fault(parameters={"order": ORDER, "effects": "2"}),
+        "faults[0].parameters.effects is '2'; expected: an integer",
+    ),
+    (with_fault(parameters={"order": ORDER, "times": 1.5}), "faults[0].parameters.times is 1.5; expected: an integer"),
     (with_fault(parameters={"order": ORDER, "stagger_ns": -5}), "faults[0].parameters.stagger_ns is -5"),
     (with_fault(parameters={"order": ORDER, "rate_ppm": "fast"}), "faults[0].parameters.rate_ppm is 'fast'"),
     (with_fault(parameters={"order": ORDER, "learners": 3}), "faults[0].parameters.learners is 3; expected: a list"),
     (with_fault(parameters={"order": ORDER, "voters": ["n9"]}), "faults[0].parameters.voters is ['n9']"),
     (with_fault(parameters={"order": ORDER, "hold": "no"}), "faults[0].parameters.hold is 'no'; expected: true or"),
     (with_fault(parameters={"order": ORDER, "heir": "n9"}), "faults[0].parameters.heir is 'n9'"),
-    (msgspec.structs.replace(SOUND, conditions=Conditions(founders=4)), "conditions.founders is 4"),
-    (asked(key="k" * 513), f"operations[0].key is '{'k' * 513}'; expected: a key of 1 to 512 bytes"),
-    (asked(key="healed"), "operations[0].key is 'healed'"),
+    (msgspec.structs.replace(VALID_SCENARIO, conditions=Conditions(founders=4)), "conditions.founders is 4"),
+    (with_operation(key="k" * 513), f"operations[0].key is '{'k' * 513}'; expected: a key of 1 to 512 bytes"),
+    (with_operation(key="healed"), "operations[0].key is 'healed'"),
     (
-        msgspec.structs.replace(SOUND, operations=(WRITE, PlannedOp(6, 1, "append", "append", "r1", 7))),
+        msgspec.structs.replace(VALID_SCENARIO, operations=(WRITE, PlannedOp(6, 1, "append", "append", "r1", 7))),
         "operations[1].key is 'r1'; expected: a key that register does not use",
     ),
     (
@@ -99,79 +105,85 @@ WRONG = [
     (with_fault(at=Trigger(on="x:healed")), "faults[0].at.on is 'x'; expected: one of k"),
     (with_fault(until=Trigger(on="cut", nth=0)), "faults[0].until.nth is 0"),
     (with_fault(until=Trigger(on="cut", node="n4")), "faults[0].until.node is 'n4'"),
-    (msgspec.structs.replace(SOUND, faults=(KILL, KILL)), "faults[1].id is 'k'; expected: an id of its own"),
-    (asked(worker=3), "operations[0].worker is 3; expected: a number from 0 to 2"),
-    (asked(f="append"), "operations[0].f is 'append'; expected: one of cas, read, write"),
-    (asked(workload="bank"), "operations[0].workload is 'bank'"),
-    (asked(f="cas", value=3), "operations[0].value is 3; expected: [the expected value, the new one]"),
-    (asked_of("bank", "transfer", {"from": "account-0", "amount": 5}), 'expected: {"from": account, "to": account,'),
-    (asked_of("multi", "txn", [["x", "m0-a", 1]]), "expected: a list of steps, each [r or w or append, key, value]"),
+    (msgspec.structs.replace(VALID_SCENARIO, faults=(KILL, KILL)), "faults[1].id is 'k'; expected: a unique id"),
+    (with_operation(worker=3), "operations[0].worker is 3; expected: a number from 0 to 2"),
+    (with_operation(f="append"), "operations[0].f is 'append'; expected: one of cas, read, write"),
+    (with_operation(workload="bank"), "operations[0].workload is 'bank'"),
+    (with_operation(f="cas", value=3), "operations[0].value is 3; expected: [the expected value, the new one]"),
+    (
+        with_workload_operation("bank", "transfer", {"from": "account-0", "amount": 5}),
+        'expected: {"from": account, "to": account,',
+    ),
+    (
+        with_workload_operation("multi", "txn", [["x", "m0-a", 1]]),
+        "expected: a list of steps, each [r or w or append, key, value]",
+    ),
 ]
 
 
-@pytest.mark.parametrize("scenario, sentence", WRONG)
-def test_what_makes_no_sense_is_said_with_its_place_and_what_is_expected(scenario: Scenario, sentence: str) -> None:
+@pytest.mark.parametrize("scenario, message", INVALID_SCENARIOS)
+def test_invalid_value_is_reported_with_its_path_and_the_expected_values(scenario: Scenario, message: str) -> None:
     with pytest.raises(UsageError) as raised:
-        validate_scenario(scenario, "story.json")
-    assert str(raised.value).startswith("story.json is not valid: ")
-    assert sentence in str(raised.value)
+        validate_scenario(scenario, "scenario.json")
+    assert str(raised.value).startswith("scenario.json is not valid: ")
+    assert message in str(raised.value)
 
 
 @pytest.mark.parametrize("command", [["replay"], ["shrink"], ["export", "--local"]])
-@pytest.mark.parametrize("scenario", [WRONG[0][0], WRONG[9][0], WRONG[17][0]])
-def test_every_command_on_a_scenario_says_so(
+@pytest.mark.parametrize("scenario", [INVALID_SCENARIOS[0][0], INVALID_SCENARIOS[9][0], INVALID_SCENARIOS[17][0]])
+def test_every_command_rejects_an_invalid_scenario_without_a_traceback(
     command: list[str], scenario: Scenario, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    file = tmp_path / "story.json"
+    file = tmp_path / "scenario.json"
     file.write_bytes(encode_scenario(scenario))
     assert run_command_line([*command, str(file)]) == 2
-    told = capsys.readouterr().err
-    assert "is not valid: " in told
-    assert "Traceback" not in told
+    stderr = capsys.readouterr().err
+    assert "is not valid: " in stderr
+    assert "Traceback" not in stderr
 
 
-def test_what_runs_draw_makes_sense() -> None:
-    assert list(find_scenario_problems(SOUND)) == []
+def test_generated_scenarios_are_valid() -> None:
+    assert list(find_scenario_problems(VALID_SCENARIO)) == []
     for seed in range(60):
         for faults in (("chaos",), ("chaos", "-kill", "-partition")):
             scenario = generate_scenario(Plan(cluster="sim", faults=faults, seed=seed))
             assert list(find_scenario_problems(scenario)) == [], seed
-            assert explain_unsurvivable_faults(scenario) == ""
+            assert not explain_unsurvivable_faults(scenario)
     for seed in range(10):
-        assert (
-            list(
-                find_scenario_problems(
-                    generate_scenario(Plan(faults=("partition", "kill", "pause", "delay"), seed=seed))
-                )
-            )
-            == []
-        )
+        scenario = generate_scenario(Plan(faults=("partition", "kill", "pause", "delay"), seed=seed))
+        assert list(find_scenario_problems(scenario)) == []
 
 
-def rotten(*targets: str, nodes: int = 3) -> Scenario:
+def with_bit_rot(*targets: str, nodes: int = 3) -> Scenario:
     order = tuple(f"n{number + 1}" for number in range(nodes))
     rot = Fault("r", "rot", "rot", targets, {"order": order}, 10**9, 2 * 10**9)
-    return msgspec.structs.replace(planned(nodes=nodes), faults=(rot,))
+    return msgspec.structs.replace(with_plan(nodes=nodes), faults=(rot,))
 
 
-def test_rot_on_more_than_one_node_or_without_a_majority_beside_it_is_beyond_raft() -> None:
-    """Faults that Raft must survive are told apart from those that it cannot."""
-    for sound in (rotten("one"), rotten("n2"), rotten("actor", nodes=5)):
-        assert explain_unsurvivable_faults(sound) == ""
-        assert normalize_candidate(sound) is not None
-    for absurd in (rotten("one", nodes=2), rotten("one", nodes=1), rotten("n1", "n2"), rotten("majority", nodes=5)):
-        assert "rot on" in explain_unsurvivable_faults(absurd)
-        assert normalize_candidate(absurd) is None, "a shrinking must not end there"
+def test_bit_rot_is_survivable_only_on_one_node_of_at_least_three() -> None:
+    for survivable in (with_bit_rot("one"), with_bit_rot("n2"), with_bit_rot("actor", nodes=5)):
+        assert not explain_unsurvivable_faults(survivable)
+        assert normalize_candidate(survivable) is not None
+    for unsurvivable in (
+        with_bit_rot("one", nodes=2),
+        with_bit_rot("one", nodes=1),
+        with_bit_rot("n1", "n2"),
+        with_bit_rot("majority", nodes=5),
+    ):
+        assert "rot on" in explain_unsurvivable_faults(unsurvivable)
+        assert normalize_candidate(unsurvivable) is None, "the shrinker must reject such a candidate"
         with pytest.raises(UsageError, match="Raft does not guarantee anything here"):
-            shrink_simulated_run(absurd, 1.0, SilentProgress())
+            shrink_simulated_run(unsurvivable, 1.0, SilentProgress())
 
 
-def test_what_waits_for_a_fault_that_is_gone_is_grounded() -> None:
-    end = 9 * 10**9
-    lasting = msgspec.structs.replace(KILL, id="a", until=Trigger(on="x:healed", within=5 * 10**9))
-    waiting = msgspec.structs.replace(KILL, id="b", at=Trigger(on="x:installed"))
-    after = msgspec.structs.replace(KILL, id="c", targets=("$b",))
-    own = msgspec.structs.replace(KILL, id="d", until=Trigger(on="installed"))
-    found = remove_dangling_references([KILL, lasting, waiting, after, own], end)
-    assert [fault.id for fault in found] == ["k", "a", "d"]
-    assert [fault.until for fault in found] == [KILL.until, 5 * 10**9, own.until]
+def test_references_to_a_missing_fault_are_removed() -> None:
+    faults_end_ns = 9 * 10**9
+    ends_with_missing = msgspec.structs.replace(KILL, id="a", until=Trigger(on="x:healed", within=5 * 10**9))
+    starts_with_missing = msgspec.structs.replace(KILL, id="b", at=Trigger(on="x:installed"))
+    targets_removed = msgspec.structs.replace(KILL, id="c", targets=("$b",))
+    independent = msgspec.structs.replace(KILL, id="d", until=Trigger(on="installed"))
+    remaining = remove_dangling_references(
+        [KILL, ends_with_missing, starts_with_missing, targets_removed, independent], faults_end_ns
+    )
+    assert [fault.id for fault in remaining] == ["k", "a", "d"]
+    assert [fault.until for fault in remaining] == [KILL.until, 5 * 10**9, independent.until]
