@@ -5,7 +5,7 @@ awaits, so it can drive real processes, containers and simulated time alike. The
 it has: the differences are data, in `ClusterTiming` and `ClusterCapabilities`.
 
 A cluster does not decide what an error means (`harness/driver/worker.py` does), nor which fault comes next
-(`harness/faults/` does). The loop also ends each fault, because only the loop knows about Ctrl-C and the end of the run.
+(`harness/faults/` does). The loop also ends each fault, because only it knows about Ctrl-C and the end of the run.
 
 Every client belongs to a home node, and is on that node's side of every partition. A partition therefore cuts off
 clients too, and both of its sides receive requests. A client follows a redirect by the leader's *name* and over its own
@@ -161,7 +161,7 @@ class LeaderHistory(msgspec.Struct, frozen=True):
 
 
 class Fault(msgspec.Struct, frozen=True):
-    """One scheduled fault, as data. The module of its fault type in `harness/faults/` defines `kind` and `parameters`."""
+    """One scheduled fault. The module of its fault type in `harness/faults/` defines `kind` and `parameters`."""
 
     id: str
     family: str  # the name of the fault type in `harness/faults/catalog.py`
@@ -283,10 +283,12 @@ class ClusterCapabilities(msgspec.Struct, frozen=True):
     host_can_kill_nodes: bool = True
     # Clients run the adapter's code, so a bug in the adapter can look like a store that does not respond.
     runs_adapter_code: bool = True
-    # The cluster knows whether a flipped bit has damaged durable data, and reports each node that then refuses to start.
+    # The cluster knows whether a flipped bit has damaged durable data, and reports the nodes that refuse to start.
     reports_corrupted_nodes: bool = False
     # Crash faults stop a node at one of its file system calls.
     has_crash_points: bool = True
+    # A partition blocks all traffic from the moment it is installed, so no probe has to confirm that.
+    installs_faults_instantly: bool = False
     # The cluster samples the memory and disk usage of its nodes.
     measures_resources: bool = True
     # The nodes' data directories are in the run's folder, where they can be read after the run.
@@ -303,6 +305,7 @@ CAPABILITIES_BY_CLUSTER = {
         runs_adapter_code=False,
         reports_corrupted_nodes=True,
         has_crash_points=False,
+        installs_faults_instantly=True,
         measures_resources=False,
     ),
 }

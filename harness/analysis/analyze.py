@@ -1,36 +1,36 @@
-"""Judges a run: the log in, the outcome with its findings out. Writes no file and opens no cluster.
+"""Decides the outcome of a run from its log. The analysis does not modify the log, write files or use the cluster.
 
-Runs, hunts, replays, `shrink`, `export`, `bisect` and campaigns are judged here, and `check` on a run's folder by the same `judge_history`. So a
-history has one verdict, whoever asks.
+Single runs, seed searches, replays, `shrink`, `export`, `bisect` and campaigns are all analyzed here, and `check` uses
+the same `check_workload_history` on a run's folder. A history therefore gets the same verdict from every command.
 
-**Liveness.** If the healed cluster does not answer in time, that is a violation only if nothing of ours can be the cause: every
-recovery was shown, no node died by itself, the infrastructure had no trouble, and the harness itself was never stopped for more than STALL.
-The adapter must not be a possible cause either: the same reads must have worked before, and must not fail through a programming error now.
-Simulated nodes have no one else to blame, so what their own code raises or exits with is a violation too.
-
-**Nodes that end by themselves** under faults that they must survive are a violation. They are started again, as a supervisor would do, so that
-the run also shows what they have lost. What this machine ended is infrastructure.
+| module | findings |
+|---|---|
+| `history_findings.py` | histories that break the store's consistency model |
+| `raft/` | broken invariants of Raft |
+| `node_exits.py`, `node_logs.py` | nodes that exit by themselves, and errors in their logs |
+| `liveness.py` | a healed cluster that does not serve |
+| `replica_comparison.py` | replicas that stay different |
+| `pass_criteria.py`, `resource_growth.py` | runs that have tested too little to pass |
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterator
-from typing import Any
+from collections.abc import Callable
 
 import msgspec
 
 from splitbrain.checker import Budget, History, Interrupted, Model, Verdict, check
-from splitbrain.harness.adapters.adapter_errors import PROGRAMMING_ERROR_ADVICE
-from splitbrain.harness.adapters.catalog import BUILTIN
-from splitbrain.harness.analysis.consistency import STEP_BUDGET, Check, check_workload_history, promised_consistency
-from splitbrain.harness.analysis.error_signature import error_signature
-from splitbrain.harness.analysis.fault_history import corrupted_nodes, describe_last_crash
-from splitbrain.harness.analysis.findings import OUTCOMES, Finding, sort_root_causes_first, worst_outcome
+from splitbrain.harness.adapters.catalog import store_hooks
+from splitbrain.harness.adapters.hooks import ExtraCheck
+from splitbrain.harness.analysis.consistency import STEP_BUDGET, check_workload_history, promised_consistency
+from splitbrain.harness.analysis.corruption import corrupted_nodes
+from splitbrain.harness.analysis.findings import Finding, sort_root_causes_first, worst_outcome
 from splitbrain.harness.analysis.history_findings import findings_from_verdict
-from splitbrain.harness.analysis.node_exits import CORRUPTION_EXCUSE, exit_findings
-from splitbrain.harness.analysis.node_logs import error_of_silent_node, find_logged_errors
-from splitbrain.harness.analysis.pass_criteria import LESS, STALL, PassCriterion, evaluate_pass_criteria
+from splitbrain.harness.analysis.liveness import final_read_findings
+from splitbrain.harness.analysis.node_exits import exit_findings
+from splitbrain.harness.analysis.node_logs import find_logged_errors
+from splitbrain.harness.analysis.pass_criteria import ADVICE_LOWER_RATE, PassCriterion, evaluate_pass_criteria
 from splitbrain.harness.analysis.raft.consensus_properties import (
     MINORITY_WRITE_RULE,
     ConsensusProperty,
@@ -41,259 +41,247 @@ from splitbrain.harness.analysis.raft.disks import NOTHING_COMMITTED, DiskCompar
 from splitbrain.harness.analysis.raft.invariants import RaftCheck, check_raft_events
 from splitbrain.harness.analysis.resource_growth import ResourceCheck, check_resource_growth, needs_resource_check
 from splitbrain.harness.analysis.run_log import RunLog, describe_fault_as_run, is_membership_restored, started_faults
-from splitbrain.harness.cluster import NANOSECONDS
+from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.power_cut import UNSYNCED_NAMES
+from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.util.text import format_count, join_with_and
+from splitbrain.harness.util.units import SECOND
 from splitbrain.workloads.catalog import WORKLOADS
 
-log_of_ours = logging.getLogger("splitbrain")
+logger = logging.getLogger("splitbrain")
 
-OUT_OF_CONTRACT = "lie"  # the simulator's control: a disk that lies about its syncs
+LYING_FSYNC_FAULT_TYPE = "lie"  # No correct store survives this fault. It only shows that the checks can detect a loss.
 
 
 class RunAnalysis(msgspec.Struct):
-    """What a run came to: `findings` with the deciding ones first, and the checks that they rest on."""
+    """The outcome of a run, its findings with the worst first, and the results of the individual checks."""
 
-    outcome: str
+    outcome: Outcome
     findings: list[Finding]
-    verdicts: dict[str, Verdict]
+    verdicts: dict[str, Verdict]  # by workload
     criteria: list[PassCriterion]
     raft: RaftCheck
-    disks: DiskComparison | None = None  # None: they could not be compared, or need not be
-    logs: RaftLogs = []  # that were on them
-    resources: ResourceCheck | None = None  # None: the run was too short to show growth
+    disks: DiskComparison | None = None  # This is None if the nodes' disks were not compared.
+    logs: RaftLogs = []  # the Raft logs that were read from the disks
+    resources: ResourceCheck | None = None  # This is None if the run was too short to show growth.
 
     @property
     def explanation(self) -> str | None:
-        """Why the worst of the wrong histories is wrong."""
-        broken = [each for each in self.findings if each.check == "history" and each.outcome == "violation"]
-        return next((each.evidence for each in sort_root_causes_first(broken)), None)
+        """Returns the checker's explanation of the most severe anomaly in the histories."""
+        anomalies = [finding for finding in self.findings_of_checks(Check.HISTORY) if finding.is_violation]
+        return next((finding.evidence for finding in sort_root_causes_first(anomalies)), None)
+
+    def findings_of_checks(self, *checks: Check) -> list[Finding]:
+        return [finding for finding in self.findings if finding.check in checks]
 
 
-def analyze_run(log: RunLog, say: Callable[[str], None] = lambda _: None) -> RunAnalysis:
-    """The outcome of a run. Ctrl-C leaves what is undecided by then."""
-    seconds = max(log.plan.check_budget_seconds, (log.plan.end_ns + log.extended_ns) / NANOSECONDS)
-    budget = STEP_BUDGET if log.simulated else Budget(seconds=seconds / len(log.plan.workloads))
-
-    def decided(history: History, model: Model) -> Verdict:
-        say(f"checking {format_count(len(history), 'operation')} against the model {model.name}")
-        return check(history, model, budget)
-
-    verdicts = {name: _verdict(log, name, decided) for name in log.plan.workloads}
-    if log.stopped_at_violation and not any(verdict.verdict != "valid" for verdict in verdicts.values()):
+def analyze_run(log: RunLog, print_message: Callable[[str], None] = lambda _: None) -> RunAnalysis:
+    """Runs all checks on a run. After Ctrl-C, the histories that have not been checked yet stay undecided."""
+    # The checks add their findings to a copy, so that analyzing a log twice gives the same result.
+    log = msgspec.structs.replace(log, findings=list(log.findings))
+    extra_checks = store_hooks(log.plan.system).extra_checks
+    verdicts = _check_histories(log, print_message)
+    if log.stopped_at_violation and all(verdict.verdict == "valid" for verdict in verdicts.values()):
         log.add_infrastructure_error(
             "the live check stopped the run, but the check of the whole history found no violation"
         )
+
     raft = check_raft_events(log.node_events)
-    disks, logs = _disks(log, raft)
-    log.findings += [*raft.findings, *(disks.findings if disks else ())]
-    if log.plan.system == BUILTIN and (sentence := find_minority_write(log)):
-        log.findings.append(Finding("violation", "invariant", MINORITY_WRITE_RULE, evidence=sentence))
-    log.findings += find_logged_errors(log, [*log.findings_of_checks("assertion"), *exit_findings(log)])
-    resources = check_resource_growth(log.resource_samples, log.plan) if needs_resource_check(log.plan) else None
-    asked = [*evaluate_pass_criteria(log), *(resources.criteria if resources else ())]
-    findings = _findings(log, raft, asked, verdicts)
-    return RunAnalysis(
-        worst_outcome(each.outcome for each in findings), findings, verdicts, asked, raft, disks, logs, resources
-    )
+    log.findings += raft.findings
+    disks: DiskComparison | None = None
+    raft_logs: RaftLogs = []
+    if ExtraCheck.RAFT_DISKS in extra_checks:
+        disks, raft_logs = _compare_node_disks(log, raft)
+    if disks is not None:
+        log.findings += disks.findings
+    if ExtraCheck.MAJORITY_WRITES in extra_checks and (evidence := find_minority_write(log)):
+        log.findings.append(Finding(Outcome.VIOLATION, Check.INVARIANT, MINORITY_WRITE_RULE, evidence=evidence))
+    log.findings += find_logged_errors(log, [*log.findings_of_checks(Check.ASSERTION), *exit_findings(log)])
+
+    criteria = evaluate_pass_criteria(log)
+    resources = None
+    if needs_resource_check(log.plan):
+        resources = check_resource_growth(log.resource_samples, log.plan)
+        criteria += resources.criteria
+    findings = _collect_findings(log, raft, criteria, verdicts)
+    outcome = worst_outcome(finding.outcome for finding in findings)
+    return RunAnalysis(outcome, findings, verdicts, criteria, raft, disks, raft_logs, resources)
 
 
-def promises_of(log: RunLog, judgement: RunAnalysis) -> list[ConsensusProperty]:
-    """What the run has seen of each promise of consensus."""
-    return evaluate_consensus_properties(log, judgement.raft, requires_majority=log.plan.system == BUILTIN)
+def summarize_consensus_properties(log: RunLog, analysis: RunAnalysis) -> list[ConsensusProperty]:
+    """Returns the evidence that an analyzed run gives for each property of consensus, such as agreement."""
+    requires_majority = ExtraCheck.MAJORITY_WRITES in store_hooks(log.plan.system).extra_checks
+    analyzed_log = msgspec.structs.replace(log, findings=analysis.findings)
+    return evaluate_consensus_properties(analyzed_log, analysis.raft, requires_majority=requires_majority)
 
 
-def _verdict(log: RunLog, name: str, decided: Check) -> Verdict:
-    """The verdict on a workload. Whatever happens to one check, the others are made: what one of them proves stands."""
-    undecided = Verdict(verdict="unknown", reason="the checker was interrupted", model=WORKLOADS[name].model)
-    if log.hurried:
-        return undecided
-    try:
-        return check_workload_history(name, log.history, log.plan.promises, decided)
-    except KeyboardInterrupt as cut:
-        log.interrupted = log.hurried = True
-        return cut.verdict if isinstance(cut, Interrupted) else undecided
-    except Exception as error:
-        log_of_ours.exception("the check of %s failed", name)
-        undecided.reason = f"internal error: {type(error).__name__}: {error}"
-        log.add_infrastructure_error(f"{name} was not judged: {undecided.reason}")
-        return undecided
+def _check_histories(log: RunLog, print_message: Callable[[str], None]) -> dict[str, Verdict]:
+    """Checks the history of each workload. An error in one check neither stops nor invalidates the others."""
+    budget = _checker_budget_per_workload(log)
+
+    def check_within_budget(history: History, model: Model) -> Verdict:
+        print_message(f"checking {format_count(len(history), 'operation')} against the model {model.name}")
+        return check(history, model, budget)
+
+    verdicts = {
+        name: Verdict(verdict="unknown", reason="the checker was interrupted", model=WORKLOADS[name].model)
+        for name in log.plan.workloads
+    }
+    for name in log.plan.workloads:
+        try:
+            verdicts[name] = check_workload_history(name, log.history, log.plan.promises, check_within_budget)
+        except KeyboardInterrupt as interrupt:
+            log.interrupted = True
+            if isinstance(interrupt, Interrupted):
+                verdicts[name] = interrupt.verdict
+            break
+        except Exception as error:
+            logger.exception("the check of %s failed", name)
+            verdicts[name].reason = f"internal error: {type(error).__name__}: {error}"
+            log.add_infrastructure_error(f"{name} could not be checked: {verdicts[name].reason}")
+    return verdicts
 
 
-def _disks(log: RunLog, raft: RaftCheck) -> tuple[DiskComparison | None, RaftLogs]:
-    """The disks that the nodes have left, unless something broke before; one on which a bit has flipped proves nothing."""
-    if log.node_data_dir is None or raft.findings or log.findings_of_checks("invariant"):
+def _checker_budget_per_workload(log: RunLog) -> Budget:
+    """A deterministic run gets a budget in steps, so that its verdict does not depend on the machine's speed."""
+    if log.capabilities.is_deterministic:
+        return STEP_BUDGET
+    total_seconds = max(log.plan.check_budget_seconds, (log.plan.end_ns + log.extended_ns) / SECOND)
+    return Budget(seconds=total_seconds / len(log.plan.workloads))
+
+
+def _compare_node_disks(log: RunLog, raft: RaftCheck) -> tuple[DiskComparison | None, RaftLogs]:
+    """Compares the Raft logs on the nodes' disks, unless an invariant is known to be broken already."""
+    if log.node_data_dir is None or log.findings_of_checks(Check.INVARIANT):
         return None, []
-    return compare_disks(
-        log.node_data_dir,
-        raft.committed if is_membership_restored(log) else NOTHING_COMMITTED,
-        sorted(corrupted_nodes(log)),
+    committed = raft.committed if is_membership_restored(log) else NOTHING_COMMITTED
+    return compare_disks(log.node_data_dir, committed, sorted(corrupted_nodes(log)))
+
+
+def _collect_findings(
+    log: RunLog, raft: RaftCheck, criteria: list[PassCriterion], verdicts: dict[str, Verdict]
+) -> list[Finding]:
+    """Gathers the findings of all checks, and sorts them by outcome with the worst first."""
+    infrastructure_errors = log.findings_of_checks(Check.INFRASTRUCTURE_ERROR)
+    liveness_failures = log.findings_of_checks(Check.LIVENESS)
+    exits = exit_findings(log)
+
+    findings = _history_findings_by_time(log, verdicts)
+    findings += log.findings_of_checks(Check.ASSERTION, Check.INVARIANT)
+    for node in raft.nodes_with_gaps:
+        findings.append(Finding(Outcome.INCONCLUSIVE, Check.EVENTS, node=node, evidence=ADVICE_LOWER_RATE))
+    findings += log.findings_of_checks(Check.EXIT)
+    findings += exits
+    findings += log.findings_of_checks(Check.REPLICAS, Check.LOG)
+    findings += infrastructure_errors
+    findings += _early_end_findings(log)
+    findings += _failed_heal_findings(log)
+    # A liveness failure counts only if the harness cannot have caused it.
+    if not infrastructure_errors and not log.interrupted:
+        findings += liveness_failures
+    findings += final_read_findings(log, exited_nodes={finding.node for finding in exits})
+
+    # If a failure cut the run short, its unmet pass criteria are mere consequences of that failure.
+    was_cut_short = (
+        log.findings_of_checks(Check.INVARIANT) or liveness_failures or (infrastructure_errors and not log.completed)
     )
+    if not was_cut_short:
+        findings += _unmet_criteria_findings(criteria, with_advice=not findings)
+    if any(finding.is_violation for finding in findings):
+        findings = _with_control_findings(log, findings)
+    if not findings:
+        return [_pass_finding(log)]
+    return [finding for outcome in Outcome for finding in findings if finding.outcome == outcome]
 
 
-# --- findings ---------------------------------------------------------------------------------------------------------------
+def _history_findings_by_time(log: RunLog, verdicts: dict[str, Verdict]) -> list[Finding]:
+    """Returns the findings of all workloads, starting with the workload whose history became invalid first."""
+
+    def first_impossible_index(workload: str) -> int:
+        operation = verdicts[workload].first_impossible or {}
+        return operation.get("return_index") or 0
+
+    return [
+        finding
+        for workload in sorted(verdicts, key=first_impossible_index)
+        for finding in findings_from_verdict(log, workload, verdicts[workload])
+    ]
+
+
+def _early_end_findings(log: RunLog) -> list[Finding]:
+    if log.interrupted:
+        return [Finding(Outcome.INCONCLUSIVE, Check.INTERRUPTED)]
+    if log.stopped_at_violation:
+        return [Finding(Outcome.INCONCLUSIVE, Check.STOPPED)]
+    if not log.completed:
+        return [Finding(Outcome.INCONCLUSIVE, Check.ENDED)]
+    return []
+
+
+def _failed_heal_findings(log: RunLog) -> list[Finding]:
+    """Reports each fault that could not be healed. The store is not to blame for failing to recover from it."""
+    reasons = {
+        step.fault: str(step.evidence.get("reason", ""))
+        for step in log.fault_steps
+        if step.phase == FaultPhase.HEAL_FAILED
+    }
+    findings = []
+    for fault in log.schedule:
+        if fault.id in reasons:
+            subject = f"{fault.id} ({describe_fault_as_run(log, fault)})"
+            findings.append(Finding(Outcome.INFRASTRUCTURE, Check.HEAL, subject=subject, evidence=reasons[fault.id]))
+    return findings
+
+
+def _unmet_criteria_findings(criteria: list[PassCriterion], *, with_advice: bool) -> list[Finding]:
+    """Returns a finding for each unmet pass criterion. Each piece of advice is given only once.
+
+    The caller turns the advice off if the run has other findings, because those are then the likely cause.
+    """
+    findings = []
+    advice_given = set()
+    for criterion in criteria:
+        if criterion.met:
+            continue
+        evidence = f"required {criterion.required}, observed {criterion.observed}"
+        if with_advice and criterion.advice and criterion.advice not in advice_given:
+            evidence += f"; {criterion.advice}"
+            advice_given.add(criterion.advice)
+        findings.append(Finding(Outcome.INCONCLUSIVE, Check.PASS_CRITERION, subject=criterion.name, evidence=evidence))
+    return findings
+
+
+def _with_control_findings(log: RunLog, findings: list[Finding]) -> list[Finding]:
+    """Adds a warning to the findings of a violation if the run had a fault that a correct store need not survive."""
+    if any(fault.family == LYING_FSYNC_FAULT_TYPE for fault in log.schedule):
+        findings = [Finding(Outcome.VIOLATION, Check.CONTROL), *findings]
+    if _has_lost_unsynced_names(log):
+        findings = [*findings, Finding(Outcome.VIOLATION, Check.CONTROL, subject=UNSYNCED_NAMES)]
+    return findings
 
 
 def _has_lost_unsynced_names(log: RunLog) -> bool:
     """Returns whether a power cut with strict POSIX rules has undone a change to a directory."""
     strict_cuts = {fault.id for fault in log.schedule if fault.kind == UNSYNCED_NAMES}
-    steps = [step for step in log.fault_steps if step.fault in strict_cuts and step.phase == "bitten"]
+    steps = [step for step in log.fault_steps if step.fault in strict_cuts and step.phase == FaultPhase.TOOK_EFFECT]
     return any(lost["names"] for step in steps for lost in step.evidence.get("lost", {}).values())
 
 
-def _findings(log: RunLog, raft: RaftCheck, asked: list[PassCriterion], verdicts: dict[str, Verdict]) -> list[Finding]:
-    """All that counts, the deciding ones first."""
-    trouble, broken, not_live = (
-        log.findings_of_checks("trouble"),
-        log.findings_of_checks("assertion", "invariant"),
-        log.findings_of_checks("liveness"),
-    )
-    wrong = sorted(verdicts.items(), key=lambda each: (each[1].first_impossible or {}).get("return_index") or 0)
-    found = [finding for name, verdict in wrong for finding in findings_from_verdict(log, name, verdict)]
-    found += broken
-    found += [Finding("inconclusive", "events", node=node, evidence=LESS) for node in raft.nodes_with_gaps]
-    exits = exit_findings(log)
-    found += [*log.findings_of_checks("exit"), *exits, *log.findings_of_checks("replicas", "log"), *trouble]
-    if log.interrupted or log.stopped_at_violation or not log.completed:
-        found.append(
-            Finding(
-                "inconclusive", "interrupted" if log.interrupted else "stopped" if log.stopped_at_violation else "ended"
-            )
-        )
-    found += _unhealed(log)
-    found += [] if trouble or log.interrupted else not_live
-    found += _unanswered_final_reads(log, exited={finding.node for finding in exits})
-    # Requirements that are missed because the run was cut short say nothing.
-    cut_short = log.findings_of_checks("invariant") or not_live or (trouble and not log.completed)
-    missed = [] if cut_short else [each for each in asked if not each.met]
-    given = {each.advice for each in missed} if found else {""}  # each once, unless something else was the cause
-    for each in missed:
-        advice = "" if each.advice in given else f"; {each.advice}"
-        given.add(each.advice)
-        evidence = f"required {each.required}, observed {each.observed}{advice}"
-        found.append(Finding("inconclusive", "requirement", subject=each.name, evidence=evidence))
-    if any(each.outcome == "violation" for each in found) and any(f.family == OUT_OF_CONTRACT for f in log.schedule):
-        found.insert(0, Finding("violation", "control"))
-    if any(finding.outcome == "violation" for finding in found) and _has_lost_unsynced_names(log):
-        found.append(Finding("violation", "control", subject=UNSYNCED_NAMES))
-    kept = " and ".join(dict.fromkeys(promised_consistency(name, log.plan.promises) for name in log.plan.workloads))
-    alone = log.plan.workloads[0] if len(log.plan.workloads) == 1 else ""
-    found = found or [Finding("pass", "kept", subject=alone, promise=kept, evidence=_shown(log))]
-    return [each for outcome in OUTCOMES for each in found if each.outcome == outcome]
-
-
-def _shown(log: RunLog) -> str:
-    """What a pass may say of its faults."""
+def _pass_finding(log: RunLog) -> Finding:
+    """Returns the finding of a passed run, which names the guarantees that held and what the faults achieved."""
+    workloads = log.plan.workloads
+    guarantees = " and ".join(dict.fromkeys(promised_consistency(name, log.plan.promises) for name in workloads))
+    evidence = _summarize_faults_of_passed_run(log)
     if log.failed_starts:
-        ended = join_with_and(sorted(log.failed_starts))
-        return f"{ended} ended, and started again; {_shown_of_faults(log)}"
-    return _shown_of_faults(log)
+        evidence = f"{join_with_and(sorted(log.failed_starts))} ended, and started again; {evidence}"
+    subject = workloads[0] if len(workloads) == 1 else ""
+    return Finding(Outcome.PASS, Check.GUARANTEE_HELD, subject=subject, promise=guarantees, evidence=evidence)
 
 
-def _shown_of_faults(log: RunLog) -> str:
+def _summarize_faults_of_passed_run(log: RunLog) -> str:
     if not log.schedule:
         return "the run had no faults"
-    what = "every fault" if len(started_faults(log)) == len(log.schedule) else "every fault that started"
-    return f"{what} {'took effect and recovered' if log.baseline_end_ns else 'recovered'}"
-
-
-def _unhealed(log: RunLog) -> list[Finding]:
-    """Faults that could not be ended: whatever the cluster failed to do then is no fault of its own."""
-    told = {step.fault: step.evidence.get("reason", "") for step in log.fault_steps if step.phase == "heal-failed"}
-    return [
-        Finding(
-            "infrastructure",
-            "heal",
-            subject=f"{fault.id} ({describe_fault_as_run(log, fault)})",
-            evidence=str(told[fault.id]),
-        )
-        for fault in log.schedule
-        if fault.id in told
-    ]
-
-
-def _unanswered_final_reads(log: RunLog, exited: set[str]) -> list[Finding]:
-    """Returns a liveness violation if the healed cluster did not serve, unless the adapter may be the cause."""
-    if not (log.unread_keys or log.unresponsive_nodes):
-        return []
-    if log.final_adapter_error is not None:
-        evidence = (
-            f"final reads keep raising {log.final_adapter_error}, so either the adapter is wrong or the store has not"
-            f" recovered. {PROGRAMMING_ERROR_ADVICE}"
-        )
-        return [Finding("infrastructure", "trouble", evidence=evidence)]
-    silent = {node for _, node in log.unresponsive_nodes}
-    # The simulator never sends final reads to a node whose bit has really flipped.
-    corrupted = set() if log.simulated else corrupted_nodes(log)
-    # One corrupted node cannot explain keys that the other nodes could not read either.
-    is_more_than_corruption = bool(log.unread_keys and silent & corrupted)
-    if silent and silent <= exited | corrupted and not is_more_than_corruption:
-        # The nodes that have exited need no further finding.
-        return [
-            Finding(
-                "inconclusive", "silent", node=node, evidence=f"{node} runs, but does not serve\n{CORRUPTION_EXCUSE}"
-            )
-            for node in sorted(silent - exited)
-        ]
-    is_proved = _had_its_chance(log) and _adapter_has_worked(log)
-    if (culprit := error_of_silent_node(log)) is None:
-        # Without a proof, the final reads are missing from the coverage requirements.
-        return [Finding("violation", "liveness", "reads", evidence=_unanswered(log))] if is_proved else []
-    node, error = culprit
-    crash = describe_last_crash(log, node)
-    headline = f"{node} runs, but does not serve" if crash is None else f"{crash}, and now runs without serving"
-    lines = [headline, f"its first error: {error}"]
-    if not is_proved:
-        return [Finding("inconclusive", "silent", node=node, evidence="\n".join(lines))]
-    lines.append(_unanswered(log))
-    return [Finding("violation", "liveness", "reads", error_signature(error), node=node, evidence="\n".join(lines))]
-
-
-def _adapter_has_worked(log: RunLog) -> bool:
-    """Returns whether the unanswered reads could have succeeded at all.
-
-    If no read of a workload has succeeded in the whole run, a wrong path or password in the adapter explains that as
-    well as a store that is stuck. The simulator has no adapter.
-    """
-    if log.simulated:
-        return True
-    succeeded = {(workload, f) for _, workload, f, type_ in log.completions if type_ == "ok"}
-    for workload in {workload for workload, _ in log.unresponsive_nodes} or log.plan.workloads:
-        final = WORKLOADS[workload].final
-        if (workload, final) in succeeded:
-            return True
-        # Some workloads use their final read only at the end, so that there is no earlier one to go by.
-        if final not in WORKLOADS[workload].kinds and any(name == workload for name, _ in succeeded):
-            return True
-    return False
-
-
-def _had_its_chance(log: RunLog) -> bool:
-    """Whether nothing but the store itself can have kept it from answering once the faults were over."""
-    shown = {step.fault for step in log.fault_steps if step.phase == "heal-shown"}
-    hindered = log.findings_of_checks("trouble") or log.has_node_failure or log.interrupted
-    healed = all(fault.id in shown for fault in started_faults(log))
-    return log.completed and healed and not hindered and log.worst_stall_ns < STALL
-
-
-def _unanswered(log: RunLog) -> str:
-    missing = log.unread_keys
-    if missing:
-        what = f"{len(missing)} of {format_count(log.final_read_count, 'key')} could not be read (first: {missing[0]})"
-    else:
-        what = " and ".join(f"{node} answered no read of {workload}" for workload, node in log.unresponsive_nodes)
-    return f"after all faults had healed, {what}, though this machine itself did not stall"
-
-
-def moments_of(log: RunLog, raft: RaftCheck) -> Iterator[dict[str, Any]]:
-    """When invariants broke, as lines for the timeline. What a simulation stops at may only have followed from it."""
-    for finding in log.findings_of_checks("log", "replicas"):
-        sentence = f"{finding.check}: {': '.join(finding.lines[:2])}"
-        yield {"t": max(0, finding.at_ns or 0), "node": finding.node, "kind": "invariant-broken", "sentence": sentence}
-    seen = {(node, str(term)): at for at, node, term in log.elections}
-    first = raft.first_election
-    if first is None or (first.node, first.message) not in seen:
-        return
-    behind = first.t - seen[first.node, first.message]
-    for moment in raft.violation_events:
-        yield {"t": moment.t - behind, "node": moment.node, "kind": "invariant-broken", "sentence": moment.message}
+    faults = "every fault" if len(started_faults(log)) == len(log.schedule) else "every fault that started"
+    if log.baseline_end_ns:
+        return f"{faults} took effect and recovered"
+    return f"{faults} recovered"  # Chaos has no baseline, and does not require each of its faults to take effect.

@@ -9,10 +9,12 @@ from collections.abc import Iterable
 import msgspec
 
 from splitbrain.harness.cluster import Completion, OperationAttempt
+from splitbrain.harness.outcome import Outcome
 
-MOST_FREQUENT = 5
-CAS_REFUSALS = frozenset({"cas-mismatch", "cas-refused"})  # ordinary results of a compare-and-set
-NUMBERS = re.compile(r"\d{4,}|(?<=[A-Za-z.:-])\d+")  # in ids, keys and addresses; status codes are kept apart
+MAX_ERRORS_SHOWN = 5
+CAS_REJECTIONS = frozenset({"cas-mismatch", "cas-refused"})  # These are regular results of a compare-and-set.
+# This pattern matches the numbers in ids, keys and addresses. It does not match status codes, which tell errors apart.
+VARIABLE_NUMBERS = re.compile(r"\d{4,}|(?<=[A-Za-z.:-])\d+")
 
 
 class FailedOperation(msgspec.Struct, frozen=True):
@@ -21,7 +23,7 @@ class FailedOperation(msgspec.Struct, frozen=True):
     at_ns: int
     workload: str
     f: str
-    attempts: tuple[OperationAttempt, ...]  # those that failed
+    attempts: tuple[OperationAttempt, ...]  # only the attempts that failed
     succeeded_later: bool = False
 
     @property
@@ -30,7 +32,7 @@ class FailedOperation(msgspec.Struct, frozen=True):
 
     @property
     def adapter_error(self) -> str | None:
-        """The first programming error that the adapter raised for this operation, with its file and line."""
+        """Returns the first programming error that the adapter raised for this operation, with its file and line."""
         return next((attempt.adapter_error for attempt in self.attempts if attempt.adapter_error), None)
 
 
@@ -39,13 +41,13 @@ class ClientError(msgspec.Struct, frozen=True):
 
     message: str
     count: int
-    in_adapter: bool = False  # a programming error in the adapter, not an error of the store or the network
-    operations: tuple[str, ...] = ()  # the kinds of operations that got it, such as "read"
+    in_adapter: bool = False  # True means a programming error in the adapter, not an error of the store or the network.
+    operations: tuple[str, ...] = ()  # the kinds of operations that got the error, such as "read"
 
 
-def is_failure(completion: Completion) -> bool:
+def is_failed_operation(completion: Completion) -> bool:
     """Returns whether an operation ended without a regular result."""
-    return not any(attempt.status == 200 or attempt.error in CAS_REFUSALS for attempt in completion.attempts)
+    return not any(attempt.succeeded or attempt.error in CAS_REJECTIONS for attempt in completion.attempts)
 
 
 def most_frequent_errors(failed: Iterable[FailedOperation]) -> list[ClientError]:
@@ -61,17 +63,20 @@ def most_frequent_errors(failed: Iterable[FailedOperation]) -> list[ClientError]
         counts.update((message, in_adapter, operation.f) for message, in_adapter in dict.fromkeys(errors))
     groups: dict[str, ClientError] = {}
     for (message, in_adapter, f), count in counts.items():
-        pattern = NUMBERS.sub("#", message)
+        pattern = VARIABLE_NUMBERS.sub("#", message)
         group = groups.get(pattern, ClientError(message, 0, in_adapter))
         operations = tuple(sorted({*group.operations, f}))
         groups[pattern] = msgspec.structs.replace(group, count=group.count + count, operations=operations)
     ranked = sorted(groups.values(), key=lambda error: -error.count)
-    shown = ranked[:MOST_FREQUENT]
-    if not any(error.in_adapter for error in shown):
-        shown += [error for error in ranked if error.in_adapter][:1]
-    return shown
+    top_errors = ranked[:MAX_ERRORS_SHOWN]
+    if not any(error.in_adapter for error in top_errors):
+        top_errors += [error for error in ranked if error.in_adapter][:1]
+    return top_errors
 
 
 def errors_to_show(errors: Iterable[ClientError], outcome: str) -> list[ClientError]:
-    """Returns the errors to show with an outcome. Faults cause errors in every run, so a pass shows only the adapter's."""
-    return [error for error in errors if error.in_adapter or outcome != "pass"]
+    """Returns the errors to show with an outcome.
+
+    Faults cause errors in every run, so a pass shows only the programming errors of the adapter.
+    """
+    return [error for error in errors if error.in_adapter or outcome != Outcome.PASS]

@@ -1,20 +1,22 @@
-"""Judges a history by what the store promises its clients: nobody is accused of breaking a promise that was never made.
+"""Checks a history against the consistency model that the store promises, and against nothing stronger.
 
-| promise | what is judged |
+| consistency model | what is checked |
 |---|---|
-| linearizable | every answer fits one machine that does one thing after the other |
-| sequential | as with stale reads, and each client's reads keep the four session guarantees (ZooKeeper's promise) |
-| sessions | each client's reads keep the session guarantees |
-| an isolation level | of transactions that level, and that what was acknowledged lasts; of all else one of the others (`harness/adapters/consistency_levels.py`) |
-| eventually consistent | as linearizable, but only of the reads once the faults are over |
-| stale reads | updates are linearizable, and so are the reads once the healed nodes agree; before, a read may be old |
+| linearizable | all operations fit one sequential order that respects real time |
+| stale reads | updates are linearizable, and so are the reads after healing; earlier reads may be stale |
+| sequential | as for stale reads, and each client's reads keep the four session guarantees (as in ZooKeeper) |
+| sessions | each client's reads keep the session guarantees (`checker/sessions/guarantees.py`) |
+| eventually consistent | as for linearizable, but without the reads before healing |
+| an isolation level | transactions keep that level, and acknowledged transactions are durable |
 
-What is linearizable keeps every weaker promise. The session guarantees are those of `checker/sessions/guarantees.py`.
+A linearizable history satisfies every weaker model. Under an isolation level, workloads without transactions get one of
+the other models; see `harness/adapters/consistency_levels.py`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -31,173 +33,218 @@ from splitbrain.workloads.generator import is_read
 
 LINEARIZABLE = "linearizable"
 EVENTUAL = "eventually consistent"
-OF_UPDATES = frozenset({"sequential", "stale reads"})
-NEVER_OLD = frozenset({rules.INVENTED, rules.EARLY, rules.REFUSED})
-"""What an old answer does not explain, whatever is promised."""
+LEVELS_WITH_LINEARIZABLE_UPDATES = frozenset({"sequential", "stale reads"})
 SESSION_CONSISTENCY_LEVELS = frozenset(
     {"sequential", "sessions", "strong-session-serializable", "strong-session-snapshot-isolation"}
 )
-GLANCE = Budget(steps=5_000, seconds=None)  # for each further object that is broken
-MOST_KEYS = 16  # that are looked at so
+RULES_FORBIDDEN_AT_EVERY_LEVEL = frozenset({rules.INVENTED, rules.EARLY, rules.REFUSED})
+"""Stale reads cannot explain these anomalies, so no consistency model allows them."""
 
+STEP_BUDGET = Budget(steps=2_000_000, seconds=None)  # A budget in steps gives the same verdict on every machine.
+OTHER_KEY_BUDGET = Budget(steps=5_000, seconds=None)  # Each further invalid key gets only a quick check.
+MAX_OTHER_KEYS = 16
 
-STEP_BUDGET = Budget(steps=2_000_000, seconds=None)  # for each workload of a simulated run: the same on every machine
+Events = list[dict[str, Any]]
+HistoryChecker = Callable[[History, Model], Verdict]
+"""Checks a history against a model, within a budget that the caller has chosen."""
 
 
 def check_with_step_budget(history: History, model: Model) -> Verdict:
-    """Decides a history of a simulated run."""
+    """Checks a history with a result that does not depend on the speed of the machine."""
     return check(history, model, STEP_BUDGET)
 
 
-def promised_consistency(workload: str, by_store: str) -> str:
-    """What the clients of a workload are promised: what its history has to be."""
-    asked = WORKLOADS[workload]
-    return EVENTUAL if asked.eventual else asked.promise or consistency_for_workload(by_store, asked)
+def promised_consistency(workload: str, store_consistency: str) -> str:
+    """Returns the consistency model that a workload's history must satisfy on a store with `store_consistency`."""
+    definition = WORKLOADS[workload]
+    if definition.eventual:
+        return EVENTUAL
+    return definition.promise or consistency_for_workload(store_consistency, definition)
 
 
-Events = list[dict[str, Any]]
-Check = Callable[[History, Model], Verdict]
-"""Decides whether a history is linearizable, within whatever budget."""
+def check_workload_history(workload: str, events: Events, promises: str, check: HistoryChecker) -> Verdict:
+    """Checks the operations of one workload among the `events` of a run. `promises` is the store's model."""
+    events = [event for event in events if event.get("workload") == workload]
+    consistency = promised_consistency(workload, promises)
+    if consistency == EVENTUAL:
+        events, consistency = drop_reads_before_heal(events), LINEARIZABLE
+    if consistency not in CONSISTENCY_MODELS:
+        return _check_isolation_level(consistency, TRANSACTION_MODELS[WORKLOADS[workload].model], events, check)
 
-
-def check_workload_history(workload: str, events: Events, promises: str, check: Check) -> Verdict:
-    """The verdict on what one workload was answered in a run whose store `promises` that; `events` are those of the whole run."""
-    asked, promise = (
-        [event for event in events if event.get("workload") == workload],
-        promised_consistency(workload, promises),
-    )
-    if promise == EVENTUAL:
-        asked, promise = drop_reads_before_heal(asked), LINEARIZABLE
-
-    def decided(some: Events, at_level: Model | None = None) -> Verdict:
-        history, model = History.from_events(some), at_level or WORKLOADS[workload].judge()
-        # The workload asks only what its model knows: an answer that the model cannot take is the store's.
-        absurd = next((op for op in history if model.refuses(op)), None)
-        return check(history, model) if absurd is None else _absurd(history, model, absurd)
-
-    if promise not in CONSISTENCY_MODELS:
-        return _at_level(promise, TRANSACTION_MODELS[WORKLOADS[workload].model], asked, decided)
-    verdict = decided(asked)
-    if promise != LINEARIZABLE and verdict.rule not in NEVER_OLD:
-        for each in check_other_invalid_keys(workload, asked, verdict):
-            if each.rule in NEVER_OLD:
-                return msgspec.structs.replace(each, operations=verdict.operations, per_key=verdict.per_key)
-    return _by_promise(promise, verdict, asked, decided)
-
-
-def _at_level(level: str, model: str, events: Events, decided: Callable[[Events, Model], Verdict]) -> Verdict:
-    """The verdict on transactions at an isolation level. Levels say nothing of what is lost: the last reads must show all that was acknowledged."""
-    verdict = decided(events, make_model(model, consistency=level.removeprefix(TOTALLY_AVAILABLE_PREFIX)))
-    available = level.startswith(TOTALLY_AVAILABLE_PREFIX)
-    if verdict.verdict == "invalid" or (available and model == "list-append"):
+    check_linearizability = partial(_check_linearizability, workload, check)
+    verdict = check_linearizability(events)
+    if consistency == LINEARIZABLE or verdict.rule in RULES_FORBIDDEN_AT_EVERY_LEVEL:
         return verdict
-    updates = [
-        {**event, "value": [step for step in event["value"] if step[0] != "r"]}
-        if not is_read(event["f"], event["value"])
-        else event
-        for event in drop_reads_before_heal(events)
-    ]
-    lasting = decided(_without_replaced(updates) if available else updates, make_model(model))
-    if lasting.verdict == "invalid":
-        how = "at all nodes alike" if available else "in the order of real time"
-        words = f"{level} may hold, but what was acknowledged must last, {how}. {lasting.explanation}"
-        return msgspec.structs.replace(lasting, explanation=words)
-    allowed = [verdict.explanation] if verdict.explanation else []
-    return msgspec.structs.replace(verdict, warnings=[*verdict.warnings, *allowed])
+    # The verdict explains only one key. Its anomaly may be allowed while that of another key is not.
+    for other in check_other_invalid_keys(workload, events, verdict):
+        if other.rule in RULES_FORBIDDEN_AT_EVERY_LEVEL:
+            return msgspec.structs.replace(other, operations=verdict.operations, per_key=verdict.per_key)
+    # The algorithms "answers" and "totals" find results that are wrong in any order of the operations.
+    if verdict.verdict != "invalid" or verdict.way in {"answers", "totals"}:
+        return verdict
+    return _check_weaker_consistency(consistency, verdict, events, check_linearizability)
 
 
-def _without_replaced(events: Events) -> Events:
-    """The events without the writes that no last read shows: where both sides of a partition answer, either value may last, but everywhere the same."""
-    read: dict[Any, set[Any]] = {}
-    for event in events:
-        for _, key, value in event["value"] if event["type"] == "ok" and is_read(event["f"], event["value"]) else ():
-            read.setdefault(key, set()).update(() if value is None else (value,))
-    lasted = [
-        {
-            **event,
-            "value": [[f, key, new] for f, key, new in event["value"] if f == "r" or new in (read.get(key) or {new})],
-        }
-        for event in events
-    ]
-    return [event for event in lasted if event["value"]]
+def _check_linearizability(workload: str, check: HistoryChecker, events: Events) -> Verdict:
+    return _check_events(events, WORKLOADS[workload].judge(), check)
 
 
-def check_other_invalid_keys(workload: str, events: Events, verdict: Verdict) -> Iterator[Verdict]:
-    """Verdicts on the other objects of a workload that are broken, of many the first: each may have another cause."""
-    rows = [row for row in verdict.per_key if row["verdict"] == "invalid" and row["key"] != verdict.key]
-    of_key: dict[Any, Events] = {row["key"]: [] for row in rows[:MOST_KEYS]}
-    for event in events if of_key else ():
-        if event.get("workload") == workload and event["key"] in of_key:
-            of_key[event["key"]].append(event)
-    for some in of_key.values():
-        yield check(History.from_events(some), WORKLOADS[workload].judge(), GLANCE)
+def _check_events(events: Events, model: Model, check: HistoryChecker) -> Verdict:
+    history = History.from_events(events)
+    # A workload invokes only operations that its model knows, so if the model rejects one, its result is malformed.
+    malformed = next((op for op in history if model.refuses(op)), None)
+    if malformed is not None:
+        return _malformed_result_verdict(history, model, malformed)
+    return check(history, model)
 
 
-def _absurd(history: History, model: Model, absurd: Op) -> Verdict:
-    """The verdict on an answer that is none of the model's: no correct machine gives it in any state."""
-    shown = absurd.as_dict()
-    where = f"{absurd.f} of {absurd.key} by process {absurd.process}"
+def _malformed_result_verdict(history: History, model: Model, op: Op) -> Verdict:
+    """Returns the verdict for a result that a correct store cannot return in any state, such as a number for a list."""
+    operation = op.as_dict()
     return Verdict(
         verdict="invalid",
         model=model.name,
         way="answers",
         rule=rules.ABSURD,
         operations=len(history),
-        key=absurd.key,
-        first_impossible=shown,
-        core=[shown],
-        explanation=f"the {where} was answered with what no state explains: {model.refuses(absurd)}",
+        key=op.key,
+        first_impossible=operation,
+        core=[operation],
+        explanation=(
+            f"the {op.f} of {op.key} by process {op.process} returned a result that is impossible in any state:"
+            f" {model.refuses(op)}"
+        ),
     )
 
 
-def _by_promise(promise: str, verdict: Verdict, events: Events, decided: Callable[[Events], Verdict]) -> Verdict:
-    """The verdict by a promise. `verdict` is that on linearizability, `decided` makes another one of other events."""
-    if promise == LINEARIZABLE or verdict.verdict != "invalid" or verdict.way in {"answers", "totals"}:
+def _check_isolation_level(level: str, model_name: str, events: Events, check: HistoryChecker) -> Verdict:
+    """Checks transactions against an isolation level, and then checks their durability.
+
+    An isolation level does not forbid losing transactions. The final reads must therefore also show all acknowledged
+    updates.
+    """
+    is_totally_available = level.startswith(TOTALLY_AVAILABLE_PREFIX)
+    model = make_model(model_name, consistency=level.removeprefix(TOTALLY_AVAILABLE_PREFIX))
+    verdict = _check_events(events, model, check)
+    if verdict.verdict == "invalid" or (is_totally_available and model_name == "list-append"):
         return verdict
-    if verdict.rule in NEVER_OLD:
-        return verdict
-    if promise in OF_UPDATES:
-        updates = decided(drop_reads_before_heal(events))
-        if updates.verdict != "valid":
-            return updates
-    about: dict[str, Any] = {"way": promise}
-    about |= {name: getattr(verdict, name) for name in ("model", "operations", "seconds", "promises", "warnings")}
-    if promise in SESSION_CONSISTENCY_LEVELS:
-        guarantees = verdict.promises.get("guarantees", {})
-        broken = [f"not {name}: {told['because']}" for name, told in guarantees.items() if told["holds"] is False]
-        if broken:
-            first = next(name for name, told in guarantees.items() if told["holds"] is False)
-            shown = guarantees[first]["operations"]
-            words = f"{'; '.join(broken)}."  # what makes it not linearizable is allowed here, and shows nothing
-            last = shown[-1] if shown else {"key": None}
-            return Verdict(
-                **about,
-                verdict="invalid",
-                rule=first.replace(" ", "-"),
-                per_key=verdict.per_key,
-                key=last["key"],
-                first_impossible=last if shown else None,
-                core=shown,
-                reason=words,
-                explanation=words,
-            )
-        open_ones = [f"{name}: {told['because']}" for name, told in guarantees.items() if told["holds"] is None]
-        if open_ones or not guarantees:
-            reason = f"it is not linearizable, and its session guarantees are undecided: {'; '.join(open_ones) or 'no result'}"
-            return Verdict(verdict="unknown", reason=reason, model=verdict.model, operations=verdict.operations)
-    note = f"not linearizable, which the store does not promise: {verdict.explanation}"
-    return Verdict(**{**about, "warnings": [*verdict.warnings, note]}, verdict="valid")
+    updates_and_final_reads = [_drop_read_steps_of_update(event) for event in drop_reads_before_heal(events)]
+    if is_totally_available:
+        updates_and_final_reads = _drop_overwritten_writes(updates_and_final_reads)
+    durability = _check_events(updates_and_final_reads, make_model(model_name), check)
+    if durability.verdict == "invalid":
+        how = "at all nodes alike" if is_totally_available else "in the order of real time"
+        explanation = f"{level} may hold, but acknowledged updates must be durable, {how}. {durability.explanation}"
+        return msgspec.structs.replace(durability, explanation=explanation)
+    if verdict.explanation:
+        # The explanation of a valid verdict describes anomalies that this level allows.
+        return msgspec.structs.replace(verdict, warnings=[*verdict.warnings, verdict.explanation])
+    return verdict
+
+
+def _drop_read_steps_of_update(event: dict[str, Any]) -> dict[str, Any]:
+    if is_read(event["f"], event["value"]):
+        return event
+    return {**event, "value": [step for step in event["value"] if step[0] != "r"]}
+
+
+def _drop_overwritten_writes(events: Events) -> Events:
+    """Removes the writes whose values no final read has returned.
+
+    In a totally available store both sides of a partition accept writes. Either value may survive, as long as it is the
+    same one at every node.
+    """
+    values_read: dict[Any, set[Any]] = {}
+    for event in events:
+        if event["type"] == "ok" and is_read(event["f"], event["value"]):
+            for _, key, value in event["value"]:
+                if value is not None:
+                    values_read.setdefault(key, set()).add(value)
+    remaining = []
+    for event in events:
+        steps = [
+            [f, key, value]
+            for f, key, value in event["value"]
+            if f == "r" or key not in values_read or value in values_read[key]
+        ]
+        if steps:
+            remaining.append({**event, "value": steps})
+    return remaining
+
+
+def check_other_invalid_keys(workload: str, events: Events, verdict: Verdict) -> Iterator[Verdict]:
+    """Yields a verdict for each of the first invalid keys that `verdict` does not explain. Their causes may differ."""
+    keys = [row["key"] for row in verdict.per_key if row["verdict"] == "invalid" and row["key"] != verdict.key]
+    if not keys:
+        return
+    events_by_key: dict[Any, Events] = {key: [] for key in keys[:MAX_OTHER_KEYS]}
+    for event in events:
+        if event.get("workload") == workload and event["key"] in events_by_key:
+            events_by_key[event["key"]].append(event)
+    for key_events in events_by_key.values():
+        yield check(History.from_events(key_events), WORKLOADS[workload].judge(), OTHER_KEY_BUDGET)
+
+
+def _check_weaker_consistency(
+    consistency: str, not_linearizable: Verdict, events: Events, check_linearizability: Callable[[Events], Verdict]
+) -> Verdict:
+    """Decides whether a history that is not linearizable satisfies a weaker consistency model."""
+    if consistency in LEVELS_WITH_LINEARIZABLE_UPDATES:
+        updates_verdict = check_linearizability(drop_reads_before_heal(events))
+        if updates_verdict.verdict != "valid":
+            return updates_verdict
+    valid = Verdict(
+        verdict="valid",
+        way=consistency,
+        model=not_linearizable.model,
+        operations=not_linearizable.operations,
+        seconds=not_linearizable.seconds,
+        promises=not_linearizable.promises,
+        warnings=not_linearizable.warnings,
+    )
+    if consistency in SESSION_CONSISTENCY_LEVELS:
+        guarantees = not_linearizable.promises.get("guarantees", {})
+        if broken := {name: result for name, result in guarantees.items() if result["holds"] is False}:
+            return _broken_session_verdict(msgspec.structs.replace(valid, per_key=not_linearizable.per_key), broken)
+        undecided = [f"{name}: {result['because']}" for name, result in guarantees.items() if result["holds"] is None]
+        if undecided or not guarantees:
+            details = "; ".join(undecided) or "no result"
+            reason = f"it is not linearizable, and its session guarantees are undecided: {details}"
+            return Verdict(verdict="unknown", reason=reason, model=valid.model, operations=valid.operations)
+    warning = f"not linearizable, which the store does not promise: {not_linearizable.explanation}"
+    return msgspec.structs.replace(valid, warnings=[*valid.warnings, warning])
+
+
+def _broken_session_verdict(base: Verdict, broken_guarantees: dict[str, dict[str, Any]]) -> Verdict:
+    """Returns an invalid verdict that is explained by the broken session guarantees alone.
+
+    The counterexample to linearizability is left out, because the store's consistency model allows it.
+    """
+    name, result = next(iter(broken_guarantees.items()))
+    operations = result["operations"]
+    explanation = "; ".join(f"not {name}: {result['because']}" for name, result in broken_guarantees.items()) + "."
+    return msgspec.structs.replace(
+        base,
+        verdict="invalid",
+        rule=name.replace(" ", "-"),
+        key=operations[-1]["key"] if operations else None,
+        first_impossible=operations[-1] if operations else None,
+        core=operations,
+        reason=explanation,
+        explanation=explanation,
+    )
 
 
 def drop_reads_before_heal(events: Iterable[dict[str, Any]]) -> Events:
-    """The same events, of reads only those that were asked after all had healed."""
-    left_out: set[int] = set()  # processes whose open operation is an early read
-    kept = []
+    """Returns all updates, but only those reads that were invoked after all faults had healed."""
+    processes_in_early_read: set[int] = set()
+    remaining = []
     for event in events:
         if event["type"] == "invoke":
-            (left_out.add if is_read(event["f"], event["value"]) and not event.get("final") else left_out.discard)(
-                event["process"]
-            )
-        if event["process"] not in left_out:
-            kept.append(event)
-    return kept
+            if is_read(event["f"], event["value"]) and not event.get("final"):
+                processes_in_early_read.add(event["process"])
+            else:
+                processes_in_early_read.discard(event["process"])
+        if event["process"] not in processes_in_early_read:
+            remaining.append(event)
+    return remaining

@@ -1,4 +1,4 @@
-"""Reduces a node's error message to what is the same whenever and wherever that error occurs."""
+"""Reduces a node's error message to a signature that is the same whenever and wherever that error occurs."""
 
 from __future__ import annotations
 
@@ -9,41 +9,42 @@ import msgspec
 MAX_LENGTH = 200
 JSON_FIELDS = ("msg", "message", "error", "err")
 
-# Applied in this order.
+# These patterns match the parts of a message that vary between occurrences. They are applied in this order.
 VARIABLE_PARTS = (
     re.compile(r"\b(?:Mon|Tue|Wed|Thu|Fri|Sat|Sun|Jan|Feb|Mar|Apr|May|Jun|Jul|Aug|Sep|Oct|Nov|Dec)\b(?=,? +[\dA-Z])"),
-    re.compile(r"(?<=^thread )'[^']*'"),  # a Rust thread
+    re.compile(r"(?<=^thread )'[^']*'"),  # the name of a Rust thread
     re.compile(r"\"[^\"\s]*\"|(?<!\w)'[^'\s]*'"),  # a quoted name or value; quoted sentences are kept
     re.compile(r"(?<![\w/])(?![iI]/[oO]\b|input/output)[\w.~@-]*/[^\s:,;()\[\]\"']+"),  # a path or the end of a URL
     re.compile(r"\b[a-f]{8,}\b|[\w.+-]*\d[\w+-]*(?:\.\w+)*"),  # a number, time, address, id or numbered name
 )
 BRACKETS_WITH_VALUES = re.compile(r"\[[^\[\]]*#[^\[\]]*\]|\{[^{}]*#[^{}]*\}")
 SEVERAL_VALUES = re.compile(r"#(?:[\s,.:-]*#)+")
+LEADING_TIMESTAMP = re.compile(r"^[\s#:=,.-]+")  # This matches a timestamp after its numbers have been masked.
 JAVA_PACKAGE = re.compile(r"\b(?:[a-z][a-z\d]*\.){2,}(?=[A-Z])")
 
 
 def error_signature(message: str, frame: str | None = None) -> str:
-    """Returns the message with `#` for its numbers, paths, addresses and times, followed by the place of the error.
+    """Returns the message with `#` for its numbers, paths, addresses and times, followed by the stack frame.
 
     The result has no colon and no slash, because these separate the parts of a signature.
     """
-    text = JAVA_PACKAGE.sub("", _unwrap_json(message))
+    text = JAVA_PACKAGE.sub("", _extract_json_log_message(message))
     for pattern in VARIABLE_PARTS:
         text = pattern.sub("#", text)
     while (shorter := BRACKETS_WITH_VALUES.sub("#", text)) != text:
         text = shorter
     text = SEVERAL_VALUES.sub("#", text)
-    text = re.sub(r"^[\s#:=,.-]+", "", text)[:MAX_LENGTH]  # the time stamp
+    text = LEADING_TIMESTAMP.sub("", text)[:MAX_LENGTH]
     if frame is not None:
         text += f" in {frame}"
     return " ".join(re.sub(r"[:/]", " ", text).split())
 
 
-def _unwrap_json(line: str) -> str:
+def _extract_json_log_message(line: str) -> str:
     """Returns the message and the error of a structured log line, and any other line as it is."""
     if not line.startswith("{"):
         return line
-    # The line may be truncated, so it cannot be decoded as a whole.
+    # A log line may be truncated, so its fields are extracted one by one instead of decoding the whole JSON object.
     texts = []
     for name in JSON_FIELDS:
         if match := re.search(rf'"{name}": ?("(?:[^"\\]|\\["\\/bfnrt]|\\u00[\da-fA-F]{{2}})*")', line):

@@ -1,7 +1,8 @@
-"""Whether another node took over while a fault kept the leader away: what stores promise about failovers shows only then.
+"""Determines whether another node took over while a fault kept the leader away from the majority.
 
-A leader that wakes up before anybody has noticed that it slept has done no harm. So the run loop lets such a fault last until it was replaced,
-however long this store takes for that, and a pass requires that it was.
+A store's guarantees about failover are tested only if a failover happens. A leader that resumes before the other nodes
+have noticed its absence does no harm. So the run loop prolongs such a fault until the leader has been replaced, however
+long the store takes for that, and a pass requires at least one replacement.
 """
 
 from __future__ import annotations
@@ -9,44 +10,53 @@ from __future__ import annotations
 import msgspec
 
 from splitbrain.harness.analysis.run_log import RunLog
-from splitbrain.harness.cluster import NANOSECONDS, Fault
+from splitbrain.harness.cluster import Fault
+from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.catalog import NODE_KILLING_TYPES
 from splitbrain.harness.faults.partition import PARTITION
 from splitbrain.harness.faults.pause import PAUSE
 
-SILENCING = {
+LEADER_ISOLATING_KINDS = {
     PAUSE.name: frozenset({PAUSE.name}),
     PARTITION.name: frozenset({"halves", "isolate-leader", "leader-unheard"}),
 }
-"""Families and their kinds by which a leader that goes on living is silenced, if they are aimed at it."""
-BESIDE_EACH_OTHER = NANOSECONDS  # how long the old leader is kept away from the new one, which has clients meanwhile
+"""For each fault type, these kinds isolate the leader without killing it, if they target the leader."""
 
 
 class LeaderAbsence(msgspec.Struct, frozen=True):
-    """A leader that a fault kept from a majority of the others."""
+    """A period in which a fault kept the leader away from a majority of the nodes."""
 
     start_ns: int
-    replaced_at_ns: int | None  # when another node led, by then or by now; None: nobody did
+    replaced_at_ns: int | None  # This is None if no other node became the leader during the fault.
 
 
 def isolates_leader(fault: Fault) -> bool:
-    """Whether a fault is meant to."""
-    return fault.kind in SILENCING.get(fault.family, ()) and "leader" in fault.targets
+    """Returns whether a fault is meant to isolate the leader without killing it."""
+    return fault.kind in LEADER_ISOLATING_KINDS.get(fault.family, ()) and "leader" in fault.targets
 
 
 def leader_absence(fault: Fault, log: RunLog) -> LeaderAbsence | None:
-    """What a fault did to the node that led when it took effect; None if it kept no leader away, or nobody was left to replace it."""
-    steps = {step.phase: step for step in log.fault_steps if step.fault == fault.id}
-    if "installed" not in steps or fault.family not in {*SILENCING, *NODE_KILLING_TYPES} or fault.kind == "clients-cut":
+    """Returns the absence of the leader that a fault has caused.
+
+    Returns None if the fault did not affect the leader, or left no majority that could elect another one.
+    """
+    steps = log.steps_by_phase(fault.id)
+    installed, healed = steps.get(FaultPhase.INSTALLED), steps.get(FaultPhase.HEALED)
+    can_remove_leader = fault.family in LEADER_ISOLATING_KINDS or fault.family in NODE_KILLING_TYPES
+    if installed is None or not can_remove_leader or fault.kind == "clients-cut":
         return None
-    since, resolved = steps["installed"].at, steps["installed"].resolved
-    term, leader = log.leader_before(since)
-    hit = resolved.get("nodes", ())
-    away = {to for source, to in resolved.get("edges", ()) if source == leader}
-    others = set(log.plan.node_ids) - set(hit) if leader in hit else away
-    if len(others) * 2 <= len(log.plan.node_ids):
+    old_term, old_leader = log.leader_before(installed.at)
+    targets = installed.resolved.get("nodes", ())
+    if old_leader in targets:
+        nodes_without_leader = set(log.plan.node_ids) - set(targets)
+    else:
+        edges = installed.resolved.get("edges", ())
+        nodes_without_leader = {destination for source, destination in edges if source == old_leader}
+    if 2 * len(nodes_without_leader) <= len(log.plan.node_ids):
         return None
-    until = steps["healed"].at if "healed" in steps else None
-    replaced = (at for at, node, later in log.elections if at >= since and later > term and node != leader)
-    first = min(replaced, default=None)
-    return LeaderAbsence(since, first if first is not None and (until is None or first <= until) else None)
+    replacement_times = [
+        at_ns
+        for at_ns, node, term in log.elections
+        if at_ns >= installed.at and term > old_term and node != old_leader and (healed is None or at_ns <= healed.at)
+    ]
+    return LeaderAbsence(installed.at, min(replacement_times, default=None))

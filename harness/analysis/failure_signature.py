@@ -1,8 +1,8 @@
-"""Names a failure by what it has in common with others of the same cause: the rule that broke, and the part that the node played.
+"""Computes the signature of a failure, which is the same for all failures with the same cause.
 
-`stale-read/follower`, `commit-on-quorum/one-half`, `liveness/election`. Names of workloads, builds and seeds play no part, nor do any words that
-people read: `harness/analysis/findings.py` says what a finding is made of. An entry of a list of known failures may name the rule alone, and then
-stands for all its parts.
+A signature names the broken rule and, after a slash, the `part` of the finding: `stale-read/follower`,
+`commit-on-quorum/one-half`, `liveness/election`. It never depends on the workload, the build, the seed, or the wording
+of a message. An entry in a list of known failures may name a rule alone, and then matches all parts of that rule.
 """
 
 from __future__ import annotations
@@ -12,66 +12,63 @@ from collections.abc import Sequence
 
 from splitbrain.checker import rules
 from splitbrain.harness.analysis.findings import MISSED_UPDATE, Finding, sort_root_causes_first
+from splitbrain.harness.outcome import Check
 
-ONE = {
+ANTI_DEPENDENCY_CYCLES = ("G-single", "G-nonadjacent", "G2-item")
+CANONICAL_RULES = {
     "prevote-quorum": "vote-quorum",
-    **dict.fromkeys(("G-single", "G-nonadjacent", "G2-item"), MISSED_UPDATE),
-    **{
-        f"{kind}-{since}": rules.STALE
-        for kind in ("G-single", "G-nonadjacent", "G2-item")
-        for since in ("process", "realtime")
-    },
+    **dict.fromkeys(ANTI_DEPENDENCY_CYCLES, MISSED_UPDATE),
+    **{f"{cycle}-{order}": rules.STALE for cycle in ANTI_DEPENDENCY_CYCLES for order in ("process", "realtime")},
 }
-"""Rules that one mistake breaks, and which of them shows is chance -> their common name."""
+"""One bug can break several rules, and chance decides which of them a run shows. Such rules share one name."""
 
-IN_BRACKETS = re.compile(r"\w*\([^()]*\)|\[[^\]]*\]")  # a request, an exception, a list
-VALUES = (
-    re.compile(r"'[^']*'|\"[^\"]*\"|\b[0-9a-f]{8,}\b"),
-    re.compile(r"\b[a-z]+-?\d+\b|\b\d[\d,.]*"),
-    re.compile(r"(?:#(?:,? and |, | )?)+(?=\W|$)|nobody"),  # several in a row
+BRACKETED_VALUE = re.compile(r"\w*\([^()]*\)|\[[^\]]*\]")  # the repr of a request, an exception or a list
+VALUE_PATTERNS = (
+    re.compile(r"'[^']*'|\"[^\"]*\"|\b[0-9a-f]{8,}\b"),  # a quoted string or a digest
+    re.compile(r"\b[a-z]+-?\d+\b|\b\d[\d,.]*"),  # a numbered name or a number
+    re.compile(r"(?:#(?:,? and |, | )?)+(?=\W|$)|nobody"),  # a list of values that are masked already, or an empty list
 )
 
 
 def violation_signatures(findings: Sequence[Finding]) -> tuple[str, ...]:
-    """The signatures of a violation, in the order in which it is told of; () for a run that has none.
+    """Returns the signatures of a run's violations, with root causes first. A run without a violation has none.
 
-    Where a node is seen to break a rule, all else follows from that. What clients alone see may have several causes.
+    A broken invariant explains all other violations, so it is the only signature. Anomalies that only the clients have
+    seen may have several causes, and get one signature each.
     """
-    broken = [
-        each for each in sort_root_causes_first(findings) if each.outcome == "violation" and each.check != "control"
-    ]
-    if broken and broken[0].check == "invariant":
-        return (finding_signature(broken[0]),)
-    return tuple(dict.fromkeys(map(finding_signature, broken)))
+    violations = [finding for finding in sort_root_causes_first(findings) if finding.is_store_failure]
+    if violations and violations[0].check == Check.INVARIANT:
+        return (finding_signature(violations[0]),)
+    return tuple(dict.fromkeys(map(finding_signature, violations)))
 
 
 def finding_signature(finding: Finding) -> str:
-    """That of one finding."""
-    if finding.check in {"invariant", "history"}:
-        return "/".join(filter(None, (canonical_rule(finding.rule), finding.part)))
-    if finding.check == "assertion":
-        return "/".join(filter(None, (finding.check, mask_values(finding.rule))))
-    return "/".join(filter(None, (finding.check, finding.rule, finding.part)))
+    """Returns the signature of a single finding, such as `stale-read/follower`."""
+    if finding.check in {Check.INVARIANT, Check.HISTORY}:
+        parts = [canonical_rule(finding.rule), finding.part]
+    elif finding.check == Check.ASSERTION:
+        parts = [str(finding.check), mask_values(finding.rule)]
+    else:
+        parts = [str(finding.check), finding.rule, finding.part]
+    return "/".join(part for part in parts if part)
 
 
 def canonical_rule(rule: str) -> str:
-    """The name that a rule shares with those that the same mistake breaks."""
-    return ONE.get(rule, rule)
+    """Returns the name that a rule shares with the other rules that the same bug breaks."""
+    return CANONICAL_RULES.get(rule, rule)
 
 
-def mask_values(said: str) -> str:
-    """What an assertion says, with `#` for the names, numbers and values in it, which differ from run to run.
-
-    Findings and kept scenarios have `#` for numbers already (`Failure`).
-    """
-    said = re.sub(r"[\d#]+", "0", said)
-    while (shorter := IN_BRACKETS.sub("#", said)) != said:
-        said = shorter
-    for pattern in VALUES:
-        said = pattern.sub("#", said)
-    return said.replace("0", "#")
+def mask_values(message: str) -> str:
+    """Replaces the names, numbers and values in the message of an assertion with `#`, as they differ between runs."""
+    # In a finding or a stored scenario, numbers are `#` already. They become "0" so that the patterns match them too.
+    message = re.sub(r"[\d#]+", "0", message)
+    while (shorter := BRACKETED_VALUE.sub("#", message)) != message:
+        message = shorter
+    for pattern in VALUE_PATTERNS:
+        message = pattern.sub("#", message)
+    return message.replace("0", "#")
 
 
 def signature_matches(entry: str, signature: str) -> bool:
-    """Whether a signature in a list stands for this one: it is the same, or names its rule alone."""
+    """Returns whether an entry in a list of known failures equals `signature`, or names its rule alone."""
     return signature == entry or signature.startswith(f"{entry}/")

@@ -1,10 +1,11 @@
-"""Findings: what counts for the outcome of a run, as values that programs can compare.
+"""Defines findings, the typed facts that decide the outcome of a run, and ranks and summarizes them.
 
-`evidence` is in words, for people, and no program reads it: whoever improves a sentence changes no group of failures, no list of known ones and
-no comparison. Whole sentences are made last, in `harness/reports/format_findings.py`. Runs of earlier releases kept their reasons as sentences only;
-`legacy.py` turns them into findings.
+Programs compare findings by their fields. The field `evidence` is text for people, and no program interprets it. Anyone
+can therefore improve a message without changing failure groups, lists of known failures or comparisons. Complete
+messages are produced last, in `harness/reports/format_findings.py`. Earlier releases stored only messages, which
+`legacy.py` converts to findings.
 
-Outcomes are ordered: violation > infrastructure > inconclusive > pass, over findings, runs and campaigns. Nothing can turn a violation into anything else.
+The worst outcome counts, among findings as well as among runs. Nothing can turn a violation into another outcome.
 """
 
 from __future__ import annotations
@@ -15,53 +16,88 @@ from collections.abc import Iterable, Sequence
 import msgspec
 
 from splitbrain.checker import rules
+from splitbrain.harness.outcome import Check, Outcome
 
-OUTCOMES = ("violation", "infrastructure", "inconclusive", "pass")  # worst first
-EXIT_STATUS = {"pass": 0, "violation": 1, "inconclusive": 3, "infrastructure": 4}
-# What follows from other mistakes, the nearest first: a rule that a single step of a node breaks says more about the cause.
-CONSEQUENCES = ("leader-completeness", "log-matching", "state-machine-safety", "election-safety", "same-state")
+OUTCOMES = tuple(Outcome)  # worst first
+EXIT_STATUS: dict[str, int] = {
+    Outcome.PASS: 0,
+    Outcome.VIOLATION: 1,
+    Outcome.INCONCLUSIVE: 3,
+    Outcome.INFRASTRUCTURE: 4,
+}
 INTERRUPTED_MESSAGE = "interrupted before the end"
-MISSED_UPDATE = "missed-update"  # two transactions that replaced the same version: a lost update, as Elle calls it
-ONE_FACT_PER_LINE = frozenset({"exit", "log", "replicas", "liveness", "silent"})  # checks with such evidence
-IN_THE_NODES = frozenset({"invariant", "assertion", "exit"})
-"""Checks that a node itself fails. Its run is over then."""
+MISSED_UPDATE = "missed-update"  # Two transactions replaced the same version. Elle calls this a lost update.
+
+# These invariants break as a consequence of an earlier mistake, and are listed from the most direct consequence to the
+# least. Every other invariant is broken by a single step of a node, and so says more about the root cause.
+DOWNSTREAM_INVARIANTS = (
+    "leader-completeness",
+    "log-matching",
+    "state-machine-safety",
+    "election-safety",
+    "same-state",
+)
+CHECKS_WITH_MULTILINE_EVIDENCE = frozenset(
+    {Check.EXIT, Check.LOG, Check.REPLICAS, Check.LIVENESS, Check.UNRESPONSIVE_NODE}
+)
+NODE_FAILURE_CHECKS = frozenset({Check.INVARIANT, Check.ASSERTION, Check.EXIT})
+"""These checks report that a node itself has failed, which ends the run."""
+
+BROKEN_GUARANTEE_BY_CHECK = {
+    Check.LIVENESS: "not live",
+    Check.ASSERTION: "own assertion failed",
+    Check.LOG: "error in a log",
+    Check.REPLICAS: "replicas differ",
+}
 
 
 class Finding(msgspec.Struct, frozen=True, omit_defaults=True):
-    """One thing that counts for the outcome of a run.
+    """One fact that counts towards the outcome of a run.
 
-    `check` is history, invariant, assertion, exit, log, replicas, liveness, silent, requirement, undecided, events,
-    trouble, heal, interrupted, stopped, ended, control or kept.
+    `rule` names what was broken: the anomaly in a history (stale-read), an invariant, the step of the recovery that did
+    not happen, or a logged error without its numbers.
 
-    `rule` is what was broken: of a history how it is wrong (stale-read), of an invariant its name, of liveness the step
-    that did not happen, and of a log the error without its numbers.
-
-    `part` tells causes with the same rule apart: what the node was that broke it (deposed-leader), what it did wrong
-    (one-half), or the error with which it exited or stopped serving.
+    `part` distinguishes causes that break the same rule: the role of the node (deposed-leader), the mistake that it
+    made (one-half), or the error with which it exited or stopped serving.
     """
 
-    outcome: str  # that a run with nothing but this finding has
-    check: str
+    outcome: Outcome  # A run with only this finding has this outcome.
+    check: Check
     rule: str = ""
     part: str = ""
-    subject: str = ""  # the workload, requirement or fault that it is about
-    promise: str = ""  # of a history: what its clients were promised
+    subject: str = ""  # the workload, pass criterion or fault that the finding is about
+    promise: str = ""  # the consistency model against which a history was checked
     node: str = ""
     evidence: str = ""
-    at_ns: int | None = None  # of a log line, an exit or a difference between replicas: when it was first seen
+    at_ns: int | None = None  # the time at which a log line, an exit or a difference between replicas was first seen
+
+    @property
+    def is_violation(self) -> bool:
+        return self.outcome == Outcome.VIOLATION
+
+    @property
+    def is_store_failure(self) -> bool:
+        """Returns whether this is a violation by the store, as opposed to a remark about a control fault."""
+        return self.is_violation and self.check != Check.CONTROL
 
     @property
     def lines(self) -> list[str]:
-        """The evidence as a headline and further facts, or as a single item if it is prose."""
-        return self.evidence.split("\n") if self.check in ONE_FACT_PER_LINE else [self.evidence]
+        """Returns the evidence as a headline followed by further facts, or as a single item if it is prose."""
+        if self.check in CHECKS_WITH_MULTILINE_EVIDENCE:
+            return self.evidence.split("\n")
+        return [self.evidence]
 
 
 class Failure(msgspec.Struct, frozen=True):
-    """What went wrong, coarsely enough to tell whether another run fails in the same way.
+    """Identifies a failure coarsely enough to tell whether another run fails in the same way.
 
-    `check` and what `kind` is then: invariant (its name), history (the workload), liveness (election, commit, converge or
-    reads: the first that a healed cluster did not come to), assertion (its sentence without numbers), log (the
-    error without numbers), exit and replicas ("").
+    | `check` | `kind` |
+    |---|---|
+    | invariant | the name of the invariant |
+    | history | the workload |
+    | liveness | the first step of the recovery that did not happen: election, commit, converge or reads |
+    | assertion, log | the message without its numbers |
+    | exit, replicas | empty |
     """
 
     check: str
@@ -71,56 +107,55 @@ class Failure(msgspec.Struct, frozen=True):
         return f"{self.check} {self.kind}".strip()
 
 
-def worst_outcome(outcomes: Iterable[str]) -> str:
-    """The worst of several outcomes: violation > infrastructure > inconclusive > pass. Of none: inconclusive."""
-    return min(outcomes, key=OUTCOMES.index, default="inconclusive")
+def worst_outcome(outcomes: Iterable[str]) -> Outcome:
+    """Returns the worst of the outcomes, or INCONCLUSIVE if there are none."""
+    return min(map(Outcome, outcomes), key=OUTCOMES.index, default=Outcome.INCONCLUSIVE)
 
 
 def format_tally(outcomes: Iterable[str]) -> str:
     """Returns text such as "1 violation, 8 pass", with the worst outcome first."""
     counts = Counter(outcomes)
-    return ", ".join(f"{counts[outcome]} {outcome}" for outcome in OUTCOMES if counts[outcome])
+    return ", ".join(f"{counts[outcome]} {outcome}" for outcome in Outcome if counts[outcome])
 
 
 def extract_failures(findings: Iterable[Finding]) -> list[Failure]:
-    """The failures among the findings, in their order."""
-    broken = [each for each in findings if each.outcome == "violation" and each.check != "control"]
-    return [Failure(each.check, each.subject if each.check == "history" else each.rule) for each in broken]
+    """Returns a `Failure` for each violation among the findings, in the same order."""
+    return [
+        Failure(str(finding.check), finding.subject if finding.check == Check.HISTORY else finding.rule)
+        for finding in findings
+        if finding.is_store_failure
+    ]
 
 
 def sort_root_causes_first(findings: Sequence[Finding]) -> list[Finding]:
-    """Violations in the order in which they are told of: rules that a node broke, what follows from such mistakes, what clients saw of it, the worst first.
+    """Sorts the violations from root causes to symptoms. Findings that are not violations keep their positions."""
+    violations = iter(sorted((finding for finding in findings if finding.is_violation), key=_distance_from_root_cause))
+    return [next(violations) if finding.is_violation else finding for finding in findings]
 
-    What is no violation stays where it is.
-    """
 
-    def rank(finding: Finding) -> tuple[int, int]:
-        if finding.check == "history":
-            return len(CONSEQUENCES), rules.severity(finding.rule)
-        if finding.check != "invariant":
-            return len(CONSEQUENCES) + 1, 0
-        return CONSEQUENCES.index(finding.rule) if finding.rule in CONSEQUENCES else -1, 0
-
-    ranked = iter(sorted((each for each in findings if each.outcome == "violation"), key=rank))
-    return [next(ranked) if each.outcome == "violation" else each for each in findings]
+def _distance_from_root_cause(finding: Finding) -> tuple[int, int]:
+    """Ranks a node's direct mistakes first, then downstream invariants, then anomalies by severity, then the rest."""
+    if finding.check == Check.INVARIANT:
+        if finding.rule in DOWNSTREAM_INVARIANTS:
+            return 1, DOWNSTREAM_INVARIANTS.index(finding.rule)
+        return 0, 0
+    if finding.check == Check.HISTORY:
+        return 2, rules.severity(finding.rule)
+    return 3, 0
 
 
 def broken_guarantees(findings: Iterable[Finding]) -> set[str]:
-    """Which promises a violation broke: not linearizable, not live, own assertion failed, ...
+    """Returns labels such as "not linearizable" or "not live" for the violations among the findings.
 
-    Coarse on purpose: which workload happens to show a fault first is chance, and two builds are compared by this.
+    Two builds are compared by these labels. They are coarse on purpose, because it is a matter of chance which workload
+    exposes a bug first.
     """
-    names = {
-        "liveness": "not live",
-        "assertion": "own assertion failed",
-        "log": "error in a log",
-        "replicas": "replicas differ",
-    }
-    weaker = {"linearizable": "not linearizable", "eventually consistent": "not eventually consistent"}
-    return {
-        weaker.get(each.promise, "not as promised")
-        if each.check == "history"
-        else names.get(each.check, "protocol invariant broken")
-        for each in findings
-        if each.outcome == "violation" and each.check != "control"
-    }
+    return {_label_broken_guarantee(finding) for finding in findings if finding.is_store_failure}
+
+
+def _label_broken_guarantee(finding: Finding) -> str:
+    if finding.check != Check.HISTORY:
+        return BROKEN_GUARANTEE_BY_CHECK.get(finding.check, "protocol invariant broken")
+    if finding.promise in {"linearizable", "eventually consistent"}:
+        return f"not {finding.promise}"
+    return "not as promised"

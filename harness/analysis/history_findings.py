@@ -1,7 +1,7 @@
-"""Says what is wrong with a history, as findings: one for each cause that its wrong answers need, the worst first.
+"""Turns the checker's verdict on a history into findings: one for each distinct cause, with the most severe first.
 
-The worst may come from a cause that is known for long, and hide another one. So the other objects that are broken are looked at as well, and of stale
-reads which part the nodes played that gave them.
+The most severe anomaly may come from a long-known bug, and hide a new one. So the other invalid keys are checked too,
+and stale reads are told apart by the role of the node that served them (`node_role.py`).
 """
 
 from __future__ import annotations
@@ -20,90 +20,131 @@ from splitbrain.harness.analysis.consistency import (
     promised_consistency,
 )
 from splitbrain.harness.analysis.findings import MISSED_UPDATE, Finding
-from splitbrain.harness.analysis.node_role import NodeRoles, independent_causes
-from splitbrain.harness.analysis.pass_criteria import LESS
+from splitbrain.harness.analysis.node_role import UNKNOWN_ROLE, NodeRoles, independent_causes
+from splitbrain.harness.analysis.pass_criteria import ADVICE_LOWER_RATE
 from splitbrain.harness.analysis.run_log import RunLog
-from splitbrain.harness.cluster import NANOSECONDS
+from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.util.text import format_count
+from splitbrain.harness.util.units import SECOND
 
 
-class _Answer(NamedTuple):
-    """An operation as it was asked, and who answered it when."""
+class ServedOperation(NamedTuple):
+    """An operation from the history, with the node that responded and the time of the response."""
 
-    asked: dict[str, Any]
+    invocation: dict[str, Any]
     node: str
-    end: int
+    end_ns: int
 
 
-def findings_from_verdict(log: RunLog, name: str, verdict: Verdict) -> Iterator[Finding]:
-    """What counts of the verdict on a workload; nothing of one that is valid."""
-    promise = promised_consistency(name, log.plan.promises)
+def findings_from_verdict(log: RunLog, workload: str, verdict: Verdict) -> Iterator[Finding]:
+    """Yields the findings for the verdict on one workload. A valid history has none."""
     if verdict.verdict == "unknown":
-        less = "" if log.interrupted or log.findings_of_checks("trouble") else f"; {LESS} or a shorter --time"
-        yield Finding("inconclusive", "undecided", subject=name, evidence=f"{verdict.reason}{less}")
-    if verdict.verdict != "invalid":
+        evidence = verdict.reason
+        if not log.interrupted and not log.findings_of_checks(Check.INFRASTRUCTURE_ERROR):
+            evidence += f"; {ADVICE_LOWER_RATE} or a shorter --time"
+        yield Finding(Outcome.INCONCLUSIVE, Check.UNDECIDED, subject=workload, evidence=evidence)
+    elif verdict.verdict == "invalid":
+        yield from _anomaly_findings(log, workload, verdict)
+
+
+def _anomaly_findings(log: RunLog, workload: str, verdict: Verdict) -> Iterator[Finding]:
+    consistency = promised_consistency(workload, log.plan.promises)
+    main_rule, main_evidence = _violated_rule(verdict), verdict.explanation or verdict.reason
+    verdict_by_rule: dict[str, Verdict] = {}
+    if consistency not in SESSION_CONSISTENCY_LEVELS:
+        # Going backwards keeps the first verdict for each rule.
+        for other in reversed(_verdicts_of_other_keys(log, workload, consistency, verdict)):
+            verdict_by_rule[other.rule] = other
+    verdict_by_rule[main_rule] = verdict
+    first_index_by_rule = {
+        rule: (rule_verdict.first_impossible or {}).get("invoke_index")
+        for rule, rule_verdict in verdict_by_rule.items()
+    }
+    stale_indexes = set((verdict.promises.get("stale_reads") or {}).get("events", ()))
+    served = _find_served_operations(log.history, workload, {*stale_indexes, *first_index_by_rule.values()})
+
+    def finding_for_rule(rule: str) -> Finding:
+        operation = served.get(first_index_by_rule.get(rule))
+        node = operation.node if operation else ""
+        evidence = ""
+        if rule in verdict_by_rule:
+            evidence = verdict_by_rule[rule].explanation or main_evidence
+        return Finding(Outcome.VIOLATION, Check.HISTORY, rule, "", workload, consistency, node, evidence)
+
+    if consistency in SESSION_CONSISTENCY_LEVELS:
+        yield finding_for_rule(main_rule)  # These levels allow stale reads, so they need no findings of their own.
         return
-    why = verdict.explanation or verdict.reason
-    rule = verdict.rule or rules.NO_ORDER
-    if verdict.anomalies and rule == rules.LOST:
-        rule = MISSED_UPDATE
-    found = Finding("violation", "history", rule, "", name, promise, evidence=why)
-    old = set((verdict.promises.get("stale_reads") or {}).get("events", ()))
-    seen = {found.rule: verdict}
-    if promise not in SESSION_CONSISTENCY_LEVELS:  # there stale reads alone are no mistake
-        seen = {each.rule: each for each in reversed(_of_others(log, name, promise, verdict))} | seen
-    firsts = {rule: (each.first_impossible or {}).get("invoke_index") for rule, each in seen.items()}
-    answers = _answers(log.history, name, {*old, *firsts.values()})
-    found = msgspec.structs.replace(found, node=_node(answers, firsts[found.rule]))
-    if promise in SESSION_CONSISTENCY_LEVELS:
-        yield found
-        return
-    stale = [answers[number] for number in sorted((old or {firsts.get(rules.STALE)}) & answers.keys())]
-    # What any late update may cause has no cause of its own beside a rule that says more.
-    others = [rule for rule in seen if rule not in {found.rule, *rules.GENERAL}] + [rules.STALE] * bool(stale)
-    for rule in dict.fromkeys([found.rule, *sorted(others, key=rules.severity)]):
-        said, node = seen.get(rule), _node(answers, firsts.get(rule))
-        each = msgspec.structs.replace(found, rule=rule, node=node, evidence=said.explanation or why if said else "")
-        yield from _by_parts(each, stale, NodeRoles(log)) if rule == rules.STALE else (each,)
+    stale_indexes = stale_indexes or {first_index_by_rule.get(rules.STALE)}
+    stale_reads = [served[index] for index in sorted(stale_indexes & served.keys())]
+    # Any late update can break the general rules, so they indicate no further cause next to a more specific rule.
+    other_rules = [rule for rule in verdict_by_rule if rule not in {main_rule, *rules.GENERAL}]
+    if stale_reads:
+        other_rules.append(rules.STALE)
+    for rule in dict.fromkeys([main_rule, *sorted(other_rules, key=rules.severity)]):
+        if rule == rules.STALE:
+            yield from _split_stale_reads_by_role(finding_for_rule(rule), stale_reads, NodeRoles(log))
+        else:
+            yield finding_for_rule(rule)
 
 
-def _node(answers: dict[int, _Answer], number: Any) -> str:
-    return answers[number].node if number in answers else ""
+def _violated_rule(verdict: Verdict) -> str:
+    # Elle calls it a "lost update" if two transactions replace the same version. That is not a loss of stored data.
+    if verdict.anomalies and verdict.rule == rules.LOST:
+        return MISSED_UPDATE
+    return verdict.rule or rules.NO_ORDER
 
 
-def _of_others(log: RunLog, name: str, promise: str, verdict: Verdict) -> list[Verdict]:
-    """What is wrong with other objects. If a node broke a rule, all else follows from that."""
-    if log.findings_of_checks("invariant"):
+def _verdicts_of_other_keys(log: RunLog, workload: str, consistency: str, verdict: Verdict) -> list[Verdict]:
+    """Checks the other invalid keys, unless a node has broken an invariant, which explains all anomalies."""
+    if log.findings_of_checks(Check.INVARIANT):
         return []
-    events = log.history if promise == LINEARIZABLE else drop_reads_before_heal(log.history)
-    return [each for each in check_other_invalid_keys(name, events, verdict) if each.verdict == "invalid" and each.rule]
+    events = log.history if consistency == LINEARIZABLE else drop_reads_before_heal(log.history)
+    return [
+        other
+        for other in check_other_invalid_keys(workload, events, verdict)
+        if other.verdict == "invalid" and other.rule
+    ]
 
 
-def _by_parts(found: Finding, answers: list[_Answer], parts: NodeRoles) -> Iterator[Finding]:
-    """A finding for each part that needs a cause of its own. The first has the explanation, if there is one, the others a wrong answer as an example."""
-    played = [parts.role_during(each.node, each.asked["t"], each.end) for each in answers]
-    for place, part in enumerate(independent_causes(played or [""])):
-        if found.evidence and not place:
-            yield msgspec.structs.replace(found, part=part)
+def _split_stale_reads_by_role(
+    finding: Finding, stale_reads: list[ServedOperation], roles: NodeRoles
+) -> Iterator[Finding]:
+    """Yields one finding for each node role that needs a cause of its own.
+
+    The first finding keeps the checker's explanation, if there is one. The others quote a stale read as an example.
+    """
+    read_roles = [roles.role_during(read.node, read.invocation["t"], read.end_ns) for read in stale_reads]
+    for index, role in enumerate(independent_causes(read_roles or [UNKNOWN_ROLE])):
+        if index == 0 and finding.evidence:
+            yield msgspec.structs.replace(finding, part=role)
             continue
-        example, count = answers[played.index(part)], format_count(played.count(part), "such answer")
-        asked, role = example.asked, f", as {part.replace('-', ' ')}" if part else ""
-        evidence = (
-            f"{example.node or 'a node'} was another cause{role}: it answered the {asked['f']} of {asked['key']} by process "
-            f"{asked['process']} at {example.end / NANOSECONDS:.3f} s with an old value{', too' if place else ''} ({count})"
-        )
-        yield msgspec.structs.replace(found, part=part, node=example.node, evidence=evidence)
+        example = stale_reads[read_roles.index(role)]
+        evidence = _describe_stale_read(example, role, read_roles.count(role), is_additional=index > 0)
+        yield msgspec.structs.replace(finding, part=role, node=example.node, evidence=evidence)
 
 
-def _answers(events: Iterable[dict[str, Any]], workload: str, wanted: set[Any]) -> dict[int, _Answer]:
-    """The answers that are wanted, by the numbers of their invocations."""
-    asked: dict[Any, dict[str, Any]] = {}
-    found = {}
+def _describe_stale_read(read: ServedOperation, role: str, count: int, *, is_additional: bool) -> str:
+    invocation = read.invocation
+    as_role = f", as {role.replace('-', ' ')}" if role else ""
+    too = ", too" if is_additional else ""
+    return (
+        f"{read.node or 'a node'} was another cause{as_role}: it answered the {invocation['f']} of {invocation['key']}"
+        f" by process {invocation['process']} at {read.end_ns / SECOND:.3f} s with an old value{too}"
+        f" ({format_count(count, 'such answer')})"
+    )
+
+
+def _find_served_operations(
+    events: Iterable[dict[str, Any]], workload: str, invocation_indexes: set[Any]
+) -> dict[Any, ServedOperation]:
+    """Returns the requested operations that got a response, by the index of their invocation in the history."""
+    open_invocations: dict[Any, dict[str, Any]] = {}  # by process
+    served = {}
     for event in events:
         if event.get("workload") == workload and event["type"] == "invoke":
-            asked[event["process"]] = event
+            open_invocations[event["process"]] = event
             continue
-        invoked = asked.pop(event["process"], None)
-        if invoked is not None and event["type"] != "info" and invoked.get("i") in wanted:
-            found[invoked["i"]] = _Answer(invoked, event.get("node", ""), event["t"])
-    return found
+        invocation = open_invocations.pop(event["process"], None)
+        if invocation is not None and event["type"] != "info" and invocation.get("i") in invocation_indexes:
+            served[invocation["i"]] = ServedOperation(invocation, event.get("node", ""), event["t"])
+    return served

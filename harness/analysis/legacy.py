@@ -1,7 +1,8 @@
-"""Reads what earlier releases kept in sentences: the reasons of runs, and the signatures of known failures and campaigns.
+"""Converts the results of earlier releases, which stored failures only as messages, to findings and signatures.
 
-Releases up to 0.2 told failures apart by their words. This is the only place that still knows these words; everything else compares findings
-(`findings.py`). New runs never come here.
+Releases up to 0.2 told failures apart by their wording. This is the only module that still knows that wording, so the
+quoted phrases below must never change. Its functions are called once, where a stored file is loaded. All other code
+compares findings (`findings.py`).
 """
 
 from __future__ import annotations
@@ -11,13 +12,13 @@ from collections.abc import Iterable, Sequence
 from typing import Any
 
 import msgspec
-from msgspec.structs import replace
 
 from splitbrain.checker import rules
 from splitbrain.harness.analysis.findings import INTERRUPTED_MESSAGE, MISSED_UPDATE, Finding
+from splitbrain.harness.outcome import Check, Outcome
 
-# What clients saw, in words of explanations and of signatures: the first that fits.
-SEEN = (
+# Each row has a phrase in an old explanation, the old signature, and the current rule. The first matching row counts.
+ANOMALY_PHRASES = (
     ("answered as failed", "an update that was refused took effect", "refused-update-happened"),
     ("failed and did nothing", "an update that was refused took effect", "refused-update-happened"),
     ("was appended once", "an update took effect twice", "update-happened-twice"),
@@ -26,14 +27,15 @@ SEEN = (
     ("does not hold", "two clients saw different updates at the same place", "updates-diverged"),
     ("adds up to", "money was made or lost", "bank"),
     ("acknowledged append was lost", "an acknowledged update was lost", "lost-update"),
-    ("may have been lost", "an acknowledged update was lost", "stale-read"),  # of registers: nobody had looked
+    # Old releases said this of a register if no later read had shown whether the update was really lost.
+    ("may have been lost", "an acknowledged update was lost", "stale-read"),
     ("overwritten", "a stale read", "stale-read"),
     ("it lacks", "a stale read", "stale-read"),
     ("came after", "a stale read", "stale-read"),
 )
-NAMES = {words: name for _, words, name in reversed(SEEN)}
-# What sentences on invariants that have several causes say of these, and what they are called now.
-CAUSES = {
+RULE_BY_OLD_SIGNATURE = {signature: rule for _, signature, rule in reversed(ANOMALY_PHRASES)}
+# Some invariants can break for several causes. This maps a phrase in an old message to the current name of its cause.
+CAUSE_BY_PHRASE = {
     "must not count itself": "counts-itself",
     "one half of the joint": "one-half",
     "must not be counted": "counts-learners",
@@ -81,8 +83,8 @@ CAUSES = {
     "knows to have lost its own": "follows",
     "and lost what was committed": "lost",
 }
-# Rules whose signatures were the cause alone, where the sentence named one.
-BY_CAUSE = {
+# The old signatures of these rules consisted of the cause alone, if the message named one.
+RULES_SIGNED_BY_CAUSE = {
     "commit-on-quorum",
     "configuration-in-force",
     "exactly-once",
@@ -92,103 +94,140 @@ BY_CAUSE = {
     "vote-quorum",
 }
 RECOVERY_STEPS = ("election", "commit", "converge")
-ASSERTION = "assertion failed: "
-PROMISE = re.compile(
-    r"safety: (\S+) is not (linearizable|eventually consistent|as promised \((.*?)\)): (.*)", re.DOTALL
+ASSERTION_PREFIX = "assertion failed: "
+OLD_ASSERTION_SIGNATURE_PREFIX = "a node ended by itself: " + ASSERTION_PREFIX
+HISTORY_REASON = re.compile(
+    r"safety: (?P<workload>\S+) is not (?P<model>linearizable|eventually consistent|as promised \((?P<level>.*?)\)): "
+    r"(?P<explanation>.*)",
+    re.DOTALL,
 )
-INVARIANT = re.compile(r"safety: ([a-z-]+): (.*)", re.DOTALL)
-ENDED = "a node ended by itself: " + ASSERTION
-QUOTING_NODES = ("assertion/", "exit/", "log/", "liveness/")  # today's signatures that may contain spaces
-NAME = re.compile(r"[a-z]+(?:-[a-z]+)*")
-DOTS = re.compile(r"[\d\u2026]+")  # an ellipsis stood for what `without_values` in `signature.py` takes away
-UNKNOWN_CAUSE = re.compile(r"a node.*: \w", re.DOTALL)  # behind a whole sentence
+INVARIANT_REASON = re.compile(r"safety: (?P<rule>[a-z-]+): (?P<evidence>.*)", re.DOTALL)
+# Current signatures with these prefixes quote a node's output. They contain spaces, but are not old messages.
+PREFIXES_THAT_QUOTE_NODES = ("assertion/", "exit/", "log/", "liveness/")
+RULE_NAME = re.compile(r"[a-z]+(?:-[a-z]+)*")
+NUMBER_OR_ELLIPSIS = re.compile(r"[\d\u2026]+")  # Old signatures had an ellipsis where `mask_values` now puts "#".
+MESSAGE_WITH_CAUSE = re.compile(r"a node.*: \w", re.DOTALL)  # The cause follows the whole message, after a colon.
 
 
 def load_stored_findings(result: Any) -> list[Finding]:
-    """Those of a run's file or result; of an earlier release, what its reasons say."""
-    facts = result if isinstance(result, dict) else msgspec.structs.asdict(result)
-    if known := facts.get("findings"):
-        found = [each if isinstance(each, Finding) else msgspec.convert(each, Finding) for each in known]
-        # Of two transactions that replaced the same version: that had the name that lost data has.
-        is_missed = [each.rule == rules.LOST and each.evidence.startswith("Not ") for each in found]
-        return [
-            replace(each, rule=MISSED_UPDATE) if missed else each for each, missed in zip(found, is_missed, strict=True)
-        ]
-    return parse_legacy_reasons([str(each) for each in facts.get("reasons") or ()], str(facts.get("outcome") or ""))
+    """Returns the findings of a stored result, which is the content of a run.json or a struct decoded from a file."""
+    is_json = isinstance(result, dict)
+    fields = result if is_json else msgspec.structs.asdict(result)
+    if not fields.get("findings"):
+        reasons = [str(reason) for reason in fields.get("reasons") or ()]
+        return parse_legacy_reasons(reasons, str(fields.get("outcome") or ""))
+    findings = [
+        finding if isinstance(finding, Finding) else msgspec.convert(finding, Finding) for finding in fields["findings"]
+    ]
+    # The key "client_errors" is newer than the rule "missed-update", so a run.json with that key needs no conversion.
+    if is_json and "client_errors" in fields:
+        return findings
+    return [_upgrade_lost_update_rule(finding) for finding in findings]
+
+
+def _upgrade_lost_update_rule(finding: Finding) -> Finding:
+    """Two transactions that replaced the same version used to have the same rule as a loss of stored data."""
+    if finding.rule == rules.LOST and finding.evidence.startswith("Not "):
+        return msgspec.structs.replace(finding, rule=MISSED_UPDATE)
+    return finding
 
 
 def is_interrupted(result: Any) -> bool:
-    """Whether somebody stopped a run before its end."""
-    return any(each.check == "interrupted" for each in load_stored_findings(result))
+    """Returns whether a stored run was interrupted before its end."""
+    return any(finding.check == Check.INTERRUPTED for finding in load_stored_findings(result))
 
 
-def parse_legacy_reasons(reasons: Iterable[str], outcome: str = "inconclusive") -> list[Finding]:
-    """What the reasons of a run say that had this outcome."""
-    return [_finding(each, outcome) for each in reasons]
+def parse_legacy_reasons(reasons: Iterable[str], outcome: str = Outcome.INCONCLUSIVE) -> list[Finding]:
+    """Converts each of the `reasons` of an old run to a finding. A run that never finished has no valid `outcome`."""
+    known_outcome = next((known for known in Outcome if known == outcome), Outcome.INCONCLUSIVE)
+    return [_parse_legacy_reason(reason, known_outcome) for reason in reasons]
 
 
-def _finding(reason: str, outcome: str) -> Finding:
-    if found := PROMISE.fullmatch(reason):
-        rule = next((name for words, _, name in SEEN if words in found[4]), "no-order")
-        promise = found[3] or found[2]
-        return Finding("violation", "history", rule, subject=found[1], promise=promise, evidence=found[4])
-    if reason.startswith("liveness: "):
-        step, colon, rest = reason.removeprefix("liveness: ").partition(": ")
-        known = bool(colon) and step in RECOVERY_STEPS
-        evidence = rest if known else reason.removeprefix("liveness: ")
-        return Finding("violation", "liveness", step if known else "reads", evidence=evidence)
+def _parse_legacy_reason(reason: str, outcome: Outcome) -> Finding:
     if reason.startswith("safety: "):
-        rest = reason.removeprefix("safety: ")
-        _, failed, said = rest.rpartition(ASSERTION)
-        found = INVARIANT.fullmatch(reason)
-        if failed or found is None:
-            return Finding("violation", "assertion", re.sub(r"\d+", "#", said) if failed else "", evidence=rest)
-        check = "exit" if found[1] == "exit" else "invariant"
-        rule, part = ("", "") if check == "exit" else (found[1], _cause(found[2]))
-        return Finding("violation", check, rule, part, evidence=found[2])
+        return _parse_safety_reason(reason)
+    if reason.startswith("liveness: "):
+        return _parse_liveness_reason(reason.removeprefix("liveness: "))
     if reason.startswith("not earned: "):
         subject, _, evidence = reason.removeprefix("not earned: ").partition(": ")
-        return Finding("inconclusive", "requirement", subject=subject, evidence=evidence)
+        return Finding(Outcome.INCONCLUSIVE, Check.PASS_CRITERION, subject=subject, evidence=evidence)
     if reason.startswith("expected: "):
-        return Finding("violation", "control")
+        return Finding(Outcome.VIOLATION, Check.CONTROL)
     if reason == INTERRUPTED_MESSAGE:
-        return Finding("inconclusive", "interrupted")
-    if outcome == "pass":
-        return Finding(outcome, "kept", promise=reason.partition(";")[0], evidence=reason)
-    return Finding(outcome, "said", evidence=reason)
+        return Finding(Outcome.INCONCLUSIVE, Check.INTERRUPTED)
+    if outcome == Outcome.PASS:
+        return Finding(outcome, Check.GUARANTEE_HELD, promise=reason.partition(";")[0], evidence=reason)
+    return Finding(outcome, Check.MESSAGE_ONLY, evidence=reason)
 
 
-def _cause(sentence: str) -> str:
-    """Of several the last one, and that in the most words: a sentence ends with its cause."""
-    found = [(sentence.rfind(words) + len(words), name) for words, name in CAUSES.items() if words in sentence]
-    return max(found)[1] if found else ""
+def _parse_safety_reason(reason: str) -> Finding:
+    if match := HISTORY_REASON.fullmatch(reason):
+        explanation = match["explanation"]
+        rule = next((rule for phrase, _, rule in ANOMALY_PHRASES if phrase in explanation), "no-order")
+        promise = match["level"] or match["model"]
+        return Finding(
+            Outcome.VIOLATION, Check.HISTORY, rule, subject=match["workload"], promise=promise, evidence=explanation
+        )
+    message = reason.removeprefix("safety: ")
+    if ASSERTION_PREFIX in message:
+        assertion = message.rpartition(ASSERTION_PREFIX)[2]
+        return Finding(Outcome.VIOLATION, Check.ASSERTION, re.sub(r"\d+", "#", assertion), evidence=message)
+    match = INVARIANT_REASON.fullmatch(reason)
+    if match is None:
+        return Finding(Outcome.VIOLATION, Check.ASSERTION, evidence=message)
+    rule, evidence = match["rule"], match["evidence"]
+    if rule == "exit":
+        return Finding(Outcome.VIOLATION, Check.EXIT, evidence=evidence)
+    return Finding(Outcome.VIOLATION, Check.INVARIANT, rule, _find_cause_in_message(evidence) or "", evidence=evidence)
+
+
+def _parse_liveness_reason(message: str) -> Finding:
+    step, colon, evidence = message.partition(": ")
+    if colon and step in RECOVERY_STEPS:
+        return Finding(Outcome.VIOLATION, Check.LIVENESS, step, evidence=evidence)
+    return Finding(Outcome.VIOLATION, Check.LIVENESS, "reads", evidence=message)
+
+
+def _find_cause_in_message(message: str) -> str | None:
+    """Returns the cause whose phrase ends last in an old message, because such a message ends with its cause."""
+    matches = [
+        (message.rfind(phrase) + len(phrase), cause) for phrase, cause in CAUSE_BY_PHRASE.items() if phrase in message
+    ]
+    return max(matches)[1] if matches else None
 
 
 def upgrade_signature(signature: str) -> str:
-    """A signature as it is written now. One of an earlier release that named no cause stands for the whole rule, as it did then.
+    """Converts the signature of an earlier release to the current form. A current signature is returned unchanged.
 
-    One that named a cause which nobody knows any more stays as it is and matches nothing: it must not hide other causes.
+    An old signature that named no cause still covers its whole rule. One that named a cause which is no longer known
+    stays as it is and matches nothing, because it must not hide other causes.
     """
-    system, colon, rest = signature.partition(": ")
-    if signature in NAMES:
-        return NAMES[signature]
-    if rest in NAMES or rest.startswith(("liveness: ", ENDED)):
-        return f"{system}: {upgrade_signature(rest)}"  # of another store than the built-in one
-    if signature.startswith(ENDED):
-        return f"assertion/{DOTS.sub('#', signature.removeprefix(ENDED))}"
-    if system == "liveness" and colon:
+    if signature in RULE_BY_OLD_SIGNATURE:
+        return RULE_BY_OLD_SIGNATURE[signature]
+    prefix, colon, rest = signature.partition(": ")
+    if rest in RULE_BY_OLD_SIGNATURE or rest.startswith(("liveness: ", OLD_ASSERTION_SIGNATURE_PREFIX)):
+        return f"{prefix}: {upgrade_signature(rest)}"  # The prefix is the name of the store.
+    if signature.startswith(OLD_ASSERTION_SIGNATURE_PREFIX):
+        return f"assertion/{NUMBER_OR_ELLIPSIS.sub('#', signature.removeprefix(OLD_ASSERTION_SIGNATURE_PREFIX))}"
+    if prefix == "liveness" and colon:
         step = rest.partition(": ")[0]
         return f"liveness/{step if step in RECOVERY_STEPS else 'reads'}"
-    if not (colon and NAME.fullmatch(system) and " " in rest) or rest.startswith(QUOTING_NODES):
+    is_rule_with_message = colon and RULE_NAME.fullmatch(prefix) and " " in rest
+    if not is_rule_with_message or rest.startswith(PREFIXES_THAT_QUOTE_NODES):
         return signature
-    if system == "exit":
-        return system
-    if cause := _cause(rest):
-        return f"{system}/{cause}"
-    unknown = UNKNOWN_CAUSE.match(rest) if rest.startswith("a node") else system in BY_CAUSE
-    return signature if unknown else system
+    if prefix == "exit":
+        return prefix
+    if cause := _find_cause_in_message(rest):
+        return f"{prefix}/{cause}"
+    return signature if _names_a_cause(prefix, rest) else prefix
+
+
+def _names_a_cause(rule: str, message: str) -> bool:
+    if message.startswith("a node"):
+        return MESSAGE_WITH_CAUSE.match(message) is not None
+    return rule in RULES_SIGNED_BY_CAUSE
 
 
 def upgrade_signatures(signatures: Sequence[str]) -> list[str]:
-    """Several, each once."""
+    """Converts several signatures to the current form, and removes duplicates."""
     return list(dict.fromkeys(map(upgrade_signature, signatures)))

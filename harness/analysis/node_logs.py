@@ -1,4 +1,4 @@
-"""The log oracle: turns panics, failed assertions and sanitizer reports in the nodes' output into findings.
+"""Turns panics, failed assertions and sanitizer reports in the nodes' output into findings.
 
 A report does not count in these cases:
 
@@ -6,8 +6,8 @@ A report does not count in these cases:
 - The node had a wrong clock or was out of the cluster, or a bit had flipped on its disk.
 - The abort may be deliberate, and the store fails fast or the process never served. Such exits have their own rules
   (`harness/analysis/node_exits.py`).
-- The adapter ignores it.
-- The node wrote it while the cluster was shut down.
+- The adapter's `log_ignore` matches the report.
+- The node wrote the report while the cluster was being shut down.
 """
 
 from __future__ import annotations
@@ -19,20 +19,21 @@ import msgspec
 
 from splitbrain.harness.adapters.loader import AdapterCapabilities
 from splitbrain.harness.analysis.error_signature import error_signature
-from splitbrain.harness.analysis.fault_history import describe_faults_before, describe_last_crash, is_excused
+from splitbrain.harness.analysis.fault_history import describe_faults_before, describe_last_crash, is_exit_excused
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.run_log import NodeLogs, RunLog
-from splitbrain.harness.cluster import NANOSECONDS
 from splitbrain.harness.nodes.log_scanner import LogError, scan_log
 from splitbrain.harness.nodes.log_timestamps import LogTimeIndex
 from splitbrain.harness.nodes.node_output import NodeOutput, OutputSpan
+from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.util.units import SECOND
 
 MAX_FINDINGS = 10
-MAX_REPORTS_PER_SPAN = 1000  # a node that floods its log with reports is found guilty by the first ones
+MAX_REPORTS_PER_SPAN = 1000  # If a node floods its log with errors, the first ones are enough for a finding.
 
 
 class LoggedError(msgspec.Struct, frozen=True):
-    """An error report that counts, with the node that wrote it."""
+    """An error report that no fault excuses, with the node that wrote it."""
 
     at_ns: int
     node: str
@@ -40,24 +41,28 @@ class LoggedError(msgspec.Struct, frozen=True):
     error: LogError
 
 
-def capture_logs(log: RunLog, outputs: Mapping[str, NodeOutput], offer: AdapterCapabilities, now_ns: int) -> None:
-    """Notes in `log` what the nodes have written so far. To be called before the cluster is shut down."""
+def capture_node_logs(
+    log: RunLog, outputs: Mapping[str, NodeOutput], capabilities: AdapterCapabilities, now_ns: int
+) -> None:
+    """Records in `log` how much output the nodes have written so far. Call this before the cluster is shut down."""
     try:
         spans = {node: output.unexcused_spans() for node, output in outputs.items()}
         last_errors = {node: output.logged_errors() for node, output in outputs.items() if log.unresponsive_nodes}
     except OSError as error:
         log.add_infrastructure_error(f"the logs of the nodes could not be read: {error}")
     else:
-        log.node_logs = NodeLogs(spans, now_ns, offer.log_errors, offer.log_ignore, offer.fails_fast, last_errors)
+        log.node_logs = NodeLogs(
+            spans, now_ns, capabilities.log_errors, capabilities.log_ignore, capabilities.fails_fast, last_errors
+        )
 
 
-def error_of_silent_node(log: RunLog) -> tuple[str, str] | None:
+def find_error_of_unresponsive_node(log: RunLog) -> tuple[str, str] | None:
     """Returns a node that runs but does not serve, and its first error that no serving node has logged too."""
     if log.node_logs is None:
         return None
-    silent, errors = {node for _, node in log.unresponsive_nodes}, log.node_logs.last_errors
-    harmless = {error_signature(error) for node in errors.keys() - silent for error in errors[node]}
-    for node in sorted(silent & errors.keys()):
+    unresponsive, errors = {node for _, node in log.unresponsive_nodes}, log.node_logs.last_errors
+    harmless = {error_signature(error) for node in errors.keys() - unresponsive for error in errors[node]}
+    for node in sorted(unresponsive & errors.keys()):
         for error in errors[node]:
             if error_signature(error) not in harmless:
                 return node, error
@@ -70,10 +75,10 @@ def find_logged_errors(log: RunLog, reported_exits: Collection[Finding]) -> list
         return []
     errors: list[LoggedError] = []
     for node, spans in log.node_logs.spans.items():
-        if any(finding.node == node and finding.check == "assertion" for finding in reported_exits):
+        if any(finding.node == node and finding.check == Check.ASSERTION for finding in reported_exits):
             continue
         try:
-            errors += _errors_of_node(log, log.node_logs, node, spans)
+            errors += _scan_node_log(log, log.node_logs, node, spans)
         except OSError as error:
             log.add_infrastructure_error(f"the log of {node} could not be read: {error}")
     occurrences: dict[str, list[LoggedError]] = {}
@@ -82,12 +87,12 @@ def find_logged_errors(log: RunLog, reported_exits: Collection[Finding]) -> list
     for finding in reported_exits:
         occurrences.pop(finding.part, None)
     distinct = list(occurrences.items())[:MAX_FINDINGS]
-    return [_finding(log, signature, same) for signature, same in distinct]
+    return [_logged_error_finding(log, signature, same_errors) for signature, same_errors in distinct]
 
 
-def _errors_of_node(log: RunLog, logs: NodeLogs, node: str, spans: list[OutputSpan]) -> Iterator[LoggedError]:
+def _scan_node_log(log: RunLog, logs: NodeLogs, node: str, spans: list[OutputSpan]) -> Iterator[LoggedError]:
     ignored = [re.compile(pattern) for pattern in logs.ignore_patterns]
-    clock: LogTimeIndex | None = None
+    time_index: LogTimeIndex | None = None
     for span in spans:
         count = 0
         for error in scan_log(span.path, span.start, span.end, logs.error_patterns):
@@ -95,9 +100,10 @@ def _errors_of_node(log: RunLog, logs: NodeLogs, node: str, spans: list[OutputSp
                 continue
             if any(pattern.search(error.message) or pattern.search(error.frame or "") for pattern in ignored):
                 continue
-            clock = clock or LogTimeIndex(span.path.parent)
-            at_ns = min(clock.time_of_byte(span.path.name, error.offset) or logs.end_ns, logs.end_ns) - log.start_ns
-            if is_excused(log, node, at_ns):
+            time_index = time_index or LogTimeIndex(span.path.parent)
+            written_ns = time_index.time_of_byte(span.path.name, error.offset) or logs.end_ns
+            at_ns = min(written_ns, logs.end_ns) - log.start_ns
+            if is_exit_excused(log, node, at_ns):
                 continue
             yield LoggedError(at_ns, node, span.path.name, error)
             count += 1
@@ -105,9 +111,9 @@ def _errors_of_node(log: RunLog, logs: NodeLogs, node: str, spans: list[OutputSp
                 break
 
 
-def _finding(log: RunLog, signature: str, occurrences: list[LoggedError]) -> Finding:
+def _logged_error_finding(log: RunLog, signature: str, occurrences: list[LoggedError]) -> Finding:
     first = occurrences[0]
-    when = f"at {first.at_ns / NANOSECONDS:.1f} s" if first.at_ns >= 0 else "before the load began"
+    when = f"at {first.at_ns / SECOND:.1f} s" if first.at_ns >= 0 else "before the load began"
     lines = [f"{first.node} logged an error {when}", f"`{first.error.message}`"]
     if first.error.frame is not None:
         lines.append(f"in {first.error.frame}")
@@ -121,11 +127,13 @@ def _finding(log: RunLog, signature: str, occurrences: list[LoggedError]) -> Fin
     lines.append(
         f"if this error is harmless, add {suggest_ignore_pattern(first.error)!r} to `log_ignore` in the adapter"
     )
-    return Finding("violation", "log", signature, node=first.node, evidence="\n".join(lines), at_ns=first.at_ns)
+    evidence = "\n".join(lines)
+    return Finding(Outcome.VIOLATION, Check.LOG, signature, node=first.node, evidence=evidence, at_ns=first.at_ns)
 
 
 def suggest_ignore_pattern(error: LogError) -> str:
     """Returns a regular expression for `log_ignore` that also matches later occurrences of the error."""
     constant_parts = re.split(r"\S*[\d/]\S*", error.message)
     text = error.frame or max(constant_parts, key=len).strip() or error.message
-    return re.sub(r"[\\.^$*+?{}\[\]|()]", ".", text)  # more readable than backslashes
+    # Special characters are replaced with a wildcard, because that is easier to read than escaping them.
+    return re.sub(r"[\\.^$*+?{}\[\]|()]", ".", text)

@@ -1,7 +1,8 @@
-"""Says which part a node played when it gave an answer: leader, new leader, deposed leader, follower, or just restarted.
+"""Determines the role that a node had when it served a read: leader, new leader, deposed leader, follower or restarted.
 
-That tells the causes of stale reads apart, in any store whose leaders are known. Followers that answer from their own state explain stale
-reads of all others, but not of a healthy leader. A new leader may not have led yet, since elections are heard late, or may still lag.
+The role tells the causes of stale reads apart, in any store whose leaders are known. A store whose followers read from
+their own state also explains the stale reads of deposed, restarted and new leaders, but not those of a healthy leader.
+A new leader may not have been the leader yet, because elections are reported late, or it may still lag behind.
 """
 
 from __future__ import annotations
@@ -9,55 +10,81 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable
 
-from splitbrain.harness.analysis.run_log import RunLog, ends_process
-from splitbrain.harness.cluster import NANOSECONDS
+from splitbrain.harness.analysis.run_log import RunLog, kills_targets
+from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.util.units import MILLISECOND, SECOND
 
-LEADER, NEW, DEPOSED, RESTARTED, FOLLOWER = "leader", "new-leader", "deposed-leader", "restarted", "follower"
-HEARD_LATE = NANOSECONDS // 2  # so long after an election other stores may say who was elected
-CATCH_UP_AFTER_RESTART_NS = 2 * NANOSECONDS  # after a restart, while a node may still be catching up
-EXPLAINED_ROLES = {"": {RESTARTED}, FOLLOWER: {DEPOSED, RESTARTED, NEW}, RESTARTED: {DEPOSED}, LEADER: {NEW}}
-"""Parts whose stale reads need no cause of their own where those of another part were seen."""
+# These roles are the `part` of a finding, so they appear in signatures and in lists of known failures.
+LEADER = "leader"
+NEW_LEADER = "new-leader"
+DEPOSED_LEADER = "deposed-leader"
+RESTARTED = "restarted"
+FOLLOWER = "follower"
+UNKNOWN_ROLE = ""
+
+ELECTION_REPORT_DELAY_NS = 500 * MILLISECOND  # A store that is polled for its leader may report an election this late.
+CATCH_UP_AFTER_RESTART_NS = 2 * SECOND
+EXPLAINED_ROLES = {
+    UNKNOWN_ROLE: {RESTARTED},
+    FOLLOWER: {DEPOSED_LEADER, RESTARTED, NEW_LEADER},
+    RESTARTED: {DEPOSED_LEADER},
+    LEADER: {NEW_LEADER},
+}
+"""If nodes in one role have served stale reads, the same bug also explains stale reads in these other roles."""
 
 
 class NodeRoles:
-    """Who led, who was deposed and who was down in a run."""
+    """Looks up the roles of nodes, from the elections, resignations, kills and restarts of a run."""
 
     def __init__(self, log: RunLog) -> None:
-        self._led, self._tempo = log.plan.has_leader and bool(log.elections), max(1.0, log.plan.time_scale)
+        self._are_leaders_known = log.plan.has_leader and bool(log.elections)
+        self._time_scale = max(1.0, log.plan.time_scale)
         self._elections = log.elections
-        down = {fault.id for fault in log.schedule if ends_process(fault)}
-        steps = [step for step in log.fault_steps if step.fault in down]
-        hit = {step.fault: step.resolved.get("nodes", ()) for step in steps if step.phase == "installed"}
-        self._deaths = [(step.at, node) for step in steps if step.phase == "installed" for node in hit[step.fault]]
-        self._returns = [
-            (step.at, node) for step in steps if step.phase == "healed" for node in hit.get(step.fault, ())
+        killing_ids = {fault.id for fault in log.schedule if kills_targets(fault)}
+        steps = [step for step in log.fault_steps if step.fault in killing_ids]
+        kills = [step for step in steps if step.phase == FaultPhase.INSTALLED]
+        heals = [step for step in steps if step.phase == FaultPhase.HEALED]
+        targets = {kill.fault: kill.resolved.get("nodes", ()) for kill in kills}
+        self._restarts = [(heal.at, node) for heal in heals for node in targets.get(heal.fault, ())]
+        self._leadership_ends = [
+            *log.resignations,
+            *((kill.at, node) for kill in kills for node in targets[kill.fault]),
         ]
-        self._ends = [*log.resignations, *self._deaths]
 
-    def role_during(self, node: str, start: int, end: int) -> str:
-        """What the node was while it answered; "" if nobody knows."""
+    def role_during(self, node: str, start_ns: int, end_ns: int) -> str:
+        """Returns the role of a node during an operation, or UNKNOWN_ROLE."""
         if not node:
-            return ""
-        if any(each == node and 0 <= end - at <= CATCH_UP_AFTER_RESTART_NS * self._tempo for at, each in self._returns):
+            return UNKNOWN_ROLE
+        catch_up_ns = CATCH_UP_AFTER_RESTART_NS * self._time_scale
+        if any(name == node and 0 <= end_ns - at_ns <= catch_up_ns for at_ns, name in self._restarts):
             return RESTARTED
-        if not self._led:
-            return ""
-        if any(is_newly_elected(at, start, end, self._tempo) for at, each, _ in self._elections if each == node):
-            return NEW
-        own = max(((at, term) for at, each, term in self._elections if each == node and at <= end), default=None)
-        if own is None or any(each == node and own[0] < at <= start for at, each in self._ends):
+        if not self._are_leaders_known:
+            return UNKNOWN_ROLE
+        wins = [(at_ns, term) for at_ns, name, term in self._elections if name == node]
+        if any(is_newly_elected(at_ns, start_ns, end_ns, self._time_scale) for at_ns, _ in wins):
+            return NEW_LEADER
+        earlier_wins = [(at_ns, term) for at_ns, term in wins if at_ns <= end_ns]
+        if not earlier_wins:
             return FOLLOWER
-        later = [at for at, each, term in self._elections if each != node and (term, at) > (own[1], own[0])]
-        return DEPOSED if any(at <= end + HEARD_LATE * self._tempo for at in later) else LEADER
+        elected_ns, own_term = max(earlier_wins)
+        if any(name == node and elected_ns < at_ns <= start_ns for at_ns, name in self._leadership_ends):
+            return FOLLOWER
+        reported_by_ns = end_ns + ELECTION_REPORT_DELAY_NS * self._time_scale
+        has_successor = any(
+            name != node and (term, at_ns) > (own_term, elected_ns) and at_ns <= reported_by_ns
+            for at_ns, name, term in self._elections
+        )
+        return DEPOSED_LEADER if has_successor else LEADER
 
 
-def is_newly_elected(elected: int, start: int, end: int, tempo: float) -> bool:
-    """Whether a node was elected at about the time when it answered, and not before the run."""
-    return elected > 0 and start - HEARD_LATE * tempo < elected <= end + HEARD_LATE * tempo
+def is_newly_elected(elected_ns: int, start_ns: int, end_ns: int, time_scale: float) -> bool:
+    """Returns whether an election happened at about the time of an operation, and not before the start of the run."""
+    margin_ns = ELECTION_REPORT_DELAY_NS * time_scale
+    return elected_ns > 0 and start_ns - margin_ns < elected_ns <= end_ns + margin_ns
 
 
-def independent_causes(parts: Iterable[str]) -> list[str]:
-    """The parts that need a cause of their own, the one that gave the most wrong answers first."""
-    counts = Counter(parts)
-    covered = {other for part in counts for other in EXPLAINED_ROLES.get(part, ())}
-    return [part for part, _ in counts.most_common() if part not in covered]
+def independent_causes(roles: Iterable[str]) -> list[str]:
+    """Returns the roles whose stale reads no other role explains, starting with the one that served the most."""
+    counts = Counter(roles)
+    explained = {other for role in counts for other in EXPLAINED_ROLES.get(role, ())}
+    return [role for role, _ in counts.most_common() if role not in explained]

@@ -1,314 +1,370 @@
-"""Says what a run must have shown for a pass: of its faults, of its load, and of the cluster afterwards.
+"""Defines what a run must have tested in order to pass. A run that misses a criterion is inconclusive.
 
-**Coverage requirements for a pass.** Every fault must have taken effect, and the cluster must have recovered from it. Every kind of
-operation must have been answered often enough, *relative to a calibration before the first fault*: a slow machine is not a faulty store.
-Killed leaders must have been replaced; only a node that led when it was killed counts. Where leaders sleep or are cut off, another node must have
-led meanwhile at least once. Reads must have been answered while the network was
-cut. If something is missing, the run is inconclusive and a sentence names it.
+A run with a baseline, which is a period of load before the first fault, must meet these criteria:
 
-Chaos faults wait for protocol events that may never happen. To pass, at least one fault must have taken effect, one of each family must
-have started, and every fault must have recovered. Such runs are short and have no calibration; each workload must have been answered.
+- Every fault took effect, and the cluster recovered from it.
+- Every kind of operation succeeded often enough *relative to the baseline*. A slow machine is not a faulty store.
+- Killed leaders were replaced. A kill counts only if its target was the leader at that time.
+- If leaders were paused or partitioned, another node took over at least once.
+- Reads succeeded during partitions.
 
-**During a run**, `still_missing` names the requirements that more time can meet, each with the family of faults that it takes; the run loop
-then continues the run for them. It uses the same requirements as the end of the run, so nothing is easier to meet that way.
+Chaos runs are short and have no baseline, and their faults wait for protocol events that may never happen. They pass if
+each workload had a success, at least one fault took effect, and the cluster recovered from every fault that started.
+
+During a run, `unmet_attainable_criteria` returns the criteria that more time can meet, and the loop extends the run for
+them. They are the same criteria as at the end of the run, so an extension never makes a pass easier.
 """
 
 from __future__ import annotations
 
-import math
 from bisect import bisect_right
 from collections import Counter
-from collections.abc import Iterable, Iterator
-from itertools import count
+from collections.abc import Iterator
 
 import msgspec
-from msgspec.structs import replace
 
-from splitbrain.harness.analysis.failover import SILENCING, isolates_leader, leader_absence
+from splitbrain.harness.analysis.failover import LEADER_ISOLATING_KINDS, isolates_leader, leader_absence
 from splitbrain.harness.analysis.run_log import RunLog, describe_fault_as_run, phases_by_fault, started_faults
-from splitbrain.harness.cluster import NANOSECONDS, Fault, Trigger
+from splitbrain.harness.cluster import Fault, Trigger
 from splitbrain.harness.config.plan import CHAOS, Plan
-from splitbrain.harness.faults.catalog import NODE_KILLING_TYPES, fault_type_of
+from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.faults.catalog import NODE_KILLING_TYPES
 from splitbrain.harness.faults.crash import CRASH
 from splitbrain.harness.faults.kill import KILL
-from splitbrain.harness.faults.lifecycle import ALL_TARGETS_DOWN
-from splitbrain.harness.faults.schedule import generate_schedule
-from splitbrain.harness.util.text import join_with_and
+from splitbrain.harness.faults.partition import PARTITION
+from splitbrain.harness.util.units import SECOND
 
-SPOILED = {
-    "refused": "it was refused",
-    "failed": "it could not be started",
-    "not-bitten": "it had no effect",
-    "heal-failed": "it could not be ended",
-    "heal-not-shown": "the cluster did not recover from it in time",
+FAILED_PHASE_DESCRIPTIONS = {
+    FaultPhase.UNSUPPORTED: "it was refused",
+    FaultPhase.FAILED: "it could not be started",
+    FaultPhase.NO_EFFECT: "it had no effect",
+    FaultPhase.HEAL_FAILED: "it could not be ended",
+    FaultPhase.HEAL_UNCONFIRMED: "the cluster did not recover from it in time",
 }
-"""After one of these phases a run cannot pass any more, however long it goes on. What it is called in a sentence."""
+"""Once a fault has reached one of these phases, the run cannot pass, however long it continues."""
 
-LEAST_CALIBRATED = 5  # answered operations of a kind before the first fault, else the load is no load
-RAREST = 10  # of so many operations of a workload at least one is an answered one of the rarest kind
-SHARE_UNDER_FAULTS = 0.10  # of the calibrated rate, over the whole time of faults
-SHARE_CUT = 0.05  # of the calibrated rate of reads, while the network was cut
-SUCCESSION = 3 * NANOSECONDS  # after a killed leader is back, for the election that its death forced
-STALL = 2 * NANOSECONDS  # the harness itself did not run for so long: then slowness proves nothing
-LONGER, MORE, LESS = "use a longer --time", "use a higher --rate or a longer --time", "use a lower --rate"
-"""What helps where a coverage requirement was not met."""
-UNAVAILABLE = "the store served too little under these faults: use fewer --faults, or raise `tempo` in its adapter"
+MIN_SUCCESSES_PER_KIND = 5
+MIN_RATE_SHARE_UNDER_FAULTS = 0.10  # Averaged over the fault period, this share of the baseline rate must succeed.
+MIN_READ_RATE_SHARE_IN_PARTITIONS = 0.05
+ELECTION_GRACE_NS = 3 * SECOND  # An election this soon after a killed leader has restarted still counts for that kill.
+MAX_HARNESS_STALL_NS = 2 * SECOND  # If the harness itself was stalled this long, a slow store proves nothing.
+MAX_NAMED_KEYS = 5
+BEFORE_RUN_NS = -1
+
+ADVICE_LONGER_RUN = "use a longer --time"
+ADVICE_MORE_OPERATIONS = "use a higher --rate or a longer --time"
+ADVICE_LOWER_RATE = "use a lower --rate"
+ADVICE_FEWER_FAULTS = (
+    "the store served too little under these faults: use fewer --faults, or raise `time_scale` in its adapter"
+)
+
+OperationKind = tuple[str, str]
+"""A workload and the `f` of one of its operations."""
 
 
 class PassCriterion(msgspec.Struct, frozen=True):
-    """One thing that must have been seen."""
+    """One thing that a run must have tested, and how far the run got."""
 
     name: str
     required: str = msgspec.field(name="asked")
     observed: str = msgspec.field(name="seen")
     met: bool
-    advice: str = ""  # what to change if it was not met
-
-
-def plan_warnings(plan: Plan, faults: Iterable[Fault]) -> Iterator[str]:
-    """Why this run will hardly earn a pass, however the store behaves, or will show less than it could; and what to change.
-
-    A pass asks for answers of each kind of operation before the faults and again under them, and a run can last twice its
-    time. The rarest kind, a successful compare-and-set, is about a tenth of its workload.
-    """
-    kills = [set(fault.targets) for fault in faults if fault.family == KILL.name]
-    kills_leader = any(targets & {"leader", "all"} for targets in kills)
-    # Chaos spreads the kinds of kills over many runs, and its coverage lists those that it has not tried.
-    if plan.has_leader and kills and not kills_leader and CHAOS not in plan.faults:
-        yield "no kill in this run aims at the leader: use a longer --time to have such kills"
-    seconds = math.ceil(plan.seconds)
-    if missing := _left_out(plan):
-        seconds = next(each for each in count(seconds + 1) if not _left_out(replace(plan, seconds=each)))
-        yield f"{plan.seconds:g} s are too short for {join_with_and(missing)} faults: use --time {seconds} or longer"
-    needed = 2 * LEAST_CALIBRATED * RAREST * len(plan.workloads)
-    if CHAOS in plan.faults or not plan.rate or plan.rate * 2 * plan.seconds >= needed:
-        return
-    yield (
-        f"this run will probably end inconclusive: {plan.rate:g} operations per second for {plan.seconds:g} s are too few"
-        f" to get {LEAST_CALIBRATED} answers of each kind before the faults, and as many during them;"
-        f" use --rate {math.ceil(needed / plan.seconds)} or more, or --time {max(seconds, math.ceil(needed / plan.rate))} or longer"
-    )
-
-
-def _left_out(plan: Plan) -> list[str]:
-    """The families that were asked for and get no fault, since there is no time for one."""
-    if plan.scheduled_faults or CHAOS in plan.faults:
-        return []
-    faults = generate_schedule(
-        plan.seed, plan.faults, plan.node_ids, plan.baseline_ns, plan.faults_end_ns, plan.time_scale
-    )
-    return sorted({fault_type_of(name) for name in plan.faults} - {fault.family for fault in faults})
+    advice: str = ""  # The user sees this advice if the criterion was not met.
 
 
 def evaluate_pass_criteria(log: RunLog) -> list[PassCriterion]:
-    """Every coverage requirement of a run, met or not."""
-    found = [*_load_requirements(log)] if log.baseline_end_ns else [*_answered_requirements(log)]
-    found += _scheduled_requirements(log).values()
-    if log.baseline_end_ns:
-        found += _reached_requirements(log).values()
-    phases = phases_by_fault(log)
-    reasons = {step.fault: str(step.evidence["reason"]) for step in log.fault_steps if "reason" in step.evidence}
+    """Returns all pass criteria of a run, whether they are met or not."""
+    criteria = _criteria_with_baseline(log) if log.baseline_end_ns else _criteria_without_baseline(log)
+    return [*criteria, *_crash_point_criteria(log), *_final_read_criteria(log)]
+
+
+def _criteria_with_baseline(log: RunLog) -> list[PassCriterion]:
+    criteria = [*_load_criteria(log), *_unscheduled_type_criteria(log).values(), *_started_type_criteria(log).values()]
     for fault in started_faults(log):
-        name = f"{fault.id} ({describe_fault_as_run(log, fault)})"
-        bite, heal = _fault_requirements(name, phases.get(fault.id, set()), reasons.get(fault.id, ""))
-        if log.baseline_end_ns:
-            found += [bite, heal]
-        elif reasons.get(fault.id) != ALL_TARGETS_DOWN:  # in chaos, an overlapping fault may keep this one's nodes down
-            found.append(heal)
-    if log.baseline_end_ns:
-        found += _election_requirements(log)
-        found += _succession_requirements(log)
-        found += _cut_requirements(log)
-    elif log.schedule:
-        bitten = sum("bitten" in each for each in phases.values())
-        found.append(
-            PassCriterion(
-                "faults that took effect", "at least 1", str(bitten), met=bitten > 0, advice="use another --seed"
-            )
-        )
-    return found + _crash_point_requirements(log) + _final_requirements(log)
+        criteria.append(_fault_phase_criterion(log, fault, FaultPhase.TOOK_EFFECT, "took effect"))
+        criteria.append(_fault_phase_criterion(log, fault, FaultPhase.HEAL_CONFIRMED, "recovered"))
+    return [*criteria, *_election_criteria(log), *_failover_criteria(log), *_partition_read_criteria(log)]
+
+
+def _criteria_without_baseline(log: RunLog) -> list[PassCriterion]:
+    criteria = [*_workload_success_criteria(log), *_unscheduled_type_criteria(log).values()]
+    # Chaos faults overlap, so one fault may keep the targets of another one down for that fault's whole duration.
+    without_live_targets = {step.fault for step in log.fault_steps if step.evidence.get("targets_down")}
+    for fault in started_faults(log):
+        if fault.id not in without_live_targets:
+            criteria.append(_fault_phase_criterion(log, fault, FaultPhase.HEAL_CONFIRMED, "recovered"))
+    if log.schedule:
+        effective_count = sum(FaultPhase.TOOK_EFFECT in phases for phases in phases_by_fault(log).values())
+        criteria.append(_minimum_count_criterion("faults that took effect", 1, effective_count, "use another --seed"))
+    return criteria
 
 
 def unmet_attainable_criteria(log: RunLog) -> dict[PassCriterion, str]:
-    """The requirements that are open now and that a longer run can meet, each with the family of faults that it takes.
+    """Returns the unmet criteria that a longer run can meet, each with the type of fault that it needs.
 
-    Empty if another requirement can't be met any more: such a run is inconclusive, however long it goes on.
+    Returns nothing if another criterion can no longer be met, because such a run is inconclusive anyway.
     """
-    spoiled = any(
-        phases & SPOILED.keys() or ("heal-shown" in phases and "bitten" not in phases)
-        for phases in phases_by_fault(log).values()
-    )
-    too_few = any(share > LEAST_CALIBRATED and not requirement.met for requirement, share in _under_faults(log))
-    if spoiled or too_few or not log.fault_types or unmet_baseline_criteria(log):
+    if not log.fault_types or not _can_still_pass(log):
         return {}
-    found = dict.fromkeys(_load_requirements(log), log.fault_types[0])
-    for requirements_of in (_scheduled_requirements, _reached_requirements):
-        found |= {requirement: family for family, requirement in requirements_of(log).items()}
-    fatal = next((family for family in log.fault_types if family in NODE_KILLING_TYPES), "kill")
-    found |= dict.fromkeys(_election_requirements(log), fatal)
-    silencing = next((family for family in log.fault_types if family in SILENCING), "")
-    found |= dict.fromkeys(_succession_requirements(log), silencing)
-    found |= dict.fromkeys(_cut_requirements(log), "partition")
-    return {requirement: family for requirement, family in found.items() if not requirement.met}
+    killing_type = next((name for name in log.fault_types if name in NODE_KILLING_TYPES), KILL.name)
+    isolating_type = next((name for name in log.fault_types if name in LEADER_ISOLATING_KINDS), "")
+    needed_types = dict.fromkeys(_load_criteria(log), log.fault_types[0])
+    needed_types |= {criterion: name for name, criterion in _unscheduled_type_criteria(log).items()}
+    needed_types |= {criterion: name for name, criterion in _started_type_criteria(log).items()}
+    needed_types |= dict.fromkeys(_election_criteria(log), killing_type)
+    needed_types |= dict.fromkeys(_failover_criteria(log), isolating_type)
+    needed_types |= dict.fromkeys(_partition_read_criteria(log), PARTITION.name)
+    return {criterion: name for criterion, name in needed_types.items() if not criterion.met}
+
+
+def _can_still_pass(log: RunLog) -> bool:
+    for phases in phases_by_fault(log).values():
+        healed_without_effect = FaultPhase.HEAL_CONFIRMED in phases and FaultPhase.TOOK_EFFECT not in phases
+        if healed_without_effect or not phases.isdisjoint(FAILED_PHASE_DESCRIPTIONS):
+            return False
+    if any(is_final and not criterion.met for criterion, is_final in _criteria_for_load_under_faults(log)):
+        return False
+    return not unmet_baseline_criteria(log)
 
 
 def unmet_baseline_criteria(log: RunLog) -> list[PassCriterion]:
-    """The kinds of operations that have been answered too seldom before the first fault."""
-    return [requirement for requirement in _calibrated_requirements(log).values() if not requirement.met]
+    """Returns a criterion for each kind of operation that has succeeded too rarely before the first fault."""
+    return [criterion for criterion in _baseline_load_criteria(log) if not criterion.met]
 
 
-def _scheduled_requirements(log: RunLog) -> dict[str, PassCriterion]:
-    """Of each family that was asked for there must be a fault; those without one."""
-    scheduled = {fault.family for fault in log.schedule}
+def _minimum_count_criterion(name: str, minimum: int, count: int, advice: str = "") -> PassCriterion:
+    return PassCriterion(name, f"at least {minimum}", str(count), met=count >= minimum, advice=advice)
+
+
+# --- Criteria for faults ---
+
+
+def _unscheduled_type_criteria(log: RunLog) -> dict[str, PassCriterion]:
+    """Returns an unmet criterion for each requested fault type that has no fault in the schedule."""
+    scheduled_types = {fault.family for fault in log.schedule}
     return {
-        family: PassCriterion(
-            f"{family} faults", "at least 1", "none, since the run is too short", met=False, advice=LONGER
+        name: PassCriterion(
+            f"{name} faults", "at least 1", "none, since the run is too short", met=False, advice=ADVICE_LONGER_RUN
         )
-        for family in log.fault_types
-        if family not in scheduled
+        for name in log.fault_types
+        if name not in scheduled_types
     }
 
 
-def _reached_requirements(log: RunLog) -> dict[str, PassCriterion]:
-    """Of each family with faults that were not reached at least one must have been."""
-    found: dict[str, PassCriterion] = {}
-    met = {fault.id for fault in started_faults(log)}
-    missed: dict[str, list[Fault]] = {}
+def _started_type_criteria(log: RunLog) -> dict[str, PassCriterion]:
+    """For each fault type with faults that never started, requires that at least one other fault of that type did."""
+    started_ids = {fault.id for fault in started_faults(log)}
+    missed_by_type: dict[str, list[Fault]] = {}
     for fault in log.schedule:
-        if fault.id not in met:
-            missed.setdefault(fault.family, []).append(fault)
-    for family, faults in missed.items():
-        of_family = [fault for fault in log.schedule if fault.family == family]
-        count = len(of_family) - len(faults)
-        seen = f"{count} of {len(of_family)}; not reached: {faults[0].id} ({describe_fault_as_run(log, faults[0])})"
-        seen += f" and {len(faults) - 1} more" if len(faults) > 1 else ""
-        found[family] = PassCriterion(f"{family} faults that started", "at least 1", seen, met=count > 0, advice=LONGER)
-    return found
+        if fault.id not in started_ids:
+            missed_by_type.setdefault(fault.family, []).append(fault)
+    criteria = {}
+    for name, missed in missed_by_type.items():
+        total = sum(fault.family == name for fault in log.schedule)
+        started = total - len(missed)
+        observed = f"{started} of {total}; not reached: {missed[0].id} ({describe_fault_as_run(log, missed[0])})"
+        if len(missed) > 1:
+            observed += f" and {len(missed) - 1} more"
+        criteria[name] = PassCriterion(
+            f"{name} faults that started", "at least 1", observed, met=started > 0, advice=ADVICE_LONGER_RUN
+        )
+    return criteria
 
 
-def _crash_point_requirements(log: RunLog) -> list[PassCriterion]:
+def _fault_phase_criterion(log: RunLog, fault: Fault, phase: FaultPhase, phase_label: str) -> PassCriterion:
+    """Requires that a fault has reached `phase`. If it has not, the criterion says what went wrong."""
+    name = f"{fault.id} ({describe_fault_as_run(log, fault)}) {phase_label}"
+    steps = [step for step in log.fault_steps if step.fault == fault.id]
+    phases = {step.phase for step in steps}
+    if phase in phases:
+        return PassCriterion(name, "evidence", "evidence", met=True)
+    failure = next((text for failed, text in FAILED_PHASE_DESCRIPTIONS.items() if failed in phases), None)
+    if failure is not None:
+        observed = f"none: {failure}"
+        reasons = [str(step.evidence["reason"]) for step in steps if "reason" in step.evidence]
+        if reasons and reasons[-1]:
+            observed += f" ({reasons[-1]})"
+    elif phases:
+        observed = "none"
+    else:
+        observed = "none: it never started"
+    return PassCriterion(name, "evidence", observed, met=False)
+
+
+def _crash_point_criteria(log: RunLog) -> list[PassCriterion]:
     """Requires that a crash fault met a crash point. The restarts that lead up to one test no more than a kill."""
-    if CRASH.name not in log.fault_types or log.simulated or CHAOS in log.plan.faults:
+    if CRASH.name not in log.fault_types or not log.capabilities.has_crash_points or CHAOS in log.plan.faults:
         return []
-    crashes = {fault.id for fault in log.schedule if fault.family == CRASH.name}
-    count = sum(step.fault in crashes and "point" in step.evidence for step in log.fault_steps)
-    advice = LONGER
+    crash_ids = {fault.id for fault in log.schedule if fault.family == CRASH.name}
+    count = sum(step.fault in crash_ids and "point" in step.evidence for step in log.fault_steps)
+    advice = ADVICE_LONGER_RUN
     if not any(visit.seen for visit in log.crash_visits):
         advice = "the nodes changed no file in `node.data`; let the store keep its data there"
-    return [PassCriterion("crashes at crash points", "at least 1", str(count), met=count > 0, advice=advice)]
+    return [_minimum_count_criterion("crashes at crash points", 1, count, advice)]
 
 
-def _answered_requirements(log: RunLog) -> Iterator[PassCriterion]:
-    """Without a calibration: that each workload was answered at all."""
-    answered = Counter(workload for _, workload, _, type_ in log.completions if type_ == "ok")
+# --- Criteria for the load ---
+
+
+def _workload_success_criteria(log: RunLog) -> Iterator[PassCriterion]:
+    """Requires one successful operation of each workload. This suffices for a run without a baseline."""
+    successes = Counter(workload for _, workload, _, type_ in log.completions if type_ == "ok")
     for workload in dict.fromkeys(workload for workload, _ in log.operation_kinds):
-        count = answered[workload]
-        yield PassCriterion(f"{workload} operations answered", "at least 1", str(count), met=count > 0)
+        yield _minimum_count_criterion(f"{workload} operations answered", 1, successes[workload])
 
 
-def _final_requirements(log: RunLog) -> list[PassCriterion]:
-    """Every key must have been read from somebody, and from every node at least one key of each workload."""
-    missing, silent = log.unread_keys, log.unresponsive_nodes
-    seen = f"{log.final_read_count - len(missing)} answered" + (f"; not {', '.join(missing[:5])}" if missing else "")
-    nodes = "; ".join(f"{node} answered none of {workload}" for workload, node in silent) or "all answered"
-    nodes, some = nodes if log.final_read_count else "none was asked", log.final_read_count > 0
-    stalled = f"this machine stalled for {log.worst_stall_ns / NANOSECONDS:.0f} s: run again when it is less busy"
-    advice = stalled if log.worst_stall_ns >= STALL else ""
-    return [
-        PassCriterion(
-            "final reads after healing", f"{max(log.final_read_count, 1)} answered", seen, some and not missing, advice
-        ),
-        PassCriterion(
-            "final reads at every node", "1 of each workload answered by each", nodes, some and not silent, advice
-        ),
-    ]
+def _load_criteria(log: RunLog) -> list[PassCriterion]:
+    criteria = _baseline_load_criteria(log)
+    if log.fault_types:
+        criteria += [criterion for criterion, _ in _criteria_for_load_under_faults(log)]
+    return criteria
 
 
-def _answered(log: RunLog, since: int, until: int) -> Counter[tuple[str, str]]:
-    """How many operations of each kind were answered after `since`, up to `until`."""
-    return Counter((name, f) for end, name, f, type_ in log.completions if type_ == "ok" and since < end <= until)
+def _baseline_load_criteria(log: RunLog) -> list[PassCriterion]:
+    """Requires a few successful operations of each kind before the first fault."""
+    successes = _count_successes(log, BEFORE_RUN_NS, log.baseline_end_ns)
+    criteria = []
+    for kind in log.operation_kinds:
+        advice = ""
+        if successes[kind] < MIN_SUCCESSES_PER_KIND:
+            advice = _advise_on_load(log, kind, BEFORE_RUN_NS, log.baseline_end_ns)
+        name = f"{_format_operation_kind(kind)} operations answered before the faults"
+        criteria.append(_minimum_count_criterion(name, MIN_SUCCESSES_PER_KIND, successes[kind], advice))
+    return criteria
 
 
-def _kind_name(kind: tuple[str, str]) -> str:
+def _criteria_for_load_under_faults(log: RunLog) -> Iterator[tuple[PassCriterion, bool]]:
+    """Yields a criterion for each kind of operation, and whether its result is final once the planned faults are over.
+
+    A frequent kind must reach a share of its baseline rate during the planned faults. That result is final, because a
+    store that rejected its clients then cannot make up for it later. A rare kind needs only a few successes, and may
+    collect them during an extension of the run.
+    """
+    planned_end_ns = log.planned_faults_end_ns or log.faults_end_ns
+    planned_duration_ns = max(0, planned_end_ns - log.baseline_end_ns)
+    in_baseline = _count_successes(log, BEFORE_RUN_NS, log.baseline_end_ns)
+    under_planned_faults = _count_successes(log, log.baseline_end_ns, planned_end_ns)
+    under_all_faults = _count_successes(log, log.baseline_end_ns, log.faults_end_ns)
+    for kind in log.operation_kinds:
+        share = round(MIN_RATE_SHARE_UNDER_FAULTS * in_baseline[kind] * planned_duration_ns / log.baseline_end_ns)
+        # In a comparison of builds, the baseline runs at full speed, so its rate is no measure for the later load.
+        is_frequent = share > MIN_SUCCESSES_PER_KIND and not log.plan.side
+        if is_frequent:
+            minimum, count = share, under_planned_faults[kind]
+        else:
+            minimum, count = MIN_SUCCESSES_PER_KIND, under_all_faults[kind]
+        if count >= minimum:
+            advice = ""
+        elif is_frequent:
+            advice = ADVICE_FEWER_FAULTS  # A higher rate would not help, because the minimum grows with the rate.
+        else:
+            advice = _advise_on_load(log, kind, log.baseline_end_ns, log.faults_end_ns)
+        name = f"{_format_operation_kind(kind)} operations answered under faults"
+        yield _minimum_count_criterion(name, minimum, count, advice), is_frequent
+
+
+def _count_successes(log: RunLog, after_ns: int, until_ns: int) -> Counter[OperationKind]:
+    return Counter(
+        (workload, f)
+        for end_ns, workload, f, type_ in log.completions
+        if type_ == "ok" and after_ns < end_ns <= until_ns
+    )
+
+
+def _format_operation_kind(kind: OperationKind) -> str:
     """Returns a name such as "register read". An operation that is named like its workload appears only once."""
     workload, f = kind
     return f if workload == f else f"{workload} {f}"
 
 
-def _advice_on_load(log: RunLog, kind: tuple[str, str], since: int, until: int) -> str:
+def _advise_on_load(log: RunLog, kind: OperationKind, after_ns: int, until_ns: int) -> str:
     """Returns the change of the load that would bring more successful operations of a kind, or "" if none would."""
     if not any(type_ == "ok" for *_, type_ in log.completions):
-        return ""  # nothing works at all, and the client errors say why
-    completed = sum((name, f) == kind and since < end <= until for end, name, f, _ in log.completions)
-    failed = [op for op in log.failed if (op.workload, op.f) == kind and since < op.at_ns <= until]
-    failed = [op for op in failed if not op.succeeded_later]
-    if 2 * len(failed) <= completed:
-        return MORE
-    # Timeouts show an overload only if there are no faults yet.
-    timeouts = sum(op.timed_out for op in failed)
-    if until <= log.baseline_end_ns and 2 * timeouts > len(failed):
-        return LESS
+        return ""  # No operation works at all, and the client errors in the result say why.
+    completed_count = sum(
+        (workload, f) == kind and after_ns < end_ns <= until_ns for end_ns, workload, f, _ in log.completions
+    )
+    failed = [
+        op
+        for op in log.failed
+        if (op.workload, op.f) == kind and after_ns < op.at_ns <= until_ns and not op.succeeded_later
+    ]
+    if 2 * len(failed) <= completed_count:
+        return ADVICE_MORE_OPERATIONS
+    # Timeouts indicate an overloaded store only if they happen before the first fault.
+    if until_ns <= log.baseline_end_ns and 2 * sum(op.timed_out for op in failed) > len(failed):
+        return ADVICE_LOWER_RATE
     return ""
 
 
-def _calibrated_requirements(log: RunLog) -> dict[tuple[str, str], PassCriterion]:
-    """Of each kind of operation so many must have been answered before the first fault."""
-    before = _answered(log, -1, log.baseline_end_ns)
-    requirements = {}
-    for kind in log.operation_kinds:
-        name = f"{_kind_name(kind)} operations answered before the faults"
-        met = before[kind] >= LEAST_CALIBRATED
-        advice = "" if met else _advice_on_load(log, kind, -1, log.baseline_end_ns)
-        requirements[kind] = PassCriterion(name, f"at least {LEAST_CALIBRATED}", str(before[kind]), met, advice)
-    return requirements
+def _partition_read_criteria(log: RunLog) -> list[PassCriterion]:
+    """Requires successful reads during partitions, because a stale read is possible only then."""
+    periods = _partition_periods(log)
+    if not periods:
+        return []
+    functions = {f for _, f in log.operation_kinds}
+    if "read" in functions:
+        functions = {"read"}  # Otherwise the workloads never read, and all of their operations count.
+    read_times = sorted(end_ns for end_ns, _, f, type_ in log.completions if f in functions and type_ == "ok")
+    baseline_count = bisect_right(read_times, log.baseline_end_ns)
+    duration_ns = sum(end_ns - start_ns for start_ns, end_ns in periods)
+    minimum = max(1, round(MIN_READ_RATE_SHARE_IN_PARTITIONS * baseline_count * duration_ns / log.baseline_end_ns))
+    count = counted_until_ns = 0
+    for start_ns, end_ns in sorted(periods):
+        # Partitions may overlap, and a read during two of them must count only once.
+        uncounted_start_ns = max(start_ns, counted_until_ns)
+        count += max(0, bisect_right(read_times, end_ns) - bisect_right(read_times, uncounted_start_ns))
+        counted_until_ns = max(counted_until_ns, end_ns)
+    advice = f"{ADVICE_LONGER_RUN}, or --faults without partitions"
+    return [_minimum_count_criterion("reads answered while the network was cut", minimum, count, advice)]
 
 
-def _load_requirements(log: RunLog) -> list[PassCriterion]:
-    under_faults = [requirement for requirement, _ in _under_faults(log)] if log.fault_types else []
-    return [*_calibrated_requirements(log).values(), *under_faults]
+def _partition_periods(log: RunLog) -> list[tuple[int, int]]:
+    """Returns the start and end time of each partition that was both installed and healed."""
+    periods = []
+    for fault in log.schedule:
+        if fault.family != PARTITION.name:
+            continue
+        steps = log.steps_by_phase(fault.id)
+        if FaultPhase.INSTALLED in steps and FaultPhase.HEALED in steps:
+            periods.append((steps[FaultPhase.INSTALLED].at, steps[FaultPhase.HEALED].at))
+    return periods
 
 
-def _under_faults(log: RunLog) -> Iterator[tuple[PassCriterion, int]]:
-    """For each kind of operation, how many must have been answered under faults, and the share of the calibrated rate.
+def _final_read_criteria(log: RunLog) -> list[PassCriterion]:
+    """Requires that every key was read from some node, and that every node served a read of each workload."""
+    has_final_reads = log.final_read_count > 0
+    observed_keys = f"{log.final_read_count - len(log.unread_keys)} answered"
+    if log.unread_keys:
+        observed_keys += f"; not {', '.join(log.unread_keys[:MAX_NAMED_KEYS])}"
+    if not has_final_reads:
+        observed_nodes = "none was asked"
+    elif log.unresponsive_nodes:
+        observed_nodes = "; ".join(f"{node} answered none of {workload}" for workload, node in log.unresponsive_nodes)
+    else:
+        observed_nodes = "all answered"
+    advice = ""
+    if log.worst_stall_ns >= MAX_HARNESS_STALL_NS:
+        advice = f"this machine stalled for {log.worst_stall_ns / SECOND:.0f} s: run again when it is less busy"
+    return [
+        PassCriterion(
+            "final reads after healing",
+            f"{max(log.final_read_count, 1)} answered",
+            observed_keys,
+            met=has_final_reads and not log.unread_keys,
+            advice=advice,
+        ),
+        PassCriterion(
+            "final reads at every node",
+            "1 of each workload answered by each",
+            observed_nodes,
+            met=has_final_reads and not log.unresponsive_nodes,
+            advice=advice,
+        ),
+    ]
 
-    The share counts under the planned faults alone. A store that refused its clients then can't make up for it afterwards;
-    what is rare can.
-    """
-    planned_end = log.planned_faults_end_ns or log.faults_end_ns
-    before = _answered(log, -1, log.baseline_end_ns)
-    planned = _answered(log, log.baseline_end_ns, planned_end)
-    during = _answered(log, log.baseline_end_ns, log.faults_end_ns)
-    length = max(0, planned_end - log.baseline_end_ns)
-    for kind in log.operation_kinds:
-        share = round(SHARE_UNDER_FAULTS * before[kind] * length / log.baseline_end_ns)
-        share = 0 if log.plan.side else share  # clients of a comparison never rested before
-        asked = max(LEAST_CALIBRATED, share)
-        count = planned[kind] if share > LEAST_CALIBRATED else during[kind]
-        name = f"{_kind_name(kind)} operations answered under faults"
-        if count >= asked:
-            advice = ""
-        elif share > LEAST_CALIBRATED:  # this requirement grows with the rate, so a higher rate does not help
-            advice = UNAVAILABLE
-        else:
-            advice = _advice_on_load(log, kind, log.baseline_end_ns, log.faults_end_ns)
-        yield PassCriterion(name, f"at least {asked}", str(count), count >= asked, advice), share
 
-
-def _fault_requirements(name: str, phases: set[str], reason: str) -> tuple[PassCriterion, PassCriterion]:
-    return (
-        PassCriterion(f"{name} took effect", "evidence", _seen(phases, "bitten", reason), met="bitten" in phases),
-        PassCriterion(f"{name} recovered", "evidence", _seen(phases, "heal-shown", reason), met="heal-shown" in phases),
-    )
-
-
-def _seen(phases: set[str], wanted: str, reason: str) -> str:
-    """Whether there was evidence; if not, what spoiled it, with the reason."""
-    if wanted in phases:
-        return "evidence"
-    spoiled = next((words for phase, words in SPOILED.items() if phase in phases), "")
-    if spoiled:
-        return f"none: {spoiled}{f' ({reason})' if reason else ''}"
-    return "none" if phases else "none: it never started"
+# --- Criteria for leader changes ---
 
 
 def _can_replace_leader(plan: Plan) -> bool:
@@ -316,75 +372,69 @@ def _can_replace_leader(plan: Plan) -> bool:
     return plan.has_leader and plan.nodes >= 3
 
 
-def _election_requirements(log: RunLog) -> list[PassCriterion]:
-    """Of the kills that hit a node in office, at least half must have been followed by an election in a later term.
+def _election_criteria(log: RunLog) -> list[PassCriterion]:
+    """Requires that at least half of the kills that hit the leader were followed by an election in a later term.
 
-    Kills whose events did not come are passed over. Those with a time are not: if the machine was too slow for every one of
-    them, nobody has seen a leader succeeded, and nothing else shows it.
+    Kills whose triggers never fired are ignored. Timed kills are not ignored: if the machine was too slow to start any
+    of them, the run has never tested the replacement of a leader, and no other criterion would notice that.
     """
-    met = {fault.id for fault in started_faults(log)}
-    kills = [fault for fault in log.schedule if fault.family in NODE_KILLING_TYPES and "leader" in fault.targets]
-    kills = [fault for fault in kills if fault.id in met or not isinstance(fault.at, Trigger)]
+    started_ids = {fault.id for fault in started_faults(log)}
+    kills = [
+        fault
+        for fault in log.schedule
+        if fault.family in NODE_KILLING_TYPES
+        and "leader" in fault.targets
+        and (fault.id in started_ids or not isinstance(fault.at, Trigger))
+    ]
     if not kills or not _can_replace_leader(log.plan):
         return []
-    forced = [answer for fault in kills if (answer := _forced_election(fault, log)) is not None]
-    asked = max(1, len(forced) // 2)
-    seen = f"{sum(forced)} after {len(forced)} such kills" if forced else "none: no kill hit the leader"
-    advice = "if the store needs longer to elect a leader, raise `tempo` in its adapter" if forced else LONGER
-    if forced and not sum(forced) and len({node for _, node, _ in log.elections}) == 1:
-        advice = "if the leader of this store never changes, remove `leads` from its adapter"
-    met_by = sum(forced) >= asked
-    return [PassCriterion("elections after kills of the leader", f"at least {asked}", seen, met=met_by, advice=advice)]
+    results = [result for fault in kills if (result := _has_kill_forced_election(fault, log)) is not None]
+    election_count, minimum = sum(results), max(1, len(results) // 2)
+    if not results:
+        observed, advice = "none: no kill hit the leader", ADVICE_LONGER_RUN
+    else:
+        observed = f"{election_count} after {len(results)} such kills"
+        advice = "if the store needs longer to elect a leader, raise `time_scale` in its adapter"
+        if not election_count and len({node for _, node, _ in log.elections}) == 1:
+            advice = "if the leader of this store never changes, remove `is_leader` from its adapter"
+    name = "elections after kills of the leader"
+    return [PassCriterion(name, f"at least {minimum}", observed, met=election_count >= minimum, advice=advice)]
 
 
-def _succession_requirements(log: RunLog) -> list[PassCriterion]:
-    """Where faults silence the leader, another node must have led during one of them: before that, nothing can go wrong."""
+def _has_kill_forced_election(fault: Fault, log: RunLog) -> bool | None:
+    """Returns whether a kill of the leader was followed by an election, or None if the kill did not hit the leader."""
+    steps = log.steps_by_phase(fault.id)
+    kill = steps.get(FaultPhase.INSTALLED)
+    if kill is None:
+        return None
+    old_term, old_leader = log.leader_before(kill.at)
+    if old_leader not in kill.resolved.get("nodes", ()):
+        return None  # The leader was down already, so the fault killed another node instead.
+    if FaultPhase.HEALED in steps:
+        end_ns = steps[FaultPhase.HEALED].at
+    elif isinstance(fault.until, Trigger):
+        end_ns = log.faults_end_ns
+    else:
+        end_ns = fault.until
+    deadline_ns = end_ns + round(ELECTION_GRACE_NS * log.time_scale)
+    return any(kill.at <= at_ns <= deadline_ns and term > old_term for at_ns, _, term in log.elections)
+
+
+def _failover_criteria(log: RunLog) -> list[PassCriterion]:
+    """Requires that another node took over while the leader was isolated. Until then, a split brain is impossible."""
     if not _can_replace_leader(log.plan) or not any(map(isolates_leader, log.schedule)):
         return []
-    away = [found for fault in log.schedule if fault.family in SILENCING and (found := leader_absence(fault, log))]
-    count = sum(each.replaced_at_ns is not None for each in away)
-    seen = f"{count} of {len(away)} that were" if away else "none was"
-    advice = f"{LONGER} if the store needs more for that; if its leader never changes, remove `leads` from its adapter"
+    absences = [
+        absence
+        for fault in log.schedule
+        if fault.family in LEADER_ISOLATING_KINDS and (absence := leader_absence(fault, log))
+    ]
     name = "leaders replaced while they slept or were cut off"
-    return [PassCriterion(name, "at least 1", seen, met=count > 0, advice=advice if away else LONGER)]
-
-
-def _forced_election(fault: Fault, log: RunLog) -> bool | None:
-    """Whether the kill of a leader made the others elect another one; None if whoever was killed did not lead."""
-    steps = {step.phase: step for step in log.fault_steps if step.fault == fault.id}
-    if "installed" not in steps:
-        return None
-    killed = steps["installed"]
-    term, leader = log.leader_before(killed.at)
-    if leader not in killed.resolved.get("nodes", ()):
-        return None  # another node stood in for a leader that was down already
-    until = log.faults_end_ns if isinstance(fault.until, Trigger) else fault.until
-    latest = (steps["healed"].at if "healed" in steps else until) + round(SUCCESSION * log.time_scale)
-    return any(killed.at <= at <= latest and later > term for at, _, later in log.elections)
-
-
-def _cut_requirements(log: RunLog) -> list[PassCriterion]:
-    windows = _windows(log, "partition")
-    if not windows:
-        return []
-    reading = {"read"} & {f for _, f in log.operation_kinds} or {
-        f for _, f in log.operation_kinds
-    }  # some workloads never read
-    reads = sorted(end for end, _, f, type_ in log.completions if f in reading and type_ == "ok")
-    before = bisect_right(reads, log.baseline_end_ns)
-    length = sum(until - since for since, until in windows)
-    asked = max(1, round(SHARE_CUT * before * length / log.baseline_end_ns))
-    during = seen_until = 0
-    for since, until in sorted(windows):  # two may overlap: a read counts once
-        during += max(0, bisect_right(reads, until) - bisect_right(reads, max(since, seen_until)))
-        seen_until = max(seen_until, until)
-    name, advice = "reads answered while the network was cut", f"{LONGER}, or --faults without partitions"
-    return [PassCriterion(name, f"at least {asked}", str(during), met=during >= asked, advice=advice)]
-
-
-def _windows(log: RunLog, family: str) -> list[tuple[int, int]]:
-    """(installed, healed) of each fault of a family, as far as both were seen."""
-    wanted = {fault.id for fault in log.schedule if fault.family == family}
-    starts = {step.fault: step.at for step in log.fault_steps if step.phase == "installed" and step.fault in wanted}
-    ends = {step.fault: step.at for step in log.fault_steps if step.phase == "healed" and step.fault in wanted}
-    return [(starts[fault], ends[fault]) for fault in starts if fault in ends]
+    if not absences:
+        return [PassCriterion(name, "at least 1", "none was", met=False, advice=ADVICE_LONGER_RUN)]
+    count = sum(absence.replaced_at_ns is not None for absence in absences)
+    advice = (
+        f"{ADVICE_LONGER_RUN} if the store needs more for that;"
+        " if its leader never changes, remove `is_leader` from its adapter"
+    )
+    return [PassCriterion(name, "at least 1", f"{count} of {len(absences)} that were", met=count > 0, advice=advice)]

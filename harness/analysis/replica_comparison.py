@@ -1,7 +1,7 @@
-"""The replica oracle: compares the nodes' own copies of the data after the faults have healed.
+"""Compares the nodes' own copies of the data after the faults have healed.
 
 Replicas may lag, and operations with an unknown outcome may still take effect. So a difference is a violation only if
-it does not change at all for the whole recovery time.
+it does not change at all for the whole recovery timeout.
 """
 
 from __future__ import annotations
@@ -11,18 +11,19 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.analysis.fault_history import corrupted_nodes
+from splitbrain.harness.analysis.corruption import corrupted_nodes
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.run_log import RunLog, is_membership_restored
-from splitbrain.harness.cluster import NANOSECONDS
+from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.util.text import format_count, join_with_and
+from splitbrain.harness.util.units import SECOND
 
-MIN_STABLE_ROUNDS = 3  # so that a stall of this machine does not pass for a stable difference
-MAX_RECOVERY_TIMES = 3  # replicas that keep changing for so long are left undecided
-UNREADABLE_PATIENCE_NS = 3 * NANOSECONDS
+MIN_STABLE_ROUNDS = 3  # Several rounds are required, so that a stall of the host does not look like stability.
+MAX_RECOVERY_TIMEOUTS = 3  # Replicas that keep changing for this many recovery timeouts are left undecided.
+UNREADABLE_REPLICA_TIMEOUT_NS = 3 * SECOND
 MAX_VALUE_LENGTH = 80
 
-ReadState = Callable[[str], Mapping[str, Any] | None]
+ReadReplica = Callable[[str], Mapping[str, Any] | None]
 """Returns a node's own copy of the data, or None if it cannot be read now."""
 
 Differences = dict[str, dict[str, str]]
@@ -30,7 +31,7 @@ Differences = dict[str, dict[str, str]]
 
 
 def comparable_nodes(log: RunLog, unhealed: Collection[str]) -> list[str]:
-    """Returns the nodes whose replicas must agree. None must while a fault may still keep nodes apart."""
+    """Returns the nodes whose replicas must agree. Returns no nodes while a fault may still keep them apart."""
     if unhealed or not is_membership_restored(log):
         return []
     excluded = {*corrupted_nodes(log), *log.refused_starts, *(node for _, node in log.unresponsive_nodes)}
@@ -41,48 +42,56 @@ class ReplicaComparison:
     """Compares the replicas in rounds. The caller lets time pass between the rounds."""
 
     def __init__(
-        self, nodes: Collection[str], read_state: ReadState, used_keys: Collection[str], start_ns: int, recovery_ns: int
+        self,
+        nodes: Collection[str],
+        read_replica: ReadReplica,
+        used_keys: Collection[str],
+        start_ns: int,
+        recovery_ns: int,
     ) -> None:
-        self._nodes, self._read_state, self._used_keys = nodes, read_state, used_keys
+        self._nodes, self._read_replica, self._used_keys = nodes, read_replica, used_keys
         self._start_ns, self._recovery_ns = start_ns, recovery_ns
         self._differences: Differences = {}
         self._stable_since_ns = start_ns
         self._stable_rounds = 0
-        self._all_read_ns = start_ns  # when all replicas that differ were last read
+        self._all_read_ns = start_ns  # the last time at which all differing replicas could be read
         self.finding: Finding | None = None
-        self.summary: str | None = None  # set when the comparison is over
+        self.summary: str | None = None  # This is set when the comparison is over.
 
     def run_round(self, now_ns: int) -> None:
         """Reads every replica once, and sets `summary` if no further round is needed."""
-        states = {node: state for node in self._nodes if (state := self._read_state(node)) is not None}
+        states = {node: state for node in self._nodes if (state := self._read_replica(node)) is not None}
         differences = find_differences(states)
-        if differences and not self._holds_client_data(states):
+        if differences and not self._contains_client_keys(states):
             self.summary = "the replicas could not be compared: `local_state` returns no key that the clients used"
             return
-        if self._has_lost_sight_of_a_difference(states, now_ns):
+        if self._is_differing_replica_unreadable(states, now_ns):
             return
         if differences != self._differences:
             self._differences, self._stable_since_ns, self._stable_rounds = differences, now_ns, 0
         self._stable_rounds += 1
         stable_ns = now_ns - self._stable_since_ns
         if not differences:
-            if len(states) == len(self._nodes) or stable_ns >= UNREADABLE_PATIENCE_NS:
+            if len(states) == len(self._nodes) or stable_ns >= UNREADABLE_REPLICA_TIMEOUT_NS:
                 self.summary = self._describe_agreement(states)
         elif stable_ns >= self._recovery_ns and self._stable_rounds >= MIN_STABLE_ROUNDS:
-            self.finding = _finding(differences, self._stable_since_ns, stable_ns)
+            self.finding = _divergence_finding(differences, self._stable_since_ns, stable_ns)
             self.summary = f"the replicas differ in {format_count(len(differences), 'key')}"
-        if self.summary is None and now_ns - self._start_ns >= MAX_RECOVERY_TIMES * self._recovery_ns:
+        if self.summary is None and now_ns - self._start_ns >= MAX_RECOVERY_TIMEOUTS * self._recovery_ns:
             self.summary = "the replicas could not be compared, because they kept changing"
 
-    def _has_lost_sight_of_a_difference(self, states: Mapping[str, Mapping[str, Any]], now_ns: int) -> bool:
+    def _is_differing_replica_unreadable(self, states: Mapping[str, Mapping[str, Any]], now_ns: int) -> bool:
         """Returns whether a replica that differed is unreadable for the moment, so that this round shows nothing."""
         compared = {node for values in self._differences.values() for node in values}
         if compared <= states.keys():
             self._all_read_ns = now_ns
         return not compared <= states.keys() and now_ns - self._all_read_ns < self._recovery_ns
 
-    def _holds_client_data(self, states: Mapping[str, Mapping[str, Any]]) -> bool:
-        """An older adapter's `local_state` may return a status instead. A store may put a prefix before keys."""
+    def _contains_client_keys(self, states: Mapping[str, Mapping[str, Any]]) -> bool:
+        """Returns whether the replicas contain a key that the clients used, possibly with a prefix from the store.
+
+        In an older adapter, `local_state` may return a node's status instead of its data, which must not be compared.
+        """
         return any(used in key for state in states.values() for key in state for used in self._used_keys)
 
     def _describe_agreement(self, states: Mapping[str, Mapping[str, Any]]) -> str:
@@ -105,7 +114,7 @@ def find_differences(states: Mapping[str, Mapping[str, Any]]) -> Differences:
     return differences
 
 
-def _finding(differences: Differences, since_ns: int, stable_ns: int) -> Finding:
+def _divergence_finding(differences: Differences, since_ns: int, stable_ns: int) -> Finding:
     key, values = next(iter(differences.items()))
     groups: dict[str, list[str]] = {}
     for node, value in values.items():
@@ -113,19 +122,18 @@ def _finding(differences: Differences, since_ns: int, stable_ns: int) -> Finding
     minority_first = sorted(groups.items(), key=lambda group: len(group[1]))
     lines = [f"the replicas differ in key {key[:MAX_VALUE_LENGTH]!r}"]
     for value, nodes in minority_first:
-        lines.append(
-            f"{join_with_and(nodes)} {'has' if len(nodes) == 1 else 'have'} {_show_value(value, groups.keys())}"
-        )
+        verb = "has" if len(nodes) == 1 else "have"
+        lines.append(f"{join_with_and(nodes)} {verb} {_format_differing_value(value, groups.keys())}")
     if len(differences) > 1:
         lines.append(f"they also differ in {format_count(len(differences) - 1, 'other key')}")
-    lines.append(f"all faults had healed, and the difference did not change for {stable_ns / NANOSECONDS:.0f} s")
+    lines.append(f"all faults had healed, and the difference did not change for {stable_ns / SECOND:.0f} s")
     (_, rarest), (_, next_rarest), *_ = minority_first
     outlier = rarest[0] if len(rarest) == 1 < len(next_rarest) else ""
-    return Finding("violation", "replicas", node=outlier, evidence="\n".join(lines), at_ns=since_ns)
+    return Finding(Outcome.VIOLATION, Check.REPLICAS, node=outlier, evidence="\n".join(lines), at_ns=since_ns)
 
 
-def _show_value(value: str, all_values: Collection[str]) -> str:
-    """Returns a value for display. A long one is cut to the part where the values begin to differ."""
+def _format_differing_value(value: str, all_values: Collection[str]) -> str:
+    """Returns a value for display. A long value is shortened to the part where the values begin to differ."""
     if value == "null":
         return "no value"
     if len(value) <= MAX_VALUE_LENGTH:
@@ -136,4 +144,6 @@ def _show_value(value: str, all_values: Collection[str]) -> str:
         first_difference = min(map(len, all_values))
     start = max(0, first_difference - MAX_VALUE_LENGTH // 2)
     end = start + MAX_VALUE_LENGTH
-    return f"{'...' if start else ''}{value[start:end]}{'...' if end < len(value) else ''}"
+    prefix = "..." if start else ""
+    suffix = "..." if end < len(value) else ""
+    return f"{prefix}{value[start:end]}{suffix}"

@@ -1,9 +1,11 @@
-"""Checks that nodes that take snapshots do not grow: memory flat, disk bounded. Pure.
+"""Checks that the memory and disk usage of nodes that take snapshots stay bounded during a long run.
 
-A store may grow with what it holds, but not with its history. A long run with snapshots compares its last third with the
-second, since the first one fills caches and logs. Memory starts afresh with each process, so kills would hide a leak: the longest life of
-each node is compared in the same way. A node that grew makes the run inconclusive and is no violation, because no bound follows from the
-protocol, and what an allocator keeps proves nothing. What was not measured was not shown.
+A store may grow with its data, but not with its history. The check compares the last third of a run with the second
+third, because caches and logs are still filling during the first. A restart resets a node's memory, so kills could hide
+a leak. The longest-lived process of each node is therefore compared in the same way.
+
+Growth makes a run inconclusive. It is not a violation, because the protocol implies no bound and an allocator may keep
+freed memory. A run with too few samples is inconclusive too.
 """
 
 from __future__ import annotations
@@ -15,114 +17,127 @@ from typing import Any
 import msgspec
 
 from splitbrain.harness.analysis.pass_criteria import PassCriterion
+from splitbrain.harness.cluster import cluster_capabilities
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.faults.catalog import fault_type_of
-from splitbrain.harness.faults.snapshot import SHORT_LOG_LIMITS
+from splitbrain.harness.faults.snapshot import SHORT_LOG_LIMITS, SNAPSHOT
 
-LONG_SECONDS = 120.0  # a shorter run says nothing about growth
-LEAST_SAMPLES = 10  # of a node in each third of a run
-LEAST_OF_LIFE = (
-    8  # in each third of a life, which is seldom longer than half a minute where nodes are killed all the time
-)
-MEMORY_GROWTH = 0.10  # of the median; what clients have written grows as well
-DISK_GROWTH = 0.25  # of the most; a third of a run adds as much to what only grows as half of what was there
-SLACK_BYTES = 2 * SHORT_LOG_LIMITS["segment_bytes"]  # beside that: logs are cut by whole segments
+MIN_RUN_SECONDS = 120.0  # A shorter run says nothing about growth.
+MIN_SAMPLES_PER_THIRD_OF_RUN = 10
+# Under frequent kills a process rarely lives longer than half a minute, so it needs fewer samples.
+MIN_SAMPLES_PER_THIRD_OF_PROCESS = 8
+MAX_MEMORY_GROWTH = 0.10  # The median memory may grow a little, because the clients keep adding data.
+MAX_DISK_GROWTH = 0.25  # A disk that grows steadily from empty would grow by 50 % in the last third of a run.
+SLACK_BYTES = 2 * SHORT_LOG_LIMITS["segment_bytes"]  # Logs are compacted in whole segments, so their size fluctuates.
 MEGABYTE = 1_000_000
 
 Sample = Mapping[str, Any]
-"""A line of `cluster.jsonl` with the sizes of a node."""
+"""A line of `cluster.jsonl` with the memory and disk usage of a node."""
 
 
-class Grown(msgspec.Struct, frozen=True):
-    """Bytes of one node in the second and in the last third of a time."""
+class UsageGrowth(msgspec.Struct, frozen=True):
+    """The bytes that one node used in the second third (`before`) and in the last third (`after`) of a period."""
 
-    samples: int  # in the third that has fewer
+    samples: int  # the number of samples in the third that has fewer
     before: int
     after: int
 
 
-class Sizes(msgspec.Struct, frozen=True):
-    """One node: the median of its memory over the run and over its longest life, and the most that its disk held."""
+class NodeUsage(msgspec.Struct, frozen=True):
+    """The growth of one node's median memory and peak disk usage."""
 
-    rss: Grown
-    rss_of_life: Grown
-    data: Grown
+    rss: UsageGrowth
+    rss_of_longest_process: UsageGrowth = msgspec.field(name="rss_of_life")
+    data: UsageGrowth
 
 
 class ResourceCheck(msgspec.Struct, frozen=True):
-    """`checks/resources.json`: whether the nodes stayed as large as they were, in sentences and in numbers."""
+    """The content of `checks/resources.json`."""
 
-    verdict: str  # valid; unknown: it was not shown
+    verdict: str  # "valid", or "unknown" if a node grew or had too few samples
     reason: str
-    broken: list[str]
-    nodes: dict[str, Sizes]
+    broken: list[str]  # a message for each unmet criterion
+    nodes: dict[str, NodeUsage]
     criteria: list[PassCriterion] = msgspec.field(name="floors")
 
 
 def needs_resource_check(plan: Plan) -> bool:
-    """Whether a run has to show that its nodes do not grow."""
-    return plan.cluster != "sim" and "snapshot" in map(fault_type_of, plan.faults) and plan.seconds >= LONG_SECONDS
+    """Returns whether a run must show that its nodes do not grow."""
+    has_snapshots = SNAPSHOT.name in map(fault_type_of, plan.faults)
+    return cluster_capabilities(plan.cluster).measures_resources and has_snapshots and plan.seconds >= MIN_RUN_SECONDS
 
 
 def check_resource_growth(lines: Iterable[Mapping[str, Any]], plan: Plan) -> ResourceCheck:
-    """What the lines of `cluster.jsonl` say of the nodes' sizes."""
-    nodes = {node: _sizes(lives, plan.end_ns) for node, lives in _lives(lines, plan).items()}
-    memory = {node: each.rss for node, each in nodes.items()}
-    disk = {node: each.data for node, each in nodes.items()}
-    life = {node: each.rss_of_life for node, each in nodes.items()}
-    # All run the same code: where some are killed too often to show a leak, the others do.
-    life = {node: each for node, each in life.items() if each.samples >= LEAST_OF_LIFE} or life
-    floors = [
-        _floor("memory of each node flat", "run", memory, LEAST_SAMPLES, MEMORY_GROWTH),
-        _floor("memory of processes flat", "node's longest life", life, LEAST_OF_LIFE, MEMORY_GROWTH),
-        _floor("disk of each node bounded", "run", disk, LEAST_SAMPLES, DISK_GROWTH),
+    """Checks the resource samples among the lines of `cluster.jsonl`."""
+    nodes = {
+        node: _measure_node_usage(processes, plan.end_ns)
+        for node, processes in _group_samples_by_process(lines, plan).items()
+    }
+    memory = {node: usage.rss for node, usage in nodes.items()}
+    disk = {node: usage.data for node, usage in nodes.items()}
+    process_memory = {node: usage.rss_of_longest_process for node, usage in nodes.items()}
+    # All nodes run the same code. If some are killed too often to reveal a leak, the other nodes are enough.
+    long_lived = {
+        node: growth for node, growth in process_memory.items() if growth.samples >= MIN_SAMPLES_PER_THIRD_OF_PROCESS
+    }
+    criteria = [
+        _growth_criterion("memory of each node flat", "run", memory, MIN_SAMPLES_PER_THIRD_OF_RUN, MAX_MEMORY_GROWTH),
+        _growth_criterion(
+            "memory of processes flat",
+            "node's longest life",
+            long_lived or process_memory,
+            MIN_SAMPLES_PER_THIRD_OF_PROCESS,
+            MAX_MEMORY_GROWTH,
+        ),
+        _growth_criterion("disk of each node bounded", "run", disk, MIN_SAMPLES_PER_THIRD_OF_RUN, MAX_DISK_GROWTH),
     ]
-    missed = [f"{floor.name}: {floor.observed}" for floor in floors if not floor.met]
-    told = "; ".join(f"{floor.name}: {floor.observed}" for floor in floors)
-    return ResourceCheck("unknown" if missed else "valid", told, missed, nodes, floors)
+    unmet = [f"{criterion.name}: {criterion.observed}" for criterion in criteria if not criterion.met]
+    summary = "; ".join(f"{criterion.name}: {criterion.observed}" for criterion in criteria)
+    return ResourceCheck("unknown" if unmet else "valid", summary, unmet, nodes, criteria)
 
 
-def _lives(lines: Iterable[Mapping[str, Any]], plan: Plan) -> dict[str, list[list[Sample]]]:
-    """The samples of each node, from one start of its process to the next."""
-    lives: dict[str, list[list[Sample]]] = {node: [[]] for node in plan.node_ids}
+def _group_samples_by_process(lines: Iterable[Mapping[str, Any]], plan: Plan) -> dict[str, list[list[Sample]]]:
+    """Returns for each node one list of samples per process, from one start of the node to the next."""
+    processes: dict[str, list[list[Sample]]] = {node: [[]] for node in plan.node_ids}
     for line in lines:
         if line["kind"] == "started":
-            lives[line["node"]].append([])
+            processes[line["node"]].append([])
         elif line["kind"] == "resources" and 0 <= line["t"] < plan.end_ns:
-            lives[line["node"]][-1].append(line)
-    return lives
+            processes[line["node"]][-1].append(line)
+    return processes
 
 
-def _sizes(lives: Sequence[Sequence[Sample]], end: int) -> Sizes:
-    run = [sample for life in lives for sample in life]
-    longest = max(lives, key=len)
-    born, died = (longest[0]["t"], longest[-1]["t"] + 1) if longest else (0, end)
-    return Sizes(
-        rss=_grown(run, "rss_bytes", median, 0, end),
-        rss_of_life=_grown(longest, "rss_bytes", median, born, died),
-        data=_grown(run, "data_bytes", max, 0, end),
+def _measure_node_usage(processes: Sequence[Sequence[Sample]], run_end_ns: int) -> NodeUsage:
+    all_samples = [sample for samples in processes for sample in samples]
+    longest = max(processes, key=len)
+    start_ns, end_ns = (longest[0]["t"], longest[-1]["t"] + 1) if longest else (0, run_end_ns)
+    return NodeUsage(
+        rss=_compare_last_two_thirds(all_samples, "rss_bytes", median, 0, run_end_ns),
+        rss_of_longest_process=_compare_last_two_thirds(longest, "rss_bytes", median, start_ns, end_ns),
+        data=_compare_last_two_thirds(all_samples, "data_bytes", max, 0, run_end_ns),
     )
 
 
-def _grown(
-    samples: Sequence[Sample], name: str, measure: Callable[[list[int]], float], since: int, until: int
-) -> Grown:
+def _compare_last_two_thirds(
+    samples: Sequence[Sample], field: str, aggregate: Callable[[list[int]], float], start_ns: int, end_ns: int
+) -> UsageGrowth:
     thirds: tuple[list[int], ...] = ([], [], [])
     for sample in samples:
-        if sample[name]:  # 0: it could not be read
-            thirds[(sample["t"] - since) * 3 // (until - since)].append(sample[name])
+        if sample[field]:  # A value of 0 means that the usage could not be read.
+            thirds[(sample["t"] - start_ns) * 3 // (end_ns - start_ns)].append(sample[field])
     _, second, last = thirds
-    return Grown(min(len(second), len(last)), round(measure(second or [0])), round(measure(last or [0])))
+    return UsageGrowth(min(len(second), len(last)), round(aggregate(second or [0])), round(aggregate(last or [0])))
 
 
-def _floor(name: str, time: str, nodes: Mapping[str, Grown], least: int, growth: float) -> PassCriterion:
-    measured = all(each.samples >= least for each in nodes.values())
-    told = ", ".join(
-        f"{node} {each.before / MEGABYTE:.1f} to {each.after / MEGABYTE:.1f} MB" for node, each in nodes.items()
+def _growth_criterion(
+    name: str, period: str, nodes: Mapping[str, UsageGrowth], min_samples: int, max_growth: float
+) -> PassCriterion:
+    has_enough_samples = all(growth.samples >= min_samples for growth in nodes.values())
+    is_bounded = all(growth.after <= growth.before * (1 + max_growth) + SLACK_BYTES for growth in nodes.values())
+    observed = ", ".join(
+        f"{node} {growth.before / MEGABYTE:.1f} to {growth.after / MEGABYTE:.1f} MB" for node, growth in nodes.items()
     )
-    return PassCriterion(
-        name,
-        f"at most {growth:.0%} more in the last third of the {time} than in the second",
-        told if measured else f"too little was measured: {told}",
-        met=measured and all(each.after <= each.before * (1 + growth) + SLACK_BYTES for each in nodes.values()),
-    )
+    if not has_enough_samples:
+        observed = f"too little was measured: {observed}"
+    required = f"at most {max_growth:.0%} more in the last third of the {period} than in the second"
+    return PassCriterion(name, required, observed, met=has_enough_samples and is_bounded)

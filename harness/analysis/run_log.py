@@ -1,6 +1,7 @@
-"""The log of a run: what the loop saw of a cluster, in plain lists that only grow, and simple questions about it.
+"""Defines the run log, in which the loop records what it observes, and simple queries on that log.
 
-Times are nanoseconds by the cluster's clock, counted from the start of the run.
+The loop and the runner fill the log. The loop also updates the schedule and the periods if it delays or adds faults.
+The analysis only reads the log. Times are nanoseconds by the cluster's clock, counted from the start of the run.
 """
 
 from __future__ import annotations
@@ -13,175 +14,197 @@ from typing import Any
 import msgspec
 
 from splitbrain.harness.analysis.client_errors import FailedOperation
-from splitbrain.harness.analysis.findings import IN_THE_NODES, Finding
+from splitbrain.harness.analysis.findings import NODE_FAILURE_CHECKS, Finding
 from splitbrain.harness.analysis.raft.events import EventSource
-from splitbrain.harness.cluster import Fault, FaultProgress, Trigger
+from splitbrain.harness.cluster import ClusterCapabilities, Fault, FaultProgress, Trigger, cluster_capabilities
 from splitbrain.harness.config.plan import CHAOS, Plan
 from splitbrain.harness.disk.crash_coverage import CrashAttempt, PointSummary
+from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.catalog import NODE_KILLING_TYPES, describe_fault, fault_type_of
 from splitbrain.harness.faults.crash import CRASH
 from splitbrain.harness.nodes.node_output import OutputSpan
+from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.workloads.catalog import WORKLOADS
 
-CHANGES_OF_MEMBERS = frozenset({"members", "replace"})
+MEMBERSHIP_FAULT_TYPES = frozenset({"members", "replace"})
 CRASH_LOOP_EXITS = 3
-RECENT = 10_000  # completions among which the last answer is looked for
+RECENT_COMPLETIONS = 10_000  # To save time, the latest success is searched only among this many completions.
 
 
 class NodeExit(msgspec.Struct, frozen=True):
-    """A node ended by itself, and was started again."""
+    """An exit of a node that no fault has caused, after which the node was restarted."""
 
     at_ns: int
-    fields: dict[str, Any]  # of the `process-exited` event
+    fields: dict[str, Any]  # the fields of the `process-exited` event
 
 
 class NodeLogs(msgspec.Struct, frozen=True):
-    """The output of real nodes at the end of a run, and the adapter's rules for it."""
+    """The output of real nodes at the end of a run, and the adapter's rules for finding errors in it."""
 
     spans: dict[str, list[OutputSpan]]  # by node
-    end_ns: int  # by the cluster's clock
+    end_ns: int  # This time is by the cluster's clock, and not relative to the start of the run.
     error_patterns: tuple[str, ...] = ()
     ignore_patterns: tuple[str, ...] = ()
     fails_fast: bool = False
-    # For each node, the errors that its last process has logged. They are read only if a node does not serve.
+    # For each node, these are the errors that its last process has logged. They are read only if a node does not serve.
     last_errors: dict[str, list[str]] = {}
 
 
 class RunLog(msgspec.Struct):
-    """What happened in a run of this plan."""
+    """Everything that was observed during one run."""
 
     plan: Plan
-    schedule: tuple[Fault, ...]  # grows if the run goes on beyond its plan
-    baseline_end_ns: int
+    schedule: tuple[Fault, ...]
+    baseline_end_ns: int  # The load runs without faults until this time. Chaos has no baseline, and uses 0.
     faults_end_ns: int
-    planned_faults_end_ns: int = 0  # when the planned faults had ended, of a run that went on with further ones; else 0
-    fault_types: tuple[str, ...] = ()  # of faults that a pass asks for
-    completions: list[tuple[int, str, str, str]] = []  # (end, workload, f, type)
+    planned_faults_end_ns: int = 0  # If the run was extended with extra faults, this is the original `faults_end_ns`.
+    fault_types: tuple[str, ...] = ()  # A pass requires a fault of each of these types.
+    unsupported_fault_types: tuple[str, ...] = ()  # Chaos left these types out, because they do not work on this host.
+    start_ns: int = 0  # the time on the cluster's clock at which the run started
+
+    # Operations
+    completions: list[tuple[int, str, str, str]] = []  # (end time, workload, f, type)
     failed: list[FailedOperation] = []
-    fault_steps: list[FaultProgress] = []
-    elections: list[tuple[int, str, int]] = []  # (at, node, term)
-    failover_seconds: float = 0.0  # the longest that other nodes took to replace a leader who was kept away
-    resignations: list[tuple[int, str]] = []  # (at, node): it says that it leads no longer
-    refused_starts: list[str] = []  # nodes that rightly refuse to start on a damaged disk
-    findings: list[Finding] = []  # what was found wrong while it ran
-    crashes: dict[str, NodeExit] = {}  # node -> how it ended by itself while it served, and was started again
-    crash_times: dict[str, list[int]] = {}  # node -> when it did so, each time
-    failed_starts: dict[str, NodeExit] = {}  # the same of nodes that had not served anybody since their last start
     final_read_count: int = 0
-    unread_keys: list[str] = []  # keys that no final read answered for
-    unresponsive_nodes: list[tuple[str, str]] = []  # (workload, node) where the node answered none of the final reads
-    final_adapter_error: str | None = None  # set if all missing final reads failed through programming errors
-    interrupted: bool = False
-    hurried: bool = False  # it was interrupted while it was judged: the rest stays undecided
-    stopped_at_violation: bool = False  # somebody proved a violation while it ran
-    completed: bool = False  # the load ran to its end
-    faults_delayed: bool = False  # faults were held back to let the cluster recover
-    extended_ns: int = 0  # nanoseconds that the load went on beyond the plan
-    extended_for: list[str] = []  # the requirements for which it did
-    unsupported_fault_types: tuple[str, ...] = ()  # families that chaos left out because this machine cannot do them
-    restarts: int = 0  # of real nodes
+    unread_keys: list[str] = []  # No node has served the final read of these keys.
+    unresponsive_nodes: list[tuple[str, str]] = []  # (workload, node) if the node served no final read of the workload
+    final_adapter_error: str | None = None  # This is set if all missing final reads failed with programming errors.
+
+    # Faults
+    fault_steps: list[FaultProgress] = []
+    faults_delayed: bool = False  # The loop has delayed faults to let the cluster recover.
     crash_visits: list[CrashAttempt] = []
-    crash_points: list[PointSummary] = []  # all that are known of this store
-    start_ns: int = 0  # the cluster's clock at the start of the run
-    worst_stall_ns: int = 0
-    simulated_ns: int = 0  # of the simulator: how much virtual time the run took, and a digest of the way it went
-    trace_hash: str = ""
-    # What there is to judge when it is over.
+    crash_points: list[PointSummary] = []  # all known crash points of the store, including those from earlier runs
+
+    # Nodes
+    elections: list[tuple[int, str, int]] = []  # (time, node, term)
+    resignations: list[tuple[int, str]] = []  # (time, node) for each leader that has stepped down
+    failover_seconds: float = 0.0  # the longest time that the cluster took to replace an absent leader
+    refused_starts: list[str] = []  # These nodes have rightly refused to start on a corrupted disk.
+    crashes: dict[str, NodeExit] = {}  # the first exit of each node that crashed while it was serving
+    crash_times: dict[str, list[int]] = {}  # the times of all such crashes, by node
+    failed_starts: dict[str, NodeExit] = {}  # the exits of nodes that had not served since their last start
+    restarts: int = 0
+
+    # The course of the run
+    findings: list[Finding] = []  # only the findings made during the run; the analysis adds more to its own result
+    interrupted: bool = False
+    stopped_at_violation: bool = False
+    completed: bool = False  # The loop has gone through all of its phases.
+    extended_ns: int = 0  # The load lasted this much longer than planned.
+    extended_for: list[str] = []  # the names of the pass criteria for which the run was extended
+    worst_stall_ns: int = 0  # the longest time by which the harness itself was late
+    simulated_ns: int = 0  # the virtual time that a simulated run took
+    trace_hash: str = ""  # a digest of all events of a simulated run
+
+    # These inputs of the analysis are added when the run is over.
     history: list[dict[str, Any]] = []
-    node_events: Mapping[str, EventSource] = {}  # node -> its protocol events, if they are to be judged
+    node_events: Mapping[str, EventSource] = {}  # the protocol events of each node, if they are to be checked
     node_logs: NodeLogs | None = None
-    node_data_dir: Path | None = None  # the folder with the nodes' disks, if these can be compared
-    resource_samples: list[
-        dict[str, Any]
-    ] = []  # lines of cluster.jsonl, of a run that must show that its nodes do not grow
+    node_data_dir: Path | None = None  # the folder that contains `<node>/data` for each node
+    resource_samples: list[dict[str, Any]] = []  # the lines of cluster.jsonl, if the run needs a resource check
 
     @property
-    def simulated(self) -> bool:
-        """Nothing can end a node there but faults and the node itself."""
-        return self.plan.cluster == "sim"
+    def capabilities(self) -> ClusterCapabilities:
+        return cluster_capabilities(self.plan.cluster)
 
     @property
     def time_scale(self) -> float:
-        """How many times as long as ours the store may take: as its adapter says, else as long as its failovers took."""
-        measured = self.plan.time_scale == 1 and not self.simulated
-        return max(1.0, self.failover_seconds if measured else self.plan.time_scale)
+        """Returns the factor by which timeouts grow for a slow store.
 
-    def leader_before(self, at: int) -> tuple[int, str]:
-        """The term and the node that was elected last before a moment; (0, "") if none was."""
-        return max(((term, node) for elected, node, term in self.elections if elected < at), default=(0, ""))
+        The adapter may declare the factor. Otherwise it is the longest failover that was measured, in seconds.
+        """
+        if self.plan.time_scale != 1:
+            return max(1.0, self.plan.time_scale)
+        return max(1.0, self.failover_seconds)
 
     @property
     def operation_kinds(self) -> tuple[tuple[str, str], ...]:
-        """(workload, f) of all that the plan asks for."""
+        """Returns (workload, f) for every kind of operation that the plan's workloads generate."""
         return tuple((name, f) for name in self.plan.workloads for f in WORKLOADS[name].kinds)
 
     @property
     def has_node_failure(self) -> bool:
-        """Whether a node ended by itself, or broke a rule; there is no point in going on."""
-        return any(each.check in IN_THE_NODES for each in self.findings)
+        """Returns whether a node has exited for good or has broken an invariant, which ends the run."""
+        return any(finding.check in NODE_FAILURE_CHECKS for finding in self.findings)
+
+    def leader_before(self, at_ns: int) -> tuple[int, str]:
+        """Returns the highest term that was won before `at_ns` and its leader, or (0, "") if there was none."""
+        return max(((term, node) for elected_ns, node, term in self.elections if elected_ns < at_ns), default=(0, ""))
+
+    def fault_by_id(self, fault_id: str) -> Fault:
+        return next(fault for fault in self.schedule if fault.id == fault_id)
+
+    def steps_by_phase(self, fault_id: str) -> dict[FaultPhase, FaultProgress]:
+        """Returns the latest step of a fault in each phase that the fault has reached."""
+        return {step.phase: step for step in self.fault_steps if step.fault == fault_id}
 
     def crash_looping_nodes(self, since_ns: int) -> set[str]:
-        """Returns the nodes that have crashed again and again since then. Each of them is a violation already."""
+        """Returns the nodes that have crashed repeatedly since `since_ns`. Each of them is a violation already."""
         return {
-            node for node, times in self.crash_times.items() if sum(at >= since_ns for at in times) >= CRASH_LOOP_EXITS
+            node
+            for node, times in self.crash_times.items()
+            if sum(at_ns >= since_ns for at_ns in times) >= CRASH_LOOP_EXITS
         }
 
-    def findings_of_checks(self, *checks: str) -> list[Finding]:
-        """What was found by these checks."""
-        return [each for each in self.findings if each.check in checks]
+    def findings_of_checks(self, *checks: Check) -> list[Finding]:
+        return [finding for finding in self.findings if finding.check in checks]
 
-    def add_infrastructure_error(self, says: str) -> None:
-        """Something of the infrastructure failed, and not the store."""
-        self.findings.append(Finding("infrastructure", "trouble", evidence=says))
+    def add_infrastructure_error(self, message: str) -> None:
+        """Records a failure of the host, the adapter or the harness, for which the store is not to blame."""
+        self.findings.append(Finding(Outcome.INFRASTRUCTURE, Check.INFRASTRUCTURE_ERROR, evidence=message))
 
 
 def create_run_log(plan: Plan, faults: tuple[Fault, ...], periods: tuple[int, int, int] = (0, 0, 0)) -> RunLog:
-    """The log of a run before anything was seen. `periods`: calibration_end, faults_end and planned_end of one that had gone on."""
-    drawn = tuple(sorted({fault.family for fault in faults}))
+    """Creates the empty log of a new run. The replay of an extended run passes the `periods` of its scenario."""
+    baseline_end_ns, faults_end_ns, planned_faults_end_ns = periods
+    if CHAOS in plan.faults:
+        fault_types = tuple(sorted({fault.family for fault in faults}))
+    else:
+        fault_types = tuple(dict.fromkeys(map(fault_type_of, plan.faults)))
     return RunLog(
         plan=plan,
         schedule=faults,
-        baseline_end_ns=periods[0] or plan.baseline_ns,
-        faults_end_ns=periods[1] or plan.faults_end_ns,
-        planned_faults_end_ns=periods[2],
-        fault_types=drawn if CHAOS in plan.faults else tuple(dict.fromkeys(map(fault_type_of, plan.faults))),
+        baseline_end_ns=baseline_end_ns or plan.baseline_ns,
+        faults_end_ns=faults_end_ns or plan.faults_end_ns,
+        planned_faults_end_ns=planned_faults_end_ns,
+        fault_types=fault_types,
     )
 
 
 def schedule_as_run(log: RunLog) -> tuple[Fault, ...]:
-    """Returns the schedule that repeats the run. If faults were held back, it has the times that they really had."""
+    """Returns the schedule that repeats the run. If faults were delayed, it has the times that they really had."""
     if not log.faults_delayed:
         return log.schedule
     faults = []
     for fault in started_faults(log):
-        times = {step.phase: step.at for step in log.fault_steps if step.fault == fault.id}
+        times = {phase: step.at for phase, step in log.steps_by_phase(fault.id).items()}
         if isinstance(fault.at, Trigger) or isinstance(fault.until, Trigger):
             faults.append(fault)
-        elif "requested" in times:
-            start = times["requested"]
-            end = max(start + 1, times.get("healed", log.faults_end_ns))
-            faults.append(msgspec.structs.replace(fault, at=start, until=end))
+        elif FaultPhase.REQUESTED in times:
+            start_ns = times[FaultPhase.REQUESTED]
+            end_ns = max(start_ns + 1, times.get(FaultPhase.HEALED, log.faults_end_ns))
+            faults.append(msgspec.structs.replace(fault, at=start_ns, until=end_ns))
     return tuple(faults)
 
 
-def ends_process(fault: Fault) -> bool:
-    """Returns whether the nodes that a fault hits are killed."""
+def kills_targets(fault: Fault) -> bool:
+    """Returns whether a fault kills the processes of its target nodes."""
     return fault.family in NODE_KILLING_TYPES and (fault.family, fault.kind) != (CRASH.name, "stall")
 
 
 def describe_fault_as_run(log: RunLog, fault: Fault) -> str:
-    """Describes a fault with the node that it really hit in this run, if that was not the leader."""
+    """Describes a fault. If it targeted the leader but hit another node in this run, the text names that node."""
     resolved = next((step.resolved for step in reversed(log.fault_steps) if step.fault == fault.id), {})
     return describe_fault(fault, has_leader=log.plan.has_leader, leader_substitute=resolved.get("stands_in_for_leader"))
 
 
 def last_crash_fault(log: RunLog, node: str, until_ns: float = math.inf) -> Fault | None:
     """Returns the latest fault that crashed a node at a crash point, unless another fault has hit the node since."""
-    hits = [step for step in log.fault_steps if step.phase == "bitten" and node in step.resolved.get("nodes", ())]
-    for step in reversed(hits):
-        if step.at > until_ns:
+    for step in reversed(log.fault_steps):
+        if step.phase != FaultPhase.TOOK_EFFECT or step.at > until_ns or node not in step.resolved.get("nodes", ()):
             continue
-        fault = next(fault for fault in log.schedule if fault.id == step.fault)
+        fault = log.fault_by_id(step.fault)
         if fault.family != CRASH.name:
             return None
         if "point" in step.evidence:
@@ -189,55 +212,60 @@ def last_crash_fault(log: RunLog, node: str, until_ns: float = math.inf) -> Faul
     return None
 
 
-def is_responsive(log: RunLog, at: int, patience: int = 0) -> bool:
-    """Whether the cluster has answered since the last fault ended, or may still take its time for that."""
-    ended = max((step.at for step in log.fault_steps if step.phase == "healed"), default=0)
-    answered = max((end for end, *_, type_ in log.completions[-RECENT:] if type_ == "ok"), default=0)
-    return answered > ended or at - ended < patience
+def is_responsive(log: RunLog, now_ns: int, grace_ns: int = 0) -> bool:
+    """Returns whether an operation has succeeded since the last fault healed, or that was less than `grace_ns` ago."""
+    last_heal_ns = max((step.at for step in log.fault_steps if step.phase == FaultPhase.HEALED), default=0)
+    recent_completions = log.completions[-RECENT_COMPLETIONS:]
+    last_success_ns = max((end_ns for end_ns, *_, type_ in recent_completions if type_ == "ok"), default=0)
+    return last_success_ns > last_heal_ns or now_ns - last_heal_ns < grace_ns
 
 
 def has_live_leader(log: RunLog) -> bool:
-    """Whether the node that was elected last has not been killed since. A store without leaders is led at any time."""
+    """Returns whether the latest leader has not been killed since its election. Always True for a leaderless store."""
     if not log.plan.has_leader:
         return True
-    at, leader, _ = max(log.elections, key=lambda election: (election[2], election[0]), default=(0, "", 0))
-    killed = {fault.id for fault in log.schedule if ends_process(fault)}
-    return bool(leader) and not any(
-        step.phase == "installed" and step.at >= at and leader in step.resolved.get("nodes", ())
+    if not log.elections:
+        return False
+    elected_ns, leader, _ = max(log.elections, key=lambda election: (election[2], election[0]))
+    killing_ids = {fault.id for fault in log.schedule if kills_targets(fault)}
+    return not any(
+        step.phase == FaultPhase.INSTALLED and step.at >= elected_ns and leader in step.resolved.get("nodes", ())
         for step in log.fault_steps
-        if step.fault in killed
+        if step.fault in killing_ids
     )
 
 
 def started_faults(log: RunLog) -> list[Fault]:
-    """The faults but those that waited in vain for their moment."""
-    passed_over = {step.fault for step in log.fault_steps if step.phase == "not-reached"}
-    return [fault for fault in log.schedule if fault.id not in passed_over]
+    """Returns the scheduled faults, except those that never got their chance to start."""
+    not_reached_ids = {step.fault for step in log.fault_steps if step.phase == FaultPhase.NOT_REACHED}
+    return [fault for fault in log.schedule if fault.id not in not_reached_ids]
 
 
-def unhealed_nodes(log: RunLog, healing: Collection[str]) -> frozenset[str]:
-    """The nodes that faults still act on, as far as is known; `healing`: faults of whose heal nothing was heard yet."""
-    faults = {*healing, *(step.fault for step in log.fault_steps if step.phase in {"heal-failed", "heal-not-shown"})}
-    found: set[str] = set()
+def unhealed_nodes(log: RunLog, unrecovered_faults: Collection[str]) -> frozenset[str]:
+    """Returns the nodes that faults may still affect: faults that are not over, or whose healing was not confirmed."""
+    failed_phases = {FaultPhase.HEAL_FAILED, FaultPhase.HEAL_UNCONFIRMED}
+    fault_ids = {*unrecovered_faults, *(step.fault for step in log.fault_steps if step.phase in failed_phases)}
+    nodes: set[str] = set()
     for step in log.fault_steps:
-        if step.fault in faults:
-            found |= {
-                *step.resolved.get("nodes", ()),
-                *(node for edge in step.resolved.get("edges", ()) for node in edge),
-            }
-    return frozenset(found)
+        if step.fault in fault_ids:
+            nodes.update(step.resolved.get("nodes", ()), *step.resolved.get("edges", ()))
+    return frozenset(nodes)
 
 
 def is_membership_restored(log: RunLog) -> bool:
-    """Whether every node that a fault has taken out of the cluster is in it again: else nobody knows what a majority is."""
+    """Returns whether every node that a fault has removed is a member again. Only then is the majority known."""
     phases = phases_by_fault(log)
-    away = [each.id for each in log.schedule if each.family in CHANGES_OF_MEMBERS]
-    return all("installed" not in phases.get(each, ()) or "heal-shown" in phases[each] for each in away)
+    for fault in log.schedule:
+        reached = phases.get(fault.id, set())
+        was_installed = fault.family in MEMBERSHIP_FAULT_TYPES and FaultPhase.INSTALLED in reached
+        if was_installed and FaultPhase.HEAL_CONFIRMED not in reached:
+            return False
+    return True
 
 
-def phases_by_fault(log: RunLog) -> dict[str, set[str]]:
-    """Fault -> the phases that it was seen in."""
-    found: dict[str, set[str]] = {}
+def phases_by_fault(log: RunLog) -> dict[str, set[FaultPhase]]:
+    """Returns the phases that each fault has reached, by fault id."""
+    phases: dict[str, set[FaultPhase]] = {}
     for step in log.fault_steps:
-        found.setdefault(step.fault, set()).add(step.phase)
-    return found
+        phases.setdefault(step.fault, set()).add(step.phase)
+    return phases

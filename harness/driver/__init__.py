@@ -1,1 +1,1 @@
-"""The main loop of a run, its workers, and the recorder of the history."""
+"""Drives a cluster through one run: the main loop and its phases, the workers, and the recording of the history."""

@@ -1,4 +1,4 @@
-"""Where a run loop puts what it sees: the files of a run's folder, or lists in memory, for runs by the thousand."""
+"""Records the history and the timeline of a run: in the run's folder, or in memory for searches over many runs."""
 
 from __future__ import annotations
 
@@ -7,31 +7,46 @@ from typing import Any, Protocol
 
 import msgspec
 
-from splitbrain.harness.adapters.catalog import BUILTIN
 from splitbrain.harness.analysis.raft.invariants import find_event_files
 from splitbrain.harness.analysis.resource_growth import needs_resource_check
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.run_dir import RunFolder
 
-# The nodes' events that a run's own timeline is made of; appended, cut and vote-granted are too many for it, and kept in
-# nodes/<n>/events.jsonl.
-TIMELINE_EVENT_KINDS = frozenset(("leader-elected", "leader-known", "role", "resigned", "committed")).union(
-    ("started", "ready", "stopping", "torn-tail", "process-exited")
+# These kinds of node events make up the timeline in cluster.jsonl. Frequent events, such as appended and vote-granted,
+# are stored only in nodes/<node>/events.jsonl.
+TIMELINE_EVENT_KINDS = frozenset(
+    {
+        "leader-elected",
+        "leader-known",
+        "role",
+        "resigned",
+        "committed",
+        "started",
+        "ready",
+        "stopping",
+        "torn-tail",
+        "process-exited",
+    }
 )
 
 
 def read_json_lines(path: Path) -> list[dict[str, Any]]:
-    """The lines of a run's file; it is absent if the cluster never came up, its last line torn if the disk was full."""
-    return decode_json_lines(path.read_bytes()) if path.exists() else []
+    """Reads a JSON Lines file of a run. The file is missing, and counts as empty, if the cluster never started."""
+    if not path.exists():
+        return []
+    return decode_json_lines(path.read_bytes())
 
 
 def decode_json_lines(lines: bytes) -> list[dict[str, Any]]:
-    """The same of what such a file holds. Raises `msgspec.DecodeError` for what is no JSON, or no object."""
+    """Decodes JSON objects, one per line. Ignores an unterminated last line, which a full disk leaves behind.
+
+    Raises `msgspec.DecodeError` if a line is not a JSON object.
+    """
     return msgspec.json.Decoder(dict[str, Any]).decode_lines(lines[: lines.rfind(b"\n") + 1])
 
 
 def load_recorded_files(folder: RunFolder, log: RunLog) -> None:
-    """Puts into the log what there is to judge of a run that has files: its history, what the nodes wrote, and their disks."""
+    """Adds the inputs of the analysis to the run log: the history, and the locations of the nodes' events and data."""
     log.history = read_json_lines(folder.path / "history.jsonl")
     if needs_resource_check(log.plan):
         log.resource_samples = read_json_lines(folder.path / "cluster.jsonl")
@@ -39,51 +54,51 @@ def load_recorded_files(folder: RunFolder, log: RunLog) -> None:
         log.node_events = find_event_files(folder.path / "nodes")
     except OSError as error:
         log.add_infrastructure_error(f"the events of the nodes could not be read: {error}")
-    if log.plan.system == BUILTIN and log.plan.cluster in {"local", "docker"}:
+    if log.capabilities.keeps_node_data:
         log.node_data_dir = folder.path / "nodes"
 
 
 class Recording(Protocol):
-    """Takes what happens, in the order in which it happens."""
+    """Stores the events of a run in the order in which they happen."""
 
-    event_kinds: frozenset[str]  # the kinds of nodes' events that it keeps
+    event_kinds: frozenset[str]  # The loop subscribes to these kinds of node events for the recording.
 
     def append_history_event(self, event: dict[str, Any]) -> None:
-        """One event of the history; it is kept when this returns, and numbered."""
+        """Gives an invocation or completion its index in the history, and stores it before returning."""
 
     def append_line(self, file: str, line: dict[str, Any]) -> None:
-        """One line of another file, such as faults.jsonl."""
+        """Appends a line to another file of the run, such as faults.jsonl."""
 
     def close(self) -> None:
-        """The run is over."""
+        """Releases the recording's open files at the end of the run."""
 
 
 class FolderRecording:
-    """Appends to the files of a run's folder; what was written survives a killed harness."""
+    """Appends to the files in a run's folder. Each line is flushed, so it survives if the harness is killed."""
 
     event_kinds = TIMELINE_EVENT_KINDS
 
     def __init__(self, folder: RunFolder) -> None:
         self._folder = folder
-        # Unlike `HistoryWriter`, this does not validate each event: the check of the whole history does that anyway.
-        self._history = (folder.path / "history.jsonl").open("ab")
+        # Unlike the checker's `HistoryWriter`, this class does not validate events. The analysis does that later.
+        self._history_file = (folder.path / "history.jsonl").open("ab")
         self._encoder = msgspec.json.Encoder(enc_hook=str)
-        self._count = 0
+        self._event_count = 0
 
     def append_history_event(self, event: dict[str, Any]) -> None:
-        self._history.write(self._encoder.encode({"i": self._count, **event}) + b"\n")
-        self._history.flush()
-        self._count += 1
+        self._history_file.write(self._encoder.encode({"i": self._event_count, **event}) + b"\n")
+        self._history_file.flush()
+        self._event_count += 1
 
     def append_line(self, file: str, line: dict[str, Any]) -> None:
         self._folder.append_json_line(file, line)
 
     def close(self) -> None:
-        self._history.close()
+        self._history_file.close()
 
 
 class MemoryRecording:
-    """Keeps everything; of the nodes' events nothing but what the run itself needs is asked for."""
+    """Records a run in lists. For speed, it subscribes to no node events beyond those that the loop itself needs."""
 
     event_kinds: frozenset[str] = frozenset()
 
@@ -99,4 +114,4 @@ class MemoryRecording:
         self.lines.setdefault(file, []).append(line)
 
     def close(self) -> None:
-        """Nothing was opened."""
+        """Does nothing, because this recording has no open files."""

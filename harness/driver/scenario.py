@@ -1,7 +1,7 @@
-"""A simulated run as data: cluster, load, world, operations and faults. The same scenario gives the same run.
+"""Defines the scenario, which describes a run completely as data: its plan, environment, faults and operations.
 
-It is made from a plan: the plan's own schedule under the usual conditions, or, for `chaos`, whatever the seed draws
-(`harness/config/sim_chaos.py`). It is what a run keeps, what `replay` runs again and what `shrink` makes smaller.
+A scenario is generated from a plan and its seed. A run stores its scenario, `replay` runs it again, and `shrink` makes
+it smaller. On a deterministic cluster, the same scenario always gives the same run.
 """
 
 from __future__ import annotations
@@ -10,9 +10,10 @@ from typing import Any
 
 import msgspec
 
+from splitbrain.harness.adapters.builtin.builds import chaos_overrides_for_build
 from splitbrain.harness.analysis.findings import Failure
 from splitbrain.harness.analysis.run_log import RunLog, schedule_as_run
-from splitbrain.harness.cluster import NANOSECONDS, Fault
+from splitbrain.harness.cluster import Fault, cluster_capabilities
 from splitbrain.harness.config.plan import CHAOS, Plan
 from splitbrain.harness.config.sim_chaos import draw_chaos
 from splitbrain.harness.faults.catalog import fault_type_of
@@ -25,41 +26,39 @@ from splitbrain.harness.search.memory import SearchMemory
 from splitbrain.harness.search.planner import plan_chaos
 from splitbrain.harness.sim.env.config import Conditions, HostConditions
 from splitbrain.harness.util.errors import UsageError
+from splitbrain.harness.util.units import SECOND
 from splitbrain.raftnode.bodies import KEY_LIMIT
-from splitbrain.raftnode.bugs import BUGS
 from splitbrain.raftnode.messages import Limits
 from splitbrain.workloads.scripted import PlannedOp, planned_ops_from_events
 
+MAX_KEY_BYTES = KEY_LIMIT
+DEFAULT_PLAN = Plan()
+# Chaos chooses these fields of a plan at random, unless the user has set them.
+FIELDS_DRAWN_BY_CHAOS = ("nodes", "seconds", "rate", "concurrency", "workloads")
+
 
 class Scenario(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """`operations` None: the workloads' generators draw them, as they do in a run that is not a replay."""
+    """All inputs of a run, and for a stored failure also its expected result."""
 
     plan: Plan
     conditions: Conditions
     faults: tuple[Fault, ...]
-    operations: tuple[PlannedOp, ...] | None = None
-    strategy: str = ""  # of chaos; "" elsewhere
-    salt: int = 0  # another one is another world (delays, disks, clocks, timeouts) for the same operations and faults
-    black_box: bool = msgspec.field(
-        default=False, name="by_lines"
-    )  # judged as on real clusters, by histories and what nodes tell, and not step by step
-    failure: Failure | None = None  # what it is known to come to
-    recurrence: tuple[int, int] = msgspec.field(
-        default=(0, 0), name="recurs"
-    )  # in how many of how many runs that played no part in choosing it, if known
-    summary: tuple[str, ...] = msgspec.field(default=(), name="story")  # how, in words
-    periods: tuple[int, int, int] = (0, 0, 0)  # calibration_end, faults_end and planned_end of a run that went on
-
-
-DEFAULTS = Plan()
-DEFAULT_LIMITS = Limits()
-MAX_KEY_BYTES = KEY_LIMIT  # in bytes
-# What chaos draws where the plan leaves it at its default.
-DRAWN = ("nodes", "seconds", "rate", "concurrency", "workloads")
+    operations: tuple[PlannedOp, ...] | None = None  # With None, the workloads generate the operations during the run.
+    strategy: str = ""  # the chaos strategy that generated the faults, if any
+    # A different salt gives the same operations and faults different delays, disks, clocks and timeouts.
+    salt: int = 0
+    # A black-box run is checked like a real cluster: by its history and the nodes' events, without introspection.
+    black_box: bool = msgspec.field(default=False, name="by_lines")
+    failure: Failure | None = None  # the failure that this scenario is known to produce
+    # This is (failed runs, all runs), counted in fresh runs that played no part in choosing this scenario.
+    recurrence: tuple[int, int] = msgspec.field(default=(0, 0), name="recurs")
+    summary: tuple[str, ...] = msgspec.field(default=(), name="story")  # lines that explain how the failure happens
+    # A run that was extended stores (baseline_end_ns, faults_end_ns, planned_faults_end_ns) of its run log here.
+    periods: tuple[int, int, int] = (0, 0, 0)
 
 
 def generate_scenario(plan: Plan, memory: SearchMemory | None = None) -> Scenario:
-    """Returns the run that a plan and its seed stand for. Chaos draws whatever the plan leaves at its default.
+    """Generates the scenario for a plan from its seed.
 
     On real nodes, chaos prefers the faults that were tried least according to `memory`.
     """
@@ -68,91 +67,94 @@ def generate_scenario(plan: Plan, memory: SearchMemory | None = None) -> Scenari
             plan.seed, plan.faults, plan.node_ids, plan.baseline_ns, plan.faults_end_ns, plan.time_scale
         )
         return Scenario(plan, default_conditions(plan), faults)
-    if plan.cluster != "sim":
-        return Scenario(plan, default_conditions(plan), plan_chaos(plan, memory or SearchMemory()))
-    wanted = {
+    if cluster_capabilities(plan.cluster).controls_environment:
+        return _generate_chaos_with_environment(plan)
+    return Scenario(plan, default_conditions(plan), plan_chaos(plan, memory or SearchMemory()))
+
+
+def _generate_chaos_with_environment(plan: Plan) -> Scenario:
+    """Draws the faults, the environment, and the fields of the plan that the user has left at their defaults."""
+    overrides = {
         name: getattr(plan, name)
-        for name in DRAWN
-        if name in plan.explicit_fields or getattr(plan, name) != getattr(DEFAULTS, name)
+        for name in FIELDS_DRAWN_BY_CHAOS
+        if name in plan.explicit_fields or getattr(plan, name) != getattr(DEFAULT_PLAN, name)
     }
-    bug = BUGS.get(plan.build.removeprefix("bug:"))
-    if bug is not None and bug.build.limits.lease_drift:
-        # Its clocks are to honour the bound: the bug is to be seen, not they.
-        wanted["lease_drift"] = bug.build.limits.lease_drift
-    if bug is not None and bug.build.limits.snapshot_entries != DEFAULT_LIMITS.snapshot_entries:
-        wanted["compacts"] = True
-    chaos = draw_chaos(plan.seed, plan.strategy, wanted)
-    without = {name.removeprefix("-") for name in plan.faults}
-    drawn = {name: wanted.get(name, getattr(chaos, name)) for name in DRAWN}
-    plan = msgspec.structs.replace(plan, **drawn)
-    faults = remove_dangling_references(
-        [fault for fault in chaos.faults if fault.family not in without], plan.faults_end_ns
-    )
+    overrides |= chaos_overrides_for_build(plan.build)
+    chaos = draw_chaos(plan.seed, plan.strategy, overrides)
+    excluded_types = {name.removeprefix("-") for name in plan.faults}
+    plan_fields = {name: overrides.get(name, getattr(chaos, name)) for name in FIELDS_DRAWN_BY_CHAOS}
+    plan = msgspec.structs.replace(plan, **plan_fields)
+    allowed_faults = [fault for fault in chaos.faults if fault.family not in excluded_types]
     conditions = chaos.conditions
-    if MEMBERS.name in without:
-        # Else those who wait to be added would change it, too.
+    if MEMBERS.name in excluded_types:
+        # All nodes must be members from the start, because adding the other nodes would be a membership change too.
         conditions = msgspec.structs.replace(conditions, founders=0)
+    faults = remove_dangling_references(allowed_faults, plan.faults_end_ns)
     return Scenario(plan, conditions, faults, strategy=chaos.strategy)
 
 
 def default_conditions(plan: Plan) -> Conditions:
-    """Returns the usual conditions, changed where a fault would show nothing. Simulated chaos draws its own."""
-    families = set() if CHAOS in plan.faults else {fault_type_of(name) for name in plan.faults}
-    limits = msgspec.convert(SHORT_LOG_LIMITS, Limits) if SNAPSHOT.name in families else Limits()
-    return Conditions(limits=limits, host=HostConditions(incarnations=REPLACE.name in families))
+    """Returns the default environment, adjusted where one of the plan's faults would otherwise have no effect."""
+    fault_types = set() if CHAOS in plan.faults else {fault_type_of(name) for name in plan.faults}
+    limits = msgspec.convert(SHORT_LOG_LIMITS, Limits) if SNAPSHOT.name in fault_types else Limits()
+    return Conditions(limits=limits, host=HostConditions(incarnations=REPLACE.name in fault_types))
 
 
 def scenario_as_run(scenario: Scenario, log: RunLog, failure: Failure | None) -> Scenario:
-    """The scenario of a run that was made: what its generators drew as data, and what it came to.
+    """Returns the scenario that repeats a finished run, with its recorded operations and its failure.
 
-    A run that went on beyond its plan is a longer one, with all the faults that it had.
+    If the run was extended, the scenario has the run's actual length and all of its faults.
     """
     operations = scenario.operations
     if operations is None:
         operations = planned_ops_from_events(log.history)
-    if log.extended_ns or log.faults_delayed or log.crash_visits:  # the schedule has changed during the run
+    has_schedule_changed = log.extended_ns or log.faults_delayed or log.crash_visits
+    if has_schedule_changed:
         scenario = msgspec.structs.replace(scenario, faults=schedule_as_run(log))
     if log.extended_ns:
-        plan = scenario.plan
-        plan = msgspec.structs.replace(plan, seconds=(plan.end_ns + log.extended_ns) / NANOSECONDS)
+        plan = msgspec.structs.replace(scenario.plan, seconds=(scenario.plan.end_ns + log.extended_ns) / SECOND)
         periods = log.baseline_end_ns, log.faults_end_ns, log.planned_faults_end_ns
         scenario = msgspec.structs.replace(scenario, plan=plan, periods=periods)
     return msgspec.structs.replace(scenario, operations=operations, failure=failure)
 
 
 def encode_scenario(scenario: Scenario) -> bytes:
-    """A scenario as a file that people read: JSON, one fault, operation or line of the story a line.
+    """Encodes a scenario as readable JSON, with one fault, operation or line of the summary per line.
 
-    What is at its default is not written: a scenario is about what is odd in it.
+    Fields at their defaults are omitted, so that the file shows only what is unusual about the scenario.
     """
-    parts = []
-    for name, value in _sparse(scenario).items():
+    entries = []
+    for name, value in _to_builtins_without_defaults(scenario).items():
         if isinstance(value, list) and value:
-            lines = ",\n  ".join(_json(each) for each in value)
-            parts.append(f" {_json(name)}: [\n  {lines}\n ]")
+            items = ",\n  ".join(_compact_json(item) for item in value)
+            entries.append(f" {_compact_json(name)}: [\n  {items}\n ]")
         else:
-            parts.append(f" {_json(name)}: {_json(value)}")
-    return ("{\n" + ",\n".join(parts) + "\n}\n").encode()
+            entries.append(f" {_compact_json(name)}: {_compact_json(value)}")
+    return ("{\n" + ",\n".join(entries) + "\n}\n").encode()
 
 
-def _json(value: Any) -> str:
+def _compact_json(value: Any) -> str:
     return msgspec.json.format(msgspec.json.encode(value), indent=-1).decode()
 
 
-def _sparse(value: Any) -> Any:
-    """Builtins for structs, without the fields that are as they are by default."""
+def _to_builtins_without_defaults(value: Any) -> Any:
+    """Converts structs to dicts recursively, and leaves out the fields that have their default values."""
     if isinstance(value, msgspec.Struct):
-        fields = msgspec.structs.fields(value)
-        given = {field.name: getattr(value, field.name) for field in fields}
-        return {field.encode_name: _sparse(given[field.name]) for field in fields if given[field.name] != field.default}
+        return {
+            field.encode_name: _to_builtins_without_defaults(getattr(value, field.name))
+            for field in msgspec.structs.fields(value)
+            if getattr(value, field.name) != field.default
+        }
     if isinstance(value, tuple | list):
-        return [_sparse(each) for each in value]
-    return {name: _sparse(each) for name, each in value.items()} if isinstance(value, dict) else value
+        return [_to_builtins_without_defaults(item) for item in value]
+    if isinstance(value, dict):
+        return {key: _to_builtins_without_defaults(item) for key, item in value.items()}
+    return value
 
 
 def decode_scenario(text: bytes) -> Scenario:
-    """Reads what `as_text` or a run wrote. Raises UsageError, with the place, for what is no scenario."""
+    """Decodes a scenario file. Raises `UsageError`, with the position of the error, if the file is not valid."""
     try:
         return msgspec.json.decode(text, type=Scenario)
     except (msgspec.MsgspecError, RecursionError) as error:
-        raise UsageError(f"this is no scenario: {error}") from error
+        raise UsageError(f"this is not a valid scenario: {error}") from error

@@ -1,10 +1,14 @@
-"""Checks the adapter of a run, opens its cluster and drives it. Whatever fails becomes trouble in the run's log: what was recorded until then is judged all the same."""
+"""Checks the adapter of a run, and opens, drives and closes its cluster.
+
+Every failure in these steps is recorded in the run log as an infrastructure error. The history that was recorded until
+then is still analyzed, because it may contain a violation.
+"""
 
 from __future__ import annotations
 
 import copy
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any
 
@@ -13,22 +17,23 @@ from splitbrain.harness.adapter_check.run_checks import ClusterOpener
 from splitbrain.harness.adapters.builtin.log_dump import write_log_dump
 from splitbrain.harness.adapters.catalog import PreparedAdapter
 from splitbrain.harness.analysis.consistency import LINEARIZABLE, promised_consistency
-from splitbrain.harness.analysis.node_logs import capture_logs
+from splitbrain.harness.analysis.node_logs import capture_node_logs
 from splitbrain.harness.analysis.run_log import RunLog
-from splitbrain.harness.analysis.streaming_check import StreamingChecks
-from splitbrain.harness.cluster import Cluster, ClusterError
+from splitbrain.harness.cluster import Cluster, ClusterError, UnsupportedFault
 from splitbrain.harness.clusters.docker_cluster import open_docker_cluster
 from splitbrain.harness.clusters.external_cluster import open_external_cluster
 from splitbrain.harness.clusters.first_start_crash import FirstStart, plan_first_start
 from splitbrain.harness.clusters.local_cluster import open_local_cluster
 from splitbrain.harness.clusters.real_cluster import RealCluster
 from splitbrain.harness.config.fd_budget import require_file_descriptors
-from splitbrain.harness.config.plan import ADAPTER_CHECK_SKIPPED_WARNING, CHAOS, COMPARISON_SIDES
+from splitbrain.harness.config.plan import ADAPTER_CHECK_SKIPPED_WARNING, CHAOS, COMPARISON_SIDES, Plan
 from splitbrain.harness.config.user_workloads import locate_error_in_files
 from splitbrain.harness.disk.crash_coverage import CoverageRecord
 from splitbrain.harness.driver.loop import create_loop, run_loop
+from splitbrain.harness.driver.loop_state import LoopState
 from splitbrain.harness.driver.recorder import FolderRecording
 from splitbrain.harness.driver.scenario import Scenario
+from splitbrain.harness.driver.streaming_check import StreamingChecks
 from splitbrain.harness.run_dir import RunFolder
 from splitbrain.harness.search.fault_kinds import allowed_fault_kinds
 from splitbrain.harness.search.memory import SearchMemory
@@ -41,15 +46,15 @@ from splitbrain.harness.util.signals import defer_interrupts
 from splitbrain.harness.util.threads import wait_at_file_barrier
 
 CLUSTER_OPENERS: dict[str, ClusterOpener] = {"local": open_local_cluster, "docker": open_docker_cluster}
-"""Those that start nodes."""
+"""These kinds of clusters start real nodes themselves, unlike an external cluster and the simulator."""
 
-MEETING_SECONDS = 30.0  # in a comparison, for the cluster of the other build to come up
+OTHER_BUILD_STARTUP_TIMEOUT_SECONDS = 30.0  # In a comparison, each run waits this long for the other run's cluster.
 
-log_of_ours = logging.getLogger("splitbrain")
+logger = logging.getLogger("splitbrain")
 
 
 def check_adapter(adapter: PreparedAdapter, log: RunLog, progress: ProgressReporter) -> dict[str, Any] | None:
-    """Runs the adapter check, and records in `log` why the adapter is refused, if it is.
+    """Runs the adapter check, and records each of its failures in `log` as an infrastructure error.
 
     Returns the entry for run.json, or None if the adapter is a shipped one or its nodes run already. Raises
     `ClusterError` if this machine does not allow enough open files for the run.
@@ -84,93 +89,71 @@ def drive_scenario(
     progress: ProgressReporter,
     memory: SearchMemory | None = None,
 ) -> CoverageRecord:
-    """Runs the load and the faults, and records in `log` what was seen and what went wrong.
+    """Opens the cluster, runs the load and the faults, and closes the cluster. All observations go into `log`.
 
     `memory` is given if the run is part of a search. Returns the crash points that are known after the run.
     """
+    plan = scenario.plan
     cluster: Cluster | None = None
-    live_checks: StreamingChecks | None = None
+    streaming_checks: StreamingChecks | None = None
     first_start = FirstStart()
     crash_points = CoverageRecord() if memory is None else copy.deepcopy(memory.crash_points)
     try:
-        first_start = _choose_first_start(adapter, log, memory)
+        first_start = _plan_first_start_crash(adapter, log, memory)
         first_start.crash_coverage.resume_from(crash_points)
-        cluster = _opened(scenario, adapter, folder, log, progress, first_start)
-        if CHAOS in scenario.plan.faults:
-            _fit_chaos(cluster, log, progress, memory)
+        cluster = _open_cluster(scenario, adapter, folder, log, progress, first_start)
+        if CHAOS in plan.faults:
+            _drop_unsupported_chaos_faults(cluster, log, progress, memory)
         first_start.add_to_schedule(log)
-        if CHAOS in scenario.plan.faults or _require_families(cluster, log):
-            loop = create_loop(scenario.plan, cluster, FolderRecording(folder), log, progress, scenario.operations)
-            loop.before_load = partial(_before_load, scenario, cluster, folder, log)
-            if scenario.plan.stop_at_violation:
-                # Where answers may be old until all faults are over, nothing is proved before.
-                strict = [
-                    name for name in log.plan.workloads if promised_consistency(name, log.plan.promises) == LINEARIZABLE
-                ]
-                live_checks = StreamingChecks(folder.path / "history.jsonl", strict)
-                loop.has_found_violation = live_checks.proved
-            if isinstance(cluster, SimulatedCluster):
-                drive_simulated(loop, cluster, scenario)
-            else:
-                if isinstance(cluster, RealCluster):
-                    cluster.enable_automatic_restarts()
-                    if cluster.context.admin.has_local_state:
-                        loop.read_state = cluster.context.admin.fetch_local_state
-                run_loop(loop)
-    except ClusterError as error:
-        log.add_infrastructure_error(str(error))
-    except OSError as error:
-        log.add_infrastructure_error(f"the run could not continue: {error}")
-    except Exception as error:  # what was recorded until now is judged all the same
-        log_of_ours.exception("the run was ended by an error")
-        place = locate_error_in_files(scenario.plan.workload_files, error)
-        whose = f"the workload failed ({place})" if place else "internal error"
-        log.add_infrastructure_error(f"{whose}: {type(error).__name__}: {error}")
+        if CHAOS in plan.faults or _check_requested_faults_are_supported(cluster, log):
+            loop = create_loop(plan, cluster, FolderRecording(folder), log, progress, scenario.operations)
+            loop.before_load = partial(_prepare_for_load, scenario, cluster, folder, log)
+            if plan.stop_at_violation:
+                streaming_checks = _start_streaming_checks(plan, folder)
+                loop.has_found_violation = streaming_checks.has_found_violation
+            _run_loop_on_cluster(loop, cluster, scenario)
     except KeyboardInterrupt:
         log.interrupted = True
         progress.print_message("interrupted: ending the faults, stopping the cluster, and checking the history so far")
+    except Exception as error:  # noqa: BLE001 - the history so far must be analyzed, whatever has failed
+        _record_run_error(log, error)
     finally:
-        for name in live_checks.close() if live_checks is not None else ():
-            progress.print_message(f"{name} was not checked during the run, since the live check ended early")
+        if streaming_checks is not None:
+            for workload in streaming_checks.close():
+                progress.print_message(f"{workload} was not checked during the run, since the live check ended early")
         if cluster is not None:
-            _close(cluster, log)
-        if isinstance(cluster, RealCluster):
-            log.restarts = sum(max(0, node.start_count - 1) for node in cluster.nodes.values())
+            _close_cluster(cluster, log)
         log.crash_visits = first_start.crash_coverage.attempts
         first_start.record_failed_opening(log)
-        if isinstance(cluster, SimulatedCluster):
-            try:
-                write_log_dump(folder.path, collect_raft_logs(cluster))
-            except OSError as error:
-                log.add_infrastructure_error(f"the contents of the logs could not be written: {error}")
+        _record_final_node_state(cluster, folder, log)
     return crash_points
 
 
-def _before_load(scenario: Scenario, cluster: Cluster, folder: RunFolder, log: RunLog) -> None:
-    """Prepares the faults and, in a comparison, waits for the cluster of the other build."""
-    plan = scenario.plan
-    if isinstance(cluster, RealCluster):
-        cluster.prepare_faults({*log.fault_types, *(fault.family for fault in log.schedule)})
-    if plan.side and scenario.operations is None:
-        here, there = (folder.path.parent / f".{side}-{plan.seed}" for side in COMPARISON_SIDES)
-        others = (here, there) if plan.side == COMPARISON_SIDES[0] else (there, here)
-        wait_at_file_barrier(*others, MEETING_SECONDS * plan.time_scale)
+def _record_run_error(log: RunLog, error: Exception) -> None:
+    """Records an exception that has ended a run as an infrastructure error."""
+    if isinstance(error, ClusterError):
+        log.add_infrastructure_error(str(error))
+    elif isinstance(error, OSError):
+        log.add_infrastructure_error(f"the run could not continue: {error}")
+    else:
+        logger.error("the run was ended by an error", exc_info=error)
+        location = locate_error_in_files(log.plan.workload_files, error)
+        source = f"the workload failed ({location})" if location else "internal error"
+        log.add_infrastructure_error(f"{source}: {type(error).__name__}: {error}")
 
 
-def _choose_first_start(adapter: PreparedAdapter, log: RunLog, memory: SearchMemory | None) -> FirstStart:
+def _plan_first_start_crash(adapter: PreparedAdapter, log: RunLog, memory: SearchMemory | None) -> FirstStart:
+    """Decides whether a node is crashed during its very first start."""
     if log.plan.cluster not in CLUSTER_OPENERS:
         return FirstStart()
-    # If the adapter has another command for the first start, nobody knows which one is right after a crash.
-    if (
-        memory is None
-        or adapter.capabilities.uses_first_start
-        or "crash:kill" not in allowed_fault_kinds(log.plan).get("crash", ())
-    ):
+    # If the adapter has a special command for the first start, it is unclear which command is right after such a crash.
+    if memory is None or adapter.capabilities.uses_first_start:
         return plan_first_start(log, None)
-    return plan_first_start(log, memory.crash_points)
+    may_crash_nodes = "crash:kill" in allowed_fault_kinds(log.plan).get("crash", ())
+    return plan_first_start(log, memory.crash_points if may_crash_nodes else None)
 
 
-def _opened(
+def _open_cluster(
     scenario: Scenario,
     adapter: PreparedAdapter,
     folder: RunFolder,
@@ -193,26 +176,34 @@ def _opened(
     )
 
 
-def _require_families(cluster: Cluster, log: RunLog) -> bool:
-    """Returns whether the cluster can do all faults that the user has named, and records why not."""
-    refusals = [refusal for family in log.fault_types if (refusal := cluster.check_fault_support(family))]
-    for refusal in refusals:
+def _find_unsupported_faults(cluster: Cluster, fault_types: Iterable[str]) -> list[UnsupportedFault]:
+    return [unsupported for name in fault_types if (unsupported := cluster.check_fault_support(name))]
+
+
+def _check_requested_faults_are_supported(cluster: Cluster, log: RunLog) -> bool:
+    """Returns whether the cluster can inject all fault types that the user has named, and records why it cannot."""
+    unsupported_faults = _find_unsupported_faults(cluster, log.fault_types)
+    for unsupported in unsupported_faults:
         log.add_infrastructure_error(
-            f"{refusal.fault} faults do not work here with --cluster {log.plan.cluster}: {refusal.reason}"
+            f"{unsupported.fault} faults do not work here with --cluster {log.plan.cluster}: {unsupported.reason}"
         )
-    return not refusals
+    return not unsupported_faults
 
 
-def _fit_chaos(cluster: Cluster, log: RunLog, progress: ProgressReporter, memory: SearchMemory | None) -> None:
-    """Takes the faults that this machine cannot do out of chaos. A search plans others in their place."""
-    # Compound faults are made of other families, so a search has to probe those too.
-    families = log.fault_types if memory is None else allowed_fault_kinds(log.plan)
-    refusals = [refusal for family in families if (refusal := cluster.check_fault_support(family))]
-    if not refusals:
+def _drop_unsupported_chaos_faults(
+    cluster: Cluster, log: RunLog, progress: ProgressReporter, memory: SearchMemory | None
+) -> None:
+    """Removes the faults that do not work on this machine from a chaos schedule. A search plans others instead."""
+    # Compound faults are made of other fault types, so a search has to probe all types and not only the scheduled ones.
+    fault_types = log.fault_types if memory is None else allowed_fault_kinds(log.plan)
+    unsupported_faults = _find_unsupported_faults(cluster, fault_types)
+    if not unsupported_faults:
         return
-    for refusal in refusals:
-        progress.print_message(f"chaos leaves out {refusal.fault} faults, which do not work here: {refusal.reason}")
-    log.unsupported_fault_types = tuple(refusal.fault for refusal in refusals)
+    for unsupported in unsupported_faults:
+        progress.print_message(
+            f"chaos leaves out {unsupported.fault} faults, which do not work here: {unsupported.reason}"
+        )
+    log.unsupported_fault_types = tuple(unsupported.fault for unsupported in unsupported_faults)
     if memory is None:
         log.schedule = tuple(fault for fault in log.schedule if fault.family not in log.unsupported_fault_types)
     else:
@@ -222,15 +213,55 @@ def _fit_chaos(cluster: Cluster, log: RunLog, progress: ProgressReporter, memory
         log.add_infrastructure_error("none of the faults of this run works here")
 
 
-def _close(cluster: Cluster, log: RunLog) -> None:
-    """Takes the cluster down, however often somebody asks for haste: nothing is left behind."""
+def _start_streaming_checks(plan: Plan, folder: RunFolder) -> StreamingChecks:
+    # Weaker consistency models allow stale reads until the faults are over, so they cannot be checked during the run.
+    workloads = [name for name in plan.workloads if promised_consistency(name, plan.promises) == LINEARIZABLE]
+    return StreamingChecks(folder.path / "history.jsonl", workloads)
+
+
+def _prepare_for_load(scenario: Scenario, cluster: Cluster, folder: RunFolder, log: RunLog) -> None:
+    """Prepares the faults and, in a comparison of two builds, waits for the cluster of the other build."""
+    plan = scenario.plan
+    if isinstance(cluster, RealCluster):
+        cluster.prepare_faults({*log.fault_types, *(fault.family for fault in log.schedule)})
+    if plan.side and scenario.operations is None:
+        (other_side,) = (side for side in COMPARISON_SIDES if side != plan.side)
+        own_file, other_file = (folder.path.parent / f".{side}-{plan.seed}" for side in (plan.side, other_side))
+        wait_at_file_barrier(own_file, other_file, OTHER_BUILD_STARTUP_TIMEOUT_SECONDS * plan.time_scale)
+
+
+def _run_loop_on_cluster(loop: LoopState, cluster: Cluster, scenario: Scenario) -> None:
+    """Gives the loop the optional capabilities of this kind of cluster, and runs the loop."""
+    if isinstance(cluster, SimulatedCluster):
+        drive_simulated(loop, cluster, scenario)
+        return
+    if isinstance(cluster, RealCluster):
+        cluster.enable_automatic_restarts()
+        if cluster.context.admin.has_local_state:
+            loop.read_replica = cluster.context.admin.fetch_local_state
+    run_loop(loop)
+
+
+def _close_cluster(cluster: Cluster, log: RunLog) -> None:
+    """Shuts the cluster down. Ctrl-C is deferred until that is done, so that no process or container is left behind."""
     try:
         with defer_interrupts():
             if isinstance(cluster, RealCluster):
                 outputs = {name: node.output for name, node in cluster.nodes.items()}
-                capture_logs(log, outputs, cluster.adapter.capabilities, cluster.now())
+                capture_node_logs(log, outputs, cluster.adapter.capabilities, cluster.now())
             cluster.close()
     except ClusterError as error:
         log.add_infrastructure_error(str(error))
     except KeyboardInterrupt:
         log.interrupted = True
+
+
+def _record_final_node_state(cluster: Cluster | None, folder: RunFolder, log: RunLog) -> None:
+    """Counts the restarts of real nodes, or saves the Raft logs of simulated nodes, which exist only in memory."""
+    if isinstance(cluster, RealCluster):
+        log.restarts = sum(max(0, node.start_count - 1) for node in cluster.nodes.values())
+    elif isinstance(cluster, SimulatedCluster):
+        try:
+            write_log_dump(folder.path, collect_raft_logs(cluster))
+        except OSError as error:
+            log.add_infrastructure_error(f"the contents of the logs could not be written: {error}")

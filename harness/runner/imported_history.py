@@ -1,7 +1,7 @@
-"""A history from elsewhere as a run of its own, so that its page can be drawn: `check --report`.
+"""Stores a history from another tool as a run folder, so that `check --report` can generate a report for it.
 
-Jepsen's and Porcupine's users get the same picture as those whose run this was: the operations that are impossible together, and all others
-about them.
+Users of Jepsen or Porcupine thereby get the same report as for a run of Splitbrain: the operations that cannot all be
+correct, shown among the operations around them.
 """
 
 from __future__ import annotations
@@ -17,30 +17,34 @@ from splitbrain.checker import HistoryError, Verdict
 from splitbrain.checker.formats.convert import convert, load_events_for_json
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.driver.recorder import read_json_lines
+from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.run_index import write_index
 from splitbrain.harness.reports.run_report import write_counterexample, write_report
 from splitbrain.harness.reports.tables import write_tables
 from splitbrain.harness.run_dir import RunFolder
+from splitbrain.harness.util.units import MILLISECOND, SECOND
 
-NAME = "checked"  # the folder below the results
-HISTORY = "history.jsonl"
-OUTCOMES = {"valid": "pass", "invalid": "violation", "unknown": "inconclusive"}
-STEP = 1_000_000  # ns between two events of a history without times
-LONGEST = 10 * 86_400 * 10**9  # ns: what begins later counts from 1970, and not from its own start
+IMPORTED_RUNS_FOLDER = "checked"
+HISTORY_FILE = "history.jsonl"
+OUTCOME_BY_VERDICT = {"valid": Outcome.PASS, "invalid": Outcome.VIOLATION, "unknown": Outcome.INCONCLUSIVE}
+DEFAULT_EVENT_INTERVAL_NS = MILLISECOND  # The events of a history without timestamps are shown this far apart.
+# If the first timestamp is later than ten days, the timestamps count from 1970 and not from the start of the history.
+MAX_RELATIVE_START_NS = 10 * 86_400 * SECOND
 
 
 def import_history(file: Path, out: Path, format_: str | None, *, allow_torn_tail: bool) -> tuple[RunFolder, Path]:
-    """Copies the history into a folder of its own, each event with a number, by which the verdict on it names operations.
+    """Copies a history into a new run folder, and returns the folder and the copy that is to be checked.
 
-    Also returns the copy to be judged. JSON has no sets, nor maps with numbers as keys: a history with these is judged as EDN, and drawn with
-    their texts.
+    Each event gets an index, by which the verdict refers to operations. JSON has no sets, and no maps with numbers as
+    keys. A history with such values is therefore checked as EDN, and the report shows these values as text.
 
     Raises:
-        StoreError, OSError: the results cannot be written, or the file cannot be read.
-        HistoryError: it is no history.
+        ResultsWriteError: The results cannot be written.
+        OSError: The file cannot be read.
+        HistoryError: The file does not contain a valid history.
     """
-    folder = RunFolder(out, NAME, file.stem)
-    copy = folder.path / HISTORY
+    folder = RunFolder(out, IMPORTED_RUNS_FOLDER, file.stem)
+    copy = folder.path / HISTORY_FILE
     try:
         try:
             convert(file, copy, format_, "jsonl", allow_torn_tail=allow_torn_tail)
@@ -52,58 +56,69 @@ def import_history(file: Path, out: Path, format_: str | None, *, allow_torn_tai
     except (OSError, HistoryError):
         shutil.rmtree(folder.path)
         raise
-    _write(folder, [{"i": place, **event} for place, event in enumerate(events)])
+    _write_history_file(folder, [{"i": index, **event} for index, event in enumerate(events)])
     return folder, copy
 
 
 def write_imported_report(folder: RunFolder, file: Path, verdict: Verdict, promise: str, command: str) -> Path:
-    """Draws the page of what was found, and returns it. Raises OSError."""
-    events = read_json_lines(folder.path / HISTORY)
-    _write(folder, _timed(events))
-    types = Counter(event["type"] for event in events)
-    outcome = OUTCOMES[verdict.verdict]
-    says = verdict.explanation or verdict.reason or promise
-    check = "history" if outcome == "violation" else "said"
+    """Writes the result files and the report for an imported history. Returns the report's path. Raises `OSError`."""
+    events = read_json_lines(folder.path / HISTORY_FILE)
+    _normalize_timestamps(events)
+    _write_history_file(folder, events)
+    count_by_type = Counter(event["type"] for event in events)
+    outcome = OUTCOME_BY_VERDICT[verdict.verdict]
+    evidence = verdict.explanation or verdict.reason or promise
+    if outcome == Outcome.VIOLATION:
+        check, reason = Check.HISTORY, f"safety: {evidence}"
+    else:
+        check, reason = Check.MESSAGE_ONLY, evidence
     folder.write_json("checks/history.json", verdict.as_dict())
     folder.write_json(
         "run.json",
         {
             "history_of": str(file),
             "outcome": outcome,
-            "reasons": [f"safety: {says}" if outcome == "violation" else says],
-            "findings": [Finding(outcome, check, verdict.rule, promise=promise, evidence=says)],
+            "reasons": [reason],
+            "findings": [Finding(outcome, check, verdict.rule, promise=promise, evidence=evidence)],
             "explanation": verdict.explanation,
             "workload": [verdict.model],
             "plan": {"workloads": [verdict.model]},
             "operations": {
-                "ok": types["ok"],
-                "fail": types["fail"],
-                "info": types["invoke"] - types["ok"] - types["fail"],
+                "ok": count_by_type["ok"],
+                "fail": count_by_type["fail"],
+                "info": count_by_type["invoke"] - count_by_type["ok"] - count_by_type["fail"],
             },
             "command": command,
             "phase": "reported",
         },
     )
     write_tables(folder.path)
-    if outcome == "violation":
+    if outcome == Outcome.VIOLATION:
         write_counterexample(folder.path)
-    page = write_report(folder.path)
+    report = write_report(folder.path)
     folder.update_latest_links(outcome)
     write_index(folder.out)
-    return page
+    return report
 
 
-def _timed(events: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Each event with a time in whole ns: its own, from the first one on if that is of a calendar; or that of the one before."""
-    times = [event["t"] for event in events if isinstance(event.get("t"), int | float)]
-    first = min(times, default=0) if min(times, default=0) > LONGEST else 0
-    last = 0
-    for place, event in enumerate(events):
-        time = event.get("t")
-        last = round(time - first) if isinstance(time, int | float) else last if times else place * STEP
-        event["t"] = last
-    return events
+def _normalize_timestamps(events: list[dict[str, Any]]) -> None:
+    """Gives each event a time `t` in whole nanoseconds from the start of the history.
+
+    An event without a timestamp gets the time of the previous event. If no event has one, they are spaced evenly.
+    """
+    timestamps = [event["t"] for event in events if isinstance(event.get("t"), int | float)]
+    if not timestamps:
+        for index, event in enumerate(events):
+            event["t"] = index * DEFAULT_EVENT_INTERVAL_NS
+        return
+    first_timestamp = min(timestamps)
+    origin = first_timestamp if first_timestamp > MAX_RELATIVE_START_NS else 0
+    time_ns = 0
+    for event in events:
+        if isinstance(event.get("t"), int | float):
+            time_ns = round(event["t"] - origin)
+        event["t"] = time_ns
 
 
-def _write(folder: RunFolder, events: list[dict[str, Any]]) -> None:
-    (folder.path / HISTORY).write_bytes(b"".join(msgspec.json.encode(event) + b"\n" for event in events))
+def _write_history_file(folder: RunFolder, events: list[dict[str, Any]]) -> None:
+    (folder.path / HISTORY_FILE).write_bytes(b"".join(msgspec.json.encode(event) + b"\n" for event in events))

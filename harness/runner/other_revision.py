@@ -1,12 +1,14 @@
-"""Nodes of other revisions in today's simulator: it runs once more, in a process of its own whose `raftnode` is that revision's.
+"""Runs the built-in store of another git revision in the current simulator.
 
-What is asked of it is a command, as a person would type it, and its answer is what `--json` prints.
+The simulator imports `raftnode` into its own process, and a process can hold only one revision of that package. So the
+command is run again in a subprocess in which `splitbrain.raftnode` is the package of the requested revision.
 """
 
 from __future__ import annotations
 
 import functools
 import os
+import shlex
 import subprocess
 import sys
 import tempfile
@@ -19,78 +21,96 @@ import msgspec
 
 from splitbrain.harness.adapters.builtin.builds import LOADED_REVISION_VARIABLE, PROJECT_ROOT, resolve_build
 from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.config.plan import Plan, format_run_command
 from splitbrain.harness.process import pdeathsig
+from splitbrain.harness.runner.run_result import RunResult
 
-NODE = "raftnode"
+NODE_PACKAGE = "raftnode"
 
 
 def is_other_revision(build: str) -> bool:
-    """Whether a build is the node of another revision than the one that this process has loaded."""
+    """Returns whether a build names a git revision of the node other than the one that this process has imported."""
     return build.startswith("git:") and os.environ.get(LOADED_REVISION_VARIABLE) != build
 
 
-def run_json_command_in_revision(build: str, words: Sequence[str], *, quiet: bool = False) -> Any:
-    """What a command prints with `--json` where that build is loaded; its progress goes to standard error, unless that is to be `quiet`.
+def needs_revision_subprocess(plan: Plan) -> bool:
+    """Returns whether a plan simulates a revision of the node that this process cannot import."""
+    return plan.cluster == "sim" and is_other_revision(plan.build)
+
+
+def run_plan_in_revision(plan: Plan, command: str) -> RunResult:
+    """Performs a simulated run in a subprocess. A non-empty `command` replaces the result's own command."""
+    require_compatible_revision(plan.build)
+    run_command = format_run_command(plan)
+    _program, *arguments = shlex.split(run_command)
+    result = msgspec.convert(run_json_command_in_revision(plan.build, arguments), RunResult)
+    return msgspec.structs.replace(result, command=command or run_command)
+
+
+def run_json_command_in_revision(build: str, arguments: Sequence[str], *, quiet: bool = False) -> Any:
+    """Runs a Splitbrain command with `--json` and the node of `build`, and returns the decoded output.
+
+    The command's progress messages go to standard error, unless `quiet` is set.
 
     Raises:
-        UsageError: there is no such revision.
-        ClusterError: its node does not fit into this simulator, or the command failed.
+        UsageError: There is no such revision.
+        ClusterError: The node of that revision does not work in this simulator, or the command failed.
     """
-    said = subprocess.PIPE if quiet else None
-    with _called(build) as (start, environment):
-        command = [*start, "-m", "splitbrain", *words, "--json"]
-        done = subprocess.run(command, env=environment, stdout=subprocess.PIPE, stderr=said, text=True, check=False)
+    stderr = subprocess.PIPE if quiet else None
+    with _python_with_revision(build) as (python, environment):
+        argv = [*python, "-m", "splitbrain", *arguments, "--json"]
+        process = subprocess.run(argv, env=environment, stdout=subprocess.PIPE, stderr=stderr, text=True, check=False)
     try:
-        return msgspec.json.decode(done.stdout)
+        return msgspec.json.decode(process.stdout)
     except msgspec.DecodeError as error:
-        why = _last_line(done.stderr) if quiet else f"status {done.returncode}"
-        raise ClusterError(f"the simulator with the node of {build} returned no result ({why})") from error
+        reason = _last_output_line(process.stderr) if quiet else f"status {process.returncode}"
+        raise ClusterError(f"the simulator with the node of {build} returned no result ({reason})") from error
 
 
-def delegate_to_revision(build: str, words: Sequence[str]) -> int:
-    """Runs a command where that build is loaded, in the place of this process's own; returns its exit status. Raises what `must_fit` raises."""
+def delegate_to_revision(build: str, arguments: Sequence[str]) -> int:
+    """Runs a Splitbrain command with the node of `build` on this process's terminal, and returns its exit status."""
     require_compatible_revision(build)
     # The child has its own process group, so it gets each interrupt exactly once: from this process.
     with (
-        _called(build) as (start, environment),
-        subprocess.Popen([*start, "-m", "splitbrain", *words], env=environment, process_group=0) as child,
+        _python_with_revision(build) as (python, environment),
+        subprocess.Popen([*python, "-m", "splitbrain", *arguments], env=environment, process_group=0) as child,
     ):
         while True:
             try:
                 return child.wait()
             except KeyboardInterrupt:
-                child.terminate()  # it stops as after Ctrl-C, and prints its results so far
+                child.terminate()  # The child treats SIGTERM like Ctrl-C, and prints its results so far.
 
 
 @functools.cache
 def require_compatible_revision(build: str) -> None:
-    """Loads the simulator with that node once, before anything is run. Raises what `answer` raises."""
-    with _called(build) as (start, environment):
-        words = ["-c", "import splitbrain.harness.runner.run"]
-        done = subprocess.run([*start, *words], env=environment, capture_output=True, text=True, check=False)
-    if done.returncode:
+    """Raises `ClusterError` unless the simulator can be imported together with the node of `build`."""
+    with _python_with_revision(build) as (python, environment):
+        argv = [*python, "-c", "import splitbrain.harness.runner.run"]
+        process = subprocess.run(argv, env=environment, capture_output=True, text=True, check=False)
+    if process.returncode:
         raise ClusterError(
-            f"the simulator cannot run the node of {build} ({_last_line(done.stderr)}): use --cluster local"
+            f"the simulator cannot run the node of {build} ({_last_output_line(process.stderr)}): use --cluster local"
         )
 
 
-def _last_line(said: str) -> str:
-    return (said.strip().splitlines() or ["it printed nothing"])[-1]
+def _last_output_line(output: str) -> str:
+    lines = output.strip().splitlines()
+    return lines[-1] if lines else "it printed nothing"
 
 
 @contextmanager
-def _called(build: str) -> Iterator[tuple[list[str], dict[str, str]]]:
-    """Yields the command and environment of a Python that imports this build's node, and ends with this process."""
+def _python_with_revision(build: str) -> Iterator[tuple[list[str], dict[str, str]]]:
+    """Yields the argv and environment of a Python that imports the node of `build`, and dies with this process."""
     source = resolve_build(build, "sim").source
-    assert source is not None, "a revision has a folder"
+    assert source is not None, "a git revision is always unpacked into a folder"
     with tempfile.TemporaryDirectory(prefix="splitbrain-") as folder:
+        # This copy of the `splitbrain` package consists of links. Only its link `raftnode` leads to the other revision.
         package = Path(folder, "splitbrain")
         package.mkdir()
-        for part in (PROJECT_ROOT / "packaging" / "splitbrain").iterdir():
-            if part.name != "__pycache__":
-                (package / part.name).symlink_to(source / NODE if part.name == NODE else part)
-        dies_with_us = [sys.executable, "-I", "-S", pdeathsig.__file__, str(os.getpid())]
-        yield (
-            [*dies_with_us, sys.executable, "-P"],
-            {**os.environ, "PYTHONPATH": folder, LOADED_REVISION_VARIABLE: build},
-        )
+        for entry in (PROJECT_ROOT / "packaging" / "splitbrain").iterdir():
+            if entry.name != "__pycache__":
+                (package / entry.name).symlink_to(source / NODE_PACKAGE if entry.name == NODE_PACKAGE else entry)
+        die_with_parent = [sys.executable, "-I", "-S", pdeathsig.__file__, str(os.getpid())]
+        environment = {**os.environ, "PYTHONPATH": folder, LOADED_REVISION_VARIABLE: build}
+        yield [*die_with_parent, sys.executable, "-P"], environment

@@ -1,48 +1,44 @@
-"""One run on one page: plan, adapter, cluster with load and faults, judgement, results.
+"""Performs one run from its plan to its results. This module shows the steps in order, and delegates each of them.
 
-    drive(scenario, cluster) -> RunLog -> judge -> Judgement -> results, in sentences and pages
+    plan -> scenario -> drive the cluster -> RunLog -> analyze -> RunAnalysis -> result files and report
 
-Data flows one way. No socket, process, verdict or sentence is made here.
+Data flows in one direction: no step changes what an earlier step has decided.
 """
 
 from __future__ import annotations
 
-import platform
-import shlex
 from pathlib import Path
-from typing import Any, Literal
+from typing import Literal
 
 import msgspec
 
-from splitbrain.harness.adapters.builtin.builds import simulator_digest
-from splitbrain.harness.adapters.catalog import BUILTIN, PreparedAdapter, prepare_adapter
-from splitbrain.harness.analysis.analyze import analyze_run
-from splitbrain.harness.analysis.pass_criteria import plan_warnings
-from splitbrain.harness.analysis.run_log import create_run_log
+from splitbrain.harness.adapters.catalog import PreparedAdapter, prepare_adapter, store_hooks
+from splitbrain.harness.analysis.analyze import RunAnalysis, analyze_run
+from splitbrain.harness.analysis.plan_warnings import plan_warnings
+from splitbrain.harness.analysis.run_log import RunLog, create_run_log
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import Plan, fit_plan_to_adapter, format_run_command, validate_plan
 from splitbrain.harness.disk.crash_coverage import CoverageRecord, summarize_crash_points
 from splitbrain.harness.driver.recorder import load_recorded_files
 from splitbrain.harness.driver.scenario import Scenario, default_conditions, generate_scenario
+from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.run_dir import RunFolder
 from splitbrain.harness.runner.cluster_lifecycle import check_adapter, drive_scenario
-from splitbrain.harness.runner.other_revision import (
-    is_other_revision,
-    require_compatible_revision,
-    run_json_command_in_revision,
-)
-from splitbrain.harness.runner.run_result import RunResult, write_results
+from splitbrain.harness.runner.other_revision import needs_revision_subprocess, run_plan_in_revision
+from splitbrain.harness.runner.run_metadata import RunMetadata, collect_run_metadata, store_fingerprint
+from splitbrain.harness.runner.run_result import RunResult
+from splitbrain.harness.runner.write_results import write_results
 from splitbrain.harness.search import memory_file
-from splitbrain.harness.search.coverage import summarize_search
+from splitbrain.harness.search.coverage import SearchCoverage, summarize_search
 from splitbrain.harness.search.fault_kinds import uses_search_memory
-from splitbrain.harness.search.memory import SearchMemory, SearchRunRecord
+from splitbrain.harness.search.memory import SearchMemory
 from splitbrain.harness.search.run_record import build_search_run_record
 from splitbrain.harness.sim.env.config import Conditions
 from splitbrain.harness.util.progress import ProgressReporter
 from splitbrain.harness.util.text import format_count
 
 ReportPolicy = bool | Literal["unless-pass"]
-"""Whether a run gets a report, which takes seconds to draw."""
+"""Says whether a run gets an HTML report, which takes seconds to generate."""
 
 
 def run_plan(
@@ -54,28 +50,29 @@ def run_plan(
     report: ReportPolicy = True,
     use_search_memory: bool = True,
 ) -> RunResult:
-    """Makes one run and judges it; everything is kept in its folder. `command` makes it again, if the plan's own would not do.
+    """Performs and analyzes one run, and stores everything in a new run folder.
 
-    Without `remember`, chaos on real nodes depends on the seed alone, and later runs do not know what it has tried.
+    `command` is recorded as the command that repeats the run. By default it is derived from the plan. Without
+    `use_search_memory`, chaos on real nodes depends on the seed alone, and later runs do not learn what it has tried.
 
     Raises:
-        UsageError: the plan makes no sense, or its build does not exist.
-        StoreError: results cannot be written.
-        ClusterError: this machine cannot run such a cluster. One that fails later makes the outcome `infrastructure`.
+        UsageError: The plan is invalid, or its build does not exist.
+        ResultsWriteError: The results cannot be written.
+        ClusterError: This machine cannot run such a cluster. A later failure gives the outcome `infrastructure`.
     """
     plan = validate_plan(plan)
-    if plan.cluster == "sim" and is_other_revision(plan.build):
-        require_compatible_revision(plan.build)
-        told = run_json_command_in_revision(plan.build, shlex.split(format_run_command(plan))[1:])
-        return msgspec.structs.replace(msgspec.convert(told, RunResult), command=command or format_run_command(plan))
+    if needs_revision_subprocess(plan):
+        return run_plan_in_revision(plan, command)
     adapter = None
-    if plan.system != BUILTIN:
-        adapter = _adapter(plan, default_conditions(plan), progress, is_new_run=True)
+    if store_hooks(plan.system).needs_plan_fitting:
+        adapter = _prepare_plan_adapter(plan, default_conditions(plan), progress, is_new_run=True)
         plan = fit_plan_to_adapter(plan, adapter.capabilities, progress.print_message)
-    memory = memory_file.load_memory(plan) if use_search_memory and uses_search_memory(plan) else None
+    memory = None
+    if use_search_memory and uses_search_memory(plan):
+        memory = memory_file.load_memory(plan)
     scenario = generate_scenario(plan, memory)
-    for sentence in plan_warnings(plan, scenario.faults):
-        progress.print_message(sentence)
+    for warning in plan_warnings(plan, scenario.faults):
+        progress.print_message(warning)
     return run_scenario(scenario, progress, argv, command, adapter, report=report, memory=memory)
 
 
@@ -89,59 +86,39 @@ def run_scenario(
     report: ReportPolicy = True,
     memory: SearchMemory | None = None,
 ) -> RunResult:
-    """Like `run`, for a scenario that is drawn already. With `memory`, the run continues that search."""
+    """Works like `run_plan`, for a scenario that exists already. With `memory`, the run continues that search."""
     plan = scenario.plan
-    adapter = (adapter or _adapter(plan, scenario.conditions, progress)).with_settings(workloads=list(plan.workloads))
+    adapter = adapter or _prepare_plan_adapter(plan, scenario.conditions, progress)
+    adapter = adapter.with_settings(workloads=list(plan.workloads))
     log = create_run_log(plan, scenario.faults, scenario.periods)
-    facts = {**_facts(scenario, adapter, argv), "command": command or format_run_command(plan)}
-    facts["trial"] = check_adapter(adapter, log, progress)
-    folder = RunFolder(Path(plan.out), plan.name, f"{plan.cluster}-{plan.target_name.replace(' ', '-')}-{plan.seed}")
-    nodes = format_count(plan.nodes, "node")
-    progress.print_message(
-        f"seed {plan.seed}, build {plan.target_name}, {nodes} on {plan.cluster}; results in {folder.path}"
-    )
-    if plan.varied_options:
-        progress.print_message(f"varied settings: {' '.join(plan.varied_options)}")
+    metadata = collect_run_metadata(scenario, adapter, argv, command or format_run_command(plan))
+    metadata["trial"] = check_adapter(adapter, log, progress)
+    folder = _create_run_folder(plan, progress)
     folder.write_json("schedule.json", scenario.faults)
-    folder.write_json("run.json", {**facts, "phase": "started"})
+    folder.write_json("run.json", {**metadata, "phase": "started"})
+
     crash_points = CoverageRecord()
-    if not log.findings:
+    has_adapter_passed_check = not log.findings
+    if has_adapter_passed_check:
         crash_points = drive_scenario(scenario, adapter, folder, log, progress, memory)
-    folder.write_json("run.json", {**facts, "phase": "ran"})
+    folder.write_json("run.json", {**metadata, "phase": "ran"})
+
     load_recorded_files(folder, log)
-    judgement = analyze_run(log, progress.print_message)
+    analysis = analyze_run(log, progress.print_message)
+    if analysis.findings_of_checks(Check.INTERRUPTED):
+        log.interrupted = True  # The search must also ignore a run that was interrupted during its analysis.
+
     coverage = None
     if memory is not None and log.fault_steps:
-        record = build_search_run_record(log, judgement, _fingerprint(facts))
-        memory = _remember(plan, record, memory, folder, progress)
-        coverage = summarize_search(plan, memory, record, log.unsupported_fault_types)
-        crash_points = memory.crash_points  # without this run's crashes, unless it reached the final checks
+        memory, coverage = _add_run_to_search(log, analysis, metadata, memory, folder, progress)
+        crash_points = memory.crash_points  # These include the run's own crashes only if it reached the final checks.
     log.crash_points = summarize_crash_points(crash_points, log.crash_visits)
     if report == "unless-pass":
-        report = judgement.outcome != "pass"
-    return write_results(scenario, folder, facts, log, judgement, progress, draw=report, coverage=coverage)
+        report = analysis.outcome != Outcome.PASS
+    return write_results(scenario, folder, metadata, log, analysis, progress, with_report=report, coverage=coverage)
 
 
-def _fingerprint(facts: dict[str, Any]) -> str:
-    """Returns text that changes with the adapter's code, the store's version and the digest of its build."""
-    system = facts["system"]
-    return " ".join([system["digest"], system["version"], str(facts["build"].get("digest", ""))]).strip()
-
-
-def _remember(
-    plan: Plan, record: SearchRunRecord, memory: SearchMemory, folder: RunFolder, progress: ProgressReporter
-) -> SearchMemory:
-    """Saves the run in the memory of the search, and returns that. If saving fails, the outcome is still valid."""
-    try:
-        folder.write_json(memory_file.RUN_RECORD_FILE, record)
-        return memory_file.add_run_to_memory(plan, record)
-    except (OSError, ClusterError) as error:
-        progress.print_message(f"later runs will not know what this run has tried: {error}")
-        memory.add_run(record)
-        return memory
-
-
-def _adapter(
+def _prepare_plan_adapter(
     plan: Plan, conditions: Conditions, progress: ProgressReporter, *, is_new_run: bool = False
 ) -> PreparedAdapter:
     """Returns the plan's adapter with its builds prepared. A new run may choose the adapter's varied settings."""
@@ -152,30 +129,45 @@ def _adapter(
         "limits": msgspec.to_builtins(conditions.limits),
     }
     varied_options = None if is_new_run and plan.varies_settings else plan.varied_options
-    adapter = prepare_adapter(plan.system, plan.build, settings, progress.print_message, plan.options, varied_options)
-    if not plan.other_build:
-        return adapter
-    other = prepare_adapter(
-        plan.system, plan.other_build, settings, progress.print_message, plan.options, varied_options
+
+    def prepare_build(build: str) -> PreparedAdapter:
+        return prepare_adapter(plan.system, build, settings, progress.print_message, plan.options, varied_options)
+
+    adapter = prepare_build(plan.build)
+    if plan.other_build:
+        return msgspec.structs.replace(adapter, other_build=prepare_build(plan.other_build))
+    return adapter
+
+
+def _create_run_folder(plan: Plan, progress: ProgressReporter) -> RunFolder:
+    """Creates the folder of a run, and prints the line that announces the run."""
+    folder = RunFolder(Path(plan.out), plan.name, f"{plan.cluster}-{plan.target_name.replace(' ', '-')}-{plan.seed}")
+    nodes = format_count(plan.nodes, "node")
+    progress.print_message(
+        f"seed {plan.seed}, build {plan.target_name}, {nodes} on {plan.cluster}; results in {folder.path}"
     )
-    return msgspec.structs.replace(adapter, other_build=other)
+    if plan.varied_options:
+        progress.print_message(f"varied settings: {' '.join(plan.varied_options)}")
+    return folder
 
 
-def _facts(scenario: Scenario, adapter: PreparedAdapter, argv: list[str] | None) -> dict[str, Any]:
-    """What `run.json` has from the start."""
-    plan = scenario.plan
-    return {
-        "version": 1,
-        "argv": argv or [],
-        "plan": plan,
-        "seed": plan.seed,
-        "strategy": scenario.strategy,
-        "build": {"name": plan.target_name, **adapter.metadata},
-        **({"other_build": {"name": plan.other_build, **adapter.other_build.metadata}} if adapter.other_build else {}),
-        "system": adapter.describe_system(),
-        "cluster": plan.cluster,
-        "workload": plan.workloads,
-        "faults": plan.faults,
-        "host": {"python": platform.python_version(), "system": platform.platform(), "machine": platform.machine()},
-        **({"simulator": simulator_digest()} if plan.cluster == "sim" else {}),
-    }
+def _add_run_to_search(
+    log: RunLog,
+    analysis: RunAnalysis,
+    metadata: RunMetadata,
+    memory: SearchMemory,
+    folder: RunFolder,
+    progress: ProgressReporter,
+) -> tuple[SearchMemory, SearchCoverage]:
+    """Saves the run in the search memory, and returns the updated memory and its coverage.
+
+    If saving fails, only later runs are affected. The outcome of this run is still valid.
+    """
+    record = build_search_run_record(log, analysis, store_fingerprint(metadata))
+    try:
+        folder.write_json(memory_file.RUN_RECORD_FILE, record)
+        memory = memory_file.add_run_to_memory(log.plan, record)
+    except (OSError, ClusterError) as error:
+        progress.print_message(f"later runs will not know what this run has tried: {error}")
+        memory.add_run(record)
+    return memory, summarize_search(log.plan, memory, record, log.unsupported_fault_types)

@@ -1,21 +1,22 @@
-"""Our own node as a store under test: how it starts, who leads, and what an operator can ask of it."""
+"""The adapter of the built-in Raft store: how a node starts, which node is the leader, and the admin operations."""
 
 from __future__ import annotations
 
-import importlib
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from splitbrain.harness.adapters.api import Members, Node, NotDone, Position, System, ask
+from splitbrain.harness.adapters.api import Members, Node, NotDone, Position, System, http_request
 from splitbrain.harness.adapters.builtin.client import StoreClient
 from splitbrain.harness.adapters.builtin.requests import OPERATIONS
 
 PEER_PORT = 7002
-IN_OFFICE_MS = 300  # whom a majority has answered since then leads: for as long it votes for nobody else (thesis 4.2.3)
+# A node counts as the leader only if a majority has responded to it within this time. For that long, those nodes do not
+# vote for another candidate (Raft thesis, section 4.2.3).
+IN_OFFICE_MS = 300
 
 
 class Splitbrain(System):
-    """How nodes are started, and what an operator can do. Its clients need no method for each operation."""
+    """The built-in store. It has no method for each client operation, because `StoreClient` performs all of them."""
 
     port = 7001
     events = True
@@ -23,10 +24,10 @@ class Splitbrain(System):
     _client, _operations = StoreClient, OPERATIONS
 
     def prepare(self) -> Mapping[str, Any]:
-        # By name and only here: it takes long to import, and clients do without it.
-        builds = importlib.import_module("splitbrain.harness.adapters.builtin.builds")
-        found: Mapping[str, Any] = builds.prepared(self.build or "current", self.settings)
-        return found
+        # This import is slow, and the client processes, which also load this adapter, do not need it.
+        from splitbrain.harness.adapters.builtin.builds import prepare_build_settings
+
+        return prepare_build_settings(self.build or "current", self.settings)
 
     @property
     def environment(self) -> Mapping[str, str]:  # type: ignore[override]
@@ -37,72 +38,76 @@ class Splitbrain(System):
         return str(self.settings.get("image", ""))
 
     def command(self, node: Node, nodes: Sequence[Node]) -> Sequence[object]:
-        return self._command(node, nodes, "--members", ",".join(each.name for each in nodes))
+        return self._build_node_argv(node, nodes, "--members", ",".join(member.name for member in nodes))
 
     def join(self, node: Node, nodes: Sequence[Node]) -> Sequence[object]:
-        return self._command(node, nodes, "--join")
+        return self._build_node_argv(node, nodes, "--join")
 
-    def _command(self, node: Node, nodes: Sequence[Node], *begins: str) -> Sequence[object]:
-        settings = self.settings
+    def _build_node_argv(self, node: Node, nodes: Sequence[Node], *membership_options: str) -> Sequence[object]:
         options = {
             "--id": node.name,
             "--data": node.data,
             "--client": node.address,
             "--peer": f"{node.host}:{PEER_PORT}",
-            "--peers": ",".join(f"{each.name}={each.host}:{PEER_PORT}" for each in nodes if each != node),
-            "--clients": ",".join(f"{each.name}=http://{each.address}" for each in nodes),
-            "--cluster": settings["run"],
-            "--seed": settings["seed"],
+            "--peers": ",".join(f"{peer.name}={peer.host}:{PEER_PORT}" for peer in nodes if peer != node),
+            "--clients": ",".join(f"{member.name}=http://{member.address}" for member in nodes),
+            "--cluster": self.settings["run"],
+            "--seed": self.settings["seed"],
         }
-        return [*settings["program"], *begins, *(word for option in options.items() for word in option)]
+        argv = [*self.settings["program"], *membership_options]
+        for option, value in options.items():
+            argv += [option, value]
+        return argv
 
-    def leads(self, node: Node) -> int:
-        told = ask(node, "GET", "/status").json
-        return int(told["term"]) if told["role"] == "leader" and (told["last_quorum_ms"] or 0) < IN_OFFICE_MS else 0
+    def is_leader(self, node: Node) -> int:
+        status = http_request(node, "GET", "/status").json
+        if status["role"] == "leader" and (status["last_quorum_ms"] or 0) < IN_OFFICE_MS:
+            return int(status["term"])
+        return 0
 
     def cluster_members(self, node: Node) -> Members:
-        told = _told(node, "GET", "/members")
-        here = [member for member in told["members"] if member["vote"] or not member["old_vote"]]
-        votes = {member["id"]: member["vote"] for member in here}
+        configuration = _send_admin_request(node, "GET", "/members")
+        # During joint consensus, a node that votes only in the old configuration is leaving, and is not listed.
+        members = [member for member in configuration["members"] if member["vote"] or not member["old_vote"]]
         return Members(
-            index=told["index"],
-            settled=told["committed"] and not told["joint"],
-            voters=[name for name, vote in votes.items() if vote],
-            learners=[name for name, vote in votes.items() if not vote],
+            index=configuration["index"],
+            settled=configuration["committed"] and not configuration["joint"],
+            voters=[member["id"] for member in members if member["vote"]],
+            learners=[member["id"] for member in members if not member["vote"]],
         )
 
     def change_members(self, node: Node, voters: Sequence[str], learners: Sequence[str]) -> None:
-        now = self.cluster_members(node)
+        current = self.cluster_members(node)
         body = {
             "voters": [{"id": name} for name in voters],
             "learners": [{"id": name} for name in learners],
-            "remove": sorted({*now.voters, *now.learners} - {*voters, *learners}),
+            "remove": sorted({*current.voters, *current.learners} - {*voters, *learners}),
         }
-        _told(node, "POST", "/members", body)
+        _send_admin_request(node, "POST", "/members", body)
 
-    def hand_over(self, node: Node, heir: str) -> str:
-        return str(_told(node, "POST", "/leader/transfer", {"target": heir}).get("leader", ""))
+    def transfer_leadership(self, node: Node, transferee: str) -> str:
+        return str(_send_admin_request(node, "POST", "/leader/transfer", {"target": transferee}).get("leader", ""))
 
     def take_snapshot(self, node: Node) -> bool:
-        return ask(node, "POST", "/snapshot").status == 202
+        return http_request(node, "POST", "/snapshot").status == 202
 
-    def arm(self, node: Node, point: str, act: str, nth: int) -> bool:
-        told = _told(node, "POST", "/points", {"point": point, "act": act, "nth": nth})
-        return point in {*told["armed"], *told["sprung"]}
+    def arm_failpoint(self, node: Node, point: str, act: str, nth: int) -> bool:
+        failpoints = _send_admin_request(node, "POST", "/points", {"point": point, "act": act, "nth": nth})
+        return point in {*failpoints["armed"], *failpoints["sprung"]}
 
-    def sprung(self, node: Node) -> Sequence[str]:
-        found: Sequence[str] = _told(node, "GET", "/points")["sprung"]
-        return found
+    def fired_failpoints(self, node: Node) -> Sequence[str]:
+        fired: Sequence[str] = _send_admin_request(node, "GET", "/points")["sprung"]
+        return fired
 
     def position(self, node: Node) -> Position:
-        told = _told(node, "GET", "/status")
-        return Position(told["applied"], told["snapshot"], told["first"])
+        status = _send_admin_request(node, "GET", "/status")
+        return Position(status["applied"], status["snapshot"], status["first"])
 
 
-def _told(node: Node, method: str, path: str, body: Any = None) -> dict[str, Any]:
-    """What a node answers to an operator; raises NotDone where it refuses."""
-    answer = ask(node, method, path, body)
-    told: dict[str, Any] = answer.json
-    if answer.status != 200:
-        raise NotDone(told.get("code", answer.status))
-    return told
+def _send_admin_request(node: Node, method: str, path: str, body: Any = None) -> dict[str, Any]:
+    """Returns the JSON body of a node's response. Raises `NotDone` if the node rejects the request."""
+    response = http_request(node, method, path, body)
+    content: dict[str, Any] = response.json
+    if response.status != 200:
+        raise NotDone(content.get("code", response.status))
+    return content

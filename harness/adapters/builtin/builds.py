@@ -1,8 +1,13 @@
-"""Builds of our own node, found by the name that a user gives them.
+"""Resolves the name of a build of the built-in store to its code and to the command that starts a node.
 
-`current` (this tree), `git:<rev>` (the node alone from that revision, the rest from this tree), `bug:<name>` (this tree
-with a planted bug) and `image:<tag>` (a container image that holds a node). How a node is started or an image is made is
-for the clusters; here is only where its code lies and how to call it.
+| name | build |
+|---|---|
+| `current` | the node in this working tree |
+| `bug:<name>` | the node in this working tree, with a planted bug |
+| `git:<rev>` | the node of a git revision; the harness is still that of this working tree |
+| `image:<tag>` | a container image that contains a node |
+
+Starting the nodes and building images is the job of the clusters.
 """
 
 from __future__ import annotations
@@ -14,7 +19,7 @@ import shutil
 import subprocess
 import sys
 import tempfile
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -31,268 +36,304 @@ from splitbrain.raftnode.build import CURRENT
 from splitbrain.raftnode.messages import Limits
 
 PROJECT_ROOT = Path(__file__).resolve().parents[3]
-NODE_PARTS = ("raftnode", "requirements")  # what a revision gives: the node, and the pins of its libraries
-# The versions of what crosses between the harness and a node, the newest one last. A revision may have frames and files of its
-# own, since all nodes of one run come from one build.
-SPOKEN = {"cli": (1, 2), "http": (1,), "events": (1,)}
-# A node whose command line is of version 2 has to be asked for events; one of version 1 writes them unasked.
-ASKS_FOR_EVENTS = ("--events", "/dev/stdout")
-# What a simulated run is made by, beside its scenario and the node.
-SIMULATOR_PARTS = (
-    *(
-        "harness/sim",
-        "harness/driver/scenario.py",
-        "harness/config/sim_chaos.py",
-        "harness/adapters/builtin/requests.py",
-        "harness/cluster.py",
-    ),
-    *("harness/driver/loop.py", "harness/faults", "harness/driver/worker.py", "workloads"),
+BUILD_KINDS = (CURRENT.name, "git", "bug", "image")
+NODE_FOLDERS = ("raftnode", "requirements")  # A git build takes the node's code and its pinned libraries.
+# The harness supports these versions of its interfaces to a node, with the newest version last. Wire and disk formats
+# need no entry, because all nodes of a run come from the same build.
+SUPPORTED_FORMAT_VERSIONS = {"cli": (1, 2), "http": (1,), "events": (1,)}
+# A node with command line version 2 writes events only if it gets these options. Version 1 always writes them.
+EVENT_OPTIONS = ("--events", "/dev/stdout")
+# Besides the scenario and the node, the code in these paths determines the course of a simulated run.
+SIMULATOR_SOURCE_PATHS = (
+    "harness/sim",
+    "harness/driver",
+    "harness/faults",
+    "harness/config/sim_chaos.py",
+    "harness/adapters/builtin/requests.py",
+    "harness/cluster.py",
+    "workloads",
 )
-SYSTEMS = {"Darwin": "macOS"}  # as their users call them
-# The variable that names the revision whose node this process has in the place of this tree's.
+# If this environment variable is set, it names the git build whose `raftnode` this process has imported.
 LOADED_REVISION_VARIABLE = "SPLITBRAIN_LOADED"
-UNDER_TEST = {"RAFTNODE_POINTS": "1"}  # it may be set off at points of its work
-KINDS = (CURRENT.name, "git", "bug", "image")
-FORMATS_SECONDS = 30
+FAILPOINT_ENVIRONMENT = {"RAFTNODE_POINTS": "1"}  # This variable enables the node's failpoints.
+OS_DISPLAY_NAMES = {"Darwin": "macOS"}
+NODE_QUERY_TIMEOUT_SECONDS = 30
+DIGEST_LENGTH = 12
+
+
+class NodeBuild(msgspec.Struct, frozen=True):
+    """A build that is ready to start, as `[*argv, "--id", "n1", ...]` with `env` added to the environment."""
+
+    name: str  # the name that the user gave, such as "bug:vote-twice"
+    argv: tuple[str, ...]  # the start of a node's command line on this machine; empty for an image
+    env: dict[str, str]
+    source: Path | None  # the folder that contains raftnode/, or None for an image
+    node_options: tuple[str, ...]  # These options of the node are part of the build. They are also the end of `argv`.
+    image: str  # the id of the image, or "" if an image has to be built from `source`
+    # A run stores this metadata: `name`, the `digest` of the node's code, its git `revision`, and whether the working
+    # tree is `dirty`. An image has no revision, and its id serves as its digest.
+    facts: dict[str, Any]
+    event_options: tuple[str, ...] = EVENT_OPTIONS  # These options make a node write its events to standard output.
 
 
 def planted_bugs() -> Collection[Bug]:
-    """The bugs that can be planted into the node of this tree."""
+    """Returns the bugs that can be planted into the node of this working tree."""
     return BUGS.values()
 
 
 def is_valid_build_name(text: str) -> bool:
-    """Whether a text names a build that there may be: revisions and images are not looked for."""
+    """Returns whether `text` is a well-formed build name. It does not check that a revision or an image exists."""
     kind, _, name = text.partition(":")
-    return kind in KINDS and bool(name) != (kind == CURRENT.name) and (kind != "bug" or name in BUGS)
+    if kind == CURRENT.name:
+        return not name
+    if kind == "bug":
+        return name in BUGS
+    return kind in BUILD_KINDS and bool(name)
 
 
 def require_simulator_build(build: str) -> None:
-    """The simulator runs nodes in its own process, so they must be of our own code. Raises `UsageError` for another one."""
+    """Raises `UsageError` unless the simulator can import the code of this build into its own process."""
     kind, _, name = build.partition(":")
     if kind == "bug":
         require_known_name("bug", name, BUGS)
     elif kind == "git" and name:
-        _clone().resolve_commit(name)
+        _project_repository().resolve_commit(name)
     elif build != CURRENT.name:
         raise UsageError(
             f"simulated time takes the builds current, bug:<name> and git:<rev>; {build} needs another --cluster"
         )
 
 
-def prepared(text: str, settings: Mapping[str, Any]) -> dict[str, Any]:
-    """What the adapter of our node needs to know of a build. `settings`: `cluster`, and perhaps `limits`, as for --limits.
+def chaos_overrides_for_build(build: str) -> dict[str, Any]:
+    """Returns the settings that simulated chaos must not draw at random, because a planted bug depends on them."""
+    bug = BUGS.get(build.removeprefix("bug:"))
+    overrides: dict[str, Any] = {}
+    if bug is None:
+        return overrides
+    if bug.build.limits.lease_drift:
+        # The clocks must stay within the drift that leases assume. Otherwise a stale read would not be due to the bug.
+        overrides["lease_drift"] = bug.build.limits.lease_drift
+    if bug.build.limits.snapshot_entries != Limits().snapshot_entries:
+        overrides["compacts"] = True
+    return overrides
 
-    Raises what `resolve_build` and `under_limits` raise.
+
+def prepare_build_settings(build_name: str, settings: Mapping[str, Any]) -> dict[str, Any]:
+    """Returns the settings from which the built-in adapter starts the nodes of a build.
+
+    `settings` has the key `cluster`, and optionally `limits`. Raises the errors of `resolve_build` and `apply_limits`.
     """
-    build = resolve_build(text, settings["cluster"])
+    build = resolve_build(build_name, settings["cluster"])
     if limits := settings.get("limits"):
         build = apply_limits(build, msgspec.convert(limits, Limits))
-    program = build.argv if settings["cluster"] == "local" else ("python3", "-m", "raftnode", *build.node_options)
+    if settings["cluster"] == "local":
+        program, environment = build.argv, build.env
+    else:
+        program, environment = ("python3", "-m", "raftnode", *build.node_options), {}
     return {
-        "program": [*program, *build.events],
-        "environment": {**(build.env if settings["cluster"] == "local" else {}), **UNDER_TEST},
+        "program": [*program, *build.event_options],
+        "environment": {**environment, **FAILPOINT_ENVIRONMENT},
         "image": build.image,
         "source": str(build.source or ""),
         "facts": build.facts,
     }
 
 
-def _clone() -> Repository:
-    """This tree. A repository around it is the user's own, with other revisions."""
+def _project_repository() -> Repository:
+    """Returns Splitbrain's own git repository. A repository further up belongs to the user, and must not be used."""
     return Repository(PROJECT_ROOT, "Splitbrain", must_be_top_level=True)
 
 
-class NodeBuild(msgspec.Struct, frozen=True):
-    """One build, ready to be started: `[*argv, "--id", "n1", ...]` with `env` on top of the environment."""
-
-    text: str  # as the user named it
-    argv: tuple[str, ...]  # the start of a node's command line on this machine; empty for an image
-    env: dict[str, str]
-    source: Path | None  # the folder with raftnode/ (and requirements/, where the revision has it); None: an image
-    node_options: tuple[str, ...]  # options of the node that belong to the build; argv has them at its end, too
-    image: str  # the id of the image, "" where it has to be made from `source`
-    # What is kept with a run: `name`, `digest` of the node's code, git `revision`, and whether the tree is `dirty`.
-    # For `git:<rev>` the revision is that of the node; an image has no revision, and its id for a digest.
-    facts: dict[str, Any]
-    events: tuple[str, ...] = ASKS_FOR_EVENTS  # the options with which a node writes its events to standard output
-
-
 def resolve_build(text: str, cluster: str) -> NodeBuild:
-    """The build that a user named, for a cluster of a kind (`local` or `docker`).
+    """Finds the build that the user has named, for a kind of cluster.
 
     Raises:
-        UsageError: there is no such build, bug or revision, or the cluster cannot run it.
-        ClusterError: this system has no such clusters, git, the engine or the image is missing, or the node speaks other
-            formats than this harness.
+        UsageError: There is no such build, bug or revision, or the cluster cannot run it.
+        ClusterError: This operating system cannot run the cluster; git, Docker or the image is missing; or the node
+            uses interface versions that this harness does not support.
     """
-    if cluster != "sim" and (system := platform.system()) != "Linux":
+    if cluster != "sim" and (os_name := platform.system()) != "Linux":
         raise ClusterError(
-            f"clusters of processes and containers need Linux, and this is {SYSTEMS.get(system, system)}: start Splitbrain in a"
-            " Linux machine or container, or use --cluster sim, which works here with the built-in Raft store"
+            f"clusters of processes and containers need Linux, and this is {OS_DISPLAY_NAMES.get(os_name, os_name)}:"
+            " start Splitbrain in a Linux machine or container, or use --cluster sim, which works here with the"
+            " built-in Raft store"
         )
     kind, _, name = text.partition(":")
-    require_known_name("build", kind, KINDS)
+    require_known_name("build", kind, BUILD_KINDS)
     if kind == "current" and name:
         raise UsageError(f"the build `current` takes no name, {text!r} has one")
     if kind != "current" and not name:
         raise UsageError(f"the build {text!r} lacks a name; expected git:<rev>, bug:<name> or image:<tag>")
     if kind == "image":
-        return _image(text, name, cluster)
-    return _revision(text, name) if kind == "git" else _this_tree(text, name)
+        return _resolve_image_build(text, name, cluster)
+    if kind == "git":
+        return _resolve_git_build(text, name)
+    return _resolve_working_tree_build(text, name)
 
 
-def _this_tree(text: str, name: str) -> NodeBuild:
-    if name:
-        require_known_name("bug", name, BUGS)
-    return _from_source(
-        text,
-        PROJECT_ROOT,
-        ("--build", text) if name else (),
-        {**working_tree_state(), "digest": source_digest(PROJECT_ROOT)},
+def _resolve_working_tree_build(build_name: str, bug_name: str) -> NodeBuild:
+    node_options: tuple[str, ...] = ()
+    if bug_name:
+        require_known_name("bug", bug_name, BUGS)
+        node_options = ("--build", build_name)
+    metadata = {**working_tree_state(), "digest": source_digest(PROJECT_ROOT)}
+    return _build_from_source_folder(build_name, PROJECT_ROOT, node_options, metadata)
+
+
+def _resolve_image_build(build_name: str, tag: str, cluster: str) -> NodeBuild:
+    image_name_in_build(build_name, cluster)  # This call raises `UsageError` if the cluster does not use containers.
+    # The build refers to the image by its id, so that the inspected image is the one that runs even if the tag moves.
+    image_id = system_image_id(tag)
+    formats_output = run_in_system_image(image_id, ("", "--formats"), NODE_QUERY_TIMEOUT_SECONDS)
+    digest = image_id.removeprefix("sha256:")[:DIGEST_LENGTH]
+    return NodeBuild(
+        name=build_name,
+        argv=(),
+        env={},
+        source=None,
+        node_options=(),
+        image=image_id,
+        facts={"name": build_name, "revision": None, "dirty": None, "digest": digest},
+        event_options=_negotiate_event_options(build_name, formats_output),
     )
 
 
-def _image(text: str, name: str, cluster: str) -> NodeBuild:
-    image_name_in_build(text, cluster)  # refused where nodes are no containers
-    image = system_image_id(name)
-    events = _agree_on_formats(text, run_in_system_image(image, ("", "--formats"), FORMATS_SECONDS))
-    facts = {"name": text, "revision": None, "dirty": None, "digest": image.removeprefix("sha256:")[:12]}
-    # By its id and not its tag: what was looked at is what will run, wherever the tag moves meanwhile.
-    return NodeBuild(text=text, argv=(), env={}, source=None, node_options=(), image=image, facts=facts, events=events)
+def _resolve_git_build(build_name: str, revision: str) -> NodeBuild:
+    repository = _project_repository()
+    commit = repository.resolve_commit(revision)
+    folders = repository.run_git("ls-tree", "--name-only", commit, "--", *NODE_FOLDERS).stdout.split()
+    if "raftnode" not in folders:
+        raise UsageError(f"revision {revision!r} ({commit[:12]}) has no Raft store: it lacks the folder raftnode/")
+    # The cache is keyed by git tree ids, so commits that have the same node share one folder.
+    tree_ids = [repository.run_git("rev-parse", f"{commit}:{folder}").stdout.strip() for folder in folders]
+    source = cache_folder() / "builds" / "-".join(tree_id[:20] for tree_id in tree_ids)
+    if not source.is_dir():
+        _unpack_commit(commit, folders, source)
+    metadata = {"revision": commit, "dirty": False, "digest": source_digest(source)}
+    build = _build_from_source_folder(build_name, source, (), metadata)
+    event_options = _negotiate_event_options(build_name, _query_node_program(build, "--formats"))
+    return msgspec.structs.replace(build, event_options=event_options)
 
 
-def _revision(text: str, name: str) -> NodeBuild:
-    commit = _clone().resolve_commit(name)
-    present = _clone().run_git("ls-tree", "--name-only", commit, "--", *NODE_PARTS).stdout.split()
-    if "raftnode" not in present:
-        raise UsageError(f"revision {name!r} ({commit[:12]}) has no Raft store: it lacks the folder raftnode/")
-    trees = [_clone().run_git("rev-parse", f"{commit}:{part}").stdout.strip() for part in present]
-    folder = cache_folder() / "builds" / "-".join(tree[:20] for tree in trees)
-    if not folder.is_dir():
-        _unpack(commit, present, folder)
-    facts = {"revision": commit, "dirty": False, "digest": source_digest(folder)}
-    build = _from_source(text, folder, (), facts)
-    return msgspec.structs.replace(build, events=_agree_on_formats(text, _said_by_process(build)))
-
-
-def _from_source(text: str, source: Path, node_options: tuple[str, ...], facts: dict[str, Any]) -> NodeBuild:
-    # -P keeps the working directory off the module path, so that the node comes from `source` wherever we stand.
-    argv = (sys.executable, "-P", "-m", "raftnode", *node_options)
+def _build_from_source_folder(
+    build_name: str, source: Path, node_options: tuple[str, ...], metadata: dict[str, Any]
+) -> NodeBuild:
     return NodeBuild(
-        text=text,
-        argv=argv,
-        env={"PYTHONPATH": str(source), "PYTHONDONTWRITEBYTECODE": ""},  # as the set-up does
+        name=build_name,
+        # -P keeps the working directory off the module path, so that the node is always imported from `source`.
+        argv=(sys.executable, "-P", "-m", "raftnode", *node_options),
+        # Nodes restart often, so they must cache their bytecode even if the user's environment forbids that.
+        env={"PYTHONPATH": str(source), "PYTHONDONTWRITEBYTECODE": ""},
         source=source,
         node_options=node_options,
         image="",
-        facts={"name": text, **facts},
+        facts={"name": build_name, **metadata},
     )
 
 
 def source_digest(source: Path, parts: Sequence[str] = ("raftnode",)) -> str:
-    """Twelve hexadecimal digits of the names and contents of the modules in `parts`: by default the node's."""
+    """Returns a short hash of the names and contents of the Python files in `parts`, which are paths below `source`."""
     digest = hashlib.sha256()
-    for path in sorted(path for part in parts for path in _modules(source / part)):
+    for path in sorted(path for part in parts for path in _list_python_files(source / part)):
         content = path.read_bytes()
         digest.update(f"{path.relative_to(source).as_posix()} {len(content)}\n".encode())
         digest.update(content)
-    return digest.hexdigest()[:12]
+    return digest.hexdigest()[:DIGEST_LENGTH]
 
 
-def _modules(part: Path) -> Iterator[Path]:
-    return part.rglob("*.py") if part.is_dir() else iter((part,))
+def _list_python_files(path: Path) -> list[Path]:
+    return list(path.rglob("*.py")) if path.is_dir() else [path]
 
 
 def simulator_digest() -> str:
-    """The same of what decides, beside the node and the scenario, which way a simulated run goes."""
-    return source_digest(PROJECT_ROOT, SIMULATOR_PARTS)
+    """Returns a short hash of the code that, besides the node and the scenario, determines a simulated run."""
+    return source_digest(PROJECT_ROOT, SIMULATOR_SOURCE_PATHS)
 
 
 def apply_limits(build: NodeBuild, limits: Limits) -> NodeBuild:
-    """The build with these limits on its nodes' command lines; those that a planted bug brings for its own sake stay.
+    """Returns the build with `limits` on its nodes' command lines. Limits that a planted bug sets itself are kept.
 
     Raises:
-        ClusterError: the node of that revision takes no limits.
+        ClusterError: The node of that revision has no option --limits.
     """
-    own = BUGS[build.text.removeprefix("bug:")].build.limits if build.text.startswith("bug:") else Limits()
-    usual = Limits()
+    defaults = bug_limits = Limits()
+    if build.name.startswith("bug:"):
+        bug_limits = BUGS[build.name.removeprefix("bug:")].build.limits
     changed = {
-        name: value
+        name: getattr(limits, name)
         for name in Limits.__struct_fields__
-        if (value := getattr(limits, name)) != getattr(usual, name) and getattr(own, name) == getattr(usual, name)
+        if getattr(limits, name) != getattr(defaults, name) and getattr(bug_limits, name) == getattr(defaults, name)
     }
     if not changed:
         return build
-    if build.text.startswith("git:") and "--limits" not in _said_by_process(build, "--help"):
+    if build.name.startswith("git:") and "--limits" not in _query_node_program(build, "--help"):
         raise ClusterError(
-            f"the node of {build.text} does not take the limits of this scenario ({', '.join(changed)}): replay it on a later build"
+            f"the node of {build.name} does not take the limits of this scenario ({', '.join(changed)}):"
+            " replay it on a later build"
         )
-    words = ("--limits", ",".join(f"{name}={str(value).lower()}" for name, value in changed.items()))
-    argv = (*build.argv, *words) if build.argv else ()
-    return msgspec.structs.replace(build, argv=argv, node_options=(*build.node_options, *words))
+    options = ("--limits", ",".join(f"{name}={str(value).lower()}" for name, value in changed.items()))
+    argv = (*build.argv, *options) if build.argv else ()
+    return msgspec.structs.replace(build, argv=argv, node_options=(*build.node_options, *options))
 
 
 def working_tree_state() -> dict[str, Any]:
-    """Revision and dirtiness of this tree; both None where it is no clone or git is missing."""
-    state = (
-        {}
-        if shutil.which("git") is None or _clone().explain_missing_clone()
-        else _clone().describe_working_tree(NODE_PARTS)
-    )
-    return {name: state.get(name) for name in ("revision", "dirty")}
+    """Returns the keys `revision` and `dirty`. Both are None if this is not a git clone, or git is not installed."""
+    if shutil.which("git") is None or _project_repository().explain_missing_clone():
+        return {"revision": None, "dirty": None}
+    state = _project_repository().describe_working_tree(NODE_FOLDERS)
+    return {"revision": state.get("revision"), "dirty": state.get("dirty")}
 
 
 def list_node_commits(good: str, bad: str) -> list[tuple[str, str]]:
-    """See `Repository.commits`."""
-    return _clone().list_commits(good, bad, NODE_PARTS)
+    """Lists the commits between two revisions that change the node. See `Repository.list_commits`."""
+    return _project_repository().list_commits(good, bad, NODE_FOLDERS)
 
 
-def _unpack(commit: str, parts: list[str], folder: Path) -> None:
-    """Writes parts of a commit into `folder`, which appears whole or not at all."""
+def _unpack_commit(commit: str, paths: list[str], folder: Path) -> None:
+    """Extracts some paths of a commit into `folder`, which is created atomically."""
     try:
         folder.parent.mkdir(parents=True, exist_ok=True)
-        with tempfile.TemporaryDirectory(prefix=".new-", dir=folder.parent) as draft:
-            packed, unpacked = Path(draft, "packed.zip"), Path(draft, "unpacked")
-            _clone().run_git("archive", f"--output={packed}", commit, "--", *parts)
-            shutil.unpack_archive(packed, unpacked)
+        with tempfile.TemporaryDirectory(prefix=".new-", dir=folder.parent) as temporary_folder:
+            archive, unpacked = Path(temporary_folder, "packed.zip"), Path(temporary_folder, "unpacked")
+            _project_repository().run_git("archive", f"--output={archive}", commit, "--", *paths)
+            shutil.unpack_archive(archive, unpacked)
             rename_folder_unless_exists(unpacked, folder)
     except OSError as error:
         raise ClusterError(f"cannot keep the node of {commit[:12]} in {folder}: {error.strerror}") from error
 
 
-def _said_by_process(build: NodeBuild, option: str = "--formats") -> str:
-    """What the build's node answers to an option; "" if it does not in time."""
+def _query_node_program(build: NodeBuild, option: str) -> str:
+    """Runs the build's node with one option, such as --help. Returns its output, or "" if it does not exit in time."""
     try:
         return subprocess.run(
             [*build.argv, option],
             env={**os.environ, **build.env},
             capture_output=True,
             text=True,
-            timeout=FORMATS_SECONDS,
+            timeout=NODE_QUERY_TIMEOUT_SECONDS,
             check=False,
         ).stdout
     except subprocess.TimeoutExpired:
         return ""
 
 
-def _agree_on_formats(text: str, said: str) -> tuple[str, ...]:
-    """How a build's node is asked for events, by what it said of its formats.
+def _negotiate_event_options(build_name: str, formats_output: str) -> tuple[str, ...]:
+    """Checks the interface versions that a node prints for --formats. Returns the options that enable its events.
 
     Raises:
-        ClusterError: it does not speak this harness's command line, HTTP and events.
+        ClusterError: The harness does not support the node's command line, HTTP API or event format.
     """
     try:
-        spoken = msgspec.json.decode(said, type=dict[str, int])
+        node_versions = msgspec.json.decode(formats_output, type=dict[str, int])
     except msgspec.DecodeError as error:
         raise ClusterError(
-            f"the node of {text} does not answer --formats, so it is no build of the built-in Raft store;"
+            f"the node of {build_name} does not answer --formats, so it is no build of the built-in Raft store;"
             " to test another store, name its adapter with --system"
         ) from error
-    for name, versions in SPOKEN.items():
-        if spoken.get(name) not in versions:
+    for interface, supported in SUPPORTED_FORMAT_VERSIONS.items():
+        if node_versions.get(interface) not in supported:
             raise ClusterError(
-                f"the node of {text} speaks version {spoken.get(name, 'none')} of the {name} format,"
-                f" this Splitbrain version {versions[-1]}; check out a Splitbrain of that time to test it"
+                f"the node of {build_name} speaks version {node_versions.get(interface, 'none')} of the {interface}"
+                f" format, this Splitbrain version {supported[-1]}; check out a Splitbrain of that time to test it"
             )
-    return ASKS_FOR_EVENTS if spoken["cli"] > 1 else ()
+    return EVENT_OPTIONS if node_versions["cli"] > 1 else ()

@@ -1,4 +1,4 @@
-"""What the entries of our own node's log say, in a few words: the one page of a run that shows logs reads it (`log.jsonl.gz`)."""
+"""Writes a short description of each entry in the built-in store's Raft logs to `log.jsonl.gz`, for the visualiser."""
 
 from __future__ import annotations
 
@@ -10,57 +10,45 @@ from typing import Any
 import msgspec
 
 from splitbrain.raftnode.log import Log
-from splitbrain.raftnode.messages import (
-    Append,
-    Batch,
-    Cas,
-    Configuration,
-    Delete,
-    Get,
-    Noop,
-    Put,
-    Register,
-    Txn,
-)
+from splitbrain.raftnode.messages import Append, Batch, Cas, Configuration, Delete, Get, Noop, Put, Register, Txn
 
-NAME = "log.jsonl.gz"
-MOST_ENTRIES = 50_000  # the last ones of each log
-MOST_CHARACTERS = 100
+LOG_DUMP_FILE = "log.jsonl.gz"
+MAX_ENTRIES_PER_LOG = 50_000  # Of a longer log, only the last entries are written.
+MAX_COMMAND_LENGTH = 100
 
 
-Logs = Iterable[Log]
-
-
-def write_log_dump(folder: Path, logs: Logs) -> None:
-    """Writes a line for each entry of all logs: index, term and what it says. Raises OSError."""
-    found: dict[tuple[int, int], str] = {}
+def write_log_dump(folder: Path, logs: Iterable[Log]) -> None:
+    """Writes one line `[index, term, command]` for each distinct entry of the logs. Raises `OSError`."""
+    commands: dict[tuple[int, int], str] = {}
     for log in logs:
-        first = max(log.base + 1, log.last_index - MOST_ENTRIES + 1)
-        for index, entry in enumerate(log.entries_from(first), first):
-            if (index, entry.term) not in found:
-                found[index, entry.term] = format_command(entry.command)
-    lines = b"".join(msgspec.json.encode([*place, says]) + b"\n" for place, says in sorted(found.items()))
-    draft = folder / f"{NAME}.new"
-    draft.write_bytes(gzip.compress(lines, 6, mtime=0))
-    draft.replace(folder / NAME)
+        first_index = max(log.base + 1, log.last_index - MAX_ENTRIES_PER_LOG + 1)
+        for index, entry in enumerate(log.entries_from(first_index), first_index):
+            if (index, entry.term) not in commands:
+                commands[index, entry.term] = format_command(entry.command)
+    lines = [msgspec.json.encode([index, term, text]) + b"\n" for (index, term), text in sorted(commands.items())]
+    temporary_file = folder / f"{LOG_DUMP_FILE}.new"
+    temporary_file.write_bytes(gzip.compress(b"".join(lines), 6, mtime=0))
+    temporary_file.replace(folder / LOG_DUMP_FILE)
 
 
 def format_command(command: Any) -> str:
-    """A command as people write it down."""
+    """Formats the command of a log entry as a short text, such as `x = 5`."""
     match command:
         case Put(key, value):
-            text = f"{key} = {_value(value)}"
+            text = f"{key} = {_to_json(value)}"
         case Append(key, element):
-            text = f"{key} + {_value(element)}"
+            text = f"{key} + {_to_json(element)}"
         case Cas(key, expect, value):
-            text = f"{key}: {_value(expect)} \N{RIGHTWARDS ARROW} {_value(value)}"
+            text = f"{key}: {_to_json(expect)} \N{RIGHTWARDS ARROW} {_to_json(value)}"
         case Delete(key):
             text = f"delete {key}"
         case Get(key):
             text = f"read {key}"
         case Txn():
-            conditions = " and ".join(f"{each.key} {each.how} {_value(each.value)}" for each in command.compares)
-            text = (f"if {conditions}: " if conditions else "") + ", ".join(map(format_command, command.then))
+            text = ", ".join(map(format_command, command.then))
+            if command.compares:
+                conditions = [f"{compare.key} {compare.how} {_to_json(compare.value)}" for compare in command.compares]
+                text = f"if {' and '.join(conditions)}: {text}"
         case Batch():
             text = ", ".join(map(format_command, command.operations))
         case Noop():
@@ -71,8 +59,10 @@ def format_command(command: Any) -> str:
             text = f"members {', '.join(command.voters)}"
         case _:
             text = type(command).__name__
-    return text if len(text) <= MOST_CHARACTERS else f"{text[: MOST_CHARACTERS - 1]}\N{HORIZONTAL ELLIPSIS}"
+    if len(text) > MAX_COMMAND_LENGTH:
+        return f"{text[: MAX_COMMAND_LENGTH - 1]}\N{HORIZONTAL ELLIPSIS}"
+    return text
 
 
-def _value(value: Any) -> str:
+def _to_json(value: Any) -> str:
     return msgspec.json.encode(value).decode()

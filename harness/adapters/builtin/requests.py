@@ -1,7 +1,8 @@
-"""How clients ask our own node: the requests of each operation, the session under which they come, and what they come to.
+"""Translates each client operation into HTTP requests to the built-in store, and the responses into a result.
 
-An operation needs an entry in `REQUESTS`. Pure: the clients of real nodes (`client.py`) and simulated ones
-(`harness/sim/env/clients.py`) carry out the same plans. Which node is asked, and when again, is decided in `raftnode/attempts.py`.
+Every operation needs an entry in `REQUESTS`. This module does no I/O, so the clients of real nodes (`client.py`) and of
+simulated nodes (`harness/sim/env/clients.py`) share it. `raftnode/attempts.py` decides to which node a request goes,
+and when it is retried.
 """
 
 from __future__ import annotations
@@ -13,327 +14,392 @@ from urllib.parse import quote
 import msgspec
 
 from splitbrain.harness.adapters.return_values import ACCOUNTS, OPENING_BALANCE
-from splitbrain.harness.cluster import NANOSECONDS, OperationAttempt, OperationRequest
+from splitbrain.harness.cluster import STATUS_OK, STATUS_REJECTED, OperationAttempt, OperationRequest
+from splitbrain.harness.util.units import SECOND
 from splitbrain.raftnode.attempts import Asker, Got, HttpRequest, KnownNodes, Plan, understood
 
-OTHERWISE = frozenset({"key-not-found", "conditions-failed", "cas-mismatch"})
-"""Answers that say only that the state is another one."""
-SEEN = "{seen}"  # in a path: the highest index that this client was ever told, at least 1
-READS = frozenset({"read", "peek", "elements", "members", "read-pair", "total", "contains", "balances"})
-"""Operations that need no session."""
-HALVES = (".a", ".b")  # of a pair: what stands behind its name in their keys
-SESSION = HttpRequest("POST", "/sessions")
-SESSION_TIME = NANOSECONDS  # for one attempt to open one
+STATE_MISMATCH_ERRORS = frozenset({"key-not-found", "conditions-failed", "cas-mismatch"})
+"""These errors are regular results: the store works, but its state is not the one that the request expected."""
+READ_OPERATIONS = frozenset({"read", "peek", "elements", "members", "read-pair", "total", "contains", "balances"})
+"""These operations change nothing, and therefore need no session."""
+# In the path of a request, this placeholder is replaced with the highest log index that the client has seen.
+HIGHEST_SEEN_INDEX = "{seen}"
+PAIR_KEY_SUFFIXES = (".a", ".b")  # A pair is stored as two keys, which are its name followed by these suffixes.
+OPEN_SESSION_REQUEST = HttpRequest("POST", "/sessions")
+OPEN_SESSION_ATTEMPT_TIMEOUT_NS = SECOND
+MAX_CAS_RETRIES = 8  # A read-modify-write operation gives up after losing the race against other clients this often.
+ANONYMOUS_HOLDER = 1  # A fenced lock stores this value while it is held, because its token identifies the holder.
 
-MOST_TRIES = 8  # of an operation that others keep from taking effect by changing what it is about
-HELD = 1  # of a lock that belongs to a client, whoever that is
+OperationScript = Generator[HttpRequest, Any, Any]
+"""A generator that performs one operation, and returns the operation's result.
 
-Program = Generator[HttpRequest, Any, Any]
-"""An operation: it yields each request and is sent the body of its answer (None: nothing is there, or the conditions did not hold). What it
-returns is the answer to the client. Only one of its requests changes anything; the same request again is a repetition, under the number
-that it had."""
+It yields each request, and receives the body of the response, or None after one of the `STATE_MISMATCH_ERRORS`. At most
+one of its requests may change the store. Yielding the same request object again resends it with the same sequence
+number.
+"""
+ScriptFactory = Callable[[str, Any], OperationScript]
+"""Creates the script of an operation from the operation's key and value."""
 
-_encode = msgspec.json.encode
-
-
-def _cas(key: str, value: Any) -> HttpRequest:
-    expect, new = value
-    return HttpRequest("POST", _path(key) + "/cas", _encode({"expect": expect, "value": new}))
-
-
-def _append(key: str, element: Any) -> HttpRequest:
-    return HttpRequest("POST", _path(key) + "/append", _encode({"element": element}))
+_encode_json = msgspec.json.encode
 
 
-def _transaction(then: list[dict[str, Any]], *conditions: dict[str, Any]) -> HttpRequest:
-    return HttpRequest("POST", "/txn", _encode({"compare": conditions, "then": then}))
+class OperationRejectedError(Exception):
+    """The operation certainly had no effect, because the state of the store does not allow it.
+
+    The message becomes the operation's error code. Without a message, the store's last response supplies the error.
+    """
 
 
-def _is(key: str, value: Any) -> dict[str, Any]:
-    """A condition. An absent key has the value null."""
+# --- Requests ---
+
+
+def _key_path(key: str) -> str:
+    return "/kv/" + quote(key, safe="")
+
+
+def _put_request(key: str, value: Any) -> HttpRequest:
+    return HttpRequest("PUT", _key_path(key), _encode_json({"value": value}))
+
+
+def _delete_request(key: str, _value: Any = None) -> HttpRequest:
+    return HttpRequest("DELETE", _key_path(key))
+
+
+def _cas_request(key: str, value: Any) -> HttpRequest:
+    expected, new = value
+    return HttpRequest("POST", _key_path(key) + "/cas", _encode_json({"expect": expected, "value": new}))
+
+
+def _append_request(key: str, element: Any) -> HttpRequest:
+    return HttpRequest("POST", _key_path(key) + "/append", _encode_json({"element": element}))
+
+
+def _transaction_request(steps: list[dict[str, Any]], *conditions: dict[str, Any]) -> HttpRequest:
+    return HttpRequest("POST", "/txn", _encode_json({"compare": conditions, "then": steps}))
+
+
+def _equals_condition(key: str, value: Any) -> dict[str, Any]:
+    """Returns a condition for a transaction. A key that does not exist equals None."""
     return {"key": key, "op": "=", "value": value}
 
 
-def _put(key: str, value: Any) -> dict[str, Any]:
+def _put_step(key: str, value: Any) -> dict[str, Any]:
     return {"op": "put", "key": key, "value": value}
 
 
 TRANSACTION_STEPS: dict[str, Callable[[str, Any], dict[str, Any]]] = {
     "r": lambda key, _value: {"op": "get", "key": key},
-    "w": _put,
+    "w": _put_step,
     "append": lambda key, element: {"op": "append", "key": key, "element": element},
 }
-"""What a transaction can do, by Elle's names."""
+"""Builds a step of the store's transactions for each of Elle's micro-operations."""
 
 
-class Vain(Exception):
-    """An operation that certainly did nothing, and why: the store is not in a state for it. Without a reason: it has just said so."""
+def _write_pair_request(pair: str, value: Any) -> HttpRequest:
+    return _transaction_request([_put_step(pair + suffix, value) for suffix in PAIR_KEY_SUFFIXES])
 
 
-def _update(request: Callable[[str, Any], HttpRequest]) -> Callable[[str, Any], Program]:
-    """An operation of one request, whose answer says no more than that it is done."""
-
-    def update(key: str, value: Any) -> Program:
-        if not (yield request(key, value)):
-            raise Vain
-
-    return update
+def _cas_pair_request(pair: str, value: Any) -> HttpRequest:
+    expected, new = value
+    keys = [pair + suffix for suffix in PAIR_KEY_SUFFIXES]
+    return _transaction_request(
+        [_put_step(key, new) for key in keys], *(_equals_condition(key, expected) for key in keys)
+    )
 
 
-def _read(key: str, _value: Any = None) -> Program:
-    found = yield HttpRequest("GET", _path(key))
-    return found["value"] if found else None
+# --- Scripts of operations ---
 
 
-def _peek(key: str, _value: Any) -> Program:
-    """What any node has, but nothing older than this client has seen."""
-    found = yield HttpRequest("GET", f"{_path(key)}?consistency=stale&since={SEEN}")
-    return found["value"] if found else None
+def _single_update_script(build_request: Callable[[str, Any], HttpRequest]) -> ScriptFactory:
+    """Returns the script of an update that consists of one request and has no result."""
+
+    def send_update(key: str, value: Any) -> OperationScript:
+        if not (yield build_request(key, value)):
+            raise OperationRejectedError
+
+    return send_update
 
 
-def _read_pair(pair: str, _value: Any) -> Program:
-    """The value that both halves have; halves that differ as they are."""
-    found = yield HttpRequest("GET", f"/kv?prefix={quote(pair, safe='')}.")
-    values = [item["value"] for item in found["items"]]
-    return values[0] if len(values) == 2 and values[0] == values[1] else values or None
+def _read_key(key: str, _value: Any = None) -> OperationScript:
+    response = yield HttpRequest("GET", _key_path(key))
+    return response["value"] if response else None
 
 
-def _write_pair(pair: str, value: Any) -> HttpRequest:
-    return _transaction([_put(pair + half, value) for half in HALVES])
+def _read_key_allowing_stale(key: str, _value: Any) -> OperationScript:
+    """Reads from any node's own state, which must be at least as new as everything that this client has seen."""
+    response = yield HttpRequest("GET", f"{_key_path(key)}?consistency=stale&since={HIGHEST_SEEN_INDEX}")
+    return response["value"] if response else None
 
 
-def _cas_pair(pair: str, value: Any) -> HttpRequest:
-    expect, new = value
-    return _transaction([_put(pair + half, new) for half in HALVES], *(_is(pair + half, expect) for half in HALVES))
+def _read_pair(pair: str, _value: Any) -> OperationScript:
+    """Returns the common value of both keys of a pair. Different values are returned as a list, which is invalid."""
+    response = yield HttpRequest("GET", f"/kv?prefix={quote(pair, safe='')}.")
+    values = [item["value"] for item in response["items"]]
+    if len(values) == 2 and values[0] == values[1]:
+        return values[0]
+    return values or None
 
 
-def _transact(_key: str, steps: Any) -> Program:
-    done = yield _transaction([TRANSACTION_STEPS[what](key, value) for what, key, value in steps])
+def _run_transaction(_key: str, steps: Any) -> OperationScript:
+    response = yield _transaction_request([TRANSACTION_STEPS[f](key, value) for f, key, value in steps])
     return [
-        [what, key, result.get("value") if what == "r" else value]
-        for (what, key, value), result in zip(steps, done["results"], strict=True)
+        [f, key, result.get("value") if f == "r" else value]
+        for (f, key, value), result in zip(steps, response["results"], strict=True)
     ]
 
 
-def _total(key: str, _value: Any) -> Program:
-    """A counter is the list of all amounts."""
-    return sum((yield from _read(key)) or ())
+def _read_counter(key: str, _value: Any) -> OperationScript:
+    """A counter is stored as the list of all increments, so its value is their sum."""
+    increments = yield from _read_key(key)
+    return sum(increments or ())
 
 
-def _generate(key: str, _value: Any) -> Program:
-    """Each identifier is the length of a list that has just grown."""
-    done = yield _append(key, 0)
-    return done["length"]
+def _generate_unique_id(key: str, _value: Any) -> OperationScript:
+    """Appends to a list, and uses the new length of that list as the id."""
+    response = yield _append_request(key, 0)
+    return response["length"]
 
 
-def _append_twice(key: str, element: Any) -> Program:
-    """The very same request once more, as of a client that heard no answer."""
-    request = _append(key, element)
+def _append_twice(key: str, element: Any) -> OperationScript:
+    """Sends the same append twice, as a client does that has missed the first response."""
+    request = _append_request(key, element)
     yield request
     yield request
 
 
-def _take(place: int) -> Callable[[str, Any], Program]:
-    """Takes the first element of a list, or the last; nothing is the answer if there is none."""
+def _take_element_script(index: int) -> ScriptFactory:
+    """Returns the script that pops the first (0) or last (-1) element of a list. An empty list gives None."""
 
-    def take(key: str, _value: Any) -> Program:
-        for _ in range(MOST_TRIES):
-            elements = yield from _read(key)
+    def take_element(key: str, _value: Any) -> OperationScript:
+        for _ in range(MAX_CAS_RETRIES):
+            elements = yield from _read_key(key)
             if not elements:
                 return None
-            left = elements[1:] if place == 0 else elements[:-1]
-            if (yield _cas(key, [elements, left])):
-                return elements[place]
-        raise Vain("contended")
+            remaining = elements[1:] if index == 0 else elements[:-1]
+            if (yield _cas_request(key, [elements, remaining])):
+                return elements[index]
+        raise OperationRejectedError("contended")
 
-    return take
-
-
-def _insert(key: str, element: Any) -> Program:
-    """Puts an element into a set; whether it was not there before."""
-    place = f"{key}/{element}"
-    return bool((yield _transaction([_put(place, True)], {"key": place, "op": "absent"})))
+    return take_element
 
 
-def _remove(key: str, element: Any) -> Program:
-    done = yield HttpRequest("DELETE", _path(f"{key}/{element}"))
-    return done["existed"]
+def _insert_into_set(key: str, element: Any) -> OperationScript:
+    """Returns whether the element is new. Each element of a set is stored under a key of its own."""
+    element_key = f"{key}/{element}"
+    response = yield _transaction_request([_put_step(element_key, True)], {"key": element_key, "op": "absent"})
+    return bool(response)
 
 
-def _contains(key: str, element: Any) -> Program:
-    return (yield from _read(f"{key}/{element}")) is not None
+def _remove_from_set(key: str, element: Any) -> OperationScript:
+    response = yield _delete_request(f"{key}/{element}")
+    return response["existed"]
 
 
-def _acquire(key: str, holder: Any) -> Program:
-    if not (yield _transaction([_put(key, holder)], _is(key, None))):
-        raise Vain("held")
+def _check_set_contains(key: str, element: Any) -> OperationScript:
+    return (yield from _read_key(f"{key}/{element}")) is not None
 
 
-def _release(key: str, holder: Any) -> Program:
-    if not (yield _transaction([{"op": "delete", "key": key}], _is(key, holder))):
-        raise Vain("not-held")
+def _acquire_lock(key: str, holder: Any) -> OperationScript:
+    if not (yield _transaction_request([_put_step(key, holder)], _equals_condition(key, None))):
+        raise OperationRejectedError("held")
 
 
-def _acquire_fenced(key: str, _value: Any) -> Program:
-    """The token is the number of times that the lock was acquired."""
-    then = [_put(key, HELD), TRANSACTION_STEPS["append"](f"{key}/tokens", HELD)]
-    done = yield _transaction(then, _is(key, None))
-    if not done:
-        raise Vain("held")
-    return done["results"][1]["length"]
+def _release_lock(key: str, holder: Any) -> OperationScript:
+    if not (yield _transaction_request([{"op": "delete", "key": key}], _equals_condition(key, holder))):
+        raise OperationRejectedError("not-held")
 
 
-def _deeper(by: int) -> Callable[[str, Any], Program]:
-    """A lock that its holder can acquire again: the holder, and how often."""
-
-    def change(key: str, holder: Any) -> Program:
-        now = yield from _read(key)
-        held, depth = now or (holder, 0)
-        if held != holder or depth + by < 0:
-            raise Vain("held" if by > 0 else "not-held")
-        new = [holder, depth + by] if depth + by else None
-        if not (yield _cas(key, [now, new])):
-            raise Vain("contended")
-
-    return change
+def _acquire_fenced_lock(key: str, _value: Any) -> OperationScript:
+    """Returns the fencing token, which is the number of times that the lock has been acquired."""
+    steps = [_put_step(key, ANONYMOUS_HOLDER), TRANSACTION_STEPS["append"](f"{key}/tokens", ANONYMOUS_HOLDER)]
+    response = yield _transaction_request(steps, _equals_condition(key, None))
+    if not response:
+        raise OperationRejectedError("held")
+    return response["results"][1]["length"]
 
 
-def _balances(key: str, _value: Any) -> Program:
-    found = yield HttpRequest("GET", f"/kv?prefix={quote(key, safe='')}%2F")
-    kept = {item["key"].rpartition("/")[2]: item["value"] for item in found["items"]}
-    return {account: kept.get(account, OPENING_BALANCE) for account in ACCOUNTS}
+def _reentrant_lock_script(depth_change: int) -> ScriptFactory:
+    """Returns the script that acquires (+1) or releases (-1) a reentrant lock, which is stored as [holder, depth]."""
+
+    def change_lock_depth(key: str, holder: Any) -> OperationScript:
+        old_state = yield from _read_key(key)
+        current_holder, depth = old_state or (holder, 0)
+        if current_holder != holder or depth + depth_change < 0:
+            raise OperationRejectedError("held" if depth_change > 0 else "not-held")
+        new_depth = depth + depth_change
+        new_state = [holder, new_depth] if new_depth else None
+        if not (yield _cas_request(key, [old_state, new_state])):
+            raise OperationRejectedError("contended")
+
+    return change_lock_depth
 
 
-def _transfer(key: str, order: Any) -> Program:
-    """Moves money from one account to another, if it is there."""
+def _read_balances(key: str, _value: Any) -> OperationScript:
+    response = yield HttpRequest("GET", f"/kv?prefix={quote(key, safe='')}%2F")
+    stored = {item["key"].rpartition("/")[2]: item["value"] for item in response["items"]}
+    return {account: stored.get(account, OPENING_BALANCE) for account in ACCOUNTS}
+
+
+def _transfer_money(key: str, order: Any) -> OperationScript:
+    """Moves an amount from one account to another, if the first account has enough money."""
     source, target, amount = f"{key}/{order['from']}", f"{key}/{order['to']}", order["amount"]
-    for _ in range(MOST_TRIES):
-        present = {}
+    for _ in range(MAX_CAS_RETRIES):
+        stored = {}
         for account in (source, target):
-            present[account] = yield from _read(account)
-        left = {account: OPENING_BALANCE if balance is None else balance for account, balance in present.items()}
-        if left[source] < amount:
-            raise Vain("too-little")
-        then = [_put(source, left[source] - amount), _put(target, left[target] + amount)]
-        if (yield _transaction(then, *(_is(account, balance) for account, balance in present.items()))):
+            stored[account] = yield from _read_key(account)
+        balances = {account: OPENING_BALANCE if value is None else value for account, value in stored.items()}
+        if balances[source] < amount:
+            raise OperationRejectedError("too-little")
+        steps = [_put_step(source, balances[source] - amount), _put_step(target, balances[target] + amount)]
+        unchanged = [_equals_condition(account, value) for account, value in stored.items()]
+        if (yield _transaction_request(steps, *unchanged)):
             return
-    raise Vain("contended")
+    raise OperationRejectedError("contended")
 
 
-REQUESTS: dict[str, Callable[[str, Any], Program]] = {
-    "read": _read,
-    "elements": _read,
-    "peek": _peek,
-    "write": _update(lambda key, value: HttpRequest("PUT", _path(key), _encode({"value": value}))),
-    "delete": _update(lambda key, _value: HttpRequest("DELETE", _path(key))),
-    "cas": _update(_cas),
-    "append": _update(_append),
-    "add": _update(_append),
-    "members": _read,
+REQUESTS: dict[str, ScriptFactory] = {
+    "read": _read_key,
+    "elements": _read_key,
+    "peek": _read_key_allowing_stale,
+    "write": _single_update_script(_put_request),
+    "delete": _single_update_script(_delete_request),
+    "cas": _single_update_script(_cas_request),
+    "append": _single_update_script(_append_request),
+    "add": _single_update_script(_append_request),
+    "members": _read_key,
     "append-twice": _append_twice,
     "read-pair": _read_pair,
-    "write-pair": _update(_write_pair),
-    "cas-pair": _update(_cas_pair),
-    "transact": _transact,
-    "increase": _update(_append),
-    "total": _total,
-    "generate": _generate,
-    "enqueue": _update(_append),
-    "dequeue": _take(0),
-    "push": _update(_append),
-    "pop": _take(-1),
-    "insert": _insert,
-    "remove": _remove,
-    "contains": _contains,
-    "acquire": _acquire,
-    "release": _release,
-    "acquire-fenced": _acquire_fenced,
-    "release-fenced": lambda key, _value: _release(key, HELD),
-    "acquire-again": _deeper(1),
-    "release-again": _deeper(-1),
-    "balances": _balances,
-    "transfer": _transfer,
+    "write-pair": _single_update_script(_write_pair_request),
+    "cas-pair": _single_update_script(_cas_pair_request),
+    "transact": _run_transaction,
+    "increase": _single_update_script(_append_request),
+    "total": _read_counter,
+    "generate": _generate_unique_id,
+    "enqueue": _single_update_script(_append_request),
+    "dequeue": _take_element_script(0),
+    "push": _single_update_script(_append_request),
+    "pop": _take_element_script(-1),
+    "insert": _insert_into_set,
+    "remove": _remove_from_set,
+    "contains": _check_set_contains,
+    "acquire": _acquire_lock,
+    "release": _release_lock,
+    "acquire-fenced": _acquire_fenced_lock,
+    "release-fenced": lambda key, _value: _release_lock(key, ANONYMOUS_HOLDER),
+    "acquire-again": _reentrant_lock_script(1),
+    "release-again": _reentrant_lock_script(-1),
+    "balances": _read_balances,
+    "transfer": _transfer_money,
 }
-"""All operations that clients can ask of our node: (key, value) -> program."""
+"""Maps the name of each operation that the built-in store supports to its script."""
 
 OPERATIONS = frozenset(REQUESTS)
 
 
-def _path(key: str) -> str:
-    return "/kv/" + quote(key, safe="")
+# --- Running a script ---
 
 
 def parse_response(node: str, status: int, content: bytes) -> Got:
-    """An HTTP answer; a transaction whose conditions did not hold did nothing."""
-    got = understood(node, status, content)
-    if got.status == 200 and got.body.get("succeeded") is False:
-        return Got(node, 409, "conditions-failed", definite=True, body=got.body)
-    return got
+    """Decodes an HTTP response. A transaction whose conditions did not hold becomes a definite error."""
+    response = understood(node, status, content)
+    if response.status == STATUS_OK and response.body.get("succeeded") is False:
+        return Got(node, STATUS_REJECTED, "conditions-failed", definite=True, body=response.body)
+    return response
 
 
-def _without_effect(made: Sequence[Got]) -> list[Got]:
-    """Attempts that cannot change what an operation is to change."""
-    return [msgspec.structs.replace(each, sent=False, definite=each.status > 0) for each in made]
+def _mark_as_without_effect(attempts: Sequence[Got]) -> list[Got]:
+    """Marks the attempts of a preparatory request, such as opening a session. They cannot have performed the update."""
+    return [msgspec.structs.replace(attempt, sent=False, definite=attempt.status > 0) for attempt in attempts]
 
 
-def _recorded(made: Sequence[Got]) -> tuple[OperationAttempt, ...]:
+def _to_operation_attempts(attempts: Sequence[Got]) -> tuple[OperationAttempt, ...]:
     return tuple(
-        OperationAttempt(each.node, each.status, each.error, each.sent, each.definite, each.body) for each in made
+        OperationAttempt(attempt.node, attempt.status, attempt.error, attempt.sent, attempt.definite, attempt.body)
+        for attempt in attempts
     )
 
 
+def _has_regular_result(attempts: Sequence[Got], *, is_get: bool) -> bool:
+    """Returns whether a request has ended with a result from which its script can continue."""
+    if not attempts:
+        return False
+    if attempts[-1].status == STATUS_OK:
+        return True
+    # A mismatch does not count for an update if an earlier attempt of that same update may have taken effect.
+    return attempts[-1].error in STATE_MISMATCH_ERRORS and (is_get or all(attempt.harmless for attempt in attempts))
+
+
 class StoreSession(Asker):
-    """What one client of our node knows: who leads, its session, and the highest index that it was told."""
+    """One client of the built-in store, with its known leader, its session, and the highest log index it has seen."""
 
     def __init__(self, nodes: KnownNodes, home: str, clock: Callable[[], int]) -> None:
-        """`home`: the node beside which the client stands."""
+        """`home` is the node that gets the client's reads, and its updates while no leader is known."""
         super().__init__(nodes, clock)
         self._home = home
-        self._name, self._sequence, self._seen = "", 0, 1
+        self._session_id = ""
+        self._sequence_number = 0
+        self._highest_seen_index = 1
 
     def plan_operation(self, request: OperationRequest) -> Plan[tuple[OperationAttempt, ...]]:
-        """Does an operation, and returns all attempts; the last one says what came of it."""
-        end, tried = self.clock() + request.deadline_ns, list[Got]()
-        if request.f not in READS and not self._name:
-            first = request.preferred_node or self.nodes.leader or self._home
-            opened = yield from self.attempts(SESSION, first, SESSION_TIME, end)
-            tried = _without_effect(opened)
-            if not tried or tried[-1].status != 200:
-                return _recorded(tried)
-            self._name, self._sequence = str(tried.pop().body.get("session", "")), 0
-        program = REQUESTS[request.f](request.key, request.value)
-        asked: HttpRequest | None = None
-        last = Got(self._home)
+        """Runs the script of an operation, and returns its attempts. The last attempt carries the result."""
+        deadline_ns = self.clock() + request.deadline_ns
+        is_update = request.f not in READ_OPERATIONS
+        attempts: list[Got] = []
+        if is_update and not self._session_id:
+            first_node = request.preferred_node or self.nodes.leader or self._home
+            opening = yield from self.attempts(
+                OPEN_SESSION_REQUEST, first_node, OPEN_SESSION_ATTEMPT_TIMEOUT_NS, deadline_ns
+            )
+            attempts = _mark_as_without_effect(opening)
+            if not attempts or attempts[-1].status != STATUS_OK:
+                return _to_operation_attempts(attempts)
+            self._session_id, self._sequence_number = str(attempts.pop().body.get("session", "")), 0
+        script = REQUESTS[request.f](request.key, request.value)
+        http_request: HttpRequest | None = None
+        response = Got(self._home)
         while True:
-            before = asked
+            previous_request = http_request
             try:
-                asked = program.send(last.body if last.status == 200 else None)
-            except StopIteration as done:
-                return _recorded([*tried, Got(last.node, 200, body={"value": done.value})])
-            except Vain as why:
-                refusal = Got(last.node, 409, str(why), definite=True, body={}) if str(why) else last
-                return _recorded([*tried, refusal])
-            except (AttributeError, LookupError, TypeError, ValueError):  # a store under test may answer anything
-                return _recorded([*tried, Got(last.node, error="unreadable")])
-            made = yield from self._send(asked, request, end, again=asked is before)
-            reads = asked.method == "GET"
-            tried += _without_effect(made) if reads and request.f not in READS else made
-            otherwise = made and made[-1].error in OTHERWISE and (reads or all(each.harmless for each in made))
-            if otherwise or (made and made[-1].status == 200):
-                last = tried.pop()
-            elif asked is not before:  # else it was done before, whatever became of the repetition
-                return _recorded(tried)
+                http_request = script.send(response.body if response.status == STATUS_OK else None)
+            except StopIteration as finished:
+                return _to_operation_attempts(
+                    [*attempts, Got(response.node, STATUS_OK, body={"value": finished.value})]
+                )
+            except OperationRejectedError as rejection:
+                if str(rejection):
+                    response = Got(response.node, STATUS_REJECTED, str(rejection), definite=True, body={})
+                return _to_operation_attempts([*attempts, response])
+            except (AttributeError, LookupError, TypeError, ValueError):
+                # A buggy store may send a response of any shape, which must not crash the client.
+                return _to_operation_attempts([*attempts, Got(response.node, error="unreadable")])
+            is_resend, is_get = http_request is previous_request, http_request.method == "GET"
+            new_attempts = yield from self._send_request(http_request, request, deadline_ns, is_resend=is_resend)
+            attempts += _mark_as_without_effect(new_attempts) if is_update and is_get else new_attempts
+            if _has_regular_result(new_attempts, is_get=is_get):
+                response = attempts.pop()
+            elif not is_resend:
+                # A failed resend does not end the operation, because the original request has succeeded already.
+                return _to_operation_attempts(attempts)
 
-    def _send(self, asked: HttpRequest, request: OperationRequest, end: int, *, again: bool) -> Plan[list[Got]]:
-        """One request of an operation: an update under the session and its next number, or `again` under the same one."""
-        key, first = "", self._home
-        if asked.method != "GET":
-            self._sequence += not again
-            key, first = f"{self._name}:{self._sequence}", self.nodes.leader or self._home
-        http = HttpRequest(asked.method, asked.path.replace(SEEN, str(self._seen)), asked.content, key)
-        made = yield from self.attempts(http, request.preferred_node or first, request.attempt_timeout_ns, end)
-        if any(each.error == "unknown-session" for each in made):
-            self._name = ""  # the next update opens a new one
-        if made and made[-1].status == 200:
-            self._seen = max(self._seen, made[-1].body.get("index", 0))
-        return made
+    def _send_request(
+        self, http_request: HttpRequest, operation: OperationRequest, deadline_ns: int, *, is_resend: bool
+    ) -> Plan[list[Got]]:
+        """Sends one request of an operation. An update gets the next sequence number, unless it is a resend."""
+        idempotency_key, first_node = "", self._home
+        if http_request.method != "GET":
+            if not is_resend:
+                self._sequence_number += 1
+            idempotency_key = f"{self._session_id}:{self._sequence_number}"
+            first_node = self.nodes.leader or self._home
+        path = http_request.path.replace(HIGHEST_SEEN_INDEX, str(self._highest_seen_index))
+        attempts = yield from self.attempts(
+            HttpRequest(http_request.method, path, http_request.content, idempotency_key),
+            operation.preferred_node or first_node,
+            operation.attempt_timeout_ns,
+            deadline_ns,
+        )
+        if any(attempt.error == "unknown-session" for attempt in attempts):
+            self._session_id = ""  # The store has expired the session, so the next update opens a new one.
+        if attempts and attempts[-1].status == STATUS_OK:
+            self._highest_seen_index = max(self._highest_seen_index, attempts[-1].body.get("index", 0))
+        return attempts

@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Hashable
 
 from splitbrain.harness.adapters.adapter_errors import PROGRAMMING_ERROR_ADVICE, PersistentErrorDetector
-from splitbrain.harness.analysis.client_errors import FailedOperation, is_failure
+from splitbrain.harness.analysis.client_errors import FailedOperation, is_failed_operation
 from splitbrain.harness.analysis.run_log import RunLog
-from splitbrain.harness.cluster import NANOSECONDS, ClusterError, Completion
+from splitbrain.harness.cluster import ANY_NODE, ClusterError, Completion
+from splitbrain.harness.util.units import SECOND
 from splitbrain.workloads.generator import Op
 
 
@@ -16,14 +17,14 @@ class ErrorTracker:
 
     def __init__(self, log: RunLog) -> None:
         self._log = log
-        self._persistence = PersistentErrorDetector(round(log.plan.time_scale * NANOSECONDS))
+        self._detector = PersistentErrorDetector(round(log.plan.time_scale * SECOND))
         self._final_read_errors: dict[tuple[Hashable, str], str] = {}  # by read and node
 
-    def record(self, op: Op, completion: Completion, now_ns: int) -> None:
+    def record_completion(self, op: Op, completion: Completion, now_ns: int) -> None:
         """Records the errors of an operation. Raises `ClusterError` if the adapter keeps raising programming errors."""
         kind = op.workload, op.f
-        if not is_failure(completion):
-            self._persistence.record_success(kind)
+        if not is_failed_operation(completion):
+            self._detector.record_success(kind)
             if attempts := tuple(attempt for attempt in completion.attempts if attempt.adapter_error):
                 self._log.failed.append(FailedOperation(now_ns, op.workload, op.f, attempts, succeeded_later=True))
             return
@@ -31,7 +32,7 @@ class ErrorTracker:
         self._log.failed.append(failed)
         if (error := failed.adapter_error) is None:
             return
-        if self._persistence.record_error(kind, now_ns, healthy=not self._log.fault_steps):
+        if self._detector.record_error(kind, now_ns, healthy=not self._log.fault_steps):
             raise ClusterError(
                 f"the adapter is wrong: {op.f} operations keep raising {error}. {PROGRAMMING_ERROR_ADVICE}"
             )
@@ -45,8 +46,8 @@ class ErrorTracker:
                 self._final_read_errors.pop((read, attempt.node), None)
 
     def final_read_error(self, read: Hashable, node: str) -> str | None:
-        """Returns the programming error with which a final read last failed at a node ("": at any node)."""
-        for (failed_read, failed_at), error in self._final_read_errors.items():
-            if failed_read == read and node in {"", failed_at}:
+        """Returns the programming error with which a final read last failed at `node`, which may be ANY_NODE."""
+        for (failed_read, failed_node), error in self._final_read_errors.items():
+            if failed_read == read and node in {ANY_NODE, failed_node}:
                 return error
         return None

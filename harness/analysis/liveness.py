@@ -1,0 +1,96 @@
+"""Decides whether final reads that got no response are a liveness violation.
+
+They are a violation only if nothing but the store can be the cause. Every fault must have healed provably, no node may
+have died by itself, the infrastructure must have worked, and the harness itself must not have stalled. The adapter must
+not be a possible cause either: the same reads must have worked before, and must not raise programming errors now.
+"""
+
+from __future__ import annotations
+
+from splitbrain.harness.adapters.adapter_errors import PROGRAMMING_ERROR_ADVICE
+from splitbrain.harness.analysis.corruption import corrupted_node_finding, corrupted_nodes
+from splitbrain.harness.analysis.error_signature import error_signature
+from splitbrain.harness.analysis.fault_history import describe_last_crash
+from splitbrain.harness.analysis.findings import Finding
+from splitbrain.harness.analysis.node_logs import find_error_of_unresponsive_node
+from splitbrain.harness.analysis.pass_criteria import MAX_HARNESS_STALL_NS
+from splitbrain.harness.analysis.run_log import RunLog, started_faults
+from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.util.text import format_count
+from splitbrain.workloads.catalog import WORKLOADS
+
+
+def final_read_findings(log: RunLog, exited_nodes: set[str]) -> list[Finding]:
+    """Returns the findings for missing final reads. The `exited_nodes` have findings of their own already."""
+    if not log.unread_keys and not log.unresponsive_nodes:
+        return []
+    if log.final_adapter_error is not None:
+        evidence = (
+            f"final reads keep raising {log.final_adapter_error}, so either the adapter is wrong or the store has not"
+            f" recovered. {PROGRAMMING_ERROR_ADVICE}"
+        )
+        return [Finding(Outcome.INFRASTRUCTURE, Check.INFRASTRUCTURE_ERROR, evidence=evidence)]
+    unresponsive = {node for _, node in log.unresponsive_nodes}
+    corrupted = corrupted_nodes(log)
+    # A corrupted node cannot explain keys that the other nodes could not read either.
+    is_more_than_corruption = bool(log.unread_keys and unresponsive & corrupted)
+    if unresponsive and unresponsive <= exited_nodes | corrupted and not is_more_than_corruption:
+        return [
+            corrupted_node_finding(node, [f"{node} runs, but does not serve"])
+            for node in sorted(unresponsive - exited_nodes)
+        ]
+    is_proved = _had_fair_chance_to_recover(log) and _has_adapter_worked_before(log)
+    if (culprit := find_error_of_unresponsive_node(log)) is not None:
+        return [_finding_with_logged_error(log, *culprit, is_proved=is_proved)]
+    if is_proved:
+        return [Finding(Outcome.VIOLATION, Check.LIVENESS, "reads", evidence=_describe_missing_reads(log))]
+    return []  # The run is still inconclusive, because the pass criteria require the final reads.
+
+
+def _finding_with_logged_error(log: RunLog, node: str, error: str, *, is_proved: bool) -> Finding:
+    """Returns the finding for a node that does not serve, and whose log has an error that probably says why."""
+    crash = describe_last_crash(log, node)
+    headline = f"{node} runs, but does not serve" if crash is None else f"{crash}, and now runs without serving"
+    evidence = f"{headline}\nits first error: {error}"
+    if not is_proved:
+        return Finding(Outcome.INCONCLUSIVE, Check.UNRESPONSIVE_NODE, node=node, evidence=evidence)
+    evidence += f"\n{_describe_missing_reads(log)}"
+    return Finding(Outcome.VIOLATION, Check.LIVENESS, "reads", error_signature(error), node=node, evidence=evidence)
+
+
+def _has_adapter_worked_before(log: RunLog) -> bool:
+    """Returns whether the missing reads could have succeeded at all.
+
+    If no read of a workload has succeeded in the whole run, a wrong path or password in the adapter explains that as
+    well as a store that is stuck.
+    """
+    if not log.capabilities.runs_adapter_code:
+        return True
+    succeeded = {(workload, f) for _, workload, f, type_ in log.completions if type_ == "ok"}
+    for workload in {workload for workload, _ in log.unresponsive_nodes} or log.plan.workloads:
+        final_read = WORKLOADS[workload].final
+        if (workload, final_read) in succeeded:
+            return True
+        # Some workloads use their final read only at the end of a run. Any other successful operation counts for them.
+        if final_read not in WORKLOADS[workload].kinds and any(name == workload for name, _ in succeeded):
+            return True
+    return False
+
+
+def _had_fair_chance_to_recover(log: RunLog) -> bool:
+    """Returns whether only the store itself can have kept the cluster from serving after the faults were over."""
+    if not log.completed or log.interrupted or log.has_node_failure:
+        return False
+    if log.findings_of_checks(Check.INFRASTRUCTURE_ERROR) or log.worst_stall_ns >= MAX_HARNESS_STALL_NS:
+        return False
+    healed = {step.fault for step in log.fault_steps if step.phase == FaultPhase.HEAL_CONFIRMED}
+    return all(fault.id in healed for fault in started_faults(log))
+
+
+def _describe_missing_reads(log: RunLog) -> str:
+    if unread := log.unread_keys:
+        detail = f"{len(unread)} of {format_count(log.final_read_count, 'key')} could not be read (first: {unread[0]})"
+    else:
+        detail = " and ".join(f"{node} answered no read of {workload}" for workload, node in log.unresponsive_nodes)
+    return f"after all faults had healed, {detail}, though this machine itself did not stall"

@@ -1,0 +1,61 @@
+"""Warns before a run if its plan can hardly pass, however the store behaves, or tests less than it could."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Iterator
+
+import msgspec
+
+from splitbrain.harness.analysis.pass_criteria import MIN_SUCCESSES_PER_KIND
+from splitbrain.harness.cluster import Fault
+from splitbrain.harness.config.plan import CHAOS, Plan
+from splitbrain.harness.faults.catalog import fault_type_of
+from splitbrain.harness.faults.kill import KILL
+from splitbrain.harness.faults.schedule import generate_schedule
+from splitbrain.harness.util.text import join_with_and
+
+# The rarest kind of success, a compare-and-set that matches, happens about once in this many operations of a workload.
+OPERATIONS_PER_RAREST_SUCCESS = 10
+
+
+def plan_warnings(plan: Plan, faults: Iterable[Fault]) -> Iterator[str]:
+    """Yields a warning for each weakness of a plan and its faults, with the option that removes the weakness."""
+    # Chaos spreads the kinds of faults over many runs, and its coverage report lists the kinds that it has not tried.
+    if CHAOS in plan.faults:
+        return
+    kills = [fault for fault in faults if fault.family == KILL.name]
+    kills_leader = any(target in {"leader", "all"} for fault in kills for target in fault.targets)
+    if plan.has_leader and kills and not kills_leader:
+        yield "no kill in this run aims at the leader: use a longer --time to have such kills"
+
+    min_seconds = math.ceil(plan.seconds)
+    if missing_types := _fault_types_without_time(plan):
+        min_seconds += 1
+        while _fault_types_without_time(msgspec.structs.replace(plan, seconds=min_seconds)):
+            min_seconds += 1
+        yield (
+            f"{plan.seconds:g} s are too short for {join_with_and(missing_types)} faults:"
+            f" use --time {min_seconds} or longer"
+        )
+
+    # A pass needs successes of each kind both before and during the faults. A run can be extended to twice its length.
+    needed_operations = 2 * MIN_SUCCESSES_PER_KIND * OPERATIONS_PER_RAREST_SUCCESS * len(plan.workloads)
+    if plan.rate and plan.rate * 2 * plan.seconds < needed_operations:
+        min_rate = math.ceil(needed_operations / plan.seconds)
+        min_seconds = max(min_seconds, math.ceil(needed_operations / plan.rate))
+        yield (
+            f"this run will probably end inconclusive: {plan.rate:g} operations per second for {plan.seconds:g} s are"
+            f" too few to get {MIN_SUCCESSES_PER_KIND} answers of each kind before the faults, and as many during them;"
+            f" use --rate {min_rate} or more, or --time {min_seconds} or longer"
+        )
+
+
+def _fault_types_without_time(plan: Plan) -> list[str]:
+    """Returns the requested fault types for which the run is too short to schedule a single fault."""
+    if plan.scheduled_faults:
+        return []
+    faults = generate_schedule(
+        plan.seed, plan.faults, plan.node_ids, plan.baseline_ns, plan.faults_end_ns, plan.time_scale
+    )
+    return sorted({fault_type_of(name) for name in plan.faults} - {fault.family for fault in faults})

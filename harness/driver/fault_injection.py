@@ -1,0 +1,127 @@
+"""Starts and ends the faults of a run when they are due, and records their progress.
+
+`FaultScheduler` (`harness/faults/triggers.py`) decides which fault is next. `FaultTiming` may delay or prolong it to
+suit the speed of the store.
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+from splitbrain.harness.analysis.run_log import describe_fault_as_run, has_live_leader
+from splitbrain.harness.cluster import FINAL_PHASES, Fault, FaultProgress
+from splitbrain.harness.driver.loop_state import RETRY_INTERVAL_NS, LoopState
+from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.faults.catalog import NODE_KILLING_TYPES, schedule_policy_for
+from splitbrain.harness.faults.schedule import generate_extra_fault, with_chosen_parameters
+from splitbrain.harness.faults.triggers import EndFault, FaultScheduler, MissedFault, SchedulerAction, StartFault
+
+
+def run_due_fault_actions(loop: LoopState, now_ns: int) -> None:
+    """Starts and ends the faults that are due, unless they have to be delayed or prolonged."""
+    scheduler = loop.fault_scheduler
+    if loop.kills_awaiting_leader and has_live_leader(loop.log):
+        for fault in loop.kills_awaiting_leader.values():
+            loop.cluster.inject(fault)
+        loop.kills_awaiting_leader.clear()
+    if loop.fault_timing.must_hold(scheduler, loop.unrecovered_faults, now_ns):
+        # The delay counts from the time when the faults were due. If it counted from now and the loop were late, the
+        # faults would be shifted too little and still be due.
+        scheduler.suspend_schedule(min(now_ns, scheduler.next_due_ns), now_ns + RETRY_INTERVAL_NS)
+        loop.log.faults_delayed = True
+    for action in scheduler.pop_due_actions(now_ns):
+        if isinstance(action, EndFault) and (prolonged := loop.fault_timing.fault_to_prolong(action.fault_id, now_ns)):
+            scheduler.prolong_fault(prolonged, now_ns + RETRY_INTERVAL_NS)
+        else:
+            _apply_scheduler_action(loop, action, now_ns)
+
+
+def finish_fault_schedule(loop: LoopState) -> None:
+    """Ends the active faults, and gives up those that have not started."""
+    for action in loop.fault_scheduler.end_all_faults(loop.elapsed_ns()):
+        _apply_scheduler_action(loop, action, loop.elapsed_ns())
+
+
+def schedule_extra_fault(loop: LoopState, fault_type: str) -> None:
+    """Adds a fault of this type that starts now, provided that at least half of its duration fits into the run."""
+    log, plan, now_ns = loop.log, loop.plan, loop.elapsed_ns()
+    number = sum(fault.family == fault_type for fault in log.schedule) + 1
+    policy = schedule_policy_for(fault_type, plan.faults)
+    fault = generate_extra_fault(plan.seed, fault_type, policy, number, plan.node_ids, now_ns, log.time_scale)
+    if isinstance(fault.until, int) and now_ns + fault.until < 2 * loop.latest_end_ns:
+        fault = msgspec.structs.replace(fault, until=min(fault.until, loop.latest_end_ns))
+        log.schedule = (*log.schedule, fault)
+        loop.fault_scheduler = FaultScheduler([fault], loop.latest_end_ns)
+
+
+def _apply_scheduler_action(loop: LoopState, action: SchedulerAction, now_ns: int) -> None:
+    match action:
+        case StartFault():
+            _start_fault(loop, action)
+        case EndFault():
+            # The cluster can heal only a fault that it has injected, so a kill that still waits is injected first.
+            if waiting_kill := loop.kills_awaiting_leader.pop(action.fault_id, None):
+                loop.cluster.inject(waiting_kill)
+            loop.cluster.heal(action.fault_id)
+        case MissedFault():
+            phase = FaultPhase.END_NOT_REACHED if action.is_end_trigger else FaultPhase.NOT_REACHED
+            _record_fault_step(loop, FaultProgress(action.fault_id, phase, now_ns, evidence={"reason": action.reason}))
+
+
+def _start_fault(loop: LoopState, action: StartFault) -> None:
+    fault = action.fault
+    if event := action.trigger_event:
+        _record_fault_step(loop, FaultProgress(fault.id, FaultPhase.TRIGGERED, event.at, {"actor": event.node}))
+    loop.unrecovered_faults.add(fault.id)
+    if _must_wait_for_leader(loop, fault):
+        loop.kills_awaiting_leader[fault.id] = fault
+    else:
+        loop.cluster.inject(fault)
+
+
+def _must_wait_for_leader(loop: LoopState, fault: Fault) -> bool:
+    """Returns whether a kill of the leader has to wait until there is one. Killing another node forces no election.
+
+    A fault that is triggered by an event never waits, because its exact timing is what it tests.
+    """
+    is_timed_leader_kill = (
+        fault.family in NODE_KILLING_TYPES and "leader" in fault.targets and isinstance(fault.at, int)
+    )
+    return is_timed_leader_kill and loop.cluster.timing.waits_for_leader_to_kill and not has_live_leader(loop.log)
+
+
+def handle_fault_progress(loop: LoopState, step: FaultProgress) -> None:
+    """Records a step that the cluster has reported for a fault, and passes it on to the triggers of other faults."""
+    step = msgspec.structs.replace(step, at=step.at - loop.start_ns)
+    if chosen_parameters := step.resolved.get("parameters"):
+        # A replay needs the parameters that the fault chose while it ran, such as its crash point.
+        loop.log.schedule = with_chosen_parameters(loop.log.schedule, step.fault, chosen_parameters)
+    _record_fault_step(loop, step)
+    loop.fault_scheduler.record_fault_progress(step)
+    if step.phase in FINAL_PHASES:
+        loop.unrecovered_faults.discard(step.fault)
+
+
+def _record_fault_step(loop: LoopState, step: FaultProgress) -> None:
+    """Appends a step to the run log and to faults.jsonl. The time of the step must be relative to the run's start."""
+    loop.log.fault_steps.append(step)
+    fault = loop.log.fault_by_id(step.fault)
+    line = {
+        "fault": fault.id,
+        "family": fault.family,
+        "kind": fault.kind,
+        "says": describe_fault_as_run(loop.log, fault),
+        "phase": step.phase,
+        "t": step.at,
+        "resolved": step.resolved,
+        "evidence": step.evidence,
+    }
+    loop.recording.append_line("faults.jsonl", line)
+
+
+def list_active_faults(loop: LoopState) -> list[Fault]:
+    """Returns the faults that are in effect. An exclusive fault may still be running long after its planned end."""
+    faults_by_id = dict(loop.fault_scheduler.active_faults)
+    for fault in loop.fault_timing.active_exclusive_faults(loop.unrecovered_faults):
+        faults_by_id.setdefault(fault.id, fault)
+    return list(faults_by_id.values())

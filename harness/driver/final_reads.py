@@ -1,0 +1,174 @@
+"""Reads the final state of a healed cluster: drains its queues, reads all keys, and compares the replicas."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from splitbrain.harness.analysis.consistency import LINEARIZABLE, promised_consistency
+from splitbrain.harness.analysis.replica_comparison import ReplicaComparison, comparable_nodes
+from splitbrain.harness.cluster import ANY_NODE
+from splitbrain.harness.driver.loop_state import FINAL_ATTEMPT_TIMEOUT_MS, FINAL_TIMEOUT_FACTOR, LoopState, ReadId
+from splitbrain.harness.driver.operations import invoke_operation
+from splitbrain.harness.driver.polling import poll_cluster, wait_before_retry
+from splitbrain.harness.util.text import format_count
+from splitbrain.harness.util.units import MILLISECOND, SECOND
+from splitbrain.workloads.arrivals import Invocation
+from splitbrain.workloads.catalog import WORKLOADS
+from splitbrain.workloads.generator import DRAIN, Op, is_read
+
+CONVERGED_AFTER_NS = SECOND  # Nodes count as converged once they have returned the same results for this long.
+REPLICA_POLL_INTERVAL_NS = 500 * MILLISECOND
+
+
+class PendingRead(NamedTuple):
+    """A read that has yet to be sent to a node, or to ANY_NODE."""
+
+    op: Op
+    node: str
+
+
+def await_convergence(loop: LoopState) -> None:
+    """Gives the nodes of a store with weak consistency time to converge. The final reads show whether they did."""
+    reads = [
+        op
+        for op in loop.load.final_ops()
+        if promised_consistency(op.workload, loop.plan.promises) != LINEARIZABLE and is_read(op.f, op.value)
+    ]
+    if not reads or loop.log.has_node_failure:
+        return
+    loop.progress.print_message("the faults are over; waiting until all nodes return the same results")
+    deadline_ns = loop.new_recovery_deadline()
+    stable_since_ns = loop.cluster.now()
+    previous_results: dict[ReadId, set[str]] = {}
+    while loop.can_wait_until(min(deadline_ns, stable_since_ns + CONVERGED_AFTER_NS)):
+        # Each round starts afresh and ignores which node returned a result. Old results and the set of responding nodes
+        # change with every failover, and would keep the rounds from ever being equal.
+        results = loop.convergence_results = {}
+        _send_to_every_node(loop, reads, deadline_ns)
+        if results != previous_results or any(len(values) > 1 for values in results.values()):
+            stable_since_ns = loop.cluster.now()
+        previous_results = results
+        wait_before_retry(loop, deadline_ns)
+    loop.convergence_results = None
+
+
+def drain_queues(loop: LoopState) -> None:
+    """Dequeues all remaining elements. The store gets the recovery timeout to redeliver unacknowledged elements."""
+    deadline_ns = loop.new_recovery_deadline()
+    while (remaining := _count_queued_elements(loop)) and loop.can_wait_until(deadline_ns):
+        dequeues = [
+            Op(workload, WORKLOADS[workload].asked(DRAIN), key)
+            for (workload, key), elements in loop.queued_elements.items()
+            if elements
+        ]
+        _send_to_every_node(loop, dequeues, deadline_ns)
+        if _count_queued_elements(loop) == remaining:
+            wait_before_retry(loop, deadline_ns)
+
+
+def _count_queued_elements(loop: LoopState) -> int:
+    return sum(map(len, loop.queued_elements.values()))
+
+
+def _send_to_every_node(loop: LoopState, ops: list[Op], deadline_ns: int) -> None:
+    """Sends each operation once to every node, and waits until all of them have completed."""
+    pending = [PendingRead(op, node) for node in loop.nodes_expected_to_serve() for op in ops]
+    while (pending or loop.has_operations_in_flight()) and loop.can_wait_until(deadline_ns):
+        while _invoke_next_read(loop, pending, timeout_factor=1):
+            pass
+        poll_cluster(loop, deadline_ns)
+
+
+def _invoke_next_read(loop: LoopState, pending: list[PendingRead], timeout_factor: int) -> bool:
+    """Removes and invokes the first pending read that has a suitable idle worker. Returns False if there is none."""
+    if not loop.idle_workers:
+        return False
+    for index, (op, node) in enumerate(pending):
+        worker = _find_idle_worker_for_node(loop, node)
+        if worker is not None:
+            del pending[index]
+            timeout_ms = round(loop.plan.operation_timeout_ms * timeout_factor * loop.log.time_scale)
+            attempt_timeout_ms = round(FINAL_ATTEMPT_TIMEOUT_MS * loop.log.time_scale)
+            invoke_operation(loop, Invocation(op, worker, timeout_ms, attempt_timeout_ms), node)
+            return True
+    return False
+
+
+def _find_idle_worker_for_node(loop: LoopState, node: str) -> int | None:
+    """Returns an idle worker that may read at `node`.
+
+    If the store is not linearizable, the worker's home node must be `node`. A node need not be as up to date as another
+    node from which the client has read before, so moving a client could break its session guarantees.
+    """
+    candidates = loop.idle_workers
+    if node != ANY_NODE and loop.plan.promises != LINEARIZABLE and len(loop.workers) >= loop.plan.nodes:
+        candidates = [number for number in candidates if loop.home_node_of(loop.workers[number]) == node]
+    return candidates[0] if candidates else None
+
+
+def run_final_reads(loop: LoopState) -> None:
+    """Reads every key at every node, and retries the required reads that fail until the recovery timeout expires."""
+    reads = loop.load.final_ops()
+    pending = [PendingRead(op, node) for node in loop.nodes_expected_to_serve() for op in reads]
+    loop.log.final_read_count = len(reads)
+    loop.progress.print_message(f"the faults are over; reading {format_count(len(reads), 'key')} from every node")
+    started_at_ns = loop.elapsed_ns()
+    deadline_ns = loop.new_recovery_deadline()
+    while loop.can_wait_until(deadline_ns):
+        while _invoke_next_read(loop, pending, FINAL_TIMEOUT_FACTOR):
+            pass
+        if pending or loop.has_operations_in_flight():
+            poll_cluster(loop, deadline_ns)
+            continue
+        pending = _list_missing_reads(loop, reads)
+        # Stop if no read is missing, or if the only nodes that have not served are in a crash loop.
+        if {read.node for read in pending} <= loop.log.crash_looping_nodes(started_at_ns):
+            break
+        # A plain poll would return at any node event, and the failed reads would be retried in a tight loop.
+        wait_before_retry(loop, deadline_ns)
+    _record_missing_reads(loop, _list_missing_reads(loop, reads))
+
+
+def _list_missing_reads(loop: LoopState, reads: list[Op]) -> list[PendingRead]:
+    """Returns the reads that a pass still needs: every key from any node, and one read per workload from each node."""
+    served_ids = {read_id for read_id, _ in loop.served_final_reads}
+    served_workloads = {(read_id.workload, node) for read_id, node in loop.served_final_reads}
+    missing = [PendingRead(op, ANY_NODE) for op in reads if ReadId.from_op(op) not in served_ids]
+    one_read_per_workload = {op.workload: op for op in reads}
+    for workload, op in one_read_per_workload.items():
+        for node in loop.nodes_expected_to_serve():
+            if (workload, node) not in served_workloads:
+                missing.append(PendingRead(op, node))
+    return missing
+
+
+def _record_missing_reads(loop: LoopState, missing: list[PendingRead]) -> None:
+    loop.log.unread_keys = [op.key for op, node in missing if node == ANY_NODE]
+    loop.log.unresponsive_nodes = [(op.workload, node) for op, node in missing if node != ANY_NODE]
+    # The adapter is blamed only if all reads failed with programming errors. A single read that failed in another way
+    # is enough to show that the store does not serve.
+    adapter_errors = [loop.error_tracker.final_read_error(ReadId.from_op(op), node) for op, node in missing]
+    if adapter_errors and all(adapter_errors):
+        loop.log.final_adapter_error = adapter_errors[0]
+
+
+def compare_replicas(loop: LoopState) -> None:
+    """Compares the nodes' own copies of the data until they agree, or until a difference has proved to be stable."""
+    nodes = comparable_nodes(loop.log, loop.unrecovered_faults | loop.unhealed_nodes)
+    if loop.read_replica is None or len(nodes) < 2 or loop.should_stop_load():
+        return
+    used_keys = {op.key for op in loop.load.final_ops()}
+    comparison = ReplicaComparison(nodes, loop.read_replica, used_keys, loop.elapsed_ns(), loop.recovery_timeout_ns)
+    comparison.run_round(loop.elapsed_ns())
+    if comparison.summary is None:
+        loop.progress.print_message("waiting for the replicas to converge")
+    while comparison.summary is None:
+        wait_before_retry(loop, loop.cluster.now() + REPLICA_POLL_INTERVAL_NS, REPLICA_POLL_INTERVAL_NS)
+        if loop.should_stop_load():
+            return
+        comparison.run_round(loop.elapsed_ns())
+    loop.progress.print_message(comparison.summary)
+    line = {"t": loop.elapsed_ns(), "node": "", "kind": "replicas-compared", "summary": comparison.summary}
+    loop.recording.append_line("cluster.jsonl", line)
+    if comparison.finding is not None:
+        loop.log.findings.append(comparison.finding)

@@ -1,0 +1,32 @@
+"""Waits for the cluster, and dispatches each of its reports to the part of the run loop that handles it."""
+
+from __future__ import annotations
+
+from splitbrain.harness.cluster import Completion, FaultProgress, NodeEvent
+from splitbrain.harness.driver.fault_injection import handle_fault_progress
+from splitbrain.harness.driver.loop_state import RETRY_INTERVAL_NS, LoopState
+from splitbrain.harness.driver.node_events import handle_node_event
+from splitbrain.harness.driver.operations import handle_completion
+
+
+def poll_cluster(loop: LoopState, deadline_ns: int) -> None:
+    """Handles the next reports of the cluster. Returns at `deadline_ns` on the cluster's clock if there are none."""
+    for report in loop.cluster.poll(deadline_ns):
+        match report:
+            case Completion():
+                handle_completion(loop, report)
+            case FaultProgress():
+                handle_fault_progress(loop, report)
+            case NodeEvent():
+                handle_node_event(loop, report)
+                if report.at >= loop.start_ns:
+                    loop.fault_scheduler.record_event(report.kind, report.node, report.at - loop.start_ns)
+    # If the poll returns long after its deadline, the harness itself was stalled, and timeouts prove nothing.
+    loop.log.worst_stall_ns = max(loop.log.worst_stall_ns, loop.cluster.now() - deadline_ns)
+
+
+def wait_before_retry(loop: LoopState, deadline_ns: int, delay_ns: int = RETRY_INTERVAL_NS) -> None:
+    """Keeps handling reports for `delay_ns`, but not beyond the deadline on the cluster's clock."""
+    wake_at_ns = min(deadline_ns, loop.cluster.now() + delay_ns)
+    while loop.can_wait_until(wake_at_ns):
+        poll_cluster(loop, wake_at_ns)

@@ -1,0 +1,75 @@
+"""Checks the history of a run while it is being written, so that the run can stop at its first violation.
+
+Each workload gets its own checker process, so that a long search never delays the run loop. These processes only end
+the run early. The verdict always comes from the check of the whole history after the run.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterable, Mapping
+from pathlib import Path
+from typing import Any
+
+from splitbrain.workloads.catalog import WORKLOADS
+
+VIOLATION_EXIT_CODE = 1
+NO_IDLE_TIMEOUT_SECONDS = "1e9"
+
+
+class StreamingChecks:
+    """Runs one checker process for each workload. None of them outlives this process."""
+
+    def __init__(self, history: Path, workloads: Iterable[str]) -> None:
+        self._processes = {workload: _start_checker_process(history, workload) for workload in workloads}
+
+    def has_found_violation(self) -> bool:
+        return any(process.poll() == VIOLATION_EXIT_CODE for process in self._processes.values())
+
+    def workloads_with_dead_checker(self) -> list[str]:
+        """Returns the workloads whose checker process has exited without finding a violation."""
+        return [
+            workload
+            for workload, process in self._processes.items()
+            if process.poll() not in {None, VIOLATION_EXIT_CODE}
+        ]
+
+    def close(self) -> list[str]:
+        """Kills all checker processes. Returns the workloads whose checker had died before."""
+        unchecked_workloads = self.workloads_with_dead_checker()
+        for process in self._processes.values():
+            process.kill()
+            process.wait()
+        return unchecked_workloads
+
+
+def _start_checker_process(history: Path, workload: str) -> subprocess.Popen[bytes]:
+    command = [sys.executable, "-P", "-m", "splitbrain.checker", str(history)]
+    command += ["--follow", "--idle", NO_IDLE_TIMEOUT_SECONDS, "--parent", str(os.getpid())]
+    command += ["--workload", workload, "--model", WORKLOADS[workload].model]
+    command += _model_options_to_argv(WORKLOADS[workload].options)
+    if shutil.which("nice"):
+        # The checker must not take processor time from the nodes and clients of the run.
+        command = ["nice", "-n", "10", *command]
+    return subprocess.Popen(
+        command,
+        env={**os.environ, "OPENBLAS_NUM_THREADS": "1"},  # Otherwise numpy would start idle threads that spin.
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.DEVNULL,
+        stderr=subprocess.DEVNULL,
+        start_new_session=True,  # Ctrl-C must reach only the harness, which then kills the checker.
+    )
+
+
+def _model_options_to_argv(options: Mapping[str, Any]) -> list[str]:
+    argv = []
+    for name, value in options.items():
+        if name == "init":
+            argv += ["--init", json.dumps(value)]
+        else:
+            argv.append(f"--{name.replace('_', '-')}")
+    return argv

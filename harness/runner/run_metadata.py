@@ -1,0 +1,66 @@
+"""Collects the entries of run.json that are known before a run starts: what is tested, how, and on which host."""
+
+from __future__ import annotations
+
+import platform
+from typing import Any, NotRequired, TypedDict
+
+from splitbrain.harness.adapters.builtin.builds import simulator_digest
+from splitbrain.harness.adapters.catalog import PreparedAdapter
+from splitbrain.harness.cluster import cluster_capabilities
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.driver.scenario import Scenario
+
+RUN_FILE_VERSION = 1
+
+
+class RunMetadata(TypedDict):
+    """The entries that run.json has in every phase of a run."""
+
+    version: int
+    argv: list[str]
+    plan: Plan
+    seed: int
+    strategy: str
+    build: dict[str, Any]
+    other_build: NotRequired[dict[str, Any]]
+    system: dict[str, Any]
+    cluster: str
+    workload: tuple[str, ...]
+    faults: tuple[str, ...]
+    host: dict[str, str]
+    simulator: NotRequired[str]  # A replay compares this digest to find out whether the simulator has changed.
+    command: str
+    trial: NotRequired[dict[str, Any] | None]  # the result of the adapter check
+
+
+def collect_run_metadata(
+    scenario: Scenario, adapter: PreparedAdapter, argv: list[str] | None, command: str
+) -> RunMetadata:
+    """Returns the metadata of a run that is about to start. `command` is the command line that repeats the run."""
+    plan = scenario.plan
+    metadata: RunMetadata = {
+        "version": RUN_FILE_VERSION,
+        "argv": argv or [],
+        "plan": plan,
+        "seed": plan.seed,
+        "strategy": scenario.strategy,
+        "build": {"name": plan.target_name, **adapter.metadata},
+        "system": adapter.describe_system(),
+        "cluster": plan.cluster,
+        "workload": plan.workloads,
+        "faults": plan.faults,
+        "host": {"python": platform.python_version(), "system": platform.platform(), "machine": platform.machine()},
+        "command": command,
+    }
+    if adapter.other_build:
+        metadata["other_build"] = {"name": plan.other_build, **adapter.other_build.metadata}
+    if cluster_capabilities(plan.cluster).is_deterministic:
+        metadata["simulator"] = simulator_digest()
+    return metadata
+
+
+def store_fingerprint(metadata: RunMetadata) -> str:
+    """Returns a text that changes with the adapter's code, the store's version and the digest of its build."""
+    system = metadata["system"]
+    return " ".join([system["digest"], system["version"], str(metadata["build"].get("digest", ""))]).strip()

@@ -1,0 +1,242 @@
+"""Writes the results of an analyzed run into its folder: the checks, the outcome, the scenario, tables and reports."""
+
+from __future__ import annotations
+
+import gzip
+import logging
+import shlex
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from splitbrain.harness.adapters.builtin.log_dump import write_log_dump
+from splitbrain.harness.analysis.analyze import RunAnalysis, summarize_consensus_properties
+from splitbrain.harness.analysis.findings import INTERRUPTED_MESSAGE, Finding, worst_outcome
+from splitbrain.harness.analysis.raft.consensus_properties import PROPERTIES_FILE, ConsensusProperty
+from splitbrain.harness.analysis.run_log import RunLog, schedule_as_run
+from splitbrain.harness.driver.scenario import Scenario, scenario_as_run
+from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.reports.counterexample import violating_operation
+from splitbrain.harness.reports.message_diagram import collect_messages
+from splitbrain.harness.reports.run_index import write_index
+from splitbrain.harness.reports.run_loader import read_run
+from splitbrain.harness.reports.run_report import write_counterexample, write_report
+from splitbrain.harness.reports.tables import write_tables
+from splitbrain.harness.reports.visualiser import write_visualiser
+from splitbrain.harness.run_dir import LEFT_OUT_FILE, MIB, RunFolder
+from splitbrain.harness.runner.run_metadata import RunMetadata
+from splitbrain.harness.runner.run_result import RunResult, result_from_analysis
+from splitbrain.harness.search.coverage import SearchCoverage
+from splitbrain.harness.sim.env.host import StepObserver
+from splitbrain.harness.sim.invariants.step_checks import InvariantChecker
+from splitbrain.harness.sim.run import simulate
+from splitbrain.harness.sim.trace import TraceRecorder
+from splitbrain.harness.util.program import PROGRAM
+from splitbrain.harness.util.progress import ProgressReporter
+from splitbrain.harness.util.units import MILLISECOND, SECOND
+
+logger = logging.getLogger("splitbrain")
+
+
+def write_results(
+    scenario: Scenario,
+    folder: RunFolder,
+    metadata: RunMetadata,
+    log: RunLog,
+    analysis: RunAnalysis,
+    progress: ProgressReporter,
+    *,
+    with_report: bool = True,
+    coverage: SearchCoverage | None = None,
+) -> RunResult:
+    """Writes all result files, and returns the result. A file that cannot be written never hides a violation."""
+    result = result_from_analysis(scenario, log, analysis, metadata["command"])
+    result.run = str(folder.path)
+    result.wall_seconds = round(folder.age_seconds(), 3)
+    result.promises = summarize_consensus_properties(log, analysis)
+    result.coverage = coverage
+    if not result.adapter_check_skipped:
+        result.adapter_warnings = (metadata.get("trial") or {}).get("warnings", [])
+    run_json = {
+        **metadata,
+        **msgspec.to_builtins(result),
+        "build": metadata["build"],
+        "floors": analysis.criteria,
+        "worst_stall_ms": log.worst_stall_ns // MILLISECOND,
+    }
+    del run_json["run"]  # The folder's own path is not stored, because folders are moved and sent to other people.
+    try:
+        _write_check_files(folder, log, analysis, result.promises)
+        _write_replay_files(folder, scenario, log, result)
+        folder.write_json("run.json", {**run_json, "phase": "checked"})
+        folder.update_latest_links(result.outcome)
+    except OSError as error:
+        # No file can record this error, so the returned result must carry it.
+        result.reasons.append(f"the outcome could not be written: {error}")
+        result.outcome = worst_outcome([result.outcome, Outcome.INFRASTRUCTURE])
+        return result
+    if result.outcome == Outcome.PASS:
+        folder.delete_node_data()
+    if not with_report:
+        _prune_node_files(folder, progress)
+        return result
+    try:
+        if result.outcome == Outcome.VIOLATION and log.capabilities.is_deterministic:
+            _write_message_trace(scenario, folder, progress)
+        _write_tables_and_reports(folder, run_json, result.outcome, progress)
+    except KeyboardInterrupt:
+        progress.print_message(f"interrupted before the report was written; to write it, run {_report_command(folder)}")
+        _mark_result_interrupted(result)
+    return result
+
+
+def _mark_result_interrupted(result: RunResult) -> None:
+    """Records Ctrl-C in the result, so that a caller who makes many runs stops too. A violation remains a violation."""
+    if result.outcome == Outcome.VIOLATION:
+        reasons = [*result.reasons, INTERRUPTED_MESSAGE]
+    else:
+        result.outcome = Outcome.INCONCLUSIVE
+        reasons = [INTERRUPTED_MESSAGE, *result.reasons]
+    result.reasons = list(dict.fromkeys(reasons))
+    result.findings = [*result.findings, Finding(Outcome.INCONCLUSIVE, Check.INTERRUPTED)]
+
+
+def _report_command(folder: RunFolder) -> str:
+    return f"{PROGRAM} report {shlex.quote(str(folder.path))}"
+
+
+def _write_check_files(
+    folder: RunFolder, log: RunLog, analysis: RunAnalysis, properties: list[ConsensusProperty]
+) -> None:
+    """Writes the result of each check into checks/, and adds the violations to the timeline."""
+    for workload, verdict in analysis.verdicts.items():
+        folder.write_json(f"checks/{workload}.json", {"workload": workload, **verdict.as_dict()})
+    broken_invariants = analysis.findings_of_checks(Check.INVARIANT)
+    raft = msgspec.structs.replace(
+        analysis.raft,
+        verdict="invalid" if broken_invariants else analysis.raft.verdict,
+        disks=len(analysis.disks.readable_nodes) if analysis.disks else 0,
+        messages=[f"{finding.rule}: {finding.evidence}" for finding in broken_invariants],
+    )
+    folder.write_json("checks/invariants.json", raft)
+    folder.write_json(PROPERTIES_FILE, {"promises": properties})
+    for line in _timeline_lines_for_violations(log, analysis):
+        folder.append_json_line("cluster.jsonl", line)
+    if analysis.disks is not None:
+        folder.write_json("checks/disks.json", analysis.disks)
+        write_log_dump(folder.path, analysis.logs)
+    if analysis.resources is not None:
+        folder.write_json("checks/resources.json", analysis.resources)
+
+
+def _timeline_lines_for_violations(log: RunLog, analysis: RunAnalysis) -> Iterator[dict[str, Any]]:
+    """Yields a line of cluster.jsonl for each violation in the nodes' logs, replicas or events whose time is known."""
+    for finding in analysis.findings_of_checks(Check.LOG, Check.REPLICAS):
+        evidence = ": ".join(finding.lines[:2])
+        yield _violation_timeline_line(max(0, finding.at_ns or 0), finding.node, finding.check, evidence)
+    # Nodes timestamp their events by the host's clock. The first election is known by both clocks, and relates them.
+    election = analysis.raft.first_election
+    run_time_by_election = {(node, str(term)): at_ns for at_ns, node, term in log.elections}
+    if election is None or (election.node, election.message) not in run_time_by_election:
+        return
+    clock_offset_ns = election.t - run_time_by_election[election.node, election.message]
+    evidence_by_rule = {finding.rule: finding.evidence for finding in analysis.raft.findings}
+    for event in analysis.raft.violation_events:
+        yield _violation_timeline_line(event.t - clock_offset_ns, event.node, event.rule, evidence_by_rule[event.rule])
+
+
+def _violation_timeline_line(at_ns: int, node: str, rule: str, evidence: str) -> dict[str, Any]:
+    return {
+        "t": at_ns,
+        "node": node,
+        "kind": "invariant-broken",
+        "sentence": f"{rule}: {evidence}",
+        "rule": rule,
+        "evidence": evidence,
+    }
+
+
+def _write_replay_files(folder: RunFolder, scenario: Scenario, log: RunLog, result: RunResult) -> None:
+    """Writes the schedule or the scenario from which `replay` repeats the run."""
+    is_deterministic = log.capabilities.is_deterministic
+    if not is_deterministic and not log.extended_for:
+        # The schedule was written before the run, and the loop may have adapted it to the cluster since then.
+        folder.write_json("schedule.json", schedule_as_run(log))
+    if is_deterministic or scenario.operations is not None or log.extended_ns:
+        folder.write_json("scenario.json", scenario_as_run(scenario, log, result.failure))
+
+
+def _write_message_trace(scenario: Scenario, folder: RunFolder, progress: ProgressReporter) -> None:
+    """Simulates a failed run again to record every message for the report. The outcome does not depend on the trace."""
+    progress.print_message("running it again to record every message")
+    trace = TraceRecorder(StepObserver() if scenario.black_box else InvariantChecker())
+    message = "the messages could not be written; the run itself is complete"
+    with _log_and_ignore_errors(f"the trace of {folder.path}", progress, message):
+        simulate(scenario, observer=trace)
+        lines = b"".join(msgspec.json.encode(record) + b"\n" for record in trace.records)
+        (folder.path / "trace.jsonl.gz").write_bytes(gzip.compress(lines, mtime=0))
+
+
+def _write_tables_and_reports(
+    folder: RunFolder, run_json: dict[str, Any], outcome: Outcome, progress: ProgressReporter
+) -> None:
+    progress.print_message(f"the outcome is {outcome}; writing tables and report")
+    message = f"the report could not be written; try again: {_report_command(folder)}"
+    with _log_and_ignore_errors(f"the report of {folder.path}", progress, message):
+        write_tables(folder.path)
+        if message_statistics := collect_messages(folder.path):
+            progress.print_message(message_statistics)
+        _prune_node_files(folder, progress)
+        if outcome == Outcome.VIOLATION:
+            write_counterexample(folder.path)
+            message = "the page that plays the run step by step could not be written"
+            with _log_and_ignore_errors(f"the visualiser of {folder.path}", progress, message):
+                write_visualiser(folder.path)
+        folder.write_json("run.json", {**run_json, "phase": "reported"})
+        write_report(folder.path)
+    message = f"the list of runs, {folder.out / 'index.html'}, could not be written; the run itself is complete"
+    with _log_and_ignore_errors(f"the list of runs below {folder.out}", progress, message):
+        write_index(folder.out)
+
+
+@contextmanager
+def _log_and_ignore_errors(output_name: str, progress: ProgressReporter, user_message: str) -> Iterator[None]:
+    """Reports an error in writing an optional output. The outcome is stored already, and does not change."""
+    try:
+        yield
+    except Exception:
+        logger.exception("%s could not be written", output_name)
+        progress.print_message(user_message)
+
+
+def _prune_node_files(folder: RunFolder, progress: ProgressReporter) -> None:
+    """Shrinks the nodes' files if they are too large. A failure to do so does not affect the outcome."""
+    try:
+        removed_bytes = folder.prune_node_files(lambda: _unix_time_of_failure(folder.path))
+    except OSError as error:
+        progress.print_message(f"the nodes' files could not be pruned: {error}")
+        return
+    if removed_bytes:
+        progress.print_message(
+            f"left out {removed_bytes / MIB:.0f} MiB of the nodes' files;"
+            f" nodes/{LEFT_OUT_FILE} in the run's folder lists them"
+        )
+
+
+def _unix_time_of_failure(folder: Path) -> float:
+    """Returns the wall-clock time at which the run failed, or at which it ended if the failure has no known time."""
+    run = read_run(folder)
+    end_ns = max((operation.end_ns or operation.start_ns for operation in run.operations), default=0)
+    if operation := violating_operation(run):
+        failure_ns = operation.start_ns
+    elif run.broken_invariant:
+        failure_ns = run.broken_invariant.at_ns
+    else:
+        failure_ns = end_ns
+    # The history was last modified when its last operation ended, which relates run time to wall-clock time.
+    history = folder / "history.jsonl"
+    end_unix_time = (history if history.exists() else folder).stat().st_mtime
+    return end_unix_time - (end_ns - failure_ns) / SECOND
