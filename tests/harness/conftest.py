@@ -1,4 +1,4 @@
-"""What tests of the harness share: the command line, three local nodes to each module, an engine or the reason why there is none."""
+"""Defines the fixtures that the tests of the harness share."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ from tests.support.harness.local_clusters import ClusterObserver, open_cluster_i
 
 @pytest.fixture
 def splitbrain(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> RunCli:
-    """The command line."""
+    """Returns a function that runs a Splitbrain command in this process."""
     return make_cli_runner(capsys, monkeypatch)
 
 
 @pytest.fixture(scope="session")
 def engine() -> Iterator[Any]:
-    """The Docker engine of this machine."""
+    """Connects to this machine's Docker engine, or skips the test if there is none."""
     try:
         connected = connect_to_engine()
     except ClusterError as error:
@@ -34,7 +34,7 @@ def engine() -> Iterator[Any]:
 
 @pytest.fixture(scope="module")
 def cache(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
-    """The folder in which runs note what they have started."""
+    """Redirects the cache folder, in which runs record the processes that they have started."""
     with pytest.MonkeyPatch.context() as patch:
         folder = tmp_path_factory.mktemp("cache")
         patch.setenv("XDG_CACHE_HOME", str(folder))
@@ -43,7 +43,7 @@ def cache(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
 
 @pytest.fixture(scope="module")
 def opened(cache: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterObserver]:
-    """Three nodes with clients."""
+    """Starts a local cluster of three nodes with clients, which all tests of a module share."""
     cluster = open_cluster_in(tmp_path_factory.mktemp("run"))
     try:
         yield ClusterObserver(cluster)
@@ -53,7 +53,7 @@ def opened(cache: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cl
 
 @pytest.fixture
 def watched(opened: ClusterObserver) -> Iterator[ClusterObserver]:
-    """The same, once all nodes agree on a leader."""
+    """Yields the shared local cluster once its nodes agree on a leader, and restores it after the test."""
     opened.await_leader()
     yield opened
     opened.restore_cluster()
@@ -61,7 +61,7 @@ def watched(opened: ClusterObserver) -> Iterator[ClusterObserver]:
 
 @pytest.fixture
 def stage(monkeypatch: pytest.MonkeyPatch) -> Iterator[FaultFixture]:
-    """Two nodes and a network that are played."""
-    made = FaultFixture(monkeypatch)
-    yield made
-    made.close()
+    """Yields two fake nodes and a fake network, on which a test can run faults."""
+    fixture = FaultFixture(monkeypatch)
+    yield fixture
+    fixture.close()

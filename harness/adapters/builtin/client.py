@@ -6,7 +6,7 @@ import time
 from collections.abc import Iterator
 from dataclasses import replace
 
-from splitbrain.harness.adapters.api import Unreachable, http_request, begin_operation
+from splitbrain.harness.adapters.api import Unreachable, begin_operation, http_request
 from splitbrain.harness.adapters.builtin.requests import StoreSession, parse_response
 from splitbrain.harness.adapters.client_group import AdapterClient, ClientGroup, describe_error
 from splitbrain.harness.cluster import OperationAttempt, OperationRequest

@@ -1,4 +1,4 @@
-"""What a store is accused of, by what it promises."""
+"""Tests that a history is checked against the store's consistency model, and against nothing stronger."""
 
 from __future__ import annotations
 
@@ -10,14 +10,17 @@ from splitbrain.checker import check
 from splitbrain.harness.adapters.consistency_levels import parse_consistency_model
 from splitbrain.harness.analysis.consistency import check_workload_history
 
-WEAKER = ("sequential", "sessions", "stale reads")
+WEAKER_MODELS = ("sequential", "sessions", "stale reads")
 
 
-def history(text: str) -> list[dict[str, Any]]:
-    """Operations one after the other: "1w5 2r5 2R5": process 1 writes 5, process 2 reads it, and once more after all has healed."""
+def make_history(text: str) -> list[dict[str, Any]]:
+    """Builds a history of sequential operations from a short notation.
+
+    In "1w5 2r5 2R5", process 1 writes 5, process 2 reads 5, and process 2 reads 5 again as a final read.
+    """
     events = []
     for number, word in enumerate(text.split()):
-        asked = {
+        invocation = {
             "process": int(word[0]),
             "workload": "register",
             "f": "write" if word[1] == "w" else "read",
@@ -25,27 +28,33 @@ def history(text: str) -> list[dict[str, Any]]:
             "value": int(word[2:]) if word[1] == "w" else None,
             "final": word[1] == "R",
         }
-        answered = {**asked, "value": int(word[2:])}
-        events += [{**asked, "type": "invoke", "t": 10 * number}, {**answered, "type": "ok", "t": 10 * number + 5}]
-    return [{**event, "i": place} for place, event in enumerate(events)]
+        completion = {**invocation, "value": int(word[2:])}
+        events += [
+            {**invocation, "type": "invoke", "t": 10 * number},
+            {**completion, "type": "ok", "t": 10 * number + 5},
+        ]
+    return [{**event, "i": index} for index, event in enumerate(events)]
 
 
 @pytest.mark.parametrize(
-    "told, keep",
+    "notation, is_valid_by_model",
     [
-        ("1w5 1w6 2r5 2r6 2R6", {"linearizable": False, **dict.fromkeys(WEAKER, True)}),
+        ("1w5 1w6 2r5 2r6 2R6", {"linearizable": False, **dict.fromkeys(WEAKER_MODELS, True)}),
         ("1w5 1w6 2r6 2r5 2R6", {"sequential": False, "sessions": False, "stale reads": True}),
         ("1w5 1w6 1r5 2R6", {"sequential": False, "sessions": False, "stale reads": True}),
         ("1w5 1w6 2R5", {"sequential": False, "sessions": True, "stale reads": False}),
-        ("1w5 1w6 2r6 2R6", {"linearizable": True, **dict.fromkeys(WEAKER, True)}),
+        ("1w5 1w6 2r6 2R6", {"linearizable": True, **dict.fromkeys(WEAKER_MODELS, True)}),
     ],
 )
-def test_nobody_is_accused_of_a_promise_that_was_never_made(told: str, keep: dict[str, bool]) -> None:
-    verdicts = {promise: check_workload_history("register", history(told), promise, check).verdict for promise in keep}
-    assert verdicts == {promise: "valid" if kept else "invalid" for promise, kept in keep.items()}
+def test_history_is_checked_only_against_the_promised_model(notation: str, is_valid_by_model: dict[str, bool]) -> None:
+    verdicts = {
+        promise: check_workload_history("register", make_history(notation), promise, check).verdict
+        for promise in is_valid_by_model
+    }
+    assert verdicts == {promise: "valid" if is_valid else "invalid" for promise, is_valid in is_valid_by_model.items()}
 
 
-def test_whatever_a_read_is_called_it_may_be_old_if_the_store_promises_no_more() -> None:
+def test_stale_read_is_allowed_under_any_operation_name() -> None:
     events = [
         {
             **event,
@@ -53,32 +62,32 @@ def test_whatever_a_read_is_called_it_may_be_old_if_the_store_promises_no_more()
             "f": {"write": "put", "read": "get"}[event["f"]],
             "value": event["value"] and f"v{event['value']}",
         }
-        for event in history("1w5 1w6 2r5 2R6")
+        for event in make_history("1w5 1w6 2r5 2R6")
     ]
     for promise, verdict in (("linearizable", "invalid"), ("stale reads", "valid")):
         assert check_workload_history("strings", events, promise, check).verdict == verdict
 
 
-def test_an_early_transaction_that_changes_nothing_is_a_read() -> None:
+def test_read_only_transaction_before_healing_may_be_stale() -> None:
     steps = [
         (1, [["append", "t1", 1]], [["append", "t1", 1]], False),
         (2, [["r", "t1", None]], [["r", "t1", []]], False),
         (2, [["r", "t1", None]], [["r", "t1", [1]]], True),
     ]
     events = []
-    for number, (process, asked, answered, final) in enumerate(steps):
-        of = {"process": process, "workload": "txn-list-append", "f": "txn", "key": "txn", "final": final}
+    for number, (process, invocation, completion, final) in enumerate(steps):
+        common = {"process": process, "workload": "txn-list-append", "f": "txn", "key": "txn", "final": final}
         events += [
-            {**of, "type": "invoke", "value": asked, "t": 10 * number, "i": 2 * number},
-            {**of, "type": "ok", "value": answered, "t": 10 * number + 5, "i": 2 * number + 1},
+            {**common, "type": "invoke", "value": invocation, "t": 10 * number, "i": 2 * number},
+            {**common, "type": "ok", "value": completion, "t": 10 * number + 5, "i": 2 * number + 1},
         ]
     for promise, verdict in (("linearizable", "invalid"), ("stale reads", "valid")):
         assert check_workload_history("txn-list-append", events, promise, check).verdict == verdict
 
 
-def test_a_broken_session_guarantee_is_shown_without_what_sessions_allow() -> None:
-    """Another client's old read breaks first, and is no mistake here: the two reads that contradict each other are marked."""
-    verdict = check_workload_history("register", history("1w5 1w6 3r5 2r6 2r5"), "sessions", check)
+def test_broken_session_guarantee_is_explained_without_allowed_stale_reads() -> None:
+    """The stale read of process 3 comes first but is allowed, so only the two reads of process 2 are shown."""
+    verdict = check_workload_history("register", make_history("1w5 1w6 3r5 2r6 2r5"), "sessions", check)
     assert (verdict.verdict, verdict.rule) == ("invalid", "monotonic-reads")
     assert "process 2" in verdict.explanation
     assert "process 3" not in verdict.explanation
@@ -87,28 +96,36 @@ def test_a_broken_session_guarantee_is_shown_without_what_sessions_allow() -> No
     assert verdict.key == "r1"
 
 
-def transactions(text: str, workload: str = "txn-list-append") -> list[dict[str, Any]]:
-    """Transactions: "1+:a1,rb= 2+:b1,ra= ; 3F:ra=1": 1 adds 1 to a and finds b empty while 2 does the opposite; then 3 reads a as [1], in the end."""
+def make_transactions(text: str, workload: str = "txn-list-append") -> list[dict[str, Any]]:
+    """Builds a history of transactions from a short notation.
+
+    In "1+:a1,rb= 2+:b1,ra= ; 3F:ra=1", process 1 appends 1 to a and reads b as empty, while process 2 does the
+    opposite. Afterwards, a final transaction of process 3 reads a as [1].
+    """
     events: list[dict[str, Any]] = []
-    of_lists = "list" in workload
-    for together in text.split(" ; "):
-        answers = []
-        for word in together.split():
+    has_lists = "list" in workload
+    for concurrent in text.split(" ; "):
+        completions = []
+        for word in concurrent.split():
             steps: list[list[Any]] = []
             for step in word.partition(":")[2].split(","):
                 key, reads, value = step.partition("=")
-                read = [int(each) for each in value] if of_lists else int(value) if value else None
-                steps.append(["r", key[1], read] if reads else ["append" if of_lists else "w", key[0], int(key[1:])])
-            about = {"process": int(word[0]), "workload": workload, "f": "txn", "key": "txn", "final": word[1] == "F"}
-            asked = [[what, key, None if what == "r" else value] for what, key, value in steps]
-            events.append({**about, "type": "invoke", "value": asked})
-            answers.append({**about, "type": "ok", "value": steps})
-        events += answers
-    return [{**event, "i": place, "t": place} for place, event in enumerate(events)]
+                if not reads:
+                    steps.append(["append" if has_lists else "w", key[0], int(key[1:])])
+                elif has_lists:
+                    steps.append(["r", key[1], [int(digit) for digit in value]])
+                else:
+                    steps.append(["r", key[1], int(value) if value else None])
+            common = {"process": int(word[0]), "workload": workload, "f": "txn", "key": "txn", "final": word[1] == "F"}
+            invocation = [[f, key, None if f == "r" else value] for f, key, value in steps]
+            events.append({**common, "type": "invoke", "value": invocation})
+            completions.append({**common, "type": "ok", "value": steps})
+        events += completions
+    return [{**event, "i": index, "t": index} for index, event in enumerate(events)]
 
 
 LEVELS = ("linearizable", "strong-snapshot-isolation", "serializable", "snapshot-isolation", "read-committed")
-SKEW, OLD, LOST, FRACTURED = (
+SKEW, STALE, LOST, FRACTURED = (
     "1+:a1,rb= 2+:b1,ra= ; 3F:ra=1,rb=1",
     "1+:a1 ; 2+:ra= ; 3F:ra=1",
     "1+:a1 ; 2+:a2 ; 3F:ra=2",
@@ -118,40 +135,47 @@ SKEW, OLD, LOST, FRACTURED = (
 
 @pytest.mark.parametrize("workload", ["txn-list-append", "txn-rw-register"])
 @pytest.mark.parametrize(
-    "told, kept",
-    [(SKEW, "01011"), (OLD, "00111"), (FRACTURED, "00001"), ("1+:a1 ; 2+:ra=1 ; 3F:ra=1", "11111")],
+    "notation, valid_flags",
+    [(SKEW, "01011"), (STALE, "00111"), (FRACTURED, "00001"), ("1+:a1 ; 2+:ra=1 ; 3F:ra=1", "11111")],
 )
-def test_transactions_are_judged_by_the_level_that_the_store_promises(told: str, kept: str, workload: str) -> None:
-    found = {
-        each: check_workload_history(workload, transactions(told, workload), each, check).verdict for each in LEVELS
+def test_transactions_are_checked_at_the_promised_isolation_level(
+    notation: str, valid_flags: str, workload: str
+) -> None:
+    verdicts = {
+        level: check_workload_history(workload, make_transactions(notation, workload), level, check).verdict
+        for level in LEVELS
     }
-    assert found == {each: "valid" if holds == "1" else "invalid" for each, holds in zip(LEVELS, kept, strict=True)}
+    assert verdicts == {
+        level: "valid" if holds == "1" else "invalid" for level, holds in zip(LEVELS, valid_flags, strict=True)
+    }
 
 
-def test_no_level_excuses_the_loss_of_an_acknowledged_transaction() -> None:
+def test_no_isolation_level_allows_losing_an_acknowledged_transaction() -> None:
     for level in LEVELS:
-        assert check_workload_history("txn-list-append", transactions(LOST), level, check).verdict == "invalid"
+        assert check_workload_history("txn-list-append", make_transactions(LOST), level, check).verdict == "invalid"
 
 
-def test_where_both_sides_of_a_partition_answer_either_of_two_values_may_last() -> None:
+def test_totally_available_store_may_keep_either_write_but_must_converge() -> None:
     for text, weaker, available in (
         ("1+:a1 ; 2+:a2 ; 3F:ra=1 ; 4F:ra=1", "invalid", "valid"),
-        ("1+:a1 ; 2+:a2 ; 3F:ra=1 ; 4F:ra=2", "invalid", "invalid"),  # but the same at all nodes
+        ("1+:a1 ; 2+:a2 ; 3F:ra=1 ; 4F:ra=2", "invalid", "invalid"),  # The nodes must agree on the value.
         ("1+:a1 ; 2+:b2 ; 3F:ra= ; 4F:ra=", "invalid", "invalid"),
     ):
-        told = transactions(text, "txn-rw-register")
-        for asked, expected in (("read committed", weaker), ("totally available read committed", available)):
+        events = make_transactions(text, "txn-rw-register")
+        for level, expected in (("read committed", weaker), ("totally available read committed", available)):
             assert (
-                check_workload_history("txn-rw-register", told, parse_consistency_model(asked), check).verdict
+                check_workload_history("txn-rw-register", events, parse_consistency_model(level), check).verdict
                 == expected
             ), text
 
 
-def test_a_verdict_names_the_level_that_is_broken_and_what_may_still_hold() -> None:
-    told = check_workload_history("txn-list-append", transactions(FRACTURED), "snapshot-isolation", check).explanation
-    assert told.startswith("Not snapshot-isolation: G-single (1); it may still be ")
-    allowed = check_workload_history("txn-list-append", transactions(SKEW), "snapshot-isolation", check).warnings
-    assert any("anomalies that it allows: G2-item" in each for each in allowed)
+def test_verdict_names_the_broken_level_and_the_allowed_anomalies() -> None:
+    explanation = check_workload_history(
+        "txn-list-append", make_transactions(FRACTURED), "snapshot-isolation", check
+    ).explanation
+    assert explanation.startswith("Not snapshot-isolation: G-single (1); it may still be ")
+    allowed = check_workload_history("txn-list-append", make_transactions(SKEW), "snapshot-isolation", check).warnings
+    assert any("anomalies that it allows: G2-item" in warning for warning in allowed)
 
 
 @pytest.mark.parametrize(
@@ -163,15 +187,15 @@ def test_a_verdict_names_the_level_that_is_broken_and_what_may_still_hold() -> N
         ("read-committed", "valid", "invalid"),
     ],
 )
-def test_an_operation_on_one_object_is_a_transaction_of_one_step(level: str, stale: str, lost: str) -> None:
-    for told, expected in (("1w5 1w6 2r5 2R6", stale), ("1w5 1w6 2R5", lost)):
-        assert check_workload_history("register", history(told), level, check).verdict == expected
+def test_single_key_operations_are_checked_under_an_isolation_level(level: str, stale: str, lost: str) -> None:
+    for notation, expected in (("1w5 1w6 2r5 2R6", stale), ("1w5 1w6 2R5", lost)):
+        assert check_workload_history("register", make_history(notation), level, check).verdict == expected
 
 
-def test_a_bank_whose_total_changes_is_wrong_also_where_reads_may_be_old() -> None:
+def test_bank_with_a_changed_total_is_invalid_under_snapshot_isolation() -> None:
     balances = {f"account-{number}": 100 for number in range(5)}
-    about = {"process": 1, "workload": "bank", "f": "read", "key": "bank1"}
+    common = {"process": 1, "workload": "bank", "f": "read", "key": "bank1"}
     for change, expected in ((0, "valid"), (-30, "invalid")):
         read = {**balances, "account-0": 100 + change}
-        told = [{**about, "type": "invoke", "value": None, "t": 0}, {**about, "type": "ok", "value": read, "t": 1}]
-        assert check_workload_history("bank", told, "snapshot-isolation", check).verdict == expected
+        events = [{**common, "type": "invoke", "value": None, "t": 0}, {**common, "type": "ok", "value": read, "t": 1}]
+        assert check_workload_history("bank", events, "snapshot-isolation", check).verdict == expected

@@ -1,4 +1,4 @@
-"""Faults that keep a leader away, and who led meanwhile."""
+"""Tests whether a fault has removed the leader, and whether another node took over meanwhile."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.faults.targets import edges_between
 
 NODES = ("n1", "n2", "n3")
-ASKED = "leaders replaced while they slept or were cut off"
+FAILOVER_CRITERION = "leaders replaced while they slept or were cut off"
 
 
-def log_of(
+def make_run_log(
     family: str, kind: str, resolved: dict[str, Any], elections: list[tuple[int, str, int]], **plan: Any
 ) -> RunLog:
-    """A run of three nodes with one fault from 10 to 20; n1 led before it."""
+    """Returns the log of a three-node run with one fault from time 10 to 20. The first leader is n1."""
     fault = Fault("f", family, kind, ("leader",), {"order": NODES}, 10, 20)
     return RunLog(
         plan=Plan(nodes=3, faults=(family,), **plan),
@@ -39,10 +39,10 @@ ISOLATED = {"edges": edges_between(["n1"], ["n2", "n3"])}
     "family, kind, resolved, elections, expected",
     [
         ("pause", "pause", {"nodes": ["n1"]}, [(12, "n2", 2)], LeaderAbsence(10, 12)),
-        ("pause", "pause", {"nodes": ["n1"]}, [(22, "n2", 2)], LeaderAbsence(10, None)),  # it was awake again
-        ("pause", "pause", {"nodes": ["n1"]}, [(12, "n1", 2)], LeaderAbsence(10, None)),  # itself
-        ("pause", "pause", {"nodes": ["n2"]}, [(12, "n2", 2)], None),  # the leader was awake
-        ("pause", "pause", {"nodes": ["n1", "n2"]}, [], None),  # one node alone cannot replace it
+        ("pause", "pause", {"nodes": ["n1"]}, [(22, "n2", 2)], LeaderAbsence(10, None)),  # n1 had resumed by then.
+        ("pause", "pause", {"nodes": ["n1"]}, [(12, "n1", 2)], LeaderAbsence(10, None)),  # n1 was elected again.
+        ("pause", "pause", {"nodes": ["n2"]}, [(12, "n2", 2)], None),  # The leader was not paused.
+        ("pause", "pause", {"nodes": ["n1", "n2"]}, [], None),  # A single node cannot elect a leader.
         ("partition", "isolate-leader", ISOLATED, [(12, "n3", 2)], LeaderAbsence(10, 12)),
         ("partition", "isolate-leader", ISOLATED, [], LeaderAbsence(10, None)),
         ("partition", "leader-unheard", {"edges": [("n1", "n2"), ("n1", "n3")]}, [], LeaderAbsence(10, None)),
@@ -52,31 +52,31 @@ ISOLATED = {"edges": edges_between(["n1"], ["n2", "n3"])}
         ("kill", "kill", {"nodes": ["n1"]}, [(12, "n2", 2)], LeaderAbsence(10, 12)),
     ],
 )
-def test_a_leader_is_away_while_a_majority_of_the_others_can_replace_it(
+def test_leader_is_absent_only_if_a_majority_can_replace_it(
     family: str,
     kind: str,
     resolved: dict[str, Any],
     elections: list[tuple[int, str, int]],
     expected: LeaderAbsence | None,
 ) -> None:
-    log = log_of(family, kind, resolved, elections)
+    log = make_run_log(family, kind, resolved, elections)
     assert leader_absence(log.schedule[0], log) == expected
 
 
 @pytest.mark.parametrize("elections, met", [([], False), ([(12, "n2", 2)], True), ([(21, "n2", 2)], False)])
-def test_a_pass_requires_that_a_silenced_leader_was_replaced_before_it_came_back(
+def test_pass_requires_that_an_isolated_leader_was_replaced_during_the_fault(
     elections: list[tuple[int, str, int]], *, met: bool
 ) -> None:
-    """Pauses shorter than a failover harm no store, whatever it does when an old leader wakes up."""
-    (asked,) = [
-        each
-        for each in evaluate_pass_criteria(log_of("pause", "pause", {"nodes": ["n1"]}, elections))
-        if each.name == ASKED
+    """A pause that is shorter than a failover cannot harm a store, whatever an old leader does when it resumes."""
+    (criterion,) = [
+        criterion
+        for criterion in evaluate_pass_criteria(make_run_log("pause", "pause", {"nodes": ["n1"]}, elections))
+        if criterion.name == FAILOVER_CRITERION
     ]
-    assert asked.met == met
-    assert met or "remove `leads`" in asked.advice
+    assert criterion.met == met
+    assert met or "remove `is_leader`" in criterion.advice
 
 
-def test_a_store_without_leaders_needs_none_to_be_replaced() -> None:
-    log = log_of("pause", "pause", {"nodes": ["n1"]}, [], led=False)
-    assert ASKED not in {each.name for each in evaluate_pass_criteria(log)}
+def test_leaderless_store_has_no_failover_criterion() -> None:
+    log = make_run_log("pause", "pause", {"nodes": ["n1"]}, [], has_leader=False)
+    assert FAILOVER_CRITERION not in {criterion.name for criterion in evaluate_pass_criteria(log)}

@@ -1,4 +1,4 @@
-"""A run that goes on beyond its plan, over a cluster in memory and virtual time."""
+"""Tests runs that are extended beyond their plan, on a fake cluster in virtual time."""
 
 from __future__ import annotations
 
@@ -10,173 +10,179 @@ from typing import Any
 import msgspec
 import pytest
 
-from splitbrain.harness.cluster import NANOSECONDS, OperationAttempt, OperationRequest
+from splitbrain.harness.cluster import OperationAttempt, OperationRequest
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.failures.replay import load_replay_source, replay_on_real_cluster
-from splitbrain.harness.runner import cluster_lifecycle, run_result
+from splitbrain.harness.runner import cluster_lifecycle, write_results
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.progress import SilentProgress
+from splitbrain.harness.util.units import SECOND
 from tests.support.harness.fake_cluster import FakeCluster
 
 pytestmark = pytest.mark.slow
 
 
-class Listening(SilentProgress):
+class RecordingProgress(SilentProgress):
     def __init__(self) -> None:
-        self.said: list[str] = []
+        self.messages: list[str] = []
 
-    def print_message(self, sentence: str) -> None:
-        self.said.append(sentence)
-
-
-@pytest.fixture
-def watcher() -> Listening:
-    return Listening()
+    def print_message(self, message: str) -> None:
+        self.messages.append(message)
 
 
 @pytest.fixture
-def make_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, watcher: Listening) -> Callable[..., RunResult]:
-    def make(fake: FakeCluster, rate: float = 100.0, *, drawn: bool = False) -> RunResult:
+def progress() -> RecordingProgress:
+    return RecordingProgress()
+
+
+@pytest.fixture
+def make_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, progress: RecordingProgress) -> Callable[..., RunResult]:
+    def run_on_cluster(fake: FakeCluster, rate: float = 100.0, *, with_report: bool = False) -> RunResult:
         monkeypatch.setitem(cluster_lifecycle.CLUSTER_OPENERS, "local", lambda **_: fake)
         with monkeypatch.context() as patch:
-            if not drawn:
-                patch.setattr(run_result, "_draw", lambda *_: None)
-            return run_plan(Plan(seconds=12.0, rate=rate, concurrency=10, out=str(tmp_path)), watcher)
+            if not with_report:
+                patch.setattr(write_results, "_write_tables_and_reports", lambda *_: None)
+            return run_plan(Plan(seconds=12.0, rate=rate, concurrency=10, out=str(tmp_path)), progress)
 
-    return make
-
-
-def lines(record: RunResult, name: str) -> list[dict[str, Any]]:
-    return [json.loads(line) for line in (Path(record.run) / name).read_text().splitlines()]
+    return run_on_cluster
 
 
-def invoked(record: RunResult) -> list[int]:
-    """When the load was asked, final reads aside."""
-    return [each["t"] for each in lines(record, "history.jsonl") if each["type"] == "invoke" and not each.get("final")]
+def read_run_file(result: RunResult, name: str) -> list[dict[str, Any]]:
+    return [json.loads(line) for line in (Path(result.run) / name).read_text().splitlines()]
 
 
-def test_a_run_that_still_misses_something_goes_on_until_it_has_it_and_says_so(
-    make_run: Callable[..., RunResult], watcher: Listening
+def load_invocation_times(result: RunResult) -> list[int]:
+    """Returns the invocation times of all operations except the final reads."""
+    return [
+        entry["t"]
+        for entry in read_run_file(result, "history.jsonl")
+        if entry["type"] == "invoke" and not entry.get("final")
+    ]
+
+
+def test_run_with_unmet_criterion_is_extended_until_it_is_met(
+    make_run: Callable[..., RunResult], progress: RecordingProgress
 ) -> None:
-    """A short run on a busy machine: no planned kill hit the leader."""
+    """No planned kill hits the leader, as can happen in a short run on a busy machine."""
     cluster = FakeCluster()
-    cluster.kills_miss_leader_until_ns = 12 * NANOSECONDS
-    record = make_run(cluster, drawn=True)
-    assert (record.outcome, record.extended_for) == ("pass", ["elections after kills of the leader"])
-    assert 0 < record.extended_seconds < 6
+    cluster.kills_miss_leader_until_ns = 12 * SECOND
+    result = make_run(cluster, with_report=True)
+    assert (result.outcome, result.extended_for) == ("pass", ["elections after kills of the leader"])
+    assert 0 < result.extended_seconds < 6
     assert (
-        "still missing for a pass: elections after kills of the leader (required at least 1, observed none: no kill hit the leader);"
+        "still missing for a pass: elections after kills of the leader (required at least 1, observed none: no kill"
+        " hit the leader);"
         " going on for at most 12 s"
-    ) in watcher.said
-    assert 12 * NANOSECONDS < max(invoked(record)) < (12 + record.extended_seconds) * NANOSECONDS
-    *_, (at, further) = cluster.injected
-    assert (further.family, further.targets, at >= 12 * NANOSECONDS) == ("kill", ("leader",), True)
-    folder = Path(record.run)
-    assert json.loads((folder / "run.json").read_text())["extended_for"] == record.extended_for
-    assert f"12 s, extended by {record.extended_seconds:.3g} s" in (folder / "report.html").read_text()
-    kept = msgspec.json.decode((folder / "scenario.json").read_bytes(), type=Scenario)
-    assert kept.plan.seconds == pytest.approx(12 + record.extended_seconds, abs=0.001)
-    assert (kept.faults[-1].id, kept.faults[-1].at) == (further.id, at)
+    ) in progress.messages
+    assert 12 * SECOND < max(load_invocation_times(result)) < (12 + result.extended_seconds) * SECOND
+    *_, (at, extra_fault) = cluster.injected
+    assert (extra_fault.family, extra_fault.targets, at >= 12 * SECOND) == ("kill", ("leader",), True)
+    folder = Path(result.run)
+    assert json.loads((folder / "run.json").read_text())["extended_for"] == result.extended_for
+    assert f"12 s, extended by {result.extended_seconds:.3g} s" in (folder / "report.html").read_text()
+    stored = msgspec.json.decode((folder / "scenario.json").read_bytes(), type=Scenario)
+    assert stored.plan.seconds == pytest.approx(12 + result.extended_seconds, abs=0.001)
+    assert (stored.faults[-1].id, stored.faults[-1].at) == (extra_fault.id, at)
     planned = json.loads((folder / "schedule.json").read_text())
-    assert [each["id"] for each in planned] == [each.id for each in kept.faults[:-1]]
+    assert [entry["id"] for entry in planned] == [entry.id for entry in stored.faults[:-1]]
 
 
-def test_a_replay_of_an_extended_run_has_all_its_faults_and_operations(
-    make_run: Callable[..., RunResult], watcher: Listening, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+def test_replay_of_extended_run_has_all_its_faults_and_operations(
+    make_run: Callable[..., RunResult], progress: RecordingProgress, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     first, second = FakeCluster(), FakeCluster()
-    first.kills_miss_leader_until_ns = second.kills_miss_leader_until_ns = 12 * NANOSECONDS
-    record = make_run(first)
+    first.kills_miss_leader_until_ns = second.kills_miss_leader_until_ns = 12 * SECOND
+    result = make_run(first)
     monkeypatch.setitem(cluster_lifecycle.CLUSTER_OPENERS, "local", lambda **_: second)
-    (again,) = replay_on_real_cluster(
-        load_replay_source(tmp_path, record.run), "local", 1, tmp_path, "", watcher, []
+    (replayed,) = replay_on_real_cluster(
+        load_replay_source(tmp_path, result.run), "local", 1, tmp_path, "", progress, []
     ).runs
-    assert (again.outcome, again.extended_seconds) == ("pass", 0)
+    assert (replayed.outcome, replayed.extended_seconds) == ("pass", 0)
     assert [(at, fault.id) for at, fault in second.injected] == [(at, fault.id) for at, fault in first.injected]
-    assert invoked(again) == invoked(record)
+    assert load_invocation_times(replayed) == load_invocation_times(result)
 
 
-def test_a_run_goes_on_at_most_as_long_again(make_run: Callable[..., RunResult]) -> None:
+def test_run_is_extended_to_at_most_twice_its_length(make_run: Callable[..., RunResult]) -> None:
     cluster = FakeCluster()
-    cluster.kills_miss_leader_until_ns = 99 * NANOSECONDS
-    record = make_run(cluster)
-    assert record.outcome == "inconclusive"
-    (reason,) = record.reasons
-    assert reason.startswith("not earned: elections after kills of the leader: required at least 1, observed none: no")
-    assert reason.endswith(" kill hit the leader; use a longer --time")
-    assert record.extended_seconds == 12
-    assert 23 * NANOSECONDS < max(invoked(record)) < 24 * NANOSECONDS
+    cluster.kills_miss_leader_until_ns = 99 * SECOND
+    result = make_run(cluster)
+    assert result.outcome == "inconclusive"
+    (finding,) = result.findings
+    assert (finding.check, finding.subject) == ("requirement", "elections after kills of the leader")
+    assert finding.evidence == "required at least 1, observed none: no kill hit the leader; use a longer --time"
+    assert result.extended_seconds == 12
+    assert 23 * SECOND < max(load_invocation_times(result)) < 24 * SECOND
 
 
-def test_a_store_whose_faults_last_longer_than_the_rest_of_a_run_gets_a_shorter_one(
-    watcher: Listening, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+def test_extra_fault_is_shortened_to_fit_into_the_run(
+    progress: RecordingProgress, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cluster = FakeCluster()
     monkeypatch.setitem(cluster_lifecycle.CLUSTER_OPENERS, "local", lambda **_: cluster)
     plan = Plan(seconds=12.0, rate=100.0, concurrency=10, faults=("partition",), time_scale=6.0, out=str(tmp_path))
-    record = run_plan(plan, watcher)
+    result = run_plan(plan, progress)
     assert [fault.family for _, fault in cluster.injected] == ["partition"]
-    assert record.outcome == "pass", record.reasons
+    assert result.outcome == "pass", result.reasons
 
 
-def test_faults_wait_until_every_kind_of_operation_was_answered_often_enough_to_compare_with(
+def test_baseline_is_extended_until_every_kind_of_operation_has_succeeded(
     make_run: Callable[..., RunResult],
 ) -> None:
-    """Successful cas operations are rare: at a low rate the calibration takes longer, and all faults come later."""
+    """Successful cas operations are rare, so at a low rate the baseline takes longer and all faults start later."""
     cluster = FakeCluster()
-    record = make_run(cluster, rate=12.0)
-    assert record.outcome == "pass", record.reasons
-    assert "register cas operations answered before the faults" in record.extended_for
-    planned = json.loads((Path(record.run) / "schedule.json").read_text())
-    late = round(record.extended_seconds * NANOSECONDS)
-    assert [at for at, _ in cluster.injected] == [each["at"] + late for each in planned]
+    result = make_run(cluster, rate=12.0)
+    assert result.outcome == "pass", result.reasons
+    assert "register cas operations answered before the faults" in result.extended_for
+    planned = json.loads((Path(result.run) / "schedule.json").read_text())
+    delay_ns = round(result.extended_seconds * SECOND)
+    assert [at for at, _ in cluster.injected] == [entry["at"] + delay_ns for entry in planned]
 
 
-def test_a_plan_that_will_hardly_pass_is_warned_about_before_it_starts(
-    make_run: Callable[..., RunResult], watcher: Listening
+def test_plan_with_too_few_operations_is_warned_about_before_the_run(
+    make_run: Callable[..., RunResult], progress: RecordingProgress
 ) -> None:
     make_run(FakeCluster(), rate=3.0)
-    assert watcher.said[0].startswith(
+    assert progress.messages[0].startswith(
         "this run will probably end inconclusive: 3 operations per second for 12 s are too"
     )
 
 
-def silent(cluster: FakeCluster, since: float, until: float) -> FakeCluster:
-    """The cluster refuses everything for some seconds."""
-    right = cluster.respond
+def make_unavailable(cluster: FakeCluster, start_seconds: float, end_seconds: float) -> FakeCluster:
+    """Makes the cluster reject all requests during a period."""
+    original_respond = cluster.respond
 
-    def answer(request: OperationRequest, state: dict[str, Any]) -> OperationAttempt:
-        if since * NANOSECONDS < cluster.now() < until * NANOSECONDS:
+    def respond(request: OperationRequest, state: dict[str, Any]) -> OperationAttempt:
+        if start_seconds * SECOND < cluster.now() < end_seconds * SECOND:
             return OperationAttempt("n1", 503, "no-leader", definite=True)
-        return right(request, state)
+        return original_respond(request, state)
 
-    cluster.respond = answer
+    cluster.respond = respond
     return cluster
 
 
-def test_a_cluster_that_does_not_recover_gets_no_more_time_by_going_on(make_run: Callable[..., RunResult]) -> None:
-    cluster = silent(FakeCluster(), 8, 32.5)
-    cluster.kills_miss_leader_until_ns = 12 * NANOSECONDS
-    record = make_run(cluster)
-    assert (record.outcome, record.extended_seconds) == ("violation", 0), record.reasons
+def test_unresponsive_cluster_gets_no_extension(make_run: Callable[..., RunResult]) -> None:
+    cluster = make_unavailable(FakeCluster(), 8, 32.5)
+    cluster.kills_miss_leader_until_ns = 12 * SECOND
+    result = make_run(cluster)
+    assert (result.outcome, result.extended_seconds) == ("violation", 0), result.reasons
 
 
-def test_what_was_refused_under_the_planned_faults_is_not_made_up_for_afterwards(
+def test_unavailability_under_planned_faults_cannot_be_made_up_by_an_extension(
     make_run: Callable[..., RunResult],
 ) -> None:
-    record = make_run(silent(FakeCluster(), 2, 11.5), rate=600.0)
-    assert (record.outcome, record.extended_seconds) == ("inconclusive", 0)
-    assert "operations answered under faults" in record.reasons[0]
+    result = make_run(make_unavailable(FakeCluster(), 2, 11.5), rate=600.0)
+    assert (result.outcome, result.extended_seconds) == ("inconclusive", 0)
+    assert "operations answered under faults" in result.findings[0].subject
 
 
-def test_a_replay_of_a_run_with_a_longer_calibration_is_judged_by_it(
-    make_run: Callable[..., RunResult], watcher: Listening, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+def test_replay_uses_the_extended_baseline_of_the_original_run(
+    make_run: Callable[..., RunResult], progress: RecordingProgress, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    record = make_run(FakeCluster(), rate=12.0)
+    result = make_run(FakeCluster(), rate=12.0)
     monkeypatch.setitem(cluster_lifecycle.CLUSTER_OPENERS, "local", lambda **_: FakeCluster())
-    (again,) = replay_on_real_cluster(
-        load_replay_source(tmp_path, record.run), "local", 1, tmp_path, "", watcher, []
+    (replayed,) = replay_on_real_cluster(
+        load_replay_source(tmp_path, result.run), "local", 1, tmp_path, "", progress, []
     ).runs
-    assert (record.outcome, again.outcome) == ("pass", "pass"), again.reasons
+    assert (result.outcome, replayed.outcome) == ("pass", "pass"), replayed.reasons

@@ -1,4 +1,4 @@
-"""Nodes of other revisions in today's simulator."""
+"""Tests running the node of another git revision in the current simulator."""
 
 from __future__ import annotations
 
@@ -15,69 +15,68 @@ from splitbrain.harness.runner import other_revision
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.util.progress import SilentProgress
 
-MADE = "https://example.invalid"
+COMMITTER_EMAIL = "https://example.invalid"
 
 
-def revision(*changes: tuple[str, str]) -> str:
-    """A commit of this tree's node as it is now, in no branch; `changes`: what to write into which file of it."""
+def commit_node(*changes: tuple[str, str]) -> str:
+    """Commits the current node outside any branch. Each change is a file name and a text to append to that file."""
 
-    def git(*words: str, given: bytes = b"") -> str:
-        names = {
-            f"GIT_{who}_{what}": value
-            for who in ("AUTHOR", "COMMITTER")
-            for what, value in (("NAME", "Test"), ("EMAIL", MADE))
+    def run_git(*arguments: str, stdin: bytes = b"") -> str:
+        identity = {
+            f"GIT_{role}_{field}": value
+            for role in ("AUTHOR", "COMMITTER")
+            for field, value in (("NAME", "Test"), ("EMAIL", COMMITTER_EMAIL))
         }
-        done = subprocess.run(
-            ["git", "-C", str(PROJECT_ROOT), *words],
-            input=given,
+        process = subprocess.run(
+            ["git", "-C", str(PROJECT_ROOT), *arguments],
+            input=stdin,
             capture_output=True,
             check=True,
-            env={**names, "PATH": "/usr/bin:/bin:/usr/local/bin"},
+            env={**identity, "PATH": "/usr/bin:/bin:/usr/local/bin"},
         )
-        return done.stdout.decode().strip()
+        return process.stdout.decode().strip()
 
     texts = {path.name: path.read_text(encoding="utf-8") for path in sorted((PROJECT_ROOT / "raftnode").glob("*.py"))}
     for name, text in changes:
         texts[name] += text
     blobs = "".join(
-        f"100644 blob {git('hash-object', '-w', '--stdin', given=text.encode())}\t{name}\n"
+        f"100644 blob {run_git('hash-object', '-w', '--stdin', stdin=text.encode())}\t{name}\n"
         for name, text in texts.items()
     )
-    node = git("mktree", given=blobs.encode())
-    return git("commit-tree", git("mktree", given=f"040000 tree {node}\traftnode\n".encode()), "-m", "A node")
+    node = run_git("mktree", stdin=blobs.encode())
+    return run_git("commit-tree", run_git("mktree", stdin=f"040000 tree {node}\traftnode\n".encode()), "-m", "A node")
 
 
 @pytest.mark.thorough
-def test_the_same_node_from_another_revision_goes_the_same_way(tmp_path: Path) -> None:
+def test_identical_node_from_another_revision_gives_the_same_trace(tmp_path: Path) -> None:
     plan = Plan(cluster="sim", faults=("chaos",), seed=3, out=str(tmp_path))
-    here = run_plan(plan, SilentProgress())
-    there = run_plan(
-        Plan(cluster="sim", faults=("chaos",), seed=3, out=str(tmp_path), build=f"git:{revision()}"), SilentProgress()
+    local = run_plan(plan, SilentProgress())
+    from_revision = run_plan(
+        Plan(cluster="sim", faults=("chaos",), seed=3, out=str(tmp_path), build=f"git:{commit_node()}"),
+        SilentProgress(),
     )
-    assert there.trace_hash == here.trace_hash is not None
-    assert (Path(there.run) / "report.html").is_file()
+    assert from_revision.trace_hash == local.trace_hash is not None
+    assert (Path(from_revision.run) / "report.html").is_file()
 
 
 @pytest.mark.thorough
-def test_a_wrong_revision_is_told_from_a_right_one_and_from_one_that_does_not_fit(tmp_path: Path) -> None:
-    wrong = run_plan(
+def test_replay_distinguishes_buggy_correct_and_incompatible_revisions(tmp_path: Path) -> None:
+    failed_run = run_plan(
         Plan(cluster="sim", faults=("chaos",), build="bug:vote-twice", seed=5_000_003, out=str(tmp_path)),
         SilentProgress(),
     )
-    assert wrong.outcome == "violation"
-    original = load_replay_source(tmp_path, wrong.run)
-    bad = revision(
-        (
-            "build.py",
-            "\nfrom dataclasses import replace\nCURRENT = replace(CURRENT, rules=replace(RAFT, may_vote=lambda *_: True))\n",
-        )
+    assert failed_run.outcome == "violation"
+    original = load_replay_source(tmp_path, failed_run.run)
+    vote_for_everybody = (
+        "\nfrom dataclasses import replace\nCURRENT = replace(CURRENT, rules=replace(RAFT, may_vote=lambda *_: True))\n"
     )
-    found = [
+    bad = commit_node(("build.py", vote_for_everybody))
+    replays = [
         replay_with_salts(original, 1, 12, tmp_path, build, SilentProgress())
-        for build in ("bug:vote-twice", f"git:{bad}", f"git:{revision()}")
+        for build in ("bug:vote-twice", f"git:{bad}", f"git:{commit_node()}")
     ]
-    assert found[0].same == found[1].same > 0
-    assert found[2].same == 0
-    broken = f"git:{revision(('core.py', 'import nothing_of_this_name'))}"
+    assert replays[0].same == replays[1].same > 0
+    assert replays[2].same == 0
+    broken = f"git:{commit_node(('core.py', 'import nothing_of_this_name'))}"
     with pytest.raises(ClusterError, match="does not answer --formats"):
         other_revision.require_compatible_revision(broken)

@@ -1,4 +1,4 @@
-"""A run from top to bottom, over a cluster in memory and virtual time."""
+"""Tests complete runs, from the plan to the result files, on a fake cluster in virtual time."""
 
 from __future__ import annotations
 
@@ -17,9 +17,9 @@ import pytest
 
 from splitbrain.checker import Budget, History, Model, Verdict
 from splitbrain.harness import run_dir
-from splitbrain.harness.analysis import analyze as judge_module
+from splitbrain.harness.analysis import analyze
+from splitbrain.harness.analysis.run_log import create_run_log
 from splitbrain.harness.cluster import (
-    NANOSECONDS,
     ClusterError,
     Completion,
     Fault,
@@ -33,183 +33,184 @@ from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver import scenario
 from splitbrain.harness.reports import run_report
 from splitbrain.harness.run_dir import ResultsWriteError, RunFolder, find_run_folder
-from splitbrain.harness.runner import cluster_lifecycle, run_result
+from splitbrain.harness.runner import cluster_lifecycle, write_results
 from splitbrain.harness.runner.run import run_plan, run_scenario
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.progress import SilentProgress
-from tests.support.harness.fake_cluster import LATENCY_NS, MILLISECOND, FakeCluster, correct_response
+from splitbrain.harness.util.units import MILLISECOND, SECOND
+from tests.support.harness.fake_cluster import LATENCY_NS, FakeCluster, correct_response
 from tests.support.harness.sample_run_folder import write_run_folder
 
-Runner = Callable[..., RunResult]
+MakeRun = Callable[..., RunResult]
 READS = {"read", "elements"}
-FIRED = ("triggered", "installed", "healed")
+TIMED_PHASES = ("triggered", "installed", "healed")
 
 
 @pytest.fixture
-def make_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Runner:
-    def make(fake: FakeCluster, *, drawn: bool = False, **options: Any) -> RunResult:
-        """Without its tables and pages, which take most of the time, unless they are asked for."""
+def make_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> MakeRun:
+    def run_on_cluster(fake: FakeCluster, *, with_report: bool = False, **options: Any) -> RunResult:
+        """Runs a plan on the cluster. Tables and reports take most of the time, so they are written only on request."""
         monkeypatch.setitem(cluster_lifecycle.CLUSTER_OPENERS, "local", lambda **_: fake)
         plan = Plan(**{"seconds": 12.0, "rate": 100.0, "concurrency": 10, "out": str(tmp_path), **options})
         with monkeypatch.context() as patch:
-            if not drawn:
-                patch.setattr(run_result, "_draw", lambda *_: None)
+            if not with_report:
+                patch.setattr(write_results, "_write_tables_and_reports", lambda *_: None)
             return run_plan(plan, SilentProgress())
 
-    return make
+    return run_on_cluster
 
 
-def lines(record: RunResult, name: str) -> list[dict[str, Any]]:
-    return [json.loads(line) for line in (Path(record.run) / name).read_text().splitlines()]
+def lose_all_updates(request: OperationRequest, state: dict[str, Any]) -> OperationAttempt:
+    """Responds like a store that acknowledges updates, but returns no value for any read."""
+    if request.f in READS:
+        return OperationAttempt("n1", 200, body={"value": None})
+    return correct_response(request, state)
 
 
-def test_a_right_store_under_faults_that_bite_passes_and_leaves_its_folder(make_run: Runner, tmp_path: Path) -> None:
+def read_run_file(result: RunResult, name: str) -> list[dict[str, Any]]:
+    return [json.loads(line) for line in (Path(result.run) / name).read_text().splitlines()]
+
+
+def test_correct_store_passes_and_leaves_a_complete_run_folder(make_run: MakeRun, tmp_path: Path) -> None:
     cluster = FakeCluster()
-    record = make_run(cluster, faults=("partition", "kill", "pause"), drawn=True)
-    assert (record.outcome, record.explanation) == ("pass", None)
+    result = make_run(cluster, faults=("partition", "kill", "pause"), with_report=True)
+    assert (result.outcome, result.explanation) == ("pass", None)
     assert cluster.close_count == 1
-    folder = Path(record.run)
+    folder = Path(result.run)
     names = {path.relative_to(folder).as_posix() for path in folder.rglob("*") if path.is_file()}
     expected = {"run.json", "schedule.json", "history.jsonl", "faults.jsonl", "cluster.jsonl", "report.html"}
     assert expected | {"checks/register.json", "checks/append.json", "tables/operations.parquet"} <= names
-    kept = json.loads((folder / "run.json").read_text())
-    assert (kept["phase"], kept["outcome"], kept["seed"]) == ("reported", "pass", 1)
-    assert all(floor["met"] for floor in kept["floors"])
+    stored = json.loads((folder / "run.json").read_text())
+    assert (stored["phase"], stored["outcome"], stored["seed"]) == ("reported", "pass", 1)
+    assert all(criterion["met"] for criterion in stored["floors"])
     assert find_run_folder(tmp_path, "latest") == folder
 
 
-@pytest.mark.parametrize("lost", [False, True], ids=["pass", "violation"])
-def test_the_nodes_data_are_kept_unless_the_run_passed(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, lost: bool
+@pytest.mark.parametrize("loses_updates", [False, True], ids=["pass", "violation"])
+def test_node_data_is_kept_unless_the_run_passed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, loses_updates: bool
 ) -> None:
-    """nodes/<n>/ has standard output and the event logs, and the data directory after a failure."""
 
-    def opener(folder: Path, **_: Any) -> FakeCluster:
+    def open_fake_cluster(folder: Path, **_: Any) -> FakeCluster:
         (folder / "nodes" / "n1" / "data").mkdir(parents=True)
         fake = FakeCluster()
-        fake.respond = forgetful if lost else fake.respond
+        fake.respond = lose_all_updates if loses_updates else fake.respond
         return fake
 
-    def forgetful(request: OperationRequest, state: dict[str, Any]) -> OperationAttempt:
-        return (
-            OperationAttempt("n1", 200, body={"value": None})
-            if request.f in READS
-            else correct_response(request, state)
-        )
-
-    monkeypatch.setitem(cluster_lifecycle.CLUSTER_OPENERS, "local", opener)
-    record = run_plan(Plan(seconds=12.0, rate=100.0, concurrency=10, out=str(tmp_path)), SilentProgress())
-    assert record.outcome == ("violation" if lost else "pass"), record.reasons
-    assert (Path(record.run) / "nodes" / "n1" / "data").exists() == lost
+    monkeypatch.setitem(cluster_lifecycle.CLUSTER_OPENERS, "local", open_fake_cluster)
+    result = run_plan(Plan(seconds=12.0, rate=100.0, concurrency=10, out=str(tmp_path)), SilentProgress())
+    assert result.outcome == ("violation" if loses_updates else "pass"), result.reasons
+    assert (Path(result.run) / "nodes" / "n1" / "data").exists() == loses_updates
 
 
-def test_a_plain_run_stands_in_the_list_of_all_runs(make_run: Runner, tmp_path: Path) -> None:
-    """results/index.html lists all runs, failing ones first, with links."""
-    first, second = make_run(FakeCluster(), drawn=True), make_run(FakeCluster(), seed=2, drawn=True)
+def test_run_is_listed_in_the_index(make_run: MakeRun, tmp_path: Path) -> None:
+    first, second = make_run(FakeCluster(), with_report=True), make_run(FakeCluster(), seed=2, with_report=True)
     page = (tmp_path / "index.html").read_text()
-    for record in (first, second):
-        assert f'href="runs/{Path(record.run).name}/report.html"' in page
+    for result in (first, second):
+        assert f'href="runs/{Path(result.run).name}/report.html"' in page
     assert sorted(pd.read_parquet(tmp_path / "runs.parquet")["seed"]) == [1, 2]
 
 
-def test_a_list_that_cannot_be_written_changes_no_outcome(make_run: Runner, tmp_path: Path) -> None:
+def test_unwritable_index_does_not_change_the_outcome(make_run: MakeRun, tmp_path: Path) -> None:
     (tmp_path / "index.html").mkdir()
-    record = make_run(FakeCluster(), drawn=True)
-    assert record.outcome == "pass"
-    assert (Path(record.run) / "report.html").is_file()
+    result = make_run(FakeCluster(), with_report=True)
+    assert result.outcome == "pass"
+    assert (Path(result.run) / "report.html").is_file()
 
 
-def test_what_a_run_keeps_names_no_folder_of_this_machine(
-    make_run: Runner, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+def test_run_folder_contains_no_absolute_paths(
+    make_run: MakeRun, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Folders of runs are sent to others."""
+    """Users send run folders to other people."""
     monkeypatch.chdir(tmp_path)
-    folder = Path(make_run(FakeCluster(), out="kept", drawn=True).run)
+    folder = Path(make_run(FakeCluster(), out="kept", with_report=True).run)
     assert [path for path in folder.rglob("*") if path.is_file() and str(tmp_path).encode() in path.read_bytes()] == []
 
 
-def test_one_operation_is_one_invoke_and_one_completion_and_time_never_goes_back(make_run: Runner) -> None:
-    events = lines(make_run(FakeCluster()), "history.jsonl")
+def test_history_has_one_invocation_and_one_completion_per_operation_in_time_order(make_run: MakeRun) -> None:
+    events = read_run_file(make_run(FakeCluster()), "history.jsonl")
     assert [event["i"] for event in events] == list(range(len(events)))
-    assert all(one["t"] <= two["t"] for one, two in itertools.pairwise(events))
+    assert all(earlier["t"] <= later["t"] for earlier, later in itertools.pairwise(events))
     by_op: dict[str, list[str]] = {}
     for event in events:
         by_op.setdefault(event["op"], []).append(event["type"])
     assert all(types in (["invoke", "ok"], ["invoke", "fail"]) for types in by_op.values())
 
 
-def test_the_load_is_open_loop_at_the_rate_that_was_asked(make_run: Runner) -> None:
-    events = lines(make_run(FakeCluster(), rate=200.0), "history.jsonl")
-    invoked = [event for event in events if event["type"] == "invoke" and event["t"] < 12 * NANOSECONDS]
+def test_load_is_open_loop_at_the_requested_rate(make_run: MakeRun) -> None:
+    events = read_run_file(make_run(FakeCluster(), rate=200.0), "history.jsonl")
+    invoked = [event for event in events if event["type"] == "invoke" and event["t"] < 12 * SECOND]
     assert len(invoked) == pytest.approx(12 * 200, rel=0.1)
 
 
-def test_the_same_seed_asks_the_same_of_the_same_cluster(make_run: Runner) -> None:
-    first, second, other = (lines(make_run(FakeCluster(), seed=seed), "history.jsonl") for seed in (5, 5, 6))
+def test_same_seed_gives_the_same_history(make_run: MakeRun) -> None:
+    first, second, other = (read_run_file(make_run(FakeCluster(), seed=seed), "history.jsonl") for seed in (5, 5, 6))
     assert first == second
     assert first != other
 
 
-@pytest.mark.parametrize("families", [("partition", "kill"), ("pause",), ("delay",)])
-def test_a_nemesis_that_does_nothing_earns_no_pass(make_run: Runner, families: tuple[str, ...]) -> None:
+@pytest.mark.parametrize("fault_types", [("partition", "kill"), ("pause",), ("delay",)])
+def test_faults_without_effect_make_the_run_inconclusive(make_run: MakeRun, fault_types: tuple[str, ...]) -> None:
     cluster = FakeCluster()
     cluster.faults_take_effect = False
-    record = make_run(cluster, faults=families)
-    assert record.outcome == "inconclusive"
-    assert "took effect" in record.reasons[0]
-    assert record.extended_seconds == 0, "more time would not have helped"
+    result = make_run(cluster, faults=fault_types)
+    assert result.outcome == "inconclusive"
+    assert result.findings[0].subject.endswith("took effect")
+    assert result.extended_seconds == 0, "more time would not have helped"
 
 
-def keyed(name: str, at: FaultTime, until: FaultTime, family: str = "kill", target: str = "actor") -> Fault:
+def make_fault(name: str, at: FaultTime, until: FaultTime, family: str = "kill", target: str = "actor") -> Fault:
     return Fault(name, family, family, (target,), {"order": ("n1", "n2", "n3", "n4", "n5")}, at, until)
 
 
-def with_schedule(monkeypatch: pytest.MonkeyPatch, *faults: Fault) -> None:
-    monkeypatch.setattr(scenario, "draw_schedule", lambda *_: faults)
+def use_schedule(monkeypatch: pytest.MonkeyPatch, *faults: Fault) -> None:
+    monkeypatch.setattr(scenario, "generate_schedule", lambda *_: faults)
 
 
-def test_a_fault_follows_the_event_that_its_trigger_names_and_hits_the_node_whose_event_it_was(
-    make_run: Runner, monkeypatch: pytest.MonkeyPatch
+def test_triggered_fault_follows_its_event_and_targets_the_actor(
+    make_run: MakeRun, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Both instants are recorded: when the trigger fired, and when the fault took effect."""
-    lasting = Trigger(on="installed", after=500 * MILLISECOND)
-    with_schedule(
+    """The run records both when the trigger fired and when the fault was installed."""
+    after_500_ms = Trigger(on="installed", after=500 * MILLISECOND)
+    use_schedule(
         monkeypatch,
-        keyed("f1", 3 * NANOSECONDS, lasting, target="leader"),
-        keyed("f2", Trigger(on="leader-elected", after=3 * MILLISECOND), lasting),
-        keyed("f3", Trigger(on="f2:healed"), lasting, target="$f1"),
+        make_fault("f1", 3 * SECOND, after_500_ms, target="leader"),
+        make_fault("f2", Trigger(on="leader-elected", after=3 * MILLISECOND), after_500_ms),
+        make_fault("f3", Trigger(on="f2:healed"), after_500_ms, target="$f1"),
     )
     cluster = FakeCluster()
-    record = make_run(cluster, faults=("kill",))
-    steps = [each for each in lines(record, "faults.jsonl") if each["phase"] in {"triggered", "installed", "healed"}]
-    elected, installed, healed = (next(each["t"] for each in steps if each["phase"] == name) for name in FIRED)
-    assert [(each["fault"], each["phase"], each["t"] - elected) for each in steps][:4] == [
+    result = make_run(cluster, faults=("kill",))
+    steps = [
+        step for step in read_run_file(result, "faults.jsonl") if step["phase"] in {"triggered", "installed", "healed"}
+    ]
+    elected, installed, healed = (next(step["t"] for step in steps if step["phase"] == name) for name in TIMED_PHASES)
+    assert [(step["fault"], step["phase"], step["t"] - elected) for step in steps][:4] == [
         ("f1", "installed", -300 * MILLISECOND),
         ("f2", "triggered", 0),
         ("f2", "installed", 3 * MILLISECOND),
         ("f1", "healed", 200 * MILLISECOND),
     ]
-    assert (installed, healed) == (3 * NANOSECONDS, 3 * NANOSECONDS + 500 * MILLISECOND)
+    assert (installed, healed) == (3 * SECOND, 3 * SECOND + 500 * MILLISECOND)
     assert [(at, fault.id, fault.targets) for at, fault in cluster.injected] == [
-        (3 * NANOSECONDS, "f1", ("leader",)),
+        (3 * SECOND, "f1", ("leader",)),
         (elected + 3 * MILLISECOND, "f2", ("n3",)),
         (elected + 503 * MILLISECOND, "f3", ("n2",)),
     ]
-    assert record.outcome == "pass", record.reasons
-    kept = json.loads((Path(record.run) / "schedule.json").read_text())
-    assert kept[1]["at"] == {"on": "leader-elected", "nth": 1, "after": 3 * MILLISECOND, "within": 0, "node": ""}
-    assert kept[1]["targets"] == ["actor"]
+    assert result.outcome == "pass", result.reasons
+    stored = json.loads((Path(result.run) / "schedule.json").read_text())
+    assert stored[1]["at"] == {"on": "leader-elected", "nth": 1, "after": 3 * MILLISECOND, "within": 0, "node": ""}
+    assert stored[1]["targets"] == ["actor"]
     assert "leader-elected" in cluster.subscribed_kinds
 
 
 @pytest.mark.parametrize("elects", [True, False])
-def test_a_kill_of_the_leader_waits_for_one_until_its_end(
-    make_run: Runner, monkeypatch: pytest.MonkeyPatch, *, elects: bool
+def test_kill_of_the_leader_waits_for_a_leader_until_its_end(
+    make_run: MakeRun, monkeypatch: pytest.MonkeyPatch, *, elects: bool
 ) -> None:
-    tenth = NANOSECONDS // 10
-    first = keyed("f1", 30 * tenth, 35 * tenth, target="leader")
-    second = keyed("f2", 31 * tenth, 40 * tenth, target="leader")
-    with_schedule(monkeypatch, first, second)
+    tenth = SECOND // 10
+    first = make_fault("f1", 30 * tenth, 35 * tenth, target="leader")
+    second = make_fault("f2", 31 * tenth, 40 * tenth, target="leader")
+    use_schedule(monkeypatch, first, second)
     cluster = FakeCluster()
     cluster.elects_leaders = elects
     make_run(cluster, faults=("kill",))
@@ -217,120 +218,118 @@ def test_a_kill_of_the_leader_waits_for_one_until_its_end(
     assert [at for at, _ in cluster.injected] == [first.at, elected if elects else end]
 
 
-def test_clients_operations_are_events_too(make_run: Runner, monkeypatch: pytest.MonkeyPatch) -> None:
-    lasting = Trigger(on="installed", after=500 * MILLISECOND)
-    with_schedule(
+def test_client_operations_can_trigger_faults(make_run: MakeRun, monkeypatch: pytest.MonkeyPatch) -> None:
+    after_500_ms = Trigger(on="installed", after=500 * MILLISECOND)
+    use_schedule(
         monkeypatch,
-        keyed("f1", Trigger(on="op-invoked", nth=7), lasting, "pause"),
-        keyed("f2", Trigger(on="op-ok", nth=400, node="n1"), lasting, "pause"),
+        make_fault("f1", Trigger(on="op-invoked", nth=7), after_500_ms, "pause"),
+        make_fault("f2", Trigger(on="op-ok", nth=400, node="n1"), after_500_ms, "pause"),
     )
     cluster = FakeCluster()
-    record = make_run(cluster, faults=("pause",))
-    events = lines(record, "history.jsonl")
-    asked = [event for event in events if event["type"] == "invoke"][6]
-    answered = [event for event in events if event["type"] == "ok" and event["node"] == "n1"][399]
-    home = f"n{asked['worker'] % 5 + 1}"
+    result = make_run(cluster, faults=("pause",))
+    events = read_run_file(result, "history.jsonl")
+    invocation = [event for event in events if event["type"] == "invoke"][6]
+    completion = [event for event in events if event["type"] == "ok" and event["node"] == "n1"][399]
+    home = f"n{invocation['worker'] % 5 + 1}"
     assert [(at, fault.targets) for at, fault in cluster.injected] == [
-        (asked["t"], (home,)),
-        (answered["t"], ("n1",)),
+        (invocation["t"], (home,)),
+        (completion["t"], ("n1",)),
     ]
-    assert record.outcome == "pass", record.reasons
+    assert result.outcome == "pass", result.reasons
 
 
-def test_a_moment_that_does_not_come_is_told_and_a_further_fault_follows_if_no_other_of_its_family_came(
-    make_run: Runner, monkeypatch: pytest.MonkeyPatch
+def test_unreached_trigger_is_reported_and_an_extra_fault_replaces_it(
+    make_run: MakeRun, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    lasting = Trigger(on="installed", after=500 * MILLISECOND)
-    never = keyed("f9", Trigger(on="cut", nth=3, within=4 * NANOSECONDS), lasting, "pause")
-    timed = keyed("f1", 3 * NANOSECONDS, 4 * NANOSECONDS, "pause", "n1")
-    with_schedule(monkeypatch, timed, never)
-    record = make_run(FakeCluster(), faults=("pause",), drawn=True)
-    (told,) = [each for each in lines(record, "faults.jsonl") if each["fault"] == "f9"]
-    assert (told["phase"], told["t"]) == ("not-reached", 4 * NANOSECONDS)
-    assert told["evidence"] == {"reason": "cut 3 did not come by 4 s"}
-    assert record.outcome == "pass", record.reasons
-    assert "f9 (pause actor at cut 3): cut 3 did not come by 4 s" in (Path(record.run) / "report.html").read_text()
-    figures = pd.read_csv(Path(record.run) / "tables" / "summary.csv").set_index("name")["value"]
+    after_500_ms = Trigger(on="installed", after=500 * MILLISECOND)
+    unreached = make_fault("f9", Trigger(on="cut", nth=3, within=4 * SECOND), after_500_ms, "pause")
+    timed = make_fault("f1", 3 * SECOND, 4 * SECOND, "pause", "n1")
+    use_schedule(monkeypatch, timed, unreached)
+    result = make_run(FakeCluster(), faults=("pause",), with_report=True)
+    (step,) = [step for step in read_run_file(result, "faults.jsonl") if step["fault"] == "f9"]
+    assert (step["phase"], step["t"]) == ("not-reached", 4 * SECOND)
+    assert step["evidence"] == {"reason": "cut 3 did not come by 4 s"}
+    assert result.outcome == "pass", result.reasons
+    assert "f9 (pause actor at cut 3): cut 3 did not come by 4 s" in (Path(result.run) / "report.html").read_text()
+    figures = pd.read_csv(Path(result.run) / "tables" / "summary.csv").set_index("name")["value"]
     assert (figures["faults"], figures["faults_not_reached"]) == (1, 1)
-    with_schedule(monkeypatch, never)
-    record = make_run(FakeCluster(), faults=("pause",), drawn=True)
-    assert (record.outcome, record.extended_for) == ("pass", ["pause faults that started"])
+    use_schedule(monkeypatch, unreached)
+    result = make_run(FakeCluster(), faults=("pause",), with_report=True)
+    assert (result.outcome, result.extended_for) == ("pass", ["pause faults that started"])
 
 
-def test_a_fault_that_nothing_ends_is_healed_at_the_end_of_the_faults(
-    make_run: Runner, monkeypatch: pytest.MonkeyPatch
+def test_fault_with_unreached_end_trigger_heals_at_the_end_of_the_fault_period(
+    make_run: MakeRun, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with_schedule(monkeypatch, keyed("f1", 3 * NANOSECONDS, Trigger(on="cut"), "pause", "n1"))
-    record = make_run(FakeCluster(), faults=("pause",))
-    steps = {each["phase"]: each["t"] for each in lines(record, "faults.jsonl")}
+    use_schedule(monkeypatch, make_fault("f1", 3 * SECOND, Trigger(on="cut"), "pause", "n1"))
+    result = make_run(FakeCluster(), faults=("pause",))
+    steps = {step["phase"]: step["t"] for step in read_run_file(result, "faults.jsonl")}
     assert steps["end-not-reached"] == steps["healed"] == Plan(seconds=12.0).faults_end_ns
-    assert record.outcome == "pass", record.reasons
+    assert result.outcome == "pass", result.reasons
 
 
-def test_a_broken_invariant_that_the_cluster_itself_sees_ends_the_run(make_run: Runner) -> None:
-    class Watching(FakeCluster):
+def test_broken_invariant_reported_by_the_cluster_ends_the_run(make_run: MakeRun) -> None:
+    class InvariantBreakingCluster(FakeCluster):
         def poll(self, until: int) -> list[Any]:
-            found = super().poll(until)
-            if 4 * NANOSECONDS < self.now() < 5 * NANOSECONDS:
-                fields = {"rule": "election-safety", "cause": "", "sentence": "election-safety: two leaders in term 3"}
-                found.append(NodeEvent("n2", "invariant-broken", self.now(), fields))
-            return found
+            reports = super().poll(until)
+            if 4 * SECOND < self.now() < 5 * SECOND:
+                fields = {"rule": "election-safety", "cause": "", "evidence": "two leaders in term 3"}
+                reports.append(NodeEvent("n2", "invariant-broken", self.now(), fields))
+            return reports
 
-    record = make_run(Watching())
-    assert (record.outcome, record.reasons[0]) == ("violation", "safety: election-safety: two leaders in term 3")
-    assert lines(record, "history.jsonl")[-1]["t"] < 5 * NANOSECONDS
+    result = make_run(InvariantBreakingCluster())
+    assert (result.outcome, result.reasons[0]) == ("violation", "safety: election-safety: two leaders in term 3")
+    assert read_run_file(result, "history.jsonl")[-1]["t"] < 5 * SECOND
 
 
-def test_kills_of_the_leader_that_force_no_election_earn_no_pass(make_run: Runner) -> None:
+def test_leader_kills_without_elections_make_the_run_inconclusive(make_run: MakeRun) -> None:
     cluster = FakeCluster()
     cluster.elects_leaders = False
-    record = make_run(cluster, faults=("kill",))
-    assert record.outcome == "inconclusive"
-    assert any("elections after kills of the leader" in reason for reason in record.reasons)
+    result = make_run(cluster, faults=("kill",))
+    assert result.outcome == "inconclusive"
+    assert any(finding.subject == "elections after kills of the leader" for finding in result.findings)
 
 
-def test_clients_that_never_get_an_ok_earn_no_pass(make_run: Runner) -> None:
+def test_run_without_successful_operations_does_not_pass(make_run: MakeRun) -> None:
     cluster = FakeCluster()
     cluster.respond = lambda _request, _state: OperationAttempt("n1", error="timeout")
-    record = make_run(cluster, recovery_seconds=1.0)
-    assert record.outcome != "pass"
-    assert any("register write operations answered before the faults" in reason for reason in record.reasons)
-    processes = [event["process"] for event in lines(record, "history.jsonl") if event["type"] == "info"]
+    result = make_run(cluster, recovery_seconds=1.0)
+    assert result.outcome != "pass"
+    assert any(finding.subject == "register write operations answered before the faults" for finding in result.findings)
+    processes = [event["process"] for event in read_run_file(result, "history.jsonl") if event["type"] == "info"]
     assert len(processes) == len(set(processes))
     assert processes
 
 
-def test_a_lost_write_is_a_violation_with_a_sentence_and_a_counterexample(make_run: Runner, tmp_path: Path) -> None:
+def test_lost_append_is_a_violation_with_a_counterexample(make_run: MakeRun, tmp_path: Path) -> None:
     count = itertools.count()
 
-    def forgetful(request: OperationRequest, state: dict[str, Any]) -> OperationAttempt:
+    def lose_some_appends(request: OperationRequest, state: dict[str, Any]) -> OperationAttempt:
         if request.f == "append" and next(count) % 50 == 49:
             return OperationAttempt("n1", 200, body={"index": 1})
         return correct_response(request, state)
 
     cluster = FakeCluster()
-    cluster.respond = forgetful
-    record = make_run(cluster, drawn=True)
-    assert record.outcome == "violation"
-    assert record.reasons[0].startswith("safety: append is not linearizable: ")
-    assert record.explanation
+    cluster.respond = lose_some_appends
+    result = make_run(cluster, with_report=True)
+    assert result.outcome == "violation"
+    assert (result.findings[0].check, result.findings[0].subject) == ("history", "append")
+    assert result.explanation
     folder = find_run_folder(tmp_path, "latest-violation")
-    assert folder == Path(record.run)
+    assert folder == Path(result.run)
     assert (folder / "counterexample" / "explain.md").exists()
 
 
 @pytest.mark.slow
-def test_a_failed_run_leaves_little_of_what_its_nodes_wrote_and_can_be_read(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(run_dir, "MOST_OF_NODES", 1000)
-    said: list[str] = []
+def test_failed_run_prunes_node_files_and_keeps_its_report(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(run_dir, "MAX_NODE_FILES_BYTES", 1000)
+    messages: list[str] = []
 
-    class Listening(SilentProgress):
-        def print_message(self, sentence: str) -> None:
-            said.append(sentence)
+    class RecordingProgress(SilentProgress):
+        def print_message(self, message: str) -> None:
+            messages.append(message)
 
-    def opened(*, folder: Path, **_: Any) -> FakeCluster:
+    def open_fake_cluster(*, folder: Path, **_: Any) -> FakeCluster:
         (folder / "nodes" / "n1" / "data").mkdir(parents=True)
         for name in ("stderr.log", "data/small", "data/large"):
             (folder / "nodes" / "n1" / name).write_bytes(b"x" * (5000 if name == "data/large" else 300))
@@ -340,55 +339,55 @@ def test_a_failed_run_leaves_little_of_what_its_nodes_wrote_and_can_be_read(
         )
         return cluster
 
-    monkeypatch.setitem(cluster_lifecycle.CLUSTER_OPENERS, "local", opened)
+    monkeypatch.setitem(cluster_lifecycle.CLUSTER_OPENERS, "local", open_fake_cluster)
     plan = Plan(seconds=12.0, rate=100.0, concurrency=10, workloads=("register",), faults=(), out=str(tmp_path))
-    folder = Path(run_plan(plan, Listening()).run)
-    left = {str(path.relative_to(folder)) for path in folder.glob("nodes/**/*") if path.is_file()}
-    assert left == {"nodes/n1/stderr.log", "nodes/n1/data/small", "nodes/left-out.txt"}
+    folder = Path(run_plan(plan, RecordingProgress()).run)
+    remaining_files = {str(path.relative_to(folder)) for path in folder.glob("nodes/**/*") if path.is_file()}
+    assert remaining_files == {"nodes/n1/stderr.log", "nodes/n1/data/small", "nodes/left-out.txt"}
     assert (folder / "nodes" / "left-out.txt").read_text() == "5000 bytes of n1/data/large\n"
-    assert any("nodes/left-out.txt" in each for each in said)
+    assert any("nodes/left-out.txt" in message for message in messages)
     page = (folder / "report.html").read_text()
     run_report.write_report(folder)
     assert (folder / "report.html").read_text() == page
-    without_a_page = Path(run_scenario(scenario.generate_scenario(plan), SilentProgress(), report=False).run)
-    assert not (without_a_page / "nodes" / "n1" / "data" / "large").exists(), "bisect leaves many such runs"
+    without_report = Path(run_scenario(scenario.generate_scenario(plan), SilentProgress(), report=False).run)
+    assert not (without_report / "nodes" / "n1" / "data" / "large").exists(), "bisect leaves many such runs"
 
 
-def test_the_moment_of_a_failure_is_known_by_the_clock(tmp_path: Path) -> None:
+def test_wall_clock_time_of_a_failure_is_derived_from_the_history_file(tmp_path: Path) -> None:
     folder = write_run_folder(tmp_path / "run", violation=True)
-    end = json.loads((folder / "history.jsonl").read_text().splitlines()[-1])["t"] / NANOSECONDS
+    end = json.loads((folder / "history.jsonl").read_text().splitlines()[-1])["t"] / SECOND
     os.utime(folder / "history.jsonl", (1000 + end, 1000 + end))
-    assert run_result._broke_at(folder) == pytest.approx(1005.12, abs=0.01)
+    assert write_results._unix_time_of_failure(folder) == pytest.approx(1005.12, abs=0.01)
 
 
 GARBAGE = ("garbage", 7, {"of": "another kind"}, True)
 
 
 @pytest.mark.parametrize("garbage", GARBAGE)
-def test_an_answer_outside_the_model_is_a_violation_and_the_other_workload_is_judged(
-    make_run: Runner, garbage: object
+def test_malformed_read_result_is_a_violation_and_other_workloads_are_checked(
+    make_run: MakeRun, garbage: object
 ) -> None:
-    """It used to end the run as a mistake of the user's, with whatever else had been proved."""
+    """Such a result must not be mistaken for a usage error, which would discard the other verdicts."""
 
-    def absurd(request: OperationRequest, state: dict[str, Any]) -> OperationAttempt:
+    def return_garbage_for_lists(request: OperationRequest, state: dict[str, Any]) -> OperationAttempt:
         if request.f in READS and request.key.startswith("a"):
             return OperationAttempt("n1", 200, body={"value": garbage})
         return correct_response(request, state)
 
     cluster = FakeCluster()
-    cluster.respond = absurd
-    record = make_run(cluster, drawn=True)
-    assert record.outcome == "violation"
-    assert record.reasons[0].startswith("safety: append is not linearizable: the read of a")
-    assert f"a read of a list must give a list, this is {garbage!r}" in record.reasons[0]
-    folder = Path(record.run)
+    cluster.respond = return_garbage_for_lists
+    result = make_run(cluster, with_report=True)
+    assert result.outcome == "violation"
+    assert result.reasons[0].startswith("safety: append is not linearizable: the read of a")
+    assert f"a read of a list must give a list, this is {garbage!r}" in result.reasons[0]
+    folder = Path(result.run)
     verdicts = {name: json.loads((folder / "checks" / f"{name}.json").read_text()) for name in ("append", "register")}
     assert [verdict["verdict"] for verdict in verdicts.values()] == ["invalid", "valid"]
     assert (folder / "counterexample" / "explain.md").exists()
 
 
 @pytest.mark.parametrize("garbage", [*GARBAGE, None, [1, "x", {}, None, [2]], [[], 1.5, -0.0], 2**70])
-def test_whatever_a_store_answers_it_is_judged(make_run: Runner, garbage: object) -> None:
+def test_any_garbage_read_result_is_a_violation(make_run: MakeRun, garbage: object) -> None:
     cluster = FakeCluster()
     cluster.respond = lambda request, state: (
         OperationAttempt("n1", 200, body={"value": garbage}) if request.f in READS else correct_response(request, state)
@@ -396,461 +395,450 @@ def test_whatever_a_store_answers_it_is_judged(make_run: Runner, garbage: object
     assert make_run(cluster).outcome == "violation"
 
 
-def test_answers_without_what_they_must_tell_end_no_run(make_run: Runner) -> None:
-    def mute(request: OperationRequest, state: dict[str, Any]) -> OperationAttempt:
+def test_responses_without_values_do_not_end_the_run(make_run: MakeRun) -> None:
+    def respond_without_body(request: OperationRequest, state: dict[str, Any]) -> OperationAttempt:
         return msgspec.structs.replace(correct_response(request, state), body={})
 
     cluster = FakeCluster()
-    cluster.respond = mute
-    record = make_run(cluster, recovery_seconds=1.0)
-    assert record.outcome != "pass"
-    assert lines(record, "history.jsonl")[-1]["t"] >= 12 * NANOSECONDS
-    assert any("append read operations answered before the faults" in reason for reason in record.reasons)
+    cluster.respond = respond_without_body
+    result = make_run(cluster, recovery_seconds=1.0)
+    assert result.outcome != "pass"
+    assert read_run_file(result, "history.jsonl")[-1]["t"] >= 12 * SECOND
+    assert any(finding.subject == "append read operations answered before the faults" for finding in result.findings)
 
 
-def test_a_check_that_breaks_hides_no_violation_of_another_workload(
-    make_run: Runner, monkeypatch: pytest.MonkeyPatch
+def test_checker_crash_does_not_hide_a_violation_in_another_workload(
+    make_run: MakeRun, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    whole = judge_module.check
+    real_check = analyze.check
 
-    def breaks(history: History, model: Model, budget: Budget) -> Verdict:
+    def crash_on_registers(history: History, model: Model, budget: Budget) -> Verdict:
         if model.name == "cas-register":
             raise ZeroDivisionError("by chance")
-        return whole(history, model, budget)
+        return real_check(history, model, budget)
 
-    monkeypatch.setattr(judge_module, "check", breaks)
-    record = make_run(FakeCluster())
-    assert record.outcome == "infrastructure"
-    assert record.reasons[0].startswith("register was not judged: internal error: ZeroDivision")
+    monkeypatch.setattr(analyze, "check", crash_on_registers)
+    result = make_run(FakeCluster())
+    assert result.outcome == "infrastructure"
+    assert result.reasons[0].startswith("register could not be checked: internal error: ZeroDivision")
     cluster = FakeCluster()
-    cluster.respond = lambda request, state: (
-        OperationAttempt("n1", 200, body={"value": None}) if request.f in READS else correct_response(request, state)
-    )
-    record = make_run(cluster)
-    assert record.outcome == "violation"
-    assert record.reasons[0].startswith("safety: append is not linearizable")
+    cluster.respond = lose_all_updates
+    result = make_run(cluster)
+    assert result.outcome == "violation"
+    assert (result.findings[0].check, result.findings[0].subject) == ("history", "append")
 
 
-def test_a_mistake_of_our_own_in_the_midst_of_a_run_hides_no_violation(make_run: Runner) -> None:
-    class Breaking(FakeCluster):
+def test_internal_error_during_the_run_does_not_hide_a_violation(make_run: MakeRun) -> None:
+    class CrashingCluster(FakeCluster):
         def poll(self, until: int) -> list[Any]:
-            if self.now() > 4 * NANOSECONDS:
+            if self.now() > 4 * SECOND:
                 raise ZeroDivisionError("by chance")
             return super().poll(until)
 
-    assert make_run(Breaking()).outcome == "infrastructure"
-    cluster = Breaking()
-    cluster.respond = lambda request, state: (
-        OperationAttempt("n1", 200, body={"value": None}) if request.f in READS else correct_response(request, state)
-    )
+    assert make_run(CrashingCluster()).outcome == "infrastructure"
+    cluster = CrashingCluster()
+    cluster.respond = lose_all_updates
     assert make_run(cluster).outcome == "violation"
 
 
-def test_a_history_whose_last_line_is_torn_is_judged(make_run: Runner, tmp_path: Path) -> None:
-    """So it is when the disk is full."""
+def test_history_with_a_torn_last_line_is_checked(make_run: MakeRun, tmp_path: Path) -> None:
+    """A full disk leaves such a line."""
 
-    class Tearing(FakeCluster):
+    class HistoryTearingCluster(FakeCluster):
         def close(self) -> None:
             (history,) = tmp_path.glob("runs/*/history.jsonl")
             with history.open("a") as file:
                 file.write('{"i":99')
 
-    assert make_run(Tearing()).outcome == "pass"
+    assert make_run(HistoryTearingCluster()).outcome == "pass"
 
 
-def test_two_leaders_in_a_term_are_a_violation_after_what_the_clients_saw(make_run: Runner, tmp_path: Path) -> None:
-    class Split(FakeCluster):
+def test_two_leaders_in_one_term_are_reported_after_the_history_violations(make_run: MakeRun, tmp_path: Path) -> None:
+    class TwoLeaderCluster(FakeCluster):
         def close(self) -> None:
             (nodes,) = tmp_path.glob("runs/*/nodes")
             for node in ("n2", "n5"):
                 (nodes / node).mkdir()
                 (nodes / node / "events.jsonl").write_text('{"kind":"leader-elected","term":13}\n')
 
-    record = make_run(Split(), drawn=True)
-    assert (record.outcome, record.reasons) == (
+    result = make_run(TwoLeaderCluster(), with_report=True)
+    assert (result.outcome, result.reasons) == (
         "violation",
         ["safety: election-safety: two leaders in term 13: n2 and n5"],
     )
-    kept = json.loads((Path(record.run) / "checks" / "invariants.json").read_text())
-    assert (kept["verdict"], kept["broken"]) == ("invalid", ["election-safety: two leaders in term 13: n2 and n5"])
-    assert "two leaders in term 13: n2 and n5" in (Path(record.run) / "report.html").read_text()
-    shutil.rmtree(record.run)
-    cluster = Split()
-    cluster.respond = lambda request, state: (
-        OperationAttempt("n1", 200, body={"value": None}) if request.f in READS else correct_response(request, state)
-    )
-    reasons = make_run(cluster, drawn=True).reasons
+    stored = json.loads((Path(result.run) / "checks" / "invariants.json").read_text())
+    assert (stored["verdict"], stored["broken"]) == ("invalid", ["election-safety: two leaders in term 13: n2 and n5"])
+    assert "two leaders in term 13: n2 and n5" in (Path(result.run) / "report.html").read_text()
+    shutil.rmtree(result.run)
+    cluster = TwoLeaderCluster()
+    cluster.respond = lose_all_updates
+    reasons = make_run(cluster, with_report=True).reasons
     subjects = list(dict.fromkeys(reason.partition(":")[2][:10] for reason in reasons))[:3]
     assert subjects == [" register ", " append is", " election-"], "\n".join(reasons)
 
 
-def test_a_node_that_dies_by_itself_ends_the_run_with_its_last_lines(make_run: Runner) -> None:
+def test_node_exit_without_restart_ends_the_run_and_quotes_its_output(make_run: MakeRun) -> None:
     cluster = FakeCluster()
-    cluster.node_exit_at_ns = 3 * NANOSECONDS
-    record = make_run(cluster)
-    assert record.outcome == "infrastructure"
-    assert record.reasons[0] == (
-        "n2 died without having been killed (exit 3): the store itself may have crashed. Read its log in nodes/n2/ of the"
+    cluster.node_exit_at_ns = 3 * SECOND
+    result = make_run(cluster)
+    assert result.outcome == "infrastructure"
+    assert result.reasons[0] == (
+        "n2 died without having been killed (exit 3): the store itself may have crashed. Read its log in nodes/n2/ of"
+        " the"
         " run's folder, and repair what ended it; its last lines: out of paper"
     )
-    assert lines(record, "history.jsonl")[-1]["t"] < 4 * NANOSECONDS
+    assert read_run_file(result, "history.jsonl")[-1]["t"] < 4 * SECOND
 
 
 @pytest.mark.parametrize(
-    "crashed, silent, outcome", [(True, False, "violation"), (False, True, "violation"), (False, False, "pass")]
+    "crashed, is_unresponsive, outcome",
+    [(True, False, "violation"), (False, True, "violation"), (False, False, "pass")],
 )
-def test_a_node_that_ends_by_itself_is_a_finding_and_the_run_goes_on(
-    make_run: Runner, *, crashed: bool, silent: bool, outcome: str
+def test_restarted_node_exit_is_a_finding_and_the_run_continues(
+    make_run: MakeRun, *, crashed: bool, is_unresponsive: bool, outcome: str
 ) -> None:
-    """It is started again: whether it comes up only later, or never, is seen at the end."""
+    """The node is restarted, and the final reads show whether it has come back."""
     cluster = FakeCluster()
-    cluster.node_exit_at_ns = 3 * NANOSECONDS
+    cluster.node_exit_at_ns = 3 * SECOND
     cluster.exit_fields = {"starts_again": True, "crashed": crashed}
-    if silent:
+    if is_unresponsive:
         cluster.respond = lambda request, state: (
             OperationAttempt("n2", error="connect-failed", sent=False)
             if request.preferred_node == "n2"
             else correct_response(request, state)
         )
-    record = make_run(cluster)
-    assert record.outcome == outcome
-    assert lines(record, "history.jsonl")[-1]["t"] > 9 * NANOSECONDS
+    result = make_run(cluster)
+    assert result.outcome == outcome
+    assert read_run_file(result, "history.jsonl")[-1]["t"] > 9 * SECOND
     if outcome == "violation":
-        assert record.reasons[0].startswith(
+        assert result.reasons[0].startswith(
             "safety: exit: n2 ended" if crashed else "safety: exit: n2 could not start again"
         )
-        assert "; its last lines: out of paper; exit status 3 at 3.0 s" in record.reasons[0]
+        assert "; its last lines: out of paper; exit status 3 at 3.0 s" in result.reasons[0]
 
 
 @pytest.mark.parametrize("crashed", [True, False])
-def test_only_a_crash_loop_that_is_a_violation_already_ends_the_run_early(make_run: Runner, *, crashed: bool) -> None:
-    """A node that has never accepted connections may yet come up, so it gets all the time for recovery."""
+def test_crash_loop_ends_the_run_early_only_if_the_node_had_served(make_run: MakeRun, *, crashed: bool) -> None:
+    """A node that has never accepted connections may still come up, so it gets the whole recovery timeout."""
     cluster = FakeCluster()
-    cluster.node_exit_at_ns, cluster.node_exit_interval_ns = 3 * NANOSECONDS, NANOSECONDS
+    cluster.node_exit_at_ns, cluster.node_exit_interval_ns = 3 * SECOND, SECOND
     cluster.exit_fields = {"starts_again": True, "crashed": crashed}
     cluster.respond = lambda request, state: (
         OperationAttempt("n2", error="connect-failed", sent=False)
         if request.preferred_node == "n2"
         else correct_response(request, state)
     )
-    record = make_run(cluster)
-    assert record.reasons[0].startswith("safety: exit: n2")
-    assert (cluster.now() < 12 * NANOSECONDS) if crashed else (cluster.now() > 30 * NANOSECONDS)
+    result = make_run(cluster)
+    first = result.findings[0]
+    assert (first.outcome, first.check, first.node) == ("violation", "exit", "n2")
+    assert (cluster.now() < 12 * SECOND) if crashed else (cluster.now() > 30 * SECOND)
 
 
-@pytest.mark.parametrize("words", [{"code": 137}, {"last_lines": ["write failed: No space left on device"]}])
-def test_what_this_machine_has_ended_is_no_crash_of_the_store(make_run: Runner, words: dict[str, Any]) -> None:
-    """Memory or disk were short; a shell that started the store hands the signal on as a status."""
+@pytest.mark.parametrize("exit_fields", [{"code": 137}, {"last_lines": ["write failed: No space left on device"]}])
+def test_exit_caused_by_the_host_is_an_infrastructure_error(make_run: MakeRun, exit_fields: dict[str, Any]) -> None:
+    """The host ran out of memory or disk space. A shell that started the store reports SIGKILL as status 137."""
     cluster = FakeCluster()
-    cluster.node_exit_at_ns = 3 * NANOSECONDS
-    cluster.exit_fields = {"starts_again": True, "crashed": True, **words}
+    cluster.node_exit_at_ns = 3 * SECOND
+    cluster.exit_fields = {"starts_again": True, "crashed": True, **exit_fields}
     assert make_run(cluster).outcome == "infrastructure"
 
 
 @pytest.mark.parametrize("family", ["members", "clock"])
-def test_a_node_may_end_when_it_was_removed_or_cannot_trust_its_clock(make_run: Runner, family: str) -> None:
+def test_exit_is_excused_during_membership_change_or_clock_skew(make_run: MakeRun, family: str) -> None:
     cluster = FakeCluster()
     cluster.exit_fields = {"starts_again": True, "crashed": True}
     cluster.node_exits_under = family
-    record = make_run(cluster, faults=(family,))
+    result = make_run(cluster, faults=(family,))
     assert cluster.node_exits_under == ""
-    assert record.outcome == "pass", record.reasons
+    assert result.outcome == "pass", result.reasons
 
 
-def test_a_node_may_not_end_because_another_ones_clock_is_wrong(make_run: Runner) -> None:
+def test_exit_is_not_excused_by_clock_skew_on_another_node(make_run: MakeRun) -> None:
     cluster = FakeCluster()
     cluster.exit_fields = {"starts_again": True, "crashed": True}
     cluster.node_exits_under = "clock"
-    cluster._elect_next_leader(0)  # n3 leads now, which the fault hits
-    record = make_run(cluster, faults=("clock",))
-    assert record.outcome == "violation"
-    assert record.reasons[0].startswith("safety: exit: n2 ended by itself")
+    cluster._elect_next_leader(0)  # The leader, and so the target of the fault, is now n3.
+    result = make_run(cluster, faults=("clock",))
+    assert result.outcome == "violation"
+    assert result.reasons[0].startswith("safety: exit: n2 ended by itself")
 
 
-def test_a_node_may_end_when_its_clock_is_set_right(make_run: Runner) -> None:
-    """That may turn it back by a day."""
+def test_exit_is_excused_just_after_a_clock_skew_heals(make_run: MakeRun) -> None:
+    """Correcting the clock may set it back by a day."""
 
-    class TurnsBack(FakeCluster):
+    class ExitAfterHealCluster(FakeCluster):
         def heal(self, fault: str) -> None:
             super().heal(fault)
             self.node_exit_at_ns = self.node_exit_at_ns or self.now() + 100 * MILLISECOND
 
-    cluster = TurnsBack()
+    cluster = ExitAfterHealCluster()
     cluster.exit_fields = {"starts_again": True, "crashed": True}
-    record = make_run(cluster, faults=("clock",))
-    assert record.outcome == "pass", record.reasons
-    assert "n2 ended, and started again" in record.reasons[0]
+    result = make_run(cluster, faults=("clock",))
+    assert result.outcome == "pass", result.reasons
+    assert "n2 ended, and started again" in result.reasons[0]
 
 
-def test_ctrl_c_heals_stops_and_judges_what_there_is(make_run: Runner) -> None:
+def test_interrupt_closes_the_cluster_and_analyzes_the_history_so_far(make_run: MakeRun) -> None:
     cluster = FakeCluster()
-    cluster.interrupt_at_ns = 4 * NANOSECONDS
-    record = make_run(cluster)
+    cluster.interrupt_at_ns = 4 * SECOND
+    result = make_run(cluster)
     assert cluster.close_count == 1
-    assert record.outcome == "inconclusive"
-    assert record.reasons[0] == "interrupted before the end"
-    assert record.operations["ok"] > 100
+    assert result.outcome == "inconclusive"
+    assert result.reasons[0] == "interrupted before the end"
+    assert result.operations["ok"] > 100
 
 
-def test_ctrl_c_does_not_hide_a_violation(make_run: Runner) -> None:
+def test_interrupt_does_not_hide_a_violation(make_run: MakeRun) -> None:
     cluster = FakeCluster()
-    cluster.interrupt_at_ns = 4 * NANOSECONDS
-    cluster.respond = lambda request, state: (
-        OperationAttempt("n1", 200, body={"value": None}) if request.f in READS else correct_response(request, state)
-    )
+    cluster.interrupt_at_ns = 4 * SECOND
+    cluster.respond = lose_all_updates
     assert make_run(cluster).outcome == "violation"
 
 
 @pytest.mark.parametrize("where", ["close", "check", "write_tables"])
-def test_ctrl_c_later_on_stops_what_is_left_and_keeps_what_there_is(
-    make_run: Runner, monkeypatch: pytest.MonkeyPatch, where: str
+def test_interrupt_after_the_load_keeps_the_results_so_far(
+    make_run: MakeRun, monkeypatch: pytest.MonkeyPatch, where: str
 ) -> None:
-    """Taking down ends first, however often somebody asks for haste; a checker or a report is given up."""
+    """The cluster is always shut down completely, whereas the check or the report is abandoned."""
     cluster = FakeCluster()
 
-    def interrupted(*_: Any) -> None:
+    def raise_interrupt(*_: Any) -> None:
         raise KeyboardInterrupt
 
-    owner = {"close": cluster, "check": judge_module, "write_tables": run_result}[where]
-    monkeypatch.setattr(owner, where, interrupted)
-    record = make_run(cluster, drawn=True)
-    assert record.outcome == "inconclusive"
-    assert "interrupted before the end" in record.reasons
-    kept = json.loads((Path(record.run) / "run.json").read_text())
-    assert kept["phase"] == ("checked" if where == "write_tables" else "reported")
+    owner = {"close": cluster, "check": analyze, "write_tables": write_results}[where]
+    monkeypatch.setattr(owner, where, raise_interrupt)
+    result = make_run(cluster, with_report=True)
+    assert result.outcome == "inconclusive"
+    assert result.is_interrupted
+    assert "interrupted before the end" in result.reasons
+    stored = json.loads((Path(result.run) / "run.json").read_text())
+    assert stored["phase"] == ("checked" if where == "write_tables" else "reported")
     if where == "check":
-        assert json.loads((Path(record.run) / "checks" / "append.json").read_text())["verdict"] == "unknown"
+        assert json.loads((Path(result.run) / "checks" / "append.json").read_text())["verdict"] == "unknown"
 
 
-def test_ctrl_c_while_the_report_is_drawn_does_not_hide_a_violation(
-    make_run: Runner, monkeypatch: pytest.MonkeyPatch
+def test_interrupt_during_the_report_does_not_hide_a_violation(
+    make_run: MakeRun, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def interrupted(_: Path) -> None:
+    def raise_interrupt(_: Path) -> None:
         raise KeyboardInterrupt
 
     cluster = FakeCluster()
-    cluster.respond = lambda request, state: (
-        OperationAttempt("n1", 200, body={"value": None}) if request.f in READS else correct_response(request, state)
-    )
-    monkeypatch.setattr(run_result, "write_tables", interrupted)
-    assert make_run(cluster, drawn=True).outcome == "violation"
+    cluster.respond = lose_all_updates
+    monkeypatch.setattr(write_results, "write_tables", raise_interrupt)
+    assert make_run(cluster, with_report=True).outcome == "violation"
 
 
-def test_what_cannot_be_taken_down_is_told_and_what_was_seen_is_judged(make_run: Runner) -> None:
-    class Stuck(FakeCluster):
+def test_failure_to_close_the_cluster_is_reported_and_the_history_is_analyzed(make_run: MakeRun) -> None:
+    class UnclosableCluster(FakeCluster):
         def close(self) -> None:
             raise ClusterError("the run's network could not be removed: in use")
 
-    record = make_run(Stuck())
-    assert (record.outcome, record.reasons[0]) == (
+    result = make_run(UnclosableCluster())
+    assert (result.outcome, result.reasons[0]) == (
         "infrastructure",
         "the run's network could not be removed: in use",
     )
-    assert record.operations["ok"] > 100
+    assert result.operations["ok"] > 100
 
 
-def test_a_disk_that_fills_up_is_infrastructure(make_run: Runner, monkeypatch: pytest.MonkeyPatch) -> None:
-    class Filling(FakeCluster):
+def test_full_disk_is_an_infrastructure_error(make_run: MakeRun, monkeypatch: pytest.MonkeyPatch) -> None:
+    class DiskFillingCluster(FakeCluster):
         def poll(self, until: int) -> list[Any]:
-            if self.now() > 4 * NANOSECONDS:
+            if self.now() > 4 * SECOND:
                 raise OSError(errno.ENOSPC, "No space left on device")
             return super().poll(until)
 
-    record = make_run(Filling())
-    assert record.outcome == "infrastructure"
-    assert "No space left on device" in record.reasons[0]
+    result = make_run(DiskFillingCluster())
+    assert result.outcome == "infrastructure"
+    assert "No space left on device" in result.reasons[0]
 
 
-def test_a_cluster_that_does_not_start_is_infrastructure_and_keeps_its_reason(
-    make_run: Runner, monkeypatch: pytest.MonkeyPatch
+def test_cluster_that_does_not_start_is_an_infrastructure_error(
+    make_run: MakeRun, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def broken(**_: Any) -> FakeCluster:
+    def fail_to_open(**_: Any) -> FakeCluster:
         raise ClusterError("no free port between 1 and 2")
 
     cluster = FakeCluster()
     make_run(cluster)
-    monkeypatch.setitem(cluster_lifecycle.CLUSTER_OPENERS, "docker", broken)
-    record = make_run(cluster, cluster="docker")
-    assert (record.outcome, record.reasons[0]) == ("infrastructure", "no free port between 1 and 2")
+    monkeypatch.setitem(cluster_lifecycle.CLUSTER_OPENERS, "docker", fail_to_open)
+    result = make_run(cluster, cluster="docker")
+    assert (result.outcome, result.reasons[0]) == ("infrastructure", "no free port between 1 and 2")
 
 
-def test_a_fault_that_the_machine_cannot_do_is_said_before_the_run(make_run: Runner) -> None:
+def test_unsupported_fault_is_reported_before_the_load_starts(make_run: MakeRun) -> None:
     cluster = FakeCluster()
     cluster.unsupported_faults = {"pause": "Operation not permitted"}
-    record = make_run(cluster, faults=("partition", "pause"))
-    assert record.outcome == "infrastructure"
-    assert record.reasons[0] == "pause faults do not work here with --cluster local: Operation not permitted"
-    assert record.operations["ok"] == 0
+    result = make_run(cluster, faults=("partition", "pause"))
+    assert result.outcome == "infrastructure"
+    assert result.reasons[0] == "pause faults do not work here with --cluster local: Operation not permitted"
+    assert result.operations["ok"] == 0
 
 
-def test_final_reads_ask_for_every_key_at_every_node(make_run: Runner) -> None:
-    asked: list[tuple[str, str]] = []
+def test_final_reads_request_every_key_at_every_node(make_run: MakeRun) -> None:
+    requested: list[tuple[str, str]] = []
 
-    def noting(request: OperationRequest, state: dict[str, Any]) -> OperationAttempt:
+    def record_request(request: OperationRequest, state: dict[str, Any]) -> OperationAttempt:
         if request.preferred_node:
-            asked.append((request.preferred_node, request.key))
+            requested.append((request.preferred_node, request.key))
         return correct_response(request, state)
 
     cluster = FakeCluster()
-    cluster.respond = noting
-    events = lines(make_run(cluster), "history.jsonl")
+    cluster.respond = record_request
+    events = read_run_file(make_run(cluster), "history.jsonl")
     keys = {event["key"] for event in events}
-    assert set(asked) >= {(node, key) for node in cluster.node_ids for key in keys}
+    assert set(requested) >= {(node, key) for node in cluster.node_ids for key in keys}
 
 
-def test_unanswered_final_reads_are_asked_again_until_recovery_is_over(make_run: Runner) -> None:
-    silent_until = 14 * NANOSECONDS
+def test_failed_final_reads_are_retried_until_the_recovery_timeout(make_run: MakeRun) -> None:
+    silent_until = 14 * SECOND
     cluster = FakeCluster()
 
-    def late(request: OperationRequest, state: dict[str, Any]) -> OperationAttempt:
-        if cluster.now() > 12 * NANOSECONDS + 100 * MILLISECOND and cluster.now() < silent_until:
+    def respond_late(request: OperationRequest, state: dict[str, Any]) -> OperationAttempt:
+        if cluster.now() > 12 * SECOND + 100 * MILLISECOND and cluster.now() < silent_until:
             return OperationAttempt("n1", 503, "no-leader", definite=True)
         return correct_response(request, state)
 
-    cluster.respond = late
+    cluster.respond = respond_late
     assert make_run(cluster).outcome == "pass"
 
 
-def test_a_node_that_serves_nobody_once_all_has_healed_is_named(make_run: Runner) -> None:
-    """Its clients go on to the next node, and that one's answers used to count as its own."""
+def test_node_that_serves_no_final_read_is_a_liveness_violation(make_run: MakeRun) -> None:
+    """The clients of that node move on to the next node, whose responses must not count for the first node."""
     cluster = FakeCluster()
 
-    def without_n4(request: OperationRequest, state: dict[str, Any]) -> OperationAttempt:
-        answer = correct_response(request, state)
-        return msgspec.structs.replace(answer, node="n5") if request.preferred_node == "n4" else answer
+    def never_serve_at_n4(request: OperationRequest, state: dict[str, Any]) -> OperationAttempt:
+        response = correct_response(request, state)
+        return msgspec.structs.replace(response, node="n5") if request.preferred_node == "n4" else response
 
-    cluster.respond = without_n4
-    record = make_run(cluster, recovery_seconds=1.0)
-    assert record.outcome == "violation"
-    assert record.reasons[0] == (
+    cluster.respond = never_serve_at_n4
+    result = make_run(cluster, recovery_seconds=1.0)
+    assert result.outcome == "violation"
+    assert result.reasons[0] == (
         "liveness: after all faults had healed, n4 answered no read of append and n4 answered no read of register,"
         " though this machine itself did not stall"
     )
-    last = json.loads((Path(record.run) / "run.json").read_text())["floors"][-1]
+    last = json.loads((Path(result.run) / "run.json").read_text())["floors"][-1]
     assert (last["name"], last["met"]) == ("final reads at every node", False)
 
 
-@pytest.mark.parametrize("all_answer, outcome", [(True, "violation"), (False, "pass")])
-def test_a_node_that_stays_unavailable_serves_nobody_where_all_nodes_answered_before(
-    make_run: Runner, *, all_answer: bool, outcome: str
+@pytest.mark.parametrize("all_served_before, outcome", [(True, "violation"), (False, "pass")])
+def test_unavailable_response_counts_as_a_redirect_only_if_followers_never_served(
+    make_run: MakeRun, *, all_served_before: bool, outcome: str
 ) -> None:
-    """Where only the leader answers, its followers may say so in that way."""
+    """In a store in which only the leader serves reads, a follower may respond that it is unavailable."""
 
-    class WithoutN4(FakeCluster):
+    class UnavailableN4Cluster(FakeCluster):
         def submit(self, request: OperationRequest) -> None:
-            home = self.node_ids[request.worker % len(self.node_ids)] if all_answer else "n1"
-            answer = msgspec.structs.replace(
+            home = self.node_ids[request.worker % len(self.node_ids)] if all_served_before else "n1"
+            response = msgspec.structs.replace(
                 correct_response(request, self._state), node=request.preferred_node or home
             )
             unavailable = OperationAttempt("n4", error="KeyError", body={"answered": 503})
             attempts = (
-                (unavailable, msgspec.structs.replace(answer, node="n1"))
+                (unavailable, msgspec.structs.replace(response, node="n1"))
                 if request.preferred_node == "n4"
-                else (answer,)
+                else (response,)
             )
             self._schedule_report(LATENCY_NS, Completion(request.worker, request.op, attempts))
 
-    record = make_run(WithoutN4(), recovery_seconds=1.0)
-    assert record.outcome == outcome, record.reasons
-    assert ("n4 answered no read" in record.reasons[0]) == all_answer
+    result = make_run(UnavailableN4Cluster(), recovery_seconds=1.0)
+    assert result.outcome == outcome, result.reasons
+    assert ("n4 answered no read" in result.reasons[0]) == all_served_before
 
 
-def test_a_node_that_serves_late_is_asked_again_until_it_does(make_run: Runner) -> None:
+def test_node_that_serves_late_is_retried_until_it_serves(make_run: MakeRun) -> None:
     cluster = FakeCluster()
 
-    def late_n4(request: OperationRequest, state: dict[str, Any]) -> OperationAttempt:
-        answer = correct_response(request, state)
-        late = request.preferred_node == "n4" and cluster.now() < 13 * NANOSECONDS
-        return msgspec.structs.replace(answer, node="n5") if late else answer
+    def serve_late_at_n4(request: OperationRequest, state: dict[str, Any]) -> OperationAttempt:
+        response = correct_response(request, state)
+        respond_late = request.preferred_node == "n4" and cluster.now() < 13 * SECOND
+        return msgspec.structs.replace(response, node="n5") if respond_late else response
 
-    cluster.respond = late_n4
+    cluster.respond = serve_late_at_n4
     assert make_run(cluster).outcome == "pass"
 
 
-def test_results_that_cannot_be_written_are_said_before_anything_starts(tmp_path: Path) -> None:
+def test_unwritable_results_folder_is_reported_before_the_run_starts(tmp_path: Path) -> None:
     blocked = tmp_path / "file"
     blocked.write_text("in the way")
     with pytest.raises(ResultsWriteError, match=r"cannot write results to .*choose another place with --out"):
         run_plan(Plan(out=str(blocked)), SilentProgress())
 
 
-def test_what_happened_before_the_start_has_a_time_below_zero(make_run: Runner) -> None:
-    """Else the first leader would seem to be elected in the middle of the run, perhaps after it was killed."""
+def test_events_before_the_start_have_negative_times(make_run: MakeRun) -> None:
+    """Otherwise the first leader would seem to be elected in the middle of the run, perhaps after it was killed."""
     cluster = FakeCluster()
-    cluster._clock = 3 * NANOSECONDS
-    elected = [line for line in lines(make_run(cluster), "cluster.jsonl") if line["kind"] == "leader-elected"]
-    assert elected[0]["t"] == -3 * NANOSECONDS
+    cluster._clock = 3 * SECOND
+    elected = [line for line in read_run_file(make_run(cluster), "cluster.jsonl") if line["kind"] == "leader-elected"]
+    assert elected[0]["t"] == -3 * SECOND
     assert all(line["t"] > 0 for line in elected[1:])
 
 
-class Watching:
-    """Stands for the processes that check a run while it goes on: after so many looks they have proved a violation."""
+class FakeStreamingChecks:
+    """Replaces `StreamingChecks`, and reports a violation after a number of polls."""
 
-    def __init__(self, looks: int) -> None:
-        self.looks, self.closed = looks, 0
+    def __init__(self, polls_until_violation: int) -> None:
+        self.remaining_polls, self.close_count = polls_until_violation, 0
 
-    def proved(self) -> bool:
-        self.looks -= 1
-        return self.looks < 0
+    def has_found_violation(self) -> bool:
+        self.remaining_polls -= 1
+        return self.remaining_polls < 0
 
     def close(self) -> list[str]:
-        self.closed += 1
+        self.close_count += 1
         return []
 
 
-@pytest.mark.parametrize("lost, outcome", [(True, "violation"), (False, "infrastructure")])
-def test_a_run_stops_at_the_first_violation_and_the_check_of_the_whole_is_what_counts(
-    make_run: Runner, monkeypatch: pytest.MonkeyPatch, *, lost: bool, outcome: str
+@pytest.mark.parametrize("loses_updates, outcome", [(True, "violation"), (False, "infrastructure")])
+def test_stop_at_violation_ends_the_run_and_the_full_check_decides(
+    make_run: MakeRun, monkeypatch: pytest.MonkeyPatch, *, loses_updates: bool, outcome: str
 ) -> None:
-    """The run can stop at the first violation; it heals, and checks what there is."""
-    watching = Watching(looks=700)
-    monkeypatch.setattr(cluster_lifecycle, "StreamingChecks", lambda *_: watching)
-
-    def forgetful(request: OperationRequest, state: dict[str, Any]) -> OperationAttempt:
-        return (
-            OperationAttempt("n1", 200, body={"value": None})
-            if request.f in READS
-            else correct_response(request, state)
-        )
+    streaming_checks = FakeStreamingChecks(polls_until_violation=700)
+    monkeypatch.setattr(cluster_lifecycle, "StreamingChecks", lambda *_: streaming_checks)
 
     cluster = FakeCluster()
-    cluster.respond = forgetful if lost else cluster.respond
-    record = make_run(cluster, stop_at_violation=True, faults=("partition",), seconds=60.0)
-    assert record.outcome == outcome
-    assert "stopped before the end, at the first violation" in record.reasons
+    cluster.respond = lose_all_updates if loses_updates else cluster.respond
+    result = make_run(cluster, stop_at_violation=True, faults=("partition",), seconds=60.0)
+    assert result.outcome == outcome
+    assert "stopped before the end, at the first violation" in result.reasons
     retracted = "the live check stopped the run, but the check of the whole history found no violation"
-    assert (retracted in record.reasons) != lost
-    assert (watching.closed, cluster.close_count) == (1, 1)
-    assert lines(record, "history.jsonl")[-1]["t"] < 30 * NANOSECONDS
-    steps = [step["phase"] for step in lines(record, "faults.jsonl")]
+    assert (retracted in result.reasons) != loses_updates
+    assert (streaming_checks.close_count, cluster.close_count) == (1, 1)
+    assert read_run_file(result, "history.jsonl")[-1]["t"] < 30 * SECOND
+    steps = [step["phase"] for step in read_run_file(result, "faults.jsonl")]
     assert steps.count("installed") == steps.count("heal-shown")
-    assert "--stop-at-violation" in record.command
+    assert "--stop-at-violation" in result.command
 
 
 @pytest.mark.parametrize("name", ["checks/", "run.json"])
-@pytest.mark.parametrize("lost, outcome", [(True, "violation"), (False, "infrastructure")])
-def test_a_verdict_that_cannot_be_written_is_told_all_the_same(
-    make_run: Runner, monkeypatch: pytest.MonkeyPatch, *, name: str, lost: bool, outcome: str
+@pytest.mark.parametrize("loses_updates, outcome", [(True, "violation"), (False, "infrastructure")])
+def test_outcome_is_returned_even_if_it_cannot_be_written(
+    make_run: MakeRun, monkeypatch: pytest.MonkeyPatch, *, name: str, loses_updates: bool, outcome: str
 ) -> None:
-    """Nothing that fails later can turn a violation into something else."""
+    """No later failure can turn a violation into another outcome."""
     write = RunFolder.write_json
 
-    def full(folder: RunFolder, place: str, value: Any) -> None:
-        if place.startswith(name) and (name != "run.json" or value["phase"] == "checked"):
+    def write_to_full_disk(folder: RunFolder, file_name: str, value: Any) -> None:
+        if file_name.startswith(name) and (name != "run.json" or value["phase"] == "checked"):
             raise OSError(errno.ENOSPC, "No space left on device")
-        write(folder, place, value)
+        write(folder, file_name, value)
 
-    def forgetful(request: OperationRequest, state: dict[str, Any]) -> OperationAttempt:
-        return (
-            OperationAttempt("n1", 200, body={"value": None})
-            if request.f in READS
-            else correct_response(request, state)
-        )
-
-    monkeypatch.setattr(RunFolder, "write", full)
+    monkeypatch.setattr(RunFolder, "write_json", write_to_full_disk)
     cluster = FakeCluster()
-    cluster.respond = forgetful if lost else cluster.respond
-    record = make_run(cluster)
-    assert record.outcome == outcome
-    assert bool(record.explanation) == lost
-    assert any("could not be written: [Errno 28] No space left on device" in reason for reason in record.reasons)
+    cluster.respond = lose_all_updates if loses_updates else cluster.respond
+    result = make_run(cluster)
+    assert result.outcome == outcome
+    assert bool(result.explanation) == loses_updates
+    assert any("could not be written: [Errno 28] No space left on device" in reason for reason in result.reasons)
+
+
+def test_analyzing_a_run_twice_gives_the_same_findings_and_leaves_the_log_unchanged() -> None:
+    log = create_run_log(Plan(faults=()), ())
+    log.stopped_at_violation = True
+    log.node_events = dict.fromkeys(("n2", "n5"), b'{"kind":"leader-elected","term":13}\n')
+    findings = analyze.analyze_run(log).findings
+    assert {"invariant", "trouble"} <= {finding.check for finding in findings}
+    assert log.findings == []
+    assert analyze.analyze_run(log).findings == findings

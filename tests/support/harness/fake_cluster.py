@@ -1,4 +1,4 @@
-"""A cluster in memory and virtual time that is right unless told otherwise, for tests of the run loop."""
+"""Provides an in-memory cluster in virtual time, for tests of the run loop. It is correct unless a test breaks it."""
 
 from __future__ import annotations
 
@@ -18,13 +18,18 @@ from splitbrain.harness.cluster import (
     OperationRequest,
     UnsupportedFault,
 )
+from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.util.units import MILLISECOND
 
-MILLISECOND = 1_000_000
 LATENCY_NS = 2 * MILLISECOND
 
 
 class FakeCluster:
-    """One map answers everything after two milliseconds; faults take effect and recover; leaders that are killed or cut off are replaced."""
+    """Serves every request from one dict after two milliseconds.
+
+    By default all faults take effect and heal, and a leader that is killed or isolated is replaced. Tests change the
+    public attributes to make the cluster misbehave.
+    """
 
     def __init__(self, node_ids: tuple[str, ...] = ("n1", "n2", "n3", "n4", "n5")) -> None:
         self.node_ids = node_ids
@@ -37,12 +42,12 @@ class FakeCluster:
         self.faults_take_effect = True
         self.elects_leaders = True
         self.election_delay_ns = 300 * MILLISECOND
-        self.kills_miss_leader_until_ns = 0  # kills before that hit another node than the leader
+        self.kills_miss_leader_until_ns = 0  # Earlier kills hit a follower instead of the leader.
         self.unsupported_faults: dict[str, str] = {}
         self.node_exit_at_ns: int | None = None
         self.node_exit_interval_ns: int | None = None
-        self.node_exits_under = ""  # the family of faults under which it does
-        self.exit_fields: dict[str, Any] = {}  # more of what is told of that
+        self.node_exits_under = ""  # n2 exits shortly after the first fault of this type starts.
+        self.exit_fields: dict[str, Any] = {}  # These fields are added to the `process-exited` event.
         self.interrupt_at_ns: int | None = None
         self._clock = 0
         self._state: dict[str, Any] = {}
@@ -68,16 +73,19 @@ class FakeCluster:
         self.injected.append((self._clock, fault))
         if fault.family == self.node_exits_under:
             self.node_exit_at_ns, self.node_exits_under = self._clock + 100 * MILLISECOND, ""
-        misses = fault.family == "kill" and self._clock < self.kills_miss_leader_until_ns
-        hit = next(node for node in self.node_ids if node != self._leader) if misses else self._leader
-        resolved = {"leader": self._leader, "nodes": [hit]}
-        for phase in ("requested", "installed", "bitten")[: 3 if self.faults_take_effect else 1]:
+        misses_leader = fault.family == "kill" and self._clock < self.kills_miss_leader_until_ns
+        target = next(node for node in self.node_ids if node != self._leader) if misses_leader else self._leader
+        resolved = {"leader": self._leader, "nodes": [target]}
+        phases = [FaultPhase.REQUESTED]
+        if self.faults_take_effect:
+            phases += [FaultPhase.INSTALLED, FaultPhase.TOOK_EFFECT]
+        for phase in phases:
             self._schedule_report(0, FaultProgress(fault.id, phase, self._clock, resolved))
-        if (fault.family == "kill" or isolates_leader(fault)) and self.elects_leaders and not misses:
+        if (fault.family == "kill" or isolates_leader(fault)) and self.elects_leaders and not misses_leader:
             self._elect_next_leader(self.election_delay_ns)
 
     def heal(self, fault: str) -> None:
-        for phase in ("healed", "heal-shown"):
+        for phase in (FaultPhase.HEALED, FaultPhase.HEAL_CONFIRMED):
             self._schedule_report(0, FaultProgress(fault, phase, self._clock))
 
     def poll(self, until: int) -> list[ClusterReport]:
@@ -102,19 +110,19 @@ class FakeCluster:
     def close(self) -> None:
         self.close_count += 1
 
-    def _schedule_report(self, delay: int, report: ClusterReport) -> None:
+    def _schedule_report(self, delay_ns: int, report: ClusterReport) -> None:
         self._number += 1
-        heapq.heappush(self._events, (self._clock + delay, self._number, report))
+        heapq.heappush(self._events, (self._clock + delay_ns, self._number, report))
 
-    def _elect_next_leader(self, delay: int) -> None:
+    def _elect_next_leader(self, delay_ns: int) -> None:
         self._term += 1
         self._leader = self.node_ids[self._term % len(self.node_ids)]
-        at = self._clock + delay
-        self._schedule_report(delay, NodeEvent(self._leader, "leader-elected", at, {"term": self._term, "index": 0}))
+        at = self._clock + delay_ns
+        self._schedule_report(delay_ns, NodeEvent(self._leader, "leader-elected", at, {"term": self._term, "index": 0}))
 
 
 def correct_response(request: OperationRequest, state: dict[str, Any]) -> OperationAttempt:
-    """What a correct store answers, at the node that was asked first."""
+    """Returns the response of a correct store, from the request's preferred node."""
     node = request.preferred_node or "n1"
     match request.f:
         case "read" | "elements" if request.key not in state:

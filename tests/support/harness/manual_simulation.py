@@ -1,12 +1,13 @@
-"""Drives a simulated cluster by hand: operations one at a time, faults where a test wants them, time as it says."""
+"""Lets a test drive a simulated cluster step by step, without the run loop."""
 
 from __future__ import annotations
 
-from splitbrain.harness.cluster import NANOSECONDS, Completion, Fault, NodeEvent, OperationRequest
+from splitbrain.harness.cluster import Completion, Fault, NodeEvent, OperationRequest
 from splitbrain.harness.sim.cluster import SimulatedCluster
 from splitbrain.harness.sim.coverage.counters import Coverage
 from splitbrain.harness.sim.env.config import Conditions
 from splitbrain.harness.sim.invariants.step_checks import InvariantChecker
+from splitbrain.harness.util.units import SECOND
 from splitbrain.raftnode.build import CURRENT
 
 
@@ -25,25 +26,25 @@ def create_cluster(
 
 
 def make_request(worker: int, number: int, f: str, value: object = None) -> OperationRequest:
-    return OperationRequest(worker, f"c{worker}-{number}", f, "x", value, "", NANOSECONDS, NANOSECONDS // 2)
+    return OperationRequest(worker, f"c{worker}-{number}", f, "x", value, "", SECOND, SECOND // 2)
 
 
-def run_operation(simulated: SimulatedCluster, request: OperationRequest) -> Completion:
-    """Does one operation. Of several that are under way it is the first one that ends."""
-    simulated.submit(request)
+def run_operation(cluster: SimulatedCluster, request: OperationRequest) -> Completion:
+    """Submits an operation, and returns the next completion. That may belong to an operation submitted earlier."""
+    cluster.submit(request)
     for _ in range(10_000):
-        for report in simulated.poll(simulated.now() + NANOSECONDS):
+        for report in cluster.poll(cluster.now() + SECOND):
             if isinstance(report, Completion):
                 return report
     raise AssertionError("no completion came")
 
 
-def advance_time(simulated: SimulatedCluster, seconds: float) -> list[NodeEvent]:
-    """Lets simulated time pass; the leaders that are elected meanwhile."""
-    end = simulated.now() + round(seconds * NANOSECONDS)
+def advance_time(cluster: SimulatedCluster, seconds: float) -> list[NodeEvent]:
+    """Lets simulated time pass, asserts that no node fails, and returns the elections during that time."""
+    end_ns = cluster.now() + round(seconds * SECOND)
     elections = []
-    while simulated.now() < end:
-        for report in simulated.poll(end):
+    while cluster.now() < end_ns:
+        for report in cluster.poll(end_ns):
             if isinstance(report, NodeEvent):
                 assert report.kind not in {"invariant-broken", "process-exited"}, report
                 if report.kind == "leader-elected":
@@ -51,11 +52,11 @@ def advance_time(simulated: SimulatedCluster, seconds: float) -> list[NodeEvent]
     return elections
 
 
-def await_event(simulated: SimulatedCluster, kind: str, node: str = "") -> NodeEvent:
-    """Lets time pass until a node, or that one, tells of such an event; nothing has happened since."""
-    end = simulated.now() + 10 * NANOSECONDS
-    while simulated.now() < end:
-        for report in simulated.poll(end):
+def await_event(cluster: SimulatedCluster, kind: str, node: str = "") -> NodeEvent:
+    """Lets simulated time pass until `node`, or any node, reports an event of this kind, and stops right there."""
+    end_ns = cluster.now() + 10 * SECOND
+    while cluster.now() < end_ns:
+        for report in cluster.poll(end_ns):
             if isinstance(report, NodeEvent) and report.kind == kind and node in {"", report.node}:
                 return report
     raise AssertionError(f"no {kind} came")

@@ -1,4 +1,4 @@
-"""Signatures: failures of one cause have the same one, whatever was drawn and however it is worded; those of different causes different ones."""
+"""Tests that failures with the same cause have the same signature, and others have different ones."""
 
 from __future__ import annotations
 
@@ -29,23 +29,23 @@ LOST = Finding("violation", "invariant", "state-machine-safety", evidence="commi
         (Finding("violation", "assertion", "log of #"), "assertion/log of #"),
     ],
 )
-def test_it_names_the_rule_and_the_part_of_the_node(finding: Finding, signature: str) -> None:
+def test_signature_names_the_rule_and_the_part(finding: Finding, signature: str) -> None:
     assert violation_signatures([finding]) == (signature,)
 
 
-def test_what_a_node_itself_broke_explains_all_that_clients_saw() -> None:
+def test_broken_invariant_is_the_only_signature() -> None:
     cause = Finding("violation", "invariant", "one-vote-a-term")
     assert violation_signatures([STALE, LOST, cause]) == ("one-vote-a-term",)
     assert violation_signatures([STALE, LOST]) == ("state-machine-safety",)
 
 
-def test_what_clients_alone_saw_may_have_several_causes_the_most_telling_first() -> None:
+def test_anomalies_get_one_signature_each_with_the_most_severe_first() -> None:
     lost = msgspec.structs.replace(STALE, rule="lost-update", part="", subject="append")
     assert violation_signatures([STALE, lost, STALE]) == ("lost-update", "stale-read/follower")
     assert violation_signatures([Finding("inconclusive", "requirement"), Finding("violation", "control")]) == ()
 
 
-def test_an_entry_that_names_the_rule_alone_stands_for_all_its_parts() -> None:
+def test_entry_with_only_a_rule_matches_all_its_parts() -> None:
     assert signature_matches("stale-read", "stale-read/leader")
     assert signature_matches("stale-read/leader", "stale-read/leader")
     assert not signature_matches("stale-read/leader", "stale-read/follower")

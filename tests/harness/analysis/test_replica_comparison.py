@@ -1,4 +1,4 @@
-"""Replicas may lag after the faults, but a difference that stays is a violation."""
+"""Tests the comparison of replicas: they may lag after the faults, but a lasting difference is a violation."""
 
 import json
 import re
@@ -10,24 +10,25 @@ from splitbrain.harness.adapters import skeleton
 from splitbrain.harness.analysis.failure_signature import violation_signatures
 from splitbrain.harness.analysis.replica_comparison import ReplicaComparison, comparable_nodes
 from splitbrain.harness.analysis.run_log import create_run_log
-from splitbrain.harness.cluster import NANOSECONDS, Fault, FaultProgress
+from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.util.progress import SilentProgress
+from splitbrain.harness.util.units import SECOND
 
 NODES = ("n1", "n2", "n3")
 STATE = {"a": 1, "b": [1, 2]}
 RECOVERY_SECONDS = 10
 
 
-def compare(state_of_n3, step_seconds=1):
+def run_comparison(state_of_n3, step_seconds=1):
     """Returns the finished comparison and how long it took. `state_of_n3` is a function of the time."""
     seconds = 0
     comparison = ReplicaComparison(
-        NODES, lambda node: state_of_n3(seconds) if node == "n3" else STATE, STATE, 0, RECOVERY_SECONDS * NANOSECONDS
+        NODES, lambda node: state_of_n3(seconds) if node == "n3" else STATE, STATE, 0, RECOVERY_SECONDS * SECOND
     )
     while True:
-        comparison.run_round(seconds * NANOSECONDS)
+        comparison.run_round(seconds * SECOND)
         if comparison.summary is not None:
             return comparison, seconds
         seconds += step_seconds
@@ -42,17 +43,17 @@ def compare(state_of_n3, step_seconds=1):
         (lambda _: None, "the replicas of n1 and n2 agree on 2 keys; `local_state` failed for n3", 3),
     ],
 )
-def test_replicas_that_agree_lag_or_cannot_be_read_are_not_accused(state_of_n3, summary, seconds):
-    comparison, took = compare(state_of_n3)
-    assert (comparison.finding, comparison.summary, took) == (None, summary, seconds)
+def test_agreeing_lagging_or_unreadable_replicas_are_not_a_violation(state_of_n3, summary, seconds):
+    comparison, elapsed_seconds = run_comparison(state_of_n3)
+    assert (comparison.finding, comparison.summary, elapsed_seconds) == (None, summary, seconds)
 
 
-def test_a_stall_of_the_machine_does_not_make_a_difference_stable():
-    assert compare(lambda seconds: STATE if seconds > 11 else {}, step_seconds=11)[0].finding is None
+def test_stall_of_the_harness_does_not_make_a_difference_stable():
+    assert run_comparison(lambda seconds: STATE if seconds > 11 else {}, step_seconds=11)[0].finding is None
 
 
-def test_a_stable_difference_names_the_key_and_the_values():
-    comparison, _ = compare(lambda seconds: {"b": [1, 3]} if seconds >= 4 else {})
+def test_stable_difference_names_the_key_and_the_values():
+    comparison, _ = run_comparison(lambda seconds: {"b": [1, 3]} if seconds >= 4 else {})
     assert comparison.finding.node == "n3"
     assert comparison.finding.lines == [
         "the replicas differ in key 'a'",
@@ -65,12 +66,12 @@ def test_a_stable_difference_names_the_key_and_the_values():
 
 def test_long_values_are_shown_where_they_differ(monkeypatch):
     monkeypatch.setitem(STATE, "b", list(range(1000)))
-    comparison, _ = compare(lambda _: {"a": 1, "b": [number for number in range(1000) if number != 500]})
+    comparison, _ = run_comparison(lambda _: {"a": 1, "b": [number for number in range(1000) if number != 500]})
     assert ",499,501," in comparison.finding.lines[1]
     assert ",499,500," in comparison.finding.lines[2]
 
 
-def test_nodes_with_an_excuse_are_not_compared():
+def test_excused_nodes_are_not_compared():
     log = create_run_log(Plan(nodes=5), (Fault("rot-1", "rot", "rot", ("n1",), {}, 0, 1),))
     log.fault_steps.append(FaultProgress("rot-1", "installed", 0, {"nodes": ["n1"]}))
     log.refused_starts, log.unresponsive_nodes = ["n2"], [("register", "n3")]
@@ -81,15 +82,15 @@ def test_nodes_with_an_excuse_are_not_compared():
     assert comparable_nodes(log, unhealed=()) == []
 
 
-# Only the leader serves clients, so they cannot see what is wrong with a follower.
+# Only the leader serves clients, so the history cannot reveal a follower with wrong data.
 ADAPTER_METHODS = """
     def read(self, node, key):
         if node.number != 1:
             raise NotDone("not the leader")
-        return ask(node, "GET", f"/{key}").json["value"]
+        return http_request(node, "GET", f"/{key}").json["value"]
 
     def local_state(self, node):
-        return dict(ask(node, "GET", "/log/0").json)
+        return dict(http_request(node, "GET", "/log/0").json)
 """
 PLANTED_BUGS = """                    threading.Thread(target=lambda: values["missing"]).start() if not log else None
                     store(key, "0" if ADDRESS == NODES[2] else value)
@@ -98,7 +99,7 @@ PLANTED_BUGS = """                    threading.Thread(target=lambda: values["mi
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_buggy", [True, pytest.param(False, marks=pytest.mark.thorough)])
-def test_a_real_store_with_a_diverging_follower_and_a_dying_thread(tmp_path, is_buggy):
+def test_diverging_follower_and_dying_thread_are_found_in_a_real_store(tmp_path, is_buggy):
     source = Path(skeleton.__file__).parent
     store = (source / "store.py").read_text()
     if is_buggy:
@@ -125,20 +126,20 @@ def test_a_real_store_with_a_diverging_follower_and_a_dying_thread(tmp_path, is_
     assert re.match(
         r"safety: replicas: the replicas differ in key '/\S+'; n3 has 0; n1 and n2 have \d+", result.reasons[0]
     )
-    page = (folder / "report.html").read_text()
-    assert "n3 has 0." in page
-    assert "logged an error" in page
+    report = (folder / "report.html").read_text()
+    assert "n3 has 0." in report
+    assert "logged an error" in report
     assert json.loads((folder / "run.json").read_text())["phase"] == "reported"
 
 
-def test_an_older_method_that_returns_a_status_accuses_nobody():
-    comparison = ReplicaComparison(NODES, lambda node: {"role": node}, ["r0", "a1"], 0, NANOSECONDS)
+def test_local_state_that_returns_a_status_is_not_compared():
+    comparison = ReplicaComparison(NODES, lambda node: {"role": node}, ["r0", "a1"], 0, SECOND)
     for seconds in range(5):
-        comparison.run_round(seconds * NANOSECONDS)
+        comparison.run_round(seconds * SECOND)
     assert comparison.finding is None
     assert "returns no key that the clients used" in comparison.summary
 
 
-def test_a_replica_that_is_unreadable_now_and_then_cannot_hide_its_difference():
-    comparison, _ = compare(lambda seconds: None if seconds % 4 == 3 else {**STATE, "a": 2})
+def test_intermittently_unreadable_replica_cannot_hide_its_difference():
+    comparison, _ = run_comparison(lambda seconds: None if seconds % 4 == 3 else {**STATE, "a": 2})
     assert comparison.finding.node == "n3"

@@ -1,11 +1,12 @@
-"""Faults stay on hold even if the run loop is late, as it is on a busy machine."""
+"""Tests that delayed faults stay delayed even if the run loop is late, as it is on a busy machine."""
 
 from splitbrain.harness.analysis.run_log import create_run_log
-from splitbrain.harness.cluster import NANOSECONDS, Fault
+from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.loop import create_loop, run_loop
 from splitbrain.harness.driver.recorder import MemoryRecording
 from splitbrain.harness.util.progress import SilentProgress
+from splitbrain.harness.util.units import SECOND
 from tests.support.harness.fake_cluster import FakeCluster
 
 
@@ -18,13 +19,12 @@ class LateCluster(FakeCluster):
         return reports
 
 
-def test_no_fault_starts_during_an_exclusive_one():
+def test_no_fault_starts_during_an_exclusive_one_even_if_the_loop_is_late():
     plan = Plan(nodes=3, faults=("chaos",), seconds=20.0, rate=10.0)
     parameters = {"order": plan.node_ids}
-    crash = Fault("crash-1", "crash", "kill", ("one",), parameters, NANOSECONDS, 8 * NANOSECONDS)
+    crash = Fault("crash-1", "crash", "kill", ("one",), parameters, SECOND, 8 * SECOND)
     pauses = [
-        Fault(f"pause-{n}", "pause", "pause", ("one",), parameters, n * NANOSECONDS + 1, (n + 1) * NANOSECONDS)
-        for n in (2, 4)
+        Fault(f"pause-{n}", "pause", "pause", ("one",), parameters, n * SECOND + 1, (n + 1) * SECOND) for n in (2, 4)
     ]
     log = create_run_log(plan, (crash, *pauses))
     run_loop(create_loop(plan, LateCluster(plan.node_ids), MemoryRecording(), log, SilentProgress()))
