@@ -1,1 +1,1 @@
-"""What people see of a run: its files are read, tables and pages are written; nothing here runs anything."""
+"""Reads the files of finished runs, and turns them into messages, tables and HTML pages. Nothing here starts a run."""

@@ -1,7 +1,7 @@
-"""The charts of a page, as Vega-Lite: rate and latency over time with the bands of the faults behind them.
+"""Builds the Vega-Lite charts of a report: throughput and latency over time, with the faults as bands behind them.
 
-The page carries the Vega bundle that vl-convert-python brings, so that it opens without a network. Colours and fonts
-come from the page (`page/page.js`), which knows whether it is light or dark.
+A report embeds the Vega bundle from vl-convert-python, so that it opens without a network. page/run_report.js supplies
+the theme's colours and fonts, because only the browser knows whether the page is light or dark.
 """
 
 from __future__ import annotations
@@ -17,139 +17,161 @@ from altair.utils.schemapi import debug_mode
 
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.process.orphans import cache_folder
-from splitbrain.harness.reports.run_loader import RecordedOperation, RunFiles
-from splitbrain.harness.reports.timeline import FAMILY_COLOURS, OTHER_FAMILY
+from splitbrain.harness.reports.counterexample import find_impossible_operation
+from splitbrain.harness.reports.format_faults import FAULT_COLOURS, fault_type_colour
+from splitbrain.harness.reports.run_loader import RunFiles
+from splitbrain.harness.reports.run_records import RecordedOperation
 from splitbrain.harness.util.files import write_atomically
+from splitbrain.harness.util.units import MILLISECOND, SECOND
 
-SECOND = 1_000_000_000
-MOST_POINTS = 2_500
-TYPES = ("ok", "info", "fail")
-WORDS = {"ok": "ok", "info": "unknown", "fail": "failed"}  # as the rest of the page calls them
-TYPE_COLOURS = ("#6DB6FE", "#FFAA26", "#FF8AC2")
-HEIGHT = 170
-EXTENT = 44  # pixels that both charts leave for their labels, so that they lie one below the other, second by second
-POWERS = (0.1, 1, 10, 100, 1_000, 10_000, 100_000)
-IMPOSSIBLE = "#B8152E"
+COMPLETION_LABELS = {"ok": "ok", "info": "unknown", "fail": "failed"}
+COMPLETION_COLOURS = ("#6DB6FE", "#FFAA26", "#FF8AC2")
+VIOLATION_COLOUR = "#B8152E"
+CHART_HEIGHT_PX = 170
+# Both charts reserve the same width for their y-axis labels, so that their time axes line up.
+Y_AXIS_WIDTH_PX = 44
+LATENCY_TICKS_MS = (0.1, 1, 10, 100, 1_000, 10_000, 100_000)
+MAX_LATENCY_POINTS = 2_500
+MIN_RATE_BUCKET_SECONDS = 0.25
+MAX_RATE_BUCKETS = 240
+
+ChartRows = list[dict[str, Any]]
 
 
 def load_vega_bundle() -> str:
-    """Vega, Vega-Lite and Vega-Embed as one script. To make it takes two seconds, so it is kept in the cache, if there is one."""
-    name, unkept = f"vega-{version('vl-convert-python')}.js", contextlib.suppress(OSError, ClusterError)
-    with unkept:
-        if kept := (cache_folder() / name).read_text(encoding="utf-8"):
-            return kept
-    # Its names stay its own: a page has several scripts.
+    """Returns Vega, Vega-Lite and Vega-Embed as one script. Bundling takes two seconds, so the result is cached."""
+    file_name = f"vega-{version('vl-convert-python')}.js"
+    with contextlib.suppress(OSError, ClusterError):
+        if cached_bundle := (cache_folder() / file_name).read_text(encoding="utf-8"):
+            return cached_bundle
+    # The wrapper function keeps the bundle's variables from clashing with the other scripts of the page.
     bundle = f"(() => {{{vl_convert.javascript_bundle('window.vegaEmbed = vegaEmbed;')}\n}})();"
-    with unkept:
+    with contextlib.suppress(OSError, ClusterError):
         cache_folder().mkdir(parents=True, exist_ok=True)
-        write_atomically(cache_folder() / name, bundle)
+        write_atomically(cache_folder() / file_name, bundle)
     return bundle
 
 
 @debug_mode(False)
 def build_charts(run: RunFiles) -> dict[str, Any]:
-    """Two charts as Vega-Lite specifications; empty where no operation ended.
+    """Returns the Vega-Lite specifications of the rate and latency charts, or {} if no operation completed.
 
-    Altair would check each part against the schema, which takes longer than all else on the page: a test does it instead.
+    Altair's schema validation is turned off, because it would take longer than the rest of the report. A test validates
+    the specifications instead.
     """
-    ended = [operation for operation in run.operations if operation.end_ns is not None]
-    if not ended:
+    completed = [operation for operation in run.operations if operation.end_ns is not None]
+    if not completed:
         return {}
-    end = run.end_ns / SECOND
-    behind = [_bands(run, end), *_moment(run, end)]
+    run_seconds = run.end_ns / SECOND
+    background = [_build_fault_layer(run, run_seconds)]
+    if impossible := find_impossible_operation(run):
+        background.append(_build_violation_layer(impossible, run_seconds))
     return {
-        "rate": _specification(*behind, _rate(ended, end)),
-        "latency": _specification(*behind, _latency(ended, end)),
+        "rate": _combine_layers(*background, _build_rate_layer(completed, run_seconds)),
+        "latency": _combine_layers(*background, _build_latency_layer(completed, run_seconds)),
     }
 
 
-def _specification(*layers: alt.Chart) -> dict[str, Any]:
-    fitting = alt.AutoSizeParams(type="fit-x", contains="padding")
-    sized = alt.layer(*layers).properties(width="container", height=HEIGHT, autosize=fitting)
-    specification: dict[str, Any] = sized.resolve_scale(color="independent").to_dict(validate=False)
+def _combine_layers(*layers: alt.Chart) -> dict[str, Any]:
+    autosize = alt.AutoSizeParams(type="fit-x", contains="padding")
+    chart = alt.layer(*layers).properties(width="container", height=CHART_HEIGHT_PX, autosize=autosize)
+    specification: dict[str, Any] = chart.resolve_scale(color="independent").to_dict(validate=False)
     return specification
 
 
-def _layer(mark: alt.MarkDef, rows: list[dict[str, Any]], end: float, **encoding: Any) -> alt.Chart:
-    """What all layers share: data of their own, and the time from left to right."""
-    time = alt.X("t:Q").title("seconds from the start").scale(domain=[0, end], nice=False).axis(grid=False)
-    chart: alt.Chart = alt.Chart(alt.InlineData(values=rows), mark=mark).encode(x=time, **encoding)
+def _build_time_series_layer(mark: alt.MarkDef, rows: ChartRows, run_seconds: float, **encoding: Any) -> alt.Chart:
+    """Returns a layer with inline data, whose x-axis is the field `t` in seconds."""
+    x = alt.X("t:Q").title("seconds from the start").scale(domain=[0, run_seconds], nice=False).axis(grid=False)
+    chart: alt.Chart = alt.Chart(alt.InlineData(values=rows), mark=mark).encode(x=x, **encoding)
     return chart
 
 
-def _bands(run: RunFiles, end: float) -> alt.Chart:
-    """One rectangle a fault, from its installation to its heal."""
+def _build_fault_layer(run: RunFiles, run_seconds: float) -> alt.Chart:
+    """Draws one rectangle per fault, from its installation to its heal."""
     rows = [
         {
             "t": fault.start_ns / SECOND,
-            "until": end if fault.end_ns is None else fault.end_ns / SECOND,
+            "until": run_seconds if fault.end_ns is None else fault.end_ns / SECOND,
             "family": fault.family,
             "fault": f"{fault.id}: {fault.description}",
         }
         for fault in run.faults
     ]
-    found = {fault.family for fault in run.faults}
-    families = [*(family for family in FAMILY_COLOURS if family in found), *sorted(found - FAMILY_COLOURS.keys())]
-    colours = [FAMILY_COLOURS.get(family, OTHER_FAMILY) for family in families]
+    used_families = {fault.family for fault in run.faults}
+    families = [family for family in FAULT_COLOURS if family in used_families]
+    families += sorted(used_families - FAULT_COLOURS.keys())
+    colours = [fault_type_colour(family) for family in families]
     colour = alt.Color("family:N").scale(domain=families, range=colours).legend(title="faults", orient="top")
-    shown = ["fault:N", alt.Tooltip("t:Q", format=".2f"), alt.Tooltip("until:Q", format=".2f")]
-    return _layer(alt.MarkDef("rect", opacity=0.3), rows, end, x2="until:Q", color=colour, tooltip=shown)
+    tooltip = ["fault:N", alt.Tooltip("t:Q", format=".2f"), alt.Tooltip("until:Q", format=".2f")]
+    mark = alt.MarkDef("rect", opacity=0.3)
+    return _build_time_series_layer(mark, rows, run_seconds, x2="until:Q", color=colour, tooltip=tooltip)
 
 
-def _moment(run: RunFiles, end: float) -> list[alt.Chart]:
-    """A line where the first impossible operation was asked."""
-    first = ((run.invalid_verdict or {}).get("first_impossible") or {}).get("invoke_index")
+def _build_violation_layer(impossible: RecordedOperation, run_seconds: float) -> alt.Chart:
+    """Draws a vertical line at the invocation of the first impossible operation."""
+    rows = [{"t": round(impossible.start_ns / SECOND, 3), "what": "the first impossible operation"}]
+    mark = alt.MarkDef("rule", color=VIOLATION_COLOUR, strokeWidth=2)
+    return _build_time_series_layer(mark, rows, run_seconds, tooltip=["what:N", "t:Q"])
+
+
+def _encode_completion_colour() -> alt.Color:
+    colour = alt.Color("type:N").scale(domain=list(COMPLETION_LABELS.values()), range=COMPLETION_COLOURS)
+    return colour.legend(title="operations", orient="top")
+
+
+def _build_rate_layer(completed: list[RecordedOperation], run_seconds: float) -> alt.Chart:
+    """Draws the completions per second, with one line for each completion type that occurred."""
+    bucket_seconds = max(MIN_RATE_BUCKET_SECONDS, round(run_seconds / MAX_RATE_BUCKETS, 2))
+    bucket_count = int(run_seconds / bucket_seconds) + 1
+    counts_by_type = {completion_type: [0] * bucket_count for completion_type in COMPLETION_LABELS}
+    for operation in completed:
+        if operation.type in counts_by_type and operation.end_ns is not None:
+            bucket = min(bucket_count - 1, max(0, int(operation.end_ns / SECOND / bucket_seconds)))
+            counts_by_type[operation.type][bucket] += 1
     rows = [
-        {"t": round(operation.start_ns / SECOND, 3), "what": "the first impossible operation"}
-        for operation in run.operations
-        if operation.invocation.i == first
+        {
+            "t": round((bucket + 0.5) * bucket_seconds, 3),
+            "type": COMPLETION_LABELS[completion_type],
+            "rate": round(count / bucket_seconds, 1),
+        }
+        for completion_type, counts in counts_by_type.items()
+        if completion_type == "ok" or any(counts)
+        for bucket, count in enumerate(counts)
     ]
-    line = alt.MarkDef("rule", color=IMPOSSIBLE, strokeWidth=2)
-    return [_layer(line, rows, end, tooltip=["what:N", "t:Q"])] if rows else []
+    mark = alt.MarkDef("line", interpolate="step", strokeWidth=2)
+    y = alt.Y("rate:Q").title("operations per second").axis(minExtent=Y_AXIS_WIDTH_PX, maxExtent=Y_AXIS_WIDTH_PX)
+    tooltip = ["type:N", "t:Q", "rate:Q"]
+    return _build_time_series_layer(mark, rows, run_seconds, y=y, color=_encode_completion_colour(), tooltip=tooltip)
 
 
-def _by_type(
-    mark: alt.MarkDef, rows: list[dict[str, Any]], end: float, y: alt.Y, tooltip: list[str], **axis: Any
-) -> alt.Chart:
-    """What was measured, in the colours of the outcomes."""
-    colour = alt.Color("type:N").scale(domain=list(WORDS.values()), range=TYPE_COLOURS)
-    colour = colour.legend(title="operations", orient="top")
-    return _layer(mark, rows, end, y=y.axis(minExtent=EXTENT, maxExtent=EXTENT, **axis), color=colour, tooltip=tooltip)
-
-
-def _rate(ended: list[RecordedOperation], end: float) -> alt.Chart:
-    """Completions a second, in slices of a quarter of a second (of more in a long run)."""
-    width = max(0.25, round(end / 240, 2))
-    slices = int(end / width) + 1
-    counts = {type_: [0] * slices for type_ in TYPES}
-    for operation in ended:
-        if operation.type in counts and operation.end_ns is not None:
-            counts[operation.type][min(slices - 1, max(0, int(operation.end_ns / SECOND / width)))] += 1
+def _build_latency_layer(completed: list[RecordedOperation], run_seconds: float) -> alt.Chart:
+    """Draws one point per operation, on a logarithmic scale."""
     rows = [
-        {"t": round((place + 0.5) * width, 3), "type": WORDS[type_], "rate": round(count / width, 1)}
-        for type_ in TYPES
-        for place, count in enumerate(counts[type_])
-        if type_ == "ok" or any(counts[type_])
+        {
+            "t": round(operation.start_ns / SECOND, 3),
+            "ms": round(_plottable_latency_ms(operation), 3),
+            "type": COMPLETION_LABELS.get(operation.type, operation.type),
+            "f": operation.invocation.f,
+        }
+        for operation in _sample_latency_points(completed)
     ]
-    line, y = alt.MarkDef("line", interpolate="step", strokeWidth=2), alt.Y("rate:Q").title("operations per second")
-    return _by_type(line, rows, end, y, ["type:N", "t:Q", "rate:Q"])
-
-
-def _latency(ended: list[RecordedOperation], end: float) -> alt.Chart:
-    """One point an operation: all slow ones, and of the others a sample that is the same for the same run."""
-    points = [
-        (operation.start_ns / SECOND, max(0.001, operation.latency_ns / 1e6), operation)
-        for operation in ended
-        if operation.latency_ns is not None
-    ]
-    if len(points) > MOST_POINTS:
-        points.sort(key=lambda point: -point[1])
-        slow = MOST_POINTS // 3
-        points = points[:slow] + Random(1).sample(points[slow:], MOST_POINTS - slow)  # noqa: S311 - a sample for the eye
-    rows = [
-        {"t": round(t, 3), "ms": round(ms, 3), "type": WORDS.get(each.type, each.type), "f": each.invocation.f}
-        for t, ms, each in points
-    ]
+    mark = alt.MarkDef("circle", size=14, opacity=0.7)
     y = alt.Y("ms:Q").title("latency, ms").scale(type="log")
-    circle = alt.MarkDef("circle", size=14, opacity=0.7)
-    return _by_type(circle, rows, end, y, ["f:N", "type:N", "t:Q", "ms:Q"], values=POWERS, format="~g")
+    y = y.axis(minExtent=Y_AXIS_WIDTH_PX, maxExtent=Y_AXIS_WIDTH_PX, values=LATENCY_TICKS_MS, format="~g")
+    tooltip = ["f:N", "type:N", "t:Q", "ms:Q"]
+    return _build_time_series_layer(mark, rows, run_seconds, y=y, color=_encode_completion_colour(), tooltip=tooltip)
+
+
+def _plottable_latency_ms(operation: RecordedOperation) -> float:
+    """Returns a latency of at least one microsecond, because a logarithmic axis cannot show zero."""
+    return max(0.001, (operation.latency_ns or 0) / MILLISECOND)
+
+
+def _sample_latency_points(operations: list[RecordedOperation]) -> list[RecordedOperation]:
+    """Thins out a long history to the slowest operations and a reproducible random sample of the others."""
+    if len(operations) <= MAX_LATENCY_POINTS:
+        return operations
+    slowest_first = sorted(operations, key=lambda operation: -_plottable_latency_ms(operation))
+    slow_count = MAX_LATENCY_POINTS // 3
+    rng = Random(1)  # noqa: S311 - The sample only thins out a chart, so it need not be unpredictable.
+    return slowest_first[:slow_count] + rng.sample(slowest_first[slow_count:], MAX_LATENCY_POINTS - slow_count)

@@ -1,4 +1,4 @@
-"""Arranges the coverage of a search for display: crash points by phase, and kinds of faults by family."""
+"""Arranges the coverage of a search for display: crash points by node phase, and fault kinds by fault type."""
 
 from __future__ import annotations
 
@@ -14,38 +14,38 @@ from splitbrain.harness.search.memory import SearchTotals
 
 
 class TileState(StrEnum):
-    """What happened at a crash point or with a kind of fault, in the order in which pictures show it."""
+    """The result of trying a crash point or a fault kind. Pages sort tiles in the order of these members."""
 
-    FAILED = "failed"  # it was the last fault before a violation
+    FAILED = "failed"  # The crash point or fault kind was the last fault before a violation.
     SURVIVED = "survived"
     UNTRIED = "untried"
 
 
 class SearchDepth(StrEnum):
-    """How much of what a search can choose from it has tried."""
+    """The share of the available crash points and fault kinds that a search has tried."""
 
-    BEGUN = "begun"  # less than half
+    BEGUN = "begun"  # The search has tried less than half of its options.
     PARTIAL = "partial"
     COMPLETE = "complete"
 
 
 class Tile(msgspec.Struct, frozen=True):
-    """One crash point in one phase, or one kind of fault."""
+    """One cell of the coverage picture: a crash point in one node phase, or one fault kind."""
 
     name: str
     state: TileState
     total_tries: int
-    recent_tries: int  # in the run or campaign that is shown
+    recent_tries: int  # This counts only the tries in the displayed run or campaign.
 
 
 class TileRow(msgspec.Struct, frozen=True):
-    """The crash points of one phase, or the kinds of one family."""
+    """The crash points of one node phase, or the fault kinds of one fault type."""
 
     name: str
     tiles: list[Tile]
 
     @property
-    def tried(self) -> int:
+    def tried_count(self) -> int:
         return count_tried(self.tiles)
 
     @property
@@ -54,7 +54,9 @@ class TileRow(msgspec.Struct, frozen=True):
 
 
 class CoverageMap(msgspec.Struct, frozen=True):
-    recent: SearchTotals  # of the run or campaign that is shown
+    """The coverage of a search. `recent` counts the displayed run or campaign, and `so_far` adds all earlier runs."""
+
+    recent: SearchTotals
     so_far: SearchTotals
     phases: list[TileRow]
     families: list[TileRow]
@@ -72,7 +74,7 @@ class CoverageMap(msgspec.Struct, frozen=True):
 
     @property
     def depth(self) -> SearchDepth:
-        """The smaller share counts, so that many crash points cannot make up for faults that were never tried."""
+        """Rates the search by the smaller of its two shares, so that crash points cannot hide untried fault kinds."""
         shares = [count_tried(tiles) / len(tiles) for tiles in (self.points, self.kinds) if tiles]
         share = min(shares, default=0.0)
         if share < 0.5:
@@ -81,10 +83,13 @@ class CoverageMap(msgspec.Struct, frozen=True):
 
     @property
     def point_table(self) -> dict[str, list[Tile | None]]:
-        """Maps each call to its tile in each phase, or to None where it was not seen. Calls on one file are adjacent."""
-        by_phase = [{tile.name: tile for tile in phase.tiles} for phase in self.phases]
+        """Maps each file system call to one tile per phase, or to None for a phase in which the call never occurred.
+
+        The calls are sorted by path, so that all calls on one file are adjacent.
+        """
+        tiles_by_phase = [{tile.name: tile for tile in phase.tiles} for phase in self.phases]
         calls = sorted({tile.name for tile in self.points}, key=lambda call: call.split(" ", 1)[::-1])
-        return {call: [tiles.get(call) for tiles in by_phase] for call in calls}
+        return {call: [tiles.get(call) for tiles in tiles_by_phase] for call in calls}
 
 
 def count_tried(tiles: Sequence[Tile]) -> int:
@@ -99,11 +104,11 @@ def map_coverage(coverage: SearchCoverage, crash_points: Sequence[PointSummary])
     failed_points = {(failed.phase, failed.point) for failed in coverage.failed_points}
     phases: dict[str, list[Tile]] = {}
     for point in crash_points:
-        state = _state(point.total_tries, has_failed=(point.phase, point.point) in failed_points)
+        state = _classify_tile(point.total_tries, has_failed=(point.phase, point.point) in failed_points)
         phases.setdefault(point.phase, []).append(Tile(point.point, state, point.total_tries, point.tries))
     families: dict[str, list[Tile]] = {}
     for kind in coverage.kinds:
-        state = _state(kind.total_tries, has_failed=kind.failures > 0)
+        state = _classify_tile(kind.total_tries, has_failed=kind.failures > 0)
         families.setdefault(kind.fault_type, []).append(Tile(kind.kind, state, kind.total_tries, kind.tries))
     return CoverageMap(
         recent=coverage.this_run,
@@ -116,7 +121,7 @@ def map_coverage(coverage: SearchCoverage, crash_points: Sequence[PointSummary])
     )
 
 
-def _state(tries: int, *, has_failed: bool) -> TileState:
+def _classify_tile(tries: int, *, has_failed: bool) -> TileState:
     if has_failed:
         return TileState.FAILED
     return TileState.SURVIVED if tries else TileState.UNTRIED

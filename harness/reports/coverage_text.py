@@ -1,4 +1,4 @@
-"""Describes in a few lines what a search has covered, and what it has never tried."""
+"""Describes in a few lines of text which faults and crash points a search has tried, and which it has not."""
 
 from __future__ import annotations
 
@@ -17,7 +17,8 @@ from splitbrain.harness.reports.coverage_map import (
 from splitbrain.harness.search.coverage import SearchCoverage
 from splitbrain.harness.util.text import format_count
 
-MAX_NAMES = 6  # in one list; pages show all
+# Lists on the terminal are cut after this many names. The HTML pages show all names.
+MAX_LISTED_NAMES = 6
 DEPTH_PHRASES = {
     SearchDepth.BEGUN: "the search has only begun",
     SearchDepth.PARTIAL: "the search has not tried everything yet",
@@ -42,13 +43,13 @@ def describe_coverage_map(coverage: CoverageMap) -> list[str]:
         lines.append(f"crash points: {_describe_tries(coverage.points)}")
     lines.append(f"kinds of faults: {_describe_tries(coverage.kinds)}")
     for label, names in (
-        ("last fault before a violation", failed_names(coverage)),
-        ("never tried", _untried_names(coverage)),
+        ("last fault before a violation", list_names_before_violation(coverage)),
+        ("never tried", _list_untried_names(coverage)),
         ("ruled out", coverage.ruled_out),
         ("only if added to --faults", coverage.on_request),
     ):
         if names:
-            lines.append(f"{label}: {_abbreviate(names)}")
+            lines.append(f"{label}: {_join_abbreviated_names(names)}")
     return lines
 
 
@@ -60,8 +61,8 @@ def coverage_headline(coverage: CoverageMap) -> str:
     return f"{DEPTH_PHRASES[coverage.depth]} ({effort})"
 
 
-def failed_names(coverage: CoverageMap) -> list[str]:
-    """Lists the crash points and kinds of faults that a violation followed."""
+def list_names_before_violation(coverage: CoverageMap) -> list[str]:
+    """Lists the crash points and fault kinds that were the last fault before a violation."""
     points = [
         f"{tile.name} ({phase.name})"
         for phase in coverage.phases
@@ -85,19 +86,20 @@ def _describe_tries(tiles: Sequence[Tile]) -> str:
     return f"{description}, half of them {median:,} times or more" if median > 1 else description
 
 
-def _untried_names(coverage: CoverageMap) -> list[str]:
-    """Lists the largest gaps first: crash points as a number, whole families, then the rest of other families."""
+def _list_untried_names(coverage: CoverageMap) -> list[str]:
+    """Lists the largest gaps first: the number of crash points, whole fault types, and then single fault kinds."""
     untried_points = len(coverage.points) - count_tried(coverage.points)
     names = [format_count(untried_points, "crash point")] if untried_points else []
-    names += [family.name for family in coverage.families if not family.tried]
-    begun_families = [family for family in coverage.families if family.tried]
-    for family in sorted(begun_families, key=lambda family: family.tried - len(family.tiles)):
+    names += [family.name for family in coverage.families if not family.tried_count]
+    partly_tried_families = [family for family in coverage.families if family.tried_count]
+    for family in sorted(partly_tried_families, key=lambda family: family.tried_count - len(family.tiles)):
         kinds = [tile.name for tile in family.tiles if tile.state is TileState.UNTRIED]
         names += [f"{len(kinds)} kinds of {family.name}"] if len(kinds) > 1 else kinds
     return names
 
 
-def _abbreviate(names: Sequence[str]) -> str:
-    if len(names) <= MAX_NAMES + 1:  # "and 1 more" would be no shorter than the name
+def _join_abbreviated_names(names: Sequence[str]) -> str:
+    # One name above the limit is still listed, because "and 1 more" would be no shorter than the name itself.
+    if len(names) <= MAX_LISTED_NAMES + 1:
         return ", ".join(names)
-    return f"{', '.join(names[:MAX_NAMES])} and {len(names) - MAX_NAMES} more"
+    return f"{', '.join(names[:MAX_LISTED_NAMES])} and {len(names) - MAX_LISTED_NAMES} more"

@@ -1,6 +1,6 @@
-"""Runs as data frames of pandas, for notebooks: `from splitbrain.runs import run, runs`.
+"""Loads runs as pandas data frames for notebooks: `from splitbrain.runs import run, runs`.
 
-Times are nanoseconds from the start of the run, as in its files. docs/runs.md has the columns.
+Times are nanoseconds from the start of the run, as in the run's files. docs/runs.md describes the columns.
 """
 
 from __future__ import annotations
@@ -11,18 +11,18 @@ from typing import Any
 
 import pandas as pd
 
-from splitbrain.harness.reports.run_index import RunIndex, table_of
+from splitbrain.harness.reports.run_index import RunIndex, build_runs_table
 from splitbrain.harness.reports.run_loader import read_run
-from splitbrain.harness.reports.tables import operations_table, typed
+from splitbrain.harness.reports.tables import build_operations_table, build_typed_table
 from splitbrain.harness.util.files import JSON_DECODE_ERRORS
 
 FAULT_COLUMNS = {
     "id": "str",
     "family": "str",
     "kind": "str",
-    "nodes": "object",  # their names
+    "nodes": "object",  # Each cell is a list of node ids.
     "start": "int64",
-    "end": "Int64",  # missing: the run ended first
+    "end": "Int64",  # The end is missing if the run ended while the fault was active.
     "took_effect": "bool",
     "healed": "bool",
 }
@@ -30,7 +30,7 @@ CHECK_COLUMNS = {"workload": "str", "verdict": "str", "explanation": "str", "sec
 
 
 class Run:
-    """One run of a results folder. Everything is read when it is asked for."""
+    """One run of a results folder. Each data frame is built when it is first accessed."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -41,63 +41,72 @@ class Run:
 
     @property
     def outcome(self) -> str:
-        """pass, violation, inconclusive or infrastructure; "" of a run that was never judged."""
+        """Returns pass, violation, inconclusive or infrastructure, or "" if the run was never analyzed."""
         return str(self.facts.get("outcome") or "")
 
     @property
     def facts(self) -> dict[str, Any]:
-        """What `run.json` says."""
+        """Returns the contents of run.json."""
         return self._files.metadata
 
     @cached_property
     def operations(self) -> pd.DataFrame:
-        """One row an operation, in the order in which they were asked for."""
-        return operations_table(self._files.operations)
+        """Returns one row per operation, in invocation order."""
+        return build_operations_table(self._files.operations)
 
     @cached_property
     def faults(self) -> pd.DataFrame:
-        """One row a fault that was installed."""
+        """Returns one row per installed fault."""
         rows = [
-            (each.id, each.family, each.kind, each.nodes, each.start_ns, each.end_ns, each.took_effect, each.recovered)
-            for each in self._files.faults
+            (
+                fault.id,
+                fault.family,
+                fault.kind,
+                fault.nodes,
+                fault.start_ns,
+                fault.end_ns,
+                fault.took_effect,
+                fault.recovered,
+            )
+            for fault in self._files.faults
         ]
-        return typed(rows, FAULT_COLUMNS)
+        return build_typed_table(rows, FAULT_COLUMNS)
 
     @cached_property
     def cluster(self) -> pd.DataFrame:
-        """One row an event of the cluster; a column that an event does not have is missing there."""
-        found = pd.DataFrame(self._files.cluster_events)
-        return found if "t" in found else pd.DataFrame(columns=["t", "kind", "node"])
+        """Returns one row per cluster event. A field that an event lacks is a missing value in that row."""
+        table = pd.DataFrame(self._files.cluster_events)
+        return table if "t" in table else pd.DataFrame(columns=["t", "kind", "node"])
 
     @cached_property
     def checks(self) -> pd.DataFrame:
-        """One row a check."""
-        found = pd.DataFrame(self._files.checks, columns=list(CHECK_COLUMNS))
-        return found.fillna({"verdict": "", "explanation": "", "seconds": 0.0}).astype(CHECK_COLUMNS)
+        """Returns one row per verdict of the checker."""
+        table = pd.DataFrame(self._files.checks, columns=list(CHECK_COLUMNS))
+        return table.fillna({"verdict": "", "explanation": "", "seconds": 0.0}).astype(CHECK_COLUMNS)
 
 
 def run(folder: str | Path) -> Run:
     """Opens the folder of a run, such as `results/latest`.
 
     Raises:
-        ValueError: it is no folder of a run, or its run.json is damaged.
+        ValueError: The folder has no run.json, or that file is corrupt.
     """
-    place = Path(folder).resolve()
+    resolved_folder = Path(folder).resolve()
     try:
-        return Run(place)
+        return Run(resolved_folder)
     except FileNotFoundError:
-        raise ValueError(f"{folder} is no folder of a run: it has no run.json") from None
+        raise ValueError(f"{folder} is not the folder of a run: it has no run.json") from None
     except JSON_DECODE_ERRORS as error:
-        raise ValueError(f"{place / 'run.json'} is damaged: {error}") from error
+        raise ValueError(f"{resolved_folder / 'run.json'} is damaged: {error}") from error
 
 
 def runs(results: str | Path = "results") -> pd.DataFrame:
-    """One row a run below a results folder, failures first; `run` opens the place that the column `run` names.
+    """Returns one row per run in a results folder, failures first. The column `run` has each run's relative path.
 
     Raises:
-        ValueError: there is no such folder.
+        ValueError: The folder does not exist.
     """
-    place = Path(results)
-    if not place.is_dir():
+    results_folder = Path(results)
+    if not results_folder.is_dir():
         raise ValueError(f"there is no folder {results}")
-    return table_of(RunIndex(place).list_runs())
+    return build_runs_table(RunIndex(results_folder).list_runs())

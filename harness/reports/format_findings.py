@@ -1,4 +1,8 @@
-"""Makes the sentences of a judgement, from findings alone. This is the last step: nothing but people reads them."""
+"""Formats the findings of a run as messages for people.
+
+Programs compare the fields of a finding, and never parse these messages. However, analysis/legacy.py must recognize
+the same prefixes in the `reasons` that earlier releases stored.
+"""
 
 from __future__ import annotations
 
@@ -10,6 +14,12 @@ from splitbrain.checker import rules
 from splitbrain.harness.analysis.consistency import EVENTUAL, LINEARIZABLE
 from splitbrain.harness.analysis.findings import INTERRUPTED_MESSAGE, MISSED_UPDATE, Finding
 from splitbrain.harness.faults.power_cut import UNSYNCED_NAMES
+from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.reports.sentence_splitting import SENTENCE_GAP, capitalize_sentence, split_outside_delimiters
+
+# A line of a verdict that is longer than this is split, so that it fits into 120 columns after the outcome's name.
+MAX_VERDICT_LINE_LENGTH = 108
+CLAUSE_GAP = r"[:;] "
 
 EXPECTED_VIOLATION_NOTE = (
     "expected: a disk lied about its syncs, which no protocol of this kind survives; what follows shows that it is seen"
@@ -18,23 +28,21 @@ UNSYNCED_NAMES_NOTE = (
     f"note: power:{UNSYNCED_NAMES} undid creations, renames or removals of files whose directory was not synced;"
     " POSIX allows that, but ext4 and XFS save them with the next sync of any file"
 )
-REASON_TEMPLATES = {
-    "invariant": "safety: {rule}: {evidence}",
-    "assertion": "safety: {evidence}",
-    "log": "safety: log: {evidence}",
-    "replicas": "safety: replicas: {evidence}",
-    "undecided": "the checker could not decide {subject}: {evidence}",
-    "events": "events of {node} may be missing, since they were not read in time: {evidence}",
-    "heal": "{subject} could not be ended: {evidence}",
-    "requirement": "not earned: {subject}: {evidence}",
-    "interrupted": INTERRUPTED_MESSAGE,
-    "stopped": "stopped before the end, at the first violation",
-    "ended": "the run ended early",
-    "control": EXPECTED_VIOLATION_NOTE,
-    "kept": "{promise}; {evidence}, and every coverage requirement was met",
+REASON_TEMPLATES: dict[str, str] = {
+    Check.INVARIANT: "safety: {rule}: {evidence}",
+    Check.ASSERTION: "safety: {evidence}",
+    Check.LOG: "safety: log: {evidence}",
+    Check.REPLICAS: "safety: replicas: {evidence}",
+    Check.UNDECIDED: "the checker could not decide {subject}: {evidence}",
+    Check.EVENTS: "events of {node} may be missing, since they were not read in time: {evidence}",
+    Check.HEAL: "{subject} could not be ended: {evidence}",
+    Check.PASS_CRITERION: "not earned: {subject}: {evidence}",
+    Check.INTERRUPTED: INTERRUPTED_MESSAGE,
+    Check.STOPPED: "stopped before the end, at the first violation",
+    Check.ENDED: "the run ended early",
+    Check.CONTROL: EXPECTED_VIOLATION_NOTE,
+    Check.GUARANTEE_HELD: "{promise}; {evidence}, and every coverage requirement was met",
 }
-
-
 RULE_PHRASES = {
     rules.STALE: "a stale read",
     rules.LOST: "an acknowledged update was lost",
@@ -54,8 +62,6 @@ RULE_PHRASES = {
     "log": "a node logged an error",
     "replicas": "the replicas differ",
 }
-UNORDERED_WORKLOADS = frozenset({"echo", "kafka", "set", "unique-ids", "unordered-work-queue", "work-queue"})
-"""Workloads whose answers are judged by rules, not by whether they fit one order."""
 NODE_ROLE_PHRASES = {
     "follower": "by a follower that lagged",
     "deposed-leader": "by a deposed leader",
@@ -63,53 +69,97 @@ NODE_ROLE_PHRASES = {
     "new-leader": "by a node that was elected at about that time",
     "leader": "by a healthy leader",
 }
+UNORDERED_WORKLOADS = frozenset({"echo", "kafka", "set", "unique-ids", "unordered-work-queue", "work-queue"})
+"""These workloads are checked against their own rules and not for a linear order, so messages avoid "linearizable"."""
 
 
 def describe_signature(signature: str) -> str:
-    """A signature as people call such a failure; behind the name of its store, if it is not the built-in one."""
-    system, colon, own = signature.partition(": ")
-    if not colon or "/" in system:
-        system, colon, own = "", "", signature
-    rule, slash, part = own.partition("/")
-    words = f"{RULE_PHRASES.get(rule, rule)}{' ' + NODE_ROLE_PHRASES[part] if part in NODE_ROLE_PHRASES else f': {part}' if slash else ''}"
-    return f"{system}{colon}{words}"
+    """Returns a failure signature such as `stale-read/follower` in plain words.
+
+    The signature of a store other than the built-in one starts with `STORE: `, and that prefix is kept.
+    """
+    store, colon, failure = signature.partition(": ")
+    if colon and "/" not in store:
+        return f"{store}: {_describe_rule_and_role(failure)}"
+    return _describe_rule_and_role(signature)
+
+
+def _describe_rule_and_role(failure: str) -> str:
+    rule, slash, detail = failure.partition("/")
+    phrase = RULE_PHRASES.get(rule, rule)
+    if detail in NODE_ROLE_PHRASES:
+        return f"{phrase} {NODE_ROLE_PHRASES[detail]}"
+    return f"{phrase}: {detail}" if slash else phrase
 
 
 def format_reason(finding: Finding) -> str:
     """Returns a finding as one entry of a run's `reasons`."""
-    return "; ".join(verdict_lines(finding))
+    summary, *details = finding.lines
+    return "; ".join([_prefix_with_check(finding, summary), *details])
+
+
+def format_reasons(findings: Iterable[Finding]) -> list[str]:
+    return [format_reason(finding) for finding in findings]
+
+
+def format_headline(finding: Finding) -> str:
+    """Returns a finding for a headline. A violation loses its prefix, such as `safety:`, and keeps its evidence."""
+    if finding.outcome == Outcome.VIOLATION and finding.evidence:
+        return "; ".join(finding.lines)
+    return format_reason(finding)
 
 
 def verdict_lines(finding: Finding) -> list[str]:
     """Returns a finding for the terminal: a short first line, and then one fact per line."""
-    headline, *facts = finding.lines
-    return [_with_kind(msgspec.structs.replace(finding, evidence=headline)), *facts]
+    if finding.check == Check.HISTORY:
+        return [_summarize_invalid_history(finding), *_split_explanation_into_facts(finding.evidence)]
+    summary, *details = finding.lines
+    first_line = _prefix_with_check(finding, summary)
+    # Evidence that already has several lines can quote a node's log, and such quotes must stay intact.
+    if details or len(first_line) <= MAX_VERDICT_LINE_LENGTH:
+        return [first_line, *details]
+    if finding.check == Check.INVARIANT:
+        first_clause, *other_clauses = split_outside_delimiters(summary, CLAUSE_GAP)
+        return [_prefix_with_check(finding, first_clause), *other_clauses]
+    return split_outside_delimiters(first_line, SENTENCE_GAP)
 
 
-def _with_kind(finding: Finding) -> str:
-    """Returns the evidence after the words that say which kind of finding it is."""
-    if finding.check == "history":
-        broken = "gave wrong answers" if finding.subject in UNORDERED_WORKLOADS else f"is not {finding.promise}"
-        if finding.promise not in {LINEARIZABLE, EVENTUAL}:
-            broken = f"is not as promised ({finding.promise})"
-        return f"safety: {finding.subject} {broken}: {finding.evidence}"
-    if finding.check == "kept" and finding.subject in UNORDERED_WORKLOADS and finding.promise == LINEARIZABLE:
-        return REASON_TEMPLATES["kept"].format(promise="right answers", evidence=finding.evidence)
-    if finding.check == "control" and finding.subject == UNSYNCED_NAMES:
-        return UNSYNCED_NAMES_NOTE
-    if finding.check == "liveness":
-        return f"liveness: {'' if finding.rule == 'reads' else f'{finding.rule}: '}{finding.evidence}"
-    if finding.check == "exit" and finding.outcome == "violation":
-        return f"safety: exit: {finding.evidence}"
-    return REASON_TEMPLATES.get(finding.check, "{evidence}").format(
-        **{name: getattr(finding, name) for name in finding.__struct_fields__}
-    )
+def _split_explanation_into_facts(explanation: str) -> list[str]:
+    """Splits the checker's explanation into sentences, and splits the long sentences further into clauses."""
+    facts = []
+    for line in explanation.splitlines():
+        for sentence in split_outside_delimiters(line, SENTENCE_GAP):
+            if len(sentence) <= MAX_VERDICT_LINE_LENGTH:
+                facts.append(sentence)
+                continue
+            *leading_clauses, last_clause = split_outside_delimiters(sentence, CLAUSE_GAP)
+            clauses = [*(f"{clause}." for clause in leading_clauses), last_clause]
+            facts += [clauses[0], *map(capitalize_sentence, clauses[1:])]
+    return facts
 
 
-def format_reasons(findings: Iterable[Finding]) -> list[str]:
-    return [format_reason(each) for each in findings]
+def _summarize_invalid_history(finding: Finding) -> str:
+    if finding.promise not in {LINEARIZABLE, EVENTUAL}:
+        return f"safety: {finding.subject} is not as promised ({finding.promise})"
+    if finding.subject in UNORDERED_WORKLOADS:
+        return f"safety: {finding.subject} gave wrong answers"
+    return f"safety: {finding.subject} is not {finding.promise}"
 
 
-def format_headline(finding: Finding) -> str:
-    """A finding without the words that only say of which kind it is, for a headline."""
-    return "; ".join(finding.lines) if finding.outcome == "violation" and finding.evidence else format_reason(finding)
+def _prefix_with_check(finding: Finding, evidence: str) -> str:
+    """Returns `evidence` together with the words that identify the finding's check, such as `safety: log:`."""
+    fields = msgspec.structs.asdict(finding) | {"evidence": evidence}
+    match finding.check:
+        case Check.HISTORY:
+            return f"{_summarize_invalid_history(finding)}: {evidence}"
+        case Check.GUARANTEE_HELD if finding.subject in UNORDERED_WORKLOADS and finding.promise == LINEARIZABLE:
+            fields["promise"] = "right answers"
+        case Check.CONTROL if finding.subject == UNSYNCED_NAMES:
+            return UNSYNCED_NAMES_NOTE
+        case Check.LIVENESS if finding.rule == "reads":
+            return f"liveness: {evidence}"
+        case Check.LIVENESS:
+            return f"liveness: {finding.rule}: {evidence}"
+        case Check.EXIT if finding.outcome == Outcome.VIOLATION:
+            return f"safety: exit: {evidence}"
+    return REASON_TEMPLATES.get(finding.check, "{evidence}").format(**fields)

@@ -1,85 +1,98 @@
-"""The outcome of a run, in a word and in sentences: for pages and for the terminal."""
+"""Explains the outcome of a run in a headline and a few sentences, for pages and for the terminal."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 
 from splitbrain.harness.analysis.findings import Finding, sort_root_causes_first
+from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.format_findings import format_headline, format_reason
 from splitbrain.harness.reports.run_loader import RunFiles
+from splitbrain.harness.reports.sentence_splitting import capitalize_sentence, iter_split_points
 from splitbrain.harness.reports.violation_causes import describe_responding_node
 
-OUTCOME_LABELS = {
-    "pass": "Pass",
-    "violation": "Violation",
-    "inconclusive": "Inconclusive",
-    "infrastructure": "Infrastructure failure",
+OUTCOME_LABELS: dict[str, str] = {
+    Outcome.PASS: "Pass",
+    Outcome.VIOLATION: "Violation",
+    Outcome.INCONCLUSIVE: "Inconclusive",
+    Outcome.INFRASTRUCTURE: "Infrastructure failure",
 }
-LONG_HEADLINE = 160  # characters
-EXAMPLE = re.compile(r"(Not [^\n]+)\n[\w-]+: ([^\n]+)(.*)", re.DOTALL)  # of transactions, behind the broken level
+MAX_HEADLINE_LENGTH = 160
+MIN_SPLIT_HEADLINE_LENGTH = MAX_HEADLINE_LENGTH // 3
+# The checker explains a transaction anomaly as "Not <isolation level>...", a newline, and "<anomaly>: <example>".
+TRANSACTION_EXPLANATION = re.compile(r"(?P<level>Not [^\n]+)\n[\w-]+: (?P<example>[^\n]+)(?P<rest>.*)", re.DOTALL)
 
 
-def recorded_outcome(run: RunFiles) -> str:
-    """The outcome as it was judged; a run that was never judged proved nothing."""
+def recorded_outcome(run: RunFiles) -> Outcome:
+    """Returns the outcome in run.json. A run that was never analyzed has proved nothing, so it is inconclusive."""
     outcome = str(run.metadata.get("outcome"))
-    return outcome if outcome in OUTCOME_LABELS else "inconclusive"
+    return Outcome(outcome) if outcome in OUTCOME_LABELS else Outcome.INCONCLUSIVE
 
 
 def explain_outcome(run: RunFiles) -> list[str]:
-    """Why a run has its outcome. The first sentence is the headline: the cause, if the nodes show it; then follows what clients saw of it."""
+    """Returns the sentences that explain a run's outcome. The first sentence is the headline.
+
+    The root cause comes first, such as a broken invariant. The anomaly that the clients observed follows.
+    """
     if not run.findings:
-        return _parted(f"the run stopped in the phase {run.metadata.get('phase', '?')!r}, before it was evaluated")
-    seen = str((run.invalid_verdict or {}).get("explanation") or "") if _histories(run) else ""
-    cause, told = _sentences_of_cause(run.findings), _parted(seen) if seen else []
-    who = [found] if seen and (found := describe_responding_node(run)) else []
-    return [*cause[:1], *who, *cause[1:]] if cause == told else [*cause, *who, *told]
+        phase = run.metadata.get("phase", "?")
+        return _split_into_sentences(f"the run stopped in the phase {phase!r}, before it was evaluated")
+    root_cause = _explain_root_cause(run.findings)
+    checker_explanation = (run.invalid_verdict or {}).get("explanation")
+    if not checker_explanation or not _list_history_findings(run):
+        return root_cause
+    anomaly = _split_into_sentences(str(checker_explanation))
+    responder_sentence = describe_responding_node(run)
+    responder = [responder_sentence] if responder_sentence else []
+    if root_cause == anomaly:
+        return [anomaly[0], *responder, *anomaly[1:]]
+    return [*root_cause, *responder, *anomaly]
 
 
-def _sentences_of_cause(findings: Sequence[Finding]) -> list[str]:
-    cause = sort_root_causes_first(findings)[0]
-    if cause.outcome != "violation" or len(cause.lines) == 1:
-        return _parted(format_headline(cause))
-    return [_as_sentence(line) for line in cause.lines]  # quoted log lines must not be split
-
-
-def _as_sentence(text: str) -> str:
-    text = text if re.match(r"[a-z]+\d", text) else text[:1].upper() + text[1:]  # the name of a node stays as it is
-    return text if text.endswith((".", "!", "?", "`")) else f"{text}."
-
-
-def first_of(findings: Sequence[Finding]) -> str:
-    """What to say first of a run."""
+def format_root_cause(findings: Sequence[Finding]) -> str:
+    """Returns the headline of the most important finding."""
     return format_headline(sort_root_causes_first(findings)[0])
 
 
-def further_reasons(run: RunFiles) -> list[str]:
-    """Those that the sentences do not tell."""
-    told = _histories(run)[:1] if run.invalid_verdict else []
-    return [format_reason(each) for each in sort_root_causes_first(run.findings)[1:] if each not in told]
+def list_secondary_reasons(run: RunFiles) -> list[str]:
+    """Returns the messages of the findings that `explain_outcome` does not cover."""
+    already_explained = _list_history_findings(run)[:1] if run.invalid_verdict else []
+    secondary_findings = sort_root_causes_first(run.findings)[1:]
+    return [format_reason(finding) for finding in secondary_findings if finding not in already_explained]
 
 
-def _histories(run: RunFiles) -> list[Finding]:
-    """What clients saw, the worst first."""
-    return [each for each in sort_root_causes_first(run.findings) if each.check == "history"]
+def _list_history_findings(run: RunFiles) -> list[Finding]:
+    return [finding for finding in sort_root_causes_first(run.findings) if finding.check == Check.HISTORY]
 
 
-def _parted(text: str) -> list[str]:
-    """A reason in sentences that are not too long; an example comes before what follows from it."""
-    text = EXAMPLE.sub(r"\2 \1\3", text)
-    text = text if re.match(r"[a-z]+\d", text) else text[:1].upper() + text[1:]  # the name of a node stays as it is
-    parts = re.split(r"(?<=[.!?])\s+(?=[A-Z\"'(])", text)
-    # A headline says what happened; why that cannot be follows after its colon.
-    if len(parts[0]) > LONG_HEADLINE:
-        claims = [(claim, why) for claim, why in _claims(parts[0]) if len(claim) > LONG_HEADLINE // 3]
-        for claim, why in [each for each in claims if len(each[0]) <= LONG_HEADLINE][-1:] or claims[:1]:
-            parts[:1] = [claim, why[:1].upper() + why[1:]]
-    return [part if part.endswith((".", "!", "?", ")")) else part + "." for part in parts]
+def _explain_root_cause(findings: Sequence[Finding]) -> list[str]:
+    root_cause = sort_root_causes_first(findings)[0]
+    if root_cause.outcome != Outcome.VIOLATION or len(root_cause.lines) == 1:
+        return _split_into_sentences(format_headline(root_cause))
+    # Evidence with several lines can quote a node's log, so its lines must not be split any further.
+    return [_end_with_period(capitalize_sentence(line), unless_ends_with=".!?`") for line in root_cause.lines]
 
 
-def _claims(sentence: str) -> Iterator[tuple[str, str]]:
-    """A sentence, parted at each colon that is none of the values in it."""
-    for colon in re.finditer(": ", sentence):
-        claim = sentence[: colon.start()]
-        if claim.count('"') % 2 == 0 and all(claim.count(a) == claim.count(b) for a, b in ("{}", "[]", "()")):
-            yield claim, sentence[colon.end() :]
+def _split_into_sentences(text: str) -> list[str]:
+    """Splits a message into sentences, the first of which is short enough for a headline."""
+    # A concrete example of an anomaly makes a better headline than the name of the isolation level that it breaks.
+    text = TRANSACTION_EXPLANATION.sub(r"\g<example> \g<level>\g<rest>", text)
+    first, *others = re.split(r"(?<=[.!?])\s+(?=[A-Z\"'(])", capitalize_sentence(text))
+    return [_end_with_period(sentence, unless_ends_with=".!?)") for sentence in (*_split_long_headline(first), *others)]
+
+
+def _split_long_headline(sentence: str) -> list[str]:
+    """Splits a long sentence at a colon, which separates what happened from why that is impossible."""
+    if len(sentence) <= MAX_HEADLINE_LENGTH:
+        return [sentence]
+    splits = [split for split in iter_split_points(sentence, ": ") if len(split[0]) > MIN_SPLIT_HEADLINE_LENGTH]
+    if not splits:
+        return [sentence]
+    fitting_splits = [split for split in splits if len(split[0]) <= MAX_HEADLINE_LENGTH]
+    headline, remainder = fitting_splits[-1] if fitting_splits else splits[0]
+    return [headline, remainder[:1].upper() + remainder[1:]]
+
+
+def _end_with_period(sentence: str, *, unless_ends_with: str) -> str:
+    return sentence if sentence.endswith(tuple(unless_ends_with)) else f"{sentence}."

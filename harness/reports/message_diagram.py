@@ -1,7 +1,8 @@
-"""The messages of a run: collected from where nodes and clients wrote them down, and chosen for a diagram of what went wrong.
+"""Collects the network messages of a Maelstrom-style run, and selects a few of them for a sequence diagram.
 
-Adapters whose nodes speak a known protocol (`harness/adapters/maelstrom/node.py`) leave lines of JSON in the folders of their nodes: messages that were
-sent, and when each of them arrived. `messages.jsonl` has both in one line each, in the order in which they arrived, the lost ones last.
+Such nodes and their clients (adapters/maelstrom/node.py) write one JSON line when they send a message, and another one
+when a message arrives. `collect_messages` joins both lines into one line of messages.jsonl. That file is sorted by
+arrival, and the lost messages come last.
 """
 
 from __future__ import annotations
@@ -10,220 +11,270 @@ import heapq
 import re
 from collections import Counter
 from collections.abc import Iterable, Iterator
-from operator import attrgetter
 from pathlib import Path
 from typing import Any
 
 import msgspec
 
-from splitbrain.harness.reports.node_logs import decoded
-from splitbrain.harness.reports.run_loader import RecordedOperation, RunFiles, read_run, shorten
-from splitbrain.harness.reports.visualiser_steps import ClusterStateTracker, VisualiserEvent, VisualiserStep, saying
+from splitbrain.harness.reports.format_operations import abbreviate_value
+from splitbrain.harness.reports.jsonl_files import iter_jsonl_records
+from splitbrain.harness.reports.run_loader import RunFiles, read_run
+from splitbrain.harness.reports.run_records import RecordedOperation
+from splitbrain.harness.reports.visualiser_steps import ClusterStateTracker, VisualiserEvent, VisualiserStep
+from splitbrain.harness.util.units import MILLISECOND
 from splitbrain.workloads.generator import is_read
 
-MESSAGES = "messages.jsonl"
-CLIENTS = "clients.jsonl"  # in the folder of each node: what clients and it said to each other, as clients saw it
-NODES = "stdout.log"  # there, too: what its node sent, and what arrived
-CLIENTS_TOGETHER = "clients"
-MOST = 100  # messages: the last ones of those that matter
-GRACE = 500_000_000  # nanoseconds after an answer, in which others may still hear of it
-MOST_PLACES = 9  # side by side
-MOST_USES = 10  # a value that was asked for more often names no operation
-OF_THE_PROTOCOL = frozenset({"type", "msg_id", "in_reply_to", "key"})  # fields that hold no value of a client
+MESSAGES_FILE = "messages.jsonl"
+# Each node's folder has two logs of messages: one from the node's clients, and one from the node itself.
+CLIENT_MESSAGE_LOG = "clients.jsonl"
+NODE_MESSAGE_LOG = "stdout.log"
+
+CLIENTS_LANE = "clients"
+MAX_DIAGRAM_MESSAGES = 100
+MAX_DIAGRAM_LANES = 9
+# Nodes may still replicate an operation after its response, so the diagram of one operation continues for this long.
+REPLICATION_WINDOW_NS = 500 * MILLISECOND
+# A value that more operations than this have used does not identify the messages of any single operation.
+MAX_USES_OF_DISTINCTIVE_VALUE = 10
+# These fields of a message body belong to the protocol, and never contain a value that a client wrote.
+PROTOCOL_FIELDS = frozenset({"type", "msg_id", "in_reply_to", "key"})
 
 
-class Message(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Times in nanoseconds from the start of the run. `op`: the operation in the history that a client asks with it."""
+class RecordedMessage(msgspec.Struct, frozen=True, omit_defaults=True):
+    """One line of messages.jsonl. `received_ns` is None for a lost message.
+
+    If the message is a client's request, `op` is the id of its operation in the history.
+    """
 
     src: str
     dest: str
-    sent: int
+    sent_ns: int = msgspec.field(name="sent")
     body: dict[str, Any]
-    received: int | None = None  # None: it was lost
+    received_ns: int | None = msgspec.field(name="received", default=None)
     op: str = ""
 
 
-class _Entry(msgspec.Struct, frozen=True):
-    """A line of a node's or a client's; of a message that arrived only who sent it when."""
+class _MessageLogLine(msgspec.Struct, frozen=True):
+    """A line that records the sending or the arrival of a message.
 
-    at: int
+    An arrival has neither `dest` nor `body`. It identifies its message by `src` and `sent_ns`.
+    """
+
+    at_ns: int = msgspec.field(name="at")
     src: str
     dest: str = ""
     body: dict[str, Any] = {}
     op: str = ""
-    sent: int = 0
+    sent_ns: int = msgspec.field(name="sent", default=0)
 
 
 class MessageExtract(msgspec.Struct, frozen=True):
-    """Messages for one diagram, by the times at which they were sent; and how many there were in the whole run."""
+    """The messages of one diagram in the order of sending, and statistics about all messages of the run."""
 
     title: str
-    messages: list[Message]
-    figures: str
+    messages: list[RecordedMessage]
+    statistics: str
 
 
 def collect_messages(folder: Path) -> str:
-    """Moves what nodes and clients wrote down into `messages.jsonl`, and returns its figures; nothing for stores that write down none."""
-    clients = sorted(folder.glob(f"nodes/*/{CLIENTS}"))
-    if not clients:
+    """Merges the message logs of all nodes and clients into messages.jsonl, and deletes these logs.
+
+    Returns a sentence with message statistics, or "" if the store does not log its messages.
+    """
+    client_logs = sorted(folder.glob(f"nodes/*/{CLIENT_MESSAGE_LOG}"))
+    if not client_logs:
         return ""
     run = read_run(folder)
-    start = _start(run, clients)
-    sources = [*clients, *sorted(folder.glob(f"nodes/*/{NODES}"))]
-    halves: dict[tuple[str, int], _Entry] = {}  # messages of which only one end is known yet
-    with (folder / MESSAGES).open("wb") as file:
-        for entry in heapq.merge(*(decoded(path, _Entry) for path in sources), key=lambda each: each.at):
-            name = entry.src, entry.sent or entry.at
-            other = halves.pop(name, None)
-            if other is None:
-                halves[name] = entry
-            else:
-                left, arrived = (entry, other) if entry.dest else (other, entry)
-                file.write(_line(left, start, arrived.at))
-        for entry in halves.values():
-            if entry.dest:
-                file.write(_line(entry, start, None))
-    for source in sources:
-        source.unlink()
-    return _figures(run)
+    start_ns = _estimate_run_start_ns(run, client_logs)
+    logs = [*client_logs, *sorted(folder.glob(f"nodes/*/{NODE_MESSAGE_LOG}"))]
+    with (folder / MESSAGES_FILE).open("wb") as file:
+        for send, arrival in _pair_sends_with_arrivals(logs):
+            received_ns = None if arrival is None else arrival.at_ns - start_ns
+            message = RecordedMessage(send.src, send.dest, send.at_ns - start_ns, send.body, received_ns, send.op)
+            file.write(msgspec.json.encode(message) + b"\n")
+    for log in logs:
+        log.unlink()
+    return _format_message_statistics(run)
 
 
-def _line(entry: _Entry, start: int, arrived: int | None) -> bytes:
-    received = None if arrived is None else arrived - start
-    message = Message(entry.src, entry.dest, entry.at - start, entry.body, received, entry.op)
-    return msgspec.json.encode(message) + b"\n"
+def _pair_sends_with_arrivals(logs: Iterable[Path]) -> Iterator[tuple[_MessageLogLine, _MessageLogLine | None]]:
+    """Yields each send with its arrival, and finally each send that has no arrival."""
+    unpaired: dict[tuple[str, int], _MessageLogLine] = {}
+    for line in heapq.merge(*(iter_jsonl_records(log, _MessageLogLine) for log in logs), key=lambda line: line.at_ns):
+        message_id = line.src, line.sent_ns or line.at_ns
+        counterpart = unpaired.pop(message_id, None)
+        if counterpart is None:
+            unpaired[message_id] = line
+        elif line.dest:
+            yield line, counterpart
+        else:
+            yield counterpart, line
+    yield from ((line, None) for line in unpaired.values() if line.dest)
 
 
-def _start(run: RunFiles, clients: Iterable[Path]) -> int:
-    """The start of the run by the clock of the messages: no client's message left before its operation was recorded.
+def _estimate_run_start_ns(run: RunFiles, client_logs: Iterable[Path]) -> int:
+    """Returns the start of the run on the clock of the message logs.
 
-    If there was no operation, the first message.
+    A client sends a request only after the history has recorded its invocation, so the smallest difference between
+    these two times is the best estimate. A run without operations starts at its first message.
     """
-    invoked = {operation.invocation.op: operation.start_ns for operation in run.operations}
-    sent = [entry for path in clients for entry in decoded(path, _Entry) if entry.dest]
-    known = [entry.at - invoked[entry.op] for entry in sent if entry.op in invoked]
-    return min(known or [entry.at for entry in sent], default=0)
+    invocation_ns_by_op = {operation.invocation.op: operation.start_ns for operation in run.operations}
+    sends = [line for log in client_logs for line in iter_jsonl_records(log, _MessageLogLine) if line.dest]
+    offsets_ns = [send.at_ns - invocation_ns_by_op[send.op] for send in sends if send.op in invocation_ns_by_op]
+    return min(offsets_ns or [send.at_ns for send in sends], default=0)
 
 
-def choose(run: RunFiles) -> MessageExtract | None:
-    """The messages that matter for a violation; else those of the first operation. None where there are none."""
-    verdict = run.invalid_verdict
-    if verdict:
+def select_diagram_messages(run: RunFiles) -> MessageExtract | None:
+    """Returns the messages behind a run's violation, or those of its first update. Returns None if there are none."""
+    if verdict := run.invalid_verdict:
         core = [*(verdict.get("core") or []), verdict.get("first_impossible") or {}]
-        names = {str(op["op"]) for op in core if op.get("op")}
-        title, grace = "Messages behind the violation", 0
+        op_ids = {str(op["op"]) for op in core if op.get("op")}
+        title, window_ns = "Messages behind the violation", 0
     else:
-        names = {
-            each.invocation.op for each in run.operations if each.type == "ok" and any(True for _ in _values(each))
-        }
-        names = set(sorted(names)[:1])
-        title, grace = "Messages of one operation", GRACE
-    chosen = [each for each in run.operations if each.invocation.op in names]
-    if not chosen or not (run.folder / MESSAGES).exists():
+        updates = [update for update in run.operations if update.type == "ok" and _list_traceable_values(update)]
+        op_ids = set(sorted(update.invocation.op for update in updates)[:1])
+        title, window_ns = "Messages of one operation", REPLICATION_WINDOW_NS
+    operations = [operation for operation in run.operations if operation.invocation.op in op_ids]
+    if not operations or not (run.folder / MESSAGES_FILE).exists():
         return None
-    uses = Counter(value for each in run.operations for value in _values(each))
-    values = {value for each in chosen for value in _values(each) if uses[value] <= MOST_USES}
-    end = max(each.end_ns or each.start_ns for each in chosen) + grace
-    early = (message for message in decoded(run.folder / MESSAGES, Message) if message.sent <= end)
-    found = sorted(_about(names, values, early), key=attrgetter("sent"))
-    # Of many nodes, those that clients asked, and the first to hear of it.
-    ways = sorted(map(_way, found), key=lambda way: CLIENTS_TOGETHER not in way)
-    shown = set(list(dict.fromkeys(place for way in ways for place in way))[:MOST_PLACES])
-    return MessageExtract(title, [each for each in found if shown.issuperset(_way(each))][-MOST:], _figures(run))
+    use_counts = Counter(value for operation in run.operations for value in _list_traceable_values(operation))
+    values = {value for operation in operations for value in _list_traceable_values(operation)}
+    distinctive_values = {value for value in values if use_counts[value] <= MAX_USES_OF_DISTINCTIVE_VALUE}
+    end_ns = max(operation.last_event_ns for operation in operations) + window_ns
+    earlier_messages = (message for message in _iter_run_messages(run) if message.sent_ns <= end_ns)
+    related = _filter_related_messages(earlier_messages, op_ids, distinctive_values)
+    messages = _limit_diagram_lanes(sorted(related, key=lambda message: message.sent_ns))
+    return MessageExtract(title, messages[-MAX_DIAGRAM_MESSAGES:], _format_message_statistics(run))
 
 
-def _figures(run: RunFiles) -> str:
-    """What the nodes' messages cost, and how fast they spread what clients added: the figures by which Maelstrom's users compare programs."""
-    between = sum(CLIENTS_TOGETHER not in _way(each) for each in decoded(run.folder / MESSAGES, Message))
-    # Behind the last update, the harness alone reads, until all nodes agree.
-    updates = (
-        place for place, each in enumerate(run.operations, 1) if not is_read(each.invocation.f, each.invocation.value)
-    )
-    told = f"{between / max(updates, default=max(1, len(run.operations))):.1f} messages between nodes per operation"
-    if late := sorted(() if run.invalid_verdict else _delays(run.operations)):
-        median, most = (delay / 1e6 for delay in (late[len(late) // 2], late[-1]))
-        told += f"; what was added could be read at every node after {median:.0f} ms (median), {most:.0f} ms at most"
-    return told
+def build_message_steps(extract: MessageExtract) -> list[VisualiserStep]:
+    """Turns each message into a step of a sequence diagram. All clients share the first lane."""
+    lanes = {lane for message in extract.messages for lane in _source_and_target_lanes(message)}
+    tracker = ClusterStateTracker(sorted(lanes, key=lambda lane: (lane != CLIENTS_LANE, len(lane), lane)), {})
+    events = map(_to_visualiser_event, extract.messages)
+    return [tracker.capture_step(event, tracker.apply_event(event), 0) for event in events]
 
 
-def _delays(operations: Iterable[RecordedOperation]) -> Iterator[int]:
-    """Of each element of a set: how long after it was acknowledged a read still began that missed it (ns)."""
-    done = [each for each in operations if each.type == "ok"]
-    known = {
-        each.invocation.value: each.end_ns or 0
-        for each in done
-        if each.invocation.f == "add" and _is_plain(each.invocation.value)
-    }
-    for read in sorted((each for each in done if each.invocation.f == "read"), key=attrgetter("start_ns"), reverse=True):
-        value = read.completion.value if read.completion else None
-        found = set(value if isinstance(value, list) else ())
-        for element in known.keys() - found:
-            yield max(0, read.start_ns - known.pop(element))
-    yield from (0 for _ in known)
+def _iter_run_messages(run: RunFiles) -> Iterator[RecordedMessage]:
+    return iter_jsonl_records(run.folder / MESSAGES_FILE, RecordedMessage)
 
 
-def steps_of(chosen: MessageExtract) -> list[VisualiserStep]:
-    """The messages as steps between nodes; all clients share one lane."""
-    names = {name for each in chosen.messages for name in _way(each)}
-    stage = ClusterStateTracker(sorted(names, key=lambda name: (name != CLIENTS_TOGETHER, len(name), name)), {})
-    return [stage.capture_step(each, stage.apply_event(each), 0) for each in map(_told, chosen.messages)]
+def _filter_related_messages(
+    messages: Iterable[RecordedMessage], op_ids: set[str], values: set[Any]
+) -> Iterator[RecordedMessage]:
+    """Yields the requests and responses of some operations, and the messages that carry their values between nodes.
 
-
-def _told(message: Message) -> VisualiserEvent:
-    kind = "lost" if message.received is None else "message"
-    took = kind if message.received is None else f"{(message.received - message.sent) / 1e6:.1f} ms"
-    who = [name for name in (message.src, message.dest) if place_of(name) == CLIENTS_TOGETHER]
-    fields = {"to": place_of(message.dest), "late": 0.0, "more": f" ({', '.join([*who, took])})"}
-    return saying(message.sent, place_of(message.src), kind, shorten(message.body, 300), **fields)
-
-
-def _way(message: Message) -> tuple[str, str]:
-    return place_of(message.src), place_of(message.dest)
-
-
-def place_of(name: str) -> str:
-    return CLIENTS_TOGETHER if re.fullmatch(r"c\d*", name) else name
-
-
-def _about(operations: set[str], values: set[Any], messages: Iterable[Message]) -> Iterator[Message]:
-    """The requests and answers of operations, and how values came from place to place: what nodes repeat for ever tells no more."""
-    asked: set[tuple[str, Any]] = set()  # by whom, and the number of the request
-    told = set[Any]()
+    Nodes often resend a value forever. For each link and value, only the first delivered message and the first lost
+    message are yielded.
+    """
+    request_ids: set[tuple[str, Any]] = set()
+    seen_transfers: set[tuple[object, ...]] = set()
     for message in messages:
-        way = *_way(message), message.received is None
-        if message.op in operations:
-            asked.add((message.src, message.body.get("msg_id")))
+        lanes = _source_and_target_lanes(message)
+        if message.op in op_ids:
+            request_ids.add((message.src, message.body.get("msg_id")))
             yield message
-        elif (message.dest, message.body.get("in_reply_to")) in asked:
+        elif (message.dest, message.body.get("in_reply_to")) in request_ids:
             yield message
-        elif CLIENTS_TOGETHER not in way and (new := {(way, value) for value in _carried(message.body, values)} - told):
-            told |= new
-            yield message
+        elif CLIENTS_LANE not in lanes:
+            is_lost = message.received_ns is None
+            transfers = {(lanes, is_lost, value) for value in _find_values_in_body(message.body, values)}
+            if not transfers <= seen_transfers:
+                seen_transfers |= transfers
+                yield message
 
 
-def _values(operation: RecordedOperation) -> Iterator[Any]:
-    """What an operation brought into the store, or what it was given as its own."""
-    asked, done = operation.invocation, operation.completion
-    if asked.f == "txn":
-        yield from (step[2] for step in asked.value if len(step) > 2 and step[0] != "r" and _is_plain(step[2]))
-    elif asked.f == "cas":
-        yield from filter(_is_plain, asked.value[1:])
-    elif asked.f == "generate":
-        yield from [done.value] if done and done.type == "ok" else []
-    elif _is_plain(asked.value):
-        yield asked.value
+def _limit_diagram_lanes(messages: list[RecordedMessage]) -> list[RecordedMessage]:
+    """Keeps the nodes that clients contacted, and then the nodes that appear first, until the diagram is full."""
+    lane_pairs = sorted(map(_source_and_target_lanes, messages), key=lambda lanes: CLIENTS_LANE not in lanes)
+    lanes_by_priority = list(dict.fromkeys(lane for lanes in lane_pairs for lane in lanes))
+    visible_lanes = set(lanes_by_priority[:MAX_DIAGRAM_LANES])
+    return [message for message in messages if visible_lanes.issuperset(_source_and_target_lanes(message))]
 
 
-def _is_plain(value: Any) -> bool:
+def _format_message_statistics(run: RunFiles) -> str:
+    """Returns messages per operation and propagation delays, the figures by which Maelstrom users compare programs."""
+    message_count = sum(CLIENTS_LANE not in _source_and_target_lanes(message) for message in _iter_run_messages(run))
+    # The reads after the last update do not count, because the harness only sends them to wait for convergence.
+    update_numbers = (
+        number
+        for number, operation in enumerate(run.operations, start=1)
+        if not is_read(operation.invocation.f, operation.invocation.value)
+    )
+    operation_count = max(update_numbers, default=max(1, len(run.operations)))
+    text = f"{message_count / operation_count:.1f} messages between nodes per operation"
+    if not run.invalid_verdict and (delays_ns := sorted(_measure_propagation_delays_ns(run.operations))):
+        median_ms, max_ms = delays_ns[len(delays_ns) // 2] / MILLISECOND, delays_ns[-1] / MILLISECOND
+        text += (
+            f"; what was added could be read at every node after {median_ms:.0f} ms (median), {max_ms:.0f} ms at most"
+        )
+    return text
+
+
+def _measure_propagation_delays_ns(operations: Iterable[RecordedOperation]) -> list[int]:
+    """Returns, for each element of a set, the time from its acknowledgement to the last read that missed it."""
+    successful = [operation for operation in operations if operation.type == "ok"]
+    acknowledged_ns = {
+        add.invocation.value: add.last_event_ns
+        for add in successful
+        if add.invocation.f == "add" and _is_scalar(add.invocation.value)
+    }
+    reads = [operation for operation in successful if operation.invocation.f == "read"]
+    delays_ns = []
+    for read in sorted(reads, key=lambda read: read.start_ns, reverse=True):
+        result = read.completion.value if read.completion else None
+        observed = set(result) if isinstance(result, list) else set()
+        for element in acknowledged_ns.keys() - observed:
+            delays_ns.append(max(0, read.start_ns - acknowledged_ns.pop(element)))
+    # No read missed the remaining elements, so their delay is zero.
+    return delays_ns + [0] * len(acknowledged_ns)
+
+
+def _to_visualiser_event(message: RecordedMessage) -> VisualiserEvent:
+    details = [name for name in (message.src, message.dest) if _lane_of_participant(name) == CLIENTS_LANE]
+    if message.received_ns is None:
+        kind = "lost"
+        details.append("lost")
+    else:
+        kind = "message"
+        details.append(f"{(message.received_ns - message.sent_ns) / MILLISECOND:.1f} ms")
+    source_lane, target_lane = _source_and_target_lanes(message)
+    fields = {"says": abbreviate_value(message.body, 300), "to": target_lane, "details": ", ".join(details)}
+    return VisualiserEvent(message.sent_ns, source_lane, kind, fields)
+
+
+def _source_and_target_lanes(message: RecordedMessage) -> tuple[str, str]:
+    return _lane_of_participant(message.src), _lane_of_participant(message.dest)
+
+
+def _lane_of_participant(name: str) -> str:
+    return CLIENTS_LANE if re.fullmatch(r"c\d*", name) else name
+
+
+def _list_traceable_values(operation: RecordedOperation) -> list[Any]:
+    """Returns the values by which an operation's messages can be recognized: those it wrote, or the id it generated."""
+    invocation, completion = operation.invocation, operation.completion
+    if invocation.f == "generate":
+        return [completion.value] if completion and completion.type == "ok" else []
+    if invocation.f == "txn":
+        written = [step[2] for step in invocation.value if len(step) > 2 and step[0] != "r"]
+    elif invocation.f == "cas":
+        written = invocation.value[1:]
+    else:
+        written = [invocation.value]
+    return [value for value in written if _is_scalar(value)]
+
+
+def _is_scalar(value: Any) -> bool:
     return isinstance(value, int | float | str)
 
 
-def _carried(value: Any, wanted: set[Any]) -> Iterator[Any]:
-    """Those of these values that stand anywhere in a body."""
-    if isinstance(value, dict):
-        value = [each for name, each in value.items() if name not in OF_THE_PROTOCOL]
-    if isinstance(value, list):
-        for each in value:
-            yield from _carried(each, wanted)
-    elif value in wanted:
-        yield value
+def _find_values_in_body(body: Any, wanted_values: set[Any]) -> Iterator[Any]:
+    """Yields each of `wanted_values` that occurs at any depth of a message body."""
+    if isinstance(body, dict):
+        body = [field for name, field in body.items() if name not in PROTOCOL_FIELDS]
+    if isinstance(body, list):
+        for element in body:
+            yield from _find_values_in_body(element, wanted_values)
+    elif body in wanted_values:
+        yield body

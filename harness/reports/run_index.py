@@ -1,6 +1,6 @@
-"""The list of all runs below a results folder: `index.html`, one file without a network, and `runs.parquet`.
+"""Lists all runs in a results folder, and writes that list as index.html and runs.parquet.
 
-Runs that failed stand first, the newest of them on top. What a run is made of is read from its `run.json` alone.
+Failed runs come first, and within each outcome the newest run comes first. Only the run.json of each run is read.
 """
 
 from __future__ import annotations
@@ -9,19 +9,19 @@ import contextlib
 import datetime as dt
 import os
 from collections import Counter
-from collections.abc import Iterable
-from operator import attrgetter
+from collections.abc import Iterable, Sequence
 from pathlib import Path
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any, NamedTuple, TypeVar
 from urllib.parse import quote
 
 import msgspec
 import pandas as pd
 
 from splitbrain.harness.analysis.failure_signature import violation_signatures
-from splitbrain.harness.analysis.findings import OUTCOMES, worst_outcome
+from splitbrain.harness.analysis.findings import worst_outcome
 from splitbrain.harness.analysis.legacy import load_stored_findings
-from splitbrain.harness.reports.headline import OUTCOME_LABELS, first_of
+from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.reports.headline import OUTCOME_LABELS, format_root_cause
 from splitbrain.harness.reports.templates import render_html_page
 from splitbrain.harness.util.files import (
     JSON_DECODE_ERRORS,
@@ -33,11 +33,12 @@ from splitbrain.harness.util.files import (
 )
 from splitbrain.harness.util.program import PROGRAM
 
-CACHE = ".runs"  # what was read of them; it may be removed
-CACHE_VERSION = 3  # another one when entries are made in another way
-UNFINISHED = "unfinished"  # a run that was killed before it was judged, or is still under way
-ORDER = (*OUTCOMES[:-1], UNFINISHED, OUTCOMES[-1])
-CHOICES = {
+CACHE_FILE = ".runs"  # This file caches the rows of the index, and can be deleted at any time.
+CACHE_VERSION = 3  # Increase this number whenever the same run.json would produce a different row.
+UNFINISHED = "unfinished"
+"""The index shows this outcome for a run that is still in progress, or that was killed before its analysis."""
+OUTCOME_ORDER = (Outcome.VIOLATION, Outcome.INFRASTRUCTURE, Outcome.INCONCLUSIVE, UNFINISHED, Outcome.PASS)
+FILTER_FIELDS = {
     "outcome": "outcome",
     "build": "build",
     "cluster": "cluster",
@@ -45,14 +46,15 @@ CHOICES = {
     "fault": "faults",
     "campaign": "campaign",
 }
+"""This maps the label of each filter on the page to the field of `RunIndexRow` that the filter tests."""
 FOLDER_TIME_FORMAT = "%Y%m%dT%H%M%S.%fZ"
-Whole = Annotated[int, msgspec.Meta(ge=-(2**63), le=2**63 - 1)]  # what a column of a table holds
 
+Int64 = Annotated[int, msgspec.Meta(ge=-(2**63), le=2**63 - 1)]
 T = TypeVar("T")
 
 
 class RunIndexRow(msgspec.Struct, frozen=True):
-    """One run as the list shows it; `link` is relative to the list, empty where there is no report."""
+    """One run in the index. The field names are the columns of runs.parquet and the keys of /runs.json."""
 
     outcome: str
     campaign: str
@@ -69,175 +71,196 @@ class RunIndexRow(msgspec.Struct, frozen=True):
     wall_seconds: float
     reason: str
     command: str
-    run: str
-    link: str
-    kind: str = ""  # what a violation has in common with others of its cause
+    run: str  # This is the path of the run's folder, relative to the results folder.
+    link: str  # This is the relative URL of the run's report, or "" if the run has no report.
+    kind: str = ""  # Violations with the same cause have the same failure signatures in this field.
 
 
-def write_index(results: Path) -> Path:
-    """Writes results/index.html and results/runs.parquet over every run found at <name>/<run>/run.json; returns the page.
+class FilterDropdown(NamedTuple):
+    """A dropdown that filters the list of runs by one field."""
 
-    Raises:
-        OSError: the folder cannot be written.
+    label: str
+    field: str
+    options: list[str]
+
+
+class _CachedRow(msgspec.Struct, frozen=True, array_like=True):
+    """A row together with the modification times at which it was valid.
+
+    The folder's time matters too, because the report is written after run.json and changes the row's `link`.
     """
-    with lock_folder(results, wait=True):  # whoever writes last has seen every run that ended before
-        entries = RunIndex(results).list_runs()
-        draft = temporary_path_for(results / "runs.parquet")
-        table_of(entries).to_parquet(draft, index=False)
-        draft.replace(results / "runs.parquet")
-        return write_atomically(results / "index.html", render_index(entries))
 
-
-class IndexEntry(msgspec.Struct, frozen=True, array_like=True):
-    """An entry with the moments when its run.json and its folder were changed: the report comes last."""
-
-    file: int
-    folder: int
-    entry: RunIndexRow | None
+    metadata_mtime_ns: int
+    folder_mtime_ns: int
+    row: RunIndexRow | None
 
 
 class RunIndex:
-    """The runs below a folder. Only what has changed since the last look is read again, be it that of another process."""
+    """Lists the runs in a results folder. A cache file lets all processes skip the runs that have not changed."""
 
     def __init__(self, results: Path) -> None:
         self.results = results.absolute()
-        self._kept = _read_cache(self.results / CACHE)
+        self._cache = _read_index_cache(self.results / CACHE_FILE)
 
     def list_runs(self) -> list[RunIndexRow]:
-        """All runs as they are now: failures first, the newest of them on top."""
-        now: dict[str, IndexEntry] = {}
-        for path in runs_below(self.results):
-            file = f"{path}/run.json"
-            try:
-                # Of ten thousand runs, Path would take as long as all the rest.
-                written = os.stat(file).st_mtime_ns, os.stat(path).st_mtime_ns  # noqa: PTH116
-            except OSError:
-                continue  # it has no such file yet, or was removed a moment ago
-            kept = self._kept.get(path)
-            same = kept is not None and (kept.file, kept.folder) == written
-            now[path] = kept if kept and same else IndexEntry(*written, read_entry(Path(file), self.results))
-        if now != self._kept:
-            _write_cache(self.results / CACHE, now)
-        self._kept = now
-        found = sorted((kept.entry for kept in now.values() if kept.entry), key=attrgetter("name"), reverse=True)
-        return sorted(found, key=lambda entry: ORDER.index(entry.outcome))
+        """Returns the current rows of all runs, failures first and then newest first."""
+        fresh_cache = {}
+        for group_folder in _list_real_subfolders(str(self.results)):
+            for run_folder in _list_real_subfolders(group_folder):
+                if cached_row := self._refresh_cached_row(run_folder):
+                    fresh_cache[run_folder] = cached_row
+        if fresh_cache != self._cache:
+            _write_index_cache(self.results / CACHE_FILE, fresh_cache)
+        self._cache = fresh_cache
+        rows = [cached_row.row for cached_row in fresh_cache.values() if cached_row.row]
+        rows.sort(key=lambda row: row.name, reverse=True)
+        return sorted(rows, key=lambda row: OUTCOME_ORDER.index(row.outcome))
+
+    def _refresh_cached_row(self, run_folder: str) -> _CachedRow | None:
+        # This method uses strings and `os`, because `Path` would double the time for ten thousand runs.
+        metadata_path = f"{run_folder}/run.json"
+        try:
+            mtimes_ns = os.stat(metadata_path).st_mtime_ns, os.stat(run_folder).st_mtime_ns  # noqa: PTH116
+        except OSError:
+            # The run has not written its run.json yet, or it has just been deleted.
+            return None
+        cached_row = self._cache.get(run_folder)
+        if cached_row and (cached_row.metadata_mtime_ns, cached_row.folder_mtime_ns) == mtimes_ns:
+            return cached_row
+        return _CachedRow(*mtimes_ns, _read_index_row(Path(metadata_path), self.results))
 
 
-def runs_below(results: Path) -> list[str]:
-    """The folders of runs; `latest` and its kin are links, and would name runs twice."""
-    return [run for group in _folders(str(results)) for run in _folders(group)]
+def write_index(results: Path) -> Path:
+    """Writes index.html and runs.parquet for all runs at <results>/<group>/<run>/, and returns the page's path.
+
+    Raises:
+        OSError: The results folder cannot be written.
+    """
+    # The lock ensures that the process which writes last has also seen every run that ended before.
+    with lock_folder(results, wait=True):
+        rows = RunIndex(results).list_runs()
+        temporary_path = temporary_path_for(results / "runs.parquet")
+        build_runs_table(rows).to_parquet(temporary_path, index=False)
+        temporary_path.replace(results / "runs.parquet")
+        return write_atomically(results / "index.html", render_index_page(rows))
 
 
-def _folders(place: str) -> list[str]:
+def build_runs_table(rows: list[RunIndexRow]) -> pd.DataFrame:
+    return pd.DataFrame([msgspec.to_builtins(row) for row in rows], columns=list(RunIndexRow.__struct_fields__))
+
+
+def render_index_page(rows: list[RunIndexRow]) -> str:
+    return render_html_page(
+        "run_index.html",
+        worst_outcome(Outcome(row.outcome) for row in rows if row.outcome != UNFINISHED),
+        scripts=["run_index.js"],
+        title="Splitbrain runs",
+        program=PROGRAM,
+        outcome_counts=count_outcomes(rows),
+        outcome_labels={**OUTCOME_LABELS, UNFINISHED: "Unfinished"},
+        dropdowns=build_filter_dropdowns(rows),
+        runs=rows,
+    )
+
+
+def count_outcomes(rows: Iterable[RunIndexRow]) -> dict[str, int]:
+    """Returns the number of runs with each outcome, in the order in which the index lists the outcomes."""
+    counts = Counter(row.outcome for row in rows)
+    return {outcome: counts[outcome] for outcome in OUTCOME_ORDER}
+
+
+def build_filter_dropdowns(rows: Sequence[RunIndexRow]) -> list[FilterDropdown]:
+    dropdowns = []
+    for label, field in FILTER_FIELDS.items():
+        cells = {getattr(row, field) for row in rows}
+        options = {option for cell in cells for option in cell.split(", ")}
+        dropdowns.append(FilterDropdown(label, field, sorted(options)))
+    return dropdowns
+
+
+def format_start_time(folder_name: str) -> str:
+    """Returns the start time that is encoded in the name of a run's folder, or "" if the name has no time."""
     try:
-        with os.scandir(place) as entries:
+        start = dt.datetime.strptime(folder_name.split("-", 1)[0], FOLDER_TIME_FORMAT).replace(tzinfo=dt.UTC)
+    except ValueError:
+        return ""
+    return f"{start:%Y-%m-%d %H:%M:%S} UTC"
+
+
+def _list_real_subfolders(folder: str) -> list[str]:
+    """Skips symbolic links, because links such as `latest` would list a run twice."""
+    try:
+        with os.scandir(folder) as entries:
             return [entry.path for entry in entries if entry.is_dir(follow_symlinks=False)]
     except OSError:
         return []
 
 
-def _read_cache(path: Path) -> dict[str, IndexEntry]:
+def _read_index_cache(path: Path) -> dict[str, _CachedRow]:
     try:
-        version, kept = msgspec.msgpack.decode(path.read_bytes(), type=tuple[int, dict[str, IndexEntry]])
+        version, cache = msgspec.msgpack.decode(path.read_bytes(), type=tuple[int, dict[str, _CachedRow]])
     except JSON_READ_ERRORS:
         return {}
-    return kept if version == CACHE_VERSION else {}
+    return cache if version == CACHE_VERSION else {}
 
 
-def _write_cache(path: Path, kept: dict[str, IndexEntry]) -> None:
-    """Without it the next look takes longer, and no more."""
-    draft = temporary_path_for(path)
+def _write_index_cache(path: Path, cache: dict[str, _CachedRow]) -> None:
+    """Ignores errors, because a missing cache only makes the next listing slower."""
+    temporary_path = temporary_path_for(path)
     with contextlib.suppress(OSError, UnicodeEncodeError):
-        draft.write_bytes(msgspec.msgpack.encode((CACHE_VERSION, kept)))
-        draft.replace(path)
+        temporary_path.write_bytes(msgspec.msgpack.encode((CACHE_VERSION, cache)))
+        temporary_path.replace(path)
 
 
-def table_of(entries: list[RunIndexRow]) -> pd.DataFrame:
-    """One row a run."""
-    return pd.DataFrame([msgspec.to_builtins(entry) for entry in entries], columns=list(RunIndexRow.__struct_fields__))
-
-
-def read_entry(path: Path, results: Path) -> RunIndexRow | None:
-    """The entry of one run.json; None where it is gone. An odd value in it counts as a missing one."""
+def _read_index_row(metadata_path: Path, results: Path) -> RunIndexRow | None:
+    """Builds a row from a run.json, or returns None if the file is gone. A value of a wrong type counts as missing."""
     try:
-        facts = msgspec.json.decode(path.read_bytes(), type=dict[str, Any])
+        metadata = msgspec.json.decode(metadata_path.read_bytes(), type=dict[str, Any])
     except OSError:
         return None
-    except JSON_DECODE_ERRORS as error:  # it is written whole, so something else damaged it
-        facts = {"reasons": [f"its run.json is damaged: {error}"]}
-    folder, outcome = path.parent, facts.get("outcome")
-    build = _taken(facts.get("build"), dict[str, Any], {"name": facts.get("build")}).get("name")
-    planned = _taken(facts.get("plan"), dict[str, Any], {}).get("build")
-    counts = _taken(facts.get("operations"), dict[str, Whole], {})
-    stopped = [f"it stopped in the phase {facts.get('phase', '?')!r}"]
-    found = load_stored_findings({**facts, "reasons": _taken(facts.get("reasons"), list[str], []) or stopped})
-    page = folder / "report.html"
+    except JSON_DECODE_ERRORS as error:
+        # Splitbrain writes run.json atomically, so another program has corrupted the file.
+        metadata = {"reasons": [f"its run.json is damaged: {error}"]}
+    folder = metadata_path.parent
+    outcome = metadata.get("outcome")
+    counts = _convert_or_default(metadata.get("operations"), dict[str, Int64], {})
+    reasons = _convert_or_default(metadata.get("reasons"), list[str], [])
+    if not reasons:
+        reasons = [f"it stopped in the phase {metadata.get('phase', '?')!r}"]
+    findings = load_stored_findings({**metadata, "reasons": reasons})
+    report_path = folder / "report.html"
     return RunIndexRow(
-        outcome=outcome if outcome in OUTCOMES else UNFINISHED,
+        outcome=str(outcome) if outcome in tuple(Outcome) else UNFINISHED,
         campaign=path_to_text(folder.parent.name),
         name=path_to_text(folder.name),
         started=format_start_time(folder.name),
-        build=str(build or planned or ""),
-        cluster=str(facts.get("cluster", "")),
-        workloads=", ".join(_taken(facts.get("workload"), list[str], [])),
-        faults=", ".join(_taken(facts.get("faults"), list[str], [])) or "none",
-        seed=_taken(facts.get("seed"), Whole, 0),
+        build=_read_build_name(metadata),
+        cluster=str(metadata.get("cluster", "")),
+        workloads=", ".join(_convert_or_default(metadata.get("workload"), list[str], [])),
+        faults=", ".join(_convert_or_default(metadata.get("faults"), list[str], [])) or "none",
+        seed=_convert_or_default(metadata.get("seed"), Int64, 0),
         ok=counts.get("ok", 0),
         fail=counts.get("fail", 0),
         info=counts.get("info", 0),
-        wall_seconds=_taken(facts.get("wall_seconds"), float, 0.0),
-        reason=first_of(found),
-        kind=" and ".join(violation_signatures(found)),
-        command=str(facts.get("command", "")),
+        wall_seconds=_convert_or_default(metadata.get("wall_seconds"), float, 0.0),
+        reason=format_root_cause(findings),
+        kind=" and ".join(violation_signatures(findings)),
+        command=str(metadata.get("command", "")),
         run=path_to_text(folder.relative_to(results)),
-        link=quote(os.fsencode(page.relative_to(results))) if page.is_file() else "",
+        link=quote(os.fsencode(report_path.relative_to(results))) if report_path.is_file() else "",
     )
 
 
-def _taken(value: Any, kind: type[T], otherwise: T) -> T:
-    """A value of a run's file, if it is of its kind."""
+def _read_build_name(metadata: dict[str, Any]) -> str:
+    """Returns the name of the tested build, or of the planned build if the run ended before it had one."""
+    build = metadata.get("build")
+    tested_name = build.get("name") if isinstance(build, dict) else build
+    planned_name = _convert_or_default(metadata.get("plan"), dict[str, Any], {}).get("build")
+    return str(tested_name or planned_name or "")
+
+
+def _convert_or_default(value: Any, expected_type: type[T], default: T) -> T:
     try:
-        return msgspec.convert(value, kind)
+        return msgspec.convert(value, expected_type)
     except msgspec.ValidationError:
-        return otherwise
-
-
-def format_start_time(name: str) -> str:
-    """When a run began, from the name of its folder; empty where the name does not tell."""
-    try:
-        moment = dt.datetime.strptime(name.split("-", 1)[0], FOLDER_TIME_FORMAT).replace(tzinfo=dt.UTC)
-    except ValueError:
-        return ""
-    return f"{moment:%Y-%m-%d %H:%M:%S} UTC"
-
-
-def render_index(entries: list[RunIndexRow]) -> str:
-    """The page as one string."""
-    words = {**OUTCOME_LABELS, UNFINISHED: "Unfinished"}
-    judged = worst_outcome(entry.outcome for entry in entries if entry.outcome in OUTCOMES)
-    return render_html_page(
-        "index.html",
-        judged,
-        scripts=["index.js"],
-        title="Splitbrain runs",
-        program=PROGRAM,
-        worst=judged,
-        tally=[(outcome, words[outcome].lower(), count) for outcome, count in tally(entries) if count],
-        choices=choices(entries),
-        runs=entries,
-    )
-
-
-def tally(entries: Iterable[RunIndexRow]) -> list[tuple[str, int]]:
-    """How many runs had each outcome, in the order of the list."""
-    counts = Counter(entry.outcome for entry in entries)
-    return [(outcome, counts[outcome]) for outcome in ORDER]
-
-
-def choices(entries: Iterable[RunIndexRow]) -> list[tuple[str, str, list[str]]]:
-    """By what a reader can choose runs: how it is called, its field, and the values that there are."""
-    found = []
-    for name, field in CHOICES.items():
-        texts = {getattr(entry, field) for entry in entries}
-        found.append((name, field, sorted({value for text in texts for value in text.split(", ")})))
-    return found
+        return default

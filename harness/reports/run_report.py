@@ -1,8 +1,8 @@
-"""The page of a run: `report.html`, one file that opens without a network, and the files of a counterexample.
+"""Writes the report.html of a run, and the files in its counterexample/ folder.
 
-What engineers look at first comes first: the outcome and its reason, the operations that matter, the joint timeline,
-the nodes' logs, then the evidence behind the outcome, rates and latencies, and last the settings and files of the run. Data is
-computed in Python and drawn by the scripts in `page/`. A failure here raises; the caller makes sure that no outcome changes.
+The report starts with the outcome and its reason. The counterexample, the timeline and the nodes' logs follow, then
+the evidence for the outcome, throughput and latency, and finally the settings and files. Python computes all data, and
+the scripts in page/ only draw it. Errors propagate to the caller, which must not let them change the run's outcome.
 """
 
 from __future__ import annotations
@@ -10,343 +10,319 @@ from __future__ import annotations
 import functools
 import os
 import shlex
-from collections.abc import Collection
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 from urllib.parse import quote
 
 import msgspec
-import pandas as pd
 from markupsafe import Markup
 
-from splitbrain.harness.adapters.catalog import BUILTIN
 from splitbrain.harness.analysis.client_errors import errors_to_show
-from splitbrain.harness.analysis.raft.consensus_properties import ELECTION_TIMEOUT_SECONDS
+from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.charts import build_charts, load_vega_bundle
-from splitbrain.harness.reports.counterexample import (
-    CounterexampleRow,
-    counterexample_rows,
-    describe_violation_context,
-    lines_of_logs,
-    porcupine,
+from splitbrain.harness.reports.counterexample import counterexample_rows, describe_violation_context
+from splitbrain.harness.reports.headline import (
+    OUTCOME_LABELS,
+    explain_outcome,
+    list_secondary_reasons,
+    recorded_outcome,
 )
-from splitbrain.harness.reports.headline import OUTCOME_LABELS, explain_outcome, further_reasons, recorded_outcome
-from splitbrain.harness.reports.message_diagram import choose, steps_of
-from splitbrain.harness.reports.node_logs import last_words
-from splitbrain.harness.reports.rule_descriptions import find_violated_rule
-from splitbrain.harness.reports.run_loader import RunFiles, read_run, shorten
-from splitbrain.harness.reports.tables import latency_table, operations_table, summary_table, unavailability_table
-from splitbrain.harness.reports.templates import as_data, packed, render_html_page, render_markdown_document
-from splitbrain.harness.reports.timeline import timeline, who
+from splitbrain.harness.reports.log_excerpts import read_log_tail, select_violation_log_lines
+from splitbrain.harness.reports.message_diagram import build_message_steps, select_diagram_messages
+from splitbrain.harness.reports.performance_summary import summarize_performance
+from splitbrain.harness.reports.porcupine_export import build_porcupine_visualization
+from splitbrain.harness.reports.run_loader import RunFiles, read_run
+from splitbrain.harness.reports.templates import (
+    compress_for_page,
+    compress_json_for_page,
+    render_html_page,
+    render_markdown_document,
+)
+from splitbrain.harness.reports.timeline import build_timeline_data
 from splitbrain.harness.reports.violation_causes import describe_responding_node, explain_violation_causes
-from splitbrain.harness.reports.visualiser_chapters import build_walkthrough
+from splitbrain.harness.reports.visualiser_chapters import Walkthrough, build_walkthrough
 from splitbrain.harness.util.files import path_to_text, write_atomically
 from splitbrain.harness.util.program import PROGRAM
 from splitbrain.harness.util.text import PROPERTY_STATUS_LABELS, format_count
+from splitbrain.harness.util.units import SECOND
 
-MOST_COUNTERS = 3
-PHASES = {"all": "whole run", "before": "before the faults", "during": "during the faults", "after": "after the faults"}
-SECOND = 1_000_000_000
-MILLISECOND = 1_000_000
+VISUALISER_FILE = "visualiser.html"
+# The order matters, because each script uses functions that the scripts before it define.
+REPORT_SCRIPTS = (
+    "timeline_layout.js",
+    "timeline_drawing.js",
+    "timeline_controls.js",
+    "unpack.js",
+    "scene.js",
+    "sequence_diagram.js",
+    "copy.js",
+    "run_report.js",
+)
+CLUSTER_LABELS = {"local": "local nodes", "docker": "nodes in Docker", "sim": "simulated nodes"}
+OPERATION_COUNT_LABELS = {"ok": "ok", "fail": "failed", "info": "unknown"}
 KIBIBYTE = 1024
-# In the order in which they need each other.
-SCRIPTS = ("lanes.js", "drawing.js", "timeline.js", "unpack.js", "scene.js", "diagram.js", "copy.js", "page.js")
-VISUALISER_FILE = "visualiser.html"  # the page that plays the run, if it was drawn
+
+TemplateVariables = dict[str, Any]
 
 
-def render_report(folder: Path) -> str:
-    """The page of a run folder as one string.
-
-    Raises:
-        FileNotFoundError: the folder has no run.json.
-    """
-    run = read_run(folder)
-    outcome = recorded_outcome(run)
-    drawn = build_charts(run)
-    sentences = explain_outcome(run)
-    failed = outcome == "violation"
-    counterexample, play = (counterexample_rows(run), build_walkthrough(run)) if failed else ([], None)
-    shown = play.chapters[0].steps if play and play.broken and run.nodes else []
-    messages = choose(run)
-    coverage = run.coverage
-    subject = Path(run.imported_from).name or f"{_build(run)}, seed {run.metadata.get('seed')}"
-    return render_html_page(
-        "page.html",
-        outcome,
-        styles=["coverage.css"] if coverage else [],
-        scripts=SCRIPTS,
-        title=f"{OUTCOME_LABELS[outcome]}: {subject} \N{MIDDLE DOT} Splitbrain",
-        name=folder.name,
-        vega=_packed_vega() if drawn else "",
-        outcome_words=OUTCOME_LABELS[outcome],
-        headline=sentences[0],
-        causes=play.causes if play else [],
-        rule=find_violated_rule(run.findings) if failed else None,
-        steps=VISUALISER_FILE if (folder / VISUALISER_FILE).is_file() else "",
-        command=_repeat_command(run),
-        run=run,
-        build=_build(run),
-        length=_length(run),
-        unclear=(run.metadata.get("trial") or {}).get("warnings", []),
-        sentences=_explained(run, outcome, sentences, counterexample),
-        reasons=further_reasons(run) if failed else run.metadata.get("reasons") if outcome != "pass" else [],
-        facts=describe_violation_context(run) if failed else [],
-        client_errors=errors_to_show(run.client_errors, outcome),
-        coverage=coverage,
-        rows=counterexample,
-        timeline_data=as_data(timeline(run)) if run.operations or run.faults or run.cluster_events else "",
-        messages=messages,
-        exchanged=as_data(steps_of(messages)) if messages else "",
-        shown=as_data(shown) if shown else "",
-        silent=run.log_clock_start_ns is not None and bool(shown) and not lines_of_logs(run),
-        # What nodes wrote last, where nobody knows when they wrote it.
-        ends_of_logs=[
-            (node, last_words(folder / "nodes" / node)) for node in run.nodes if run.log_clock_start_ns is None
-        ],
-        faults=sorted(run.faults, key=lambda fault: fault.is_confirmed),
-        moment=_moment,
-        later=_later,
-        evidence=evidence_lines,
-        who=who,
-        floors=run.metadata.get("floors") or [],
-        charts=as_data(drawn) if drawn else "",
-        **_figures(run),
-        checks=[check for check in run.checks if run.has_raft_events or check.get("broken") != []],
-        budget=_budget(run),
-        promises=[each for each in run.raft_properties if run.has_raft_events or each.get("name") != "terms-and-logs"],
-        kept=PROPERTY_STATUS_LABELS,
-        plain=_plain,
-        files=_files(folder),
-    )
+class _FileLink(NamedTuple):
+    name: str
+    href: str
+    size_kib: int
 
 
 def write_report(folder: Path) -> Path:
-    """Draws `report.html` into a run folder and returns its path; raises as `render` does, and OSError."""
+    """Writes report.html into a run's folder, and returns its path.
+
+    Raises:
+        FileNotFoundError: The folder has no run.json.
+        OSError: The report cannot be written.
+    """
     return write_atomically(folder / "report.html", render_report(folder))
 
 
-def write_counterexample(folder: Path) -> Path | None:
-    """Writes counterexample/{core.jsonl, explain.md, window.html, porcupine.json}; None where no verdict is invalid.
+def render_report(folder: Path) -> str:
+    """Returns the HTML of a run's report.
 
-    A violation can also be one of liveness or a failed assertion of a node: then there is no counterexample to show.
+    Raises:
+        FileNotFoundError: The folder has no run.json.
+    """
+    run = read_run(folder)
+    outcome = recorded_outcome(run)
+    walkthrough = build_walkthrough(run) if outcome == Outcome.VIOLATION else Walkthrough([])
+    coverage = run.coverage
+    subject = Path(run.imported_from).name or f"{_read_build_name(run)}, seed {run.metadata.get('seed')}"
+    return render_html_page(
+        "run_report.html",
+        outcome,
+        styles=["coverage.css"] if coverage else [],
+        scripts=REPORT_SCRIPTS,
+        title=f"{OUTCOME_LABELS[outcome]}: {subject} \N{MIDDLE DOT} Splitbrain",
+        run=run,
+        coverage=coverage,
+        files=_list_file_links(folder),
+        **_build_banner_variables(run, outcome, walkthrough),
+        **_build_explanation_variables(run, outcome),
+        **_build_diagram_variables(run, walkthrough),
+        **_build_chart_variables(run),
+        **_build_check_variables(run),
+    )
+
+
+def write_counterexample(folder: Path) -> Path | None:
+    """Writes core.jsonl, porcupine.json, explain.md and window.html into counterexample/, and returns that folder.
+
+    Returns None if no history is invalid. A liveness failure or a failed assertion, for example, has no counterexample.
     """
     run = read_run(folder)
     verdict = run.invalid_verdict
     if verdict is None:
         return None
-    place = folder / "counterexample"
-    place.mkdir(exist_ok=True)
-    led = filter(None, [describe_responding_node(run), *explain_violation_causes(run)])
-    core = b"".join(msgspec.json.encode(op) + b"\n" for op in verdict.get("core") or [])
-    (place / "core.jsonl").write_bytes(core)
-    (place / "porcupine.json").write_bytes(msgspec.json.encode(porcupine(run)))
-    write_atomically(
-        place / "explain.md",
-        render_markdown_document(
-            "explain.markdown",
-            run=run,
-            command=_repeat_command(run),
-            verdict=verdict,
-            causes=led,
-            rows=counterexample_rows(run),
-            facts=describe_violation_context(run),
-        ),
+    target = folder / "counterexample"
+    target.mkdir(exist_ok=True)
+    (target / "core.jsonl").write_bytes(b"".join(msgspec.json.encode(op) + b"\n" for op in verdict.get("core") or []))
+    (target / "porcupine.json").write_bytes(msgspec.json.encode(build_porcupine_visualization(run)))
+    shared_variables: TemplateVariables = {
+        "command": _format_rerun_command(run),
+        "counterexample": counterexample_rows(run),
+        "context_facts": describe_violation_context(run),
+    }
+    causes = filter(None, [describe_responding_node(run), *explain_violation_causes(run)])
+    markdown = render_markdown_document(
+        "counterexample.markdown", run=run, verdict=verdict, causes=causes, **shared_variables
     )
-    write_atomically(place / "window.html", _window(run))
-    return place
+    write_atomically(target / "explain.md", markdown)
+    html = render_html_page(
+        "counterexample.html",
+        Outcome.VIOLATION,
+        scripts=REPORT_SCRIPTS,
+        title=f"Counterexample of {run.folder.name}",
+        explanation=explain_outcome(run),
+        timeline_data=compress_json_for_page(build_timeline_data(run, core_only=True)),
+        **shared_variables,
+    )
+    write_atomically(target / "window.html", html)
+    return target
+
+
+def _build_banner_variables(run: RunFiles, outcome: Outcome, walkthrough: Walkthrough) -> TemplateVariables:
+    return {
+        "outcome_label": OUTCOME_LABELS[outcome],
+        "headline": explain_outcome(run)[0],
+        "causes": walkthrough.causes,
+        "rule": walkthrough.violated_rule,
+        "build": _read_build_name(run),
+        "cluster_summary": _summarize_cluster(run),
+        "duration_summary": _summarize_duration(run),
+        "operations_summary": _summarize_operation_counts(run),
+        "command": _format_rerun_command(run),
+        "visualiser_link": VISUALISER_FILE if (run.folder / VISUALISER_FILE).is_file() else None,
+    }
+
+
+def _build_explanation_variables(run: RunFiles, outcome: Outcome) -> TemplateVariables:
+    variables: TemplateVariables = {
+        "adapter_warnings": (run.metadata.get("trial") or {}).get("warnings", []),
+        "client_errors": errors_to_show(run.client_errors, outcome),
+        "explanation": [],
+        "reasons": [],
+        "context_facts": [],
+        "counterexample": [],
+    }
+    if outcome == Outcome.VIOLATION:
+        counterexample = counterexample_rows(run)
+        variables["counterexample"] = counterexample
+        variables["explanation"] = _explain_violation_below_headline(run, has_table=bool(counterexample))
+        variables["reasons"] = list_secondary_reasons(run)
+        variables["context_facts"] = describe_violation_context(run)
+    elif outcome == Outcome.PASS:
+        variables["explanation"] = [_explain_pass(run)]
+    else:
+        variables["reasons"] = run.metadata.get("reasons") or []
+    return variables
+
+
+def _build_diagram_variables(run: RunFiles, walkthrough: Walkthrough) -> TemplateVariables:
+    has_timeline = run.operations or run.faults or run.cluster_events
+    messages = select_diagram_messages(run)
+    has_violation_steps = walkthrough.violation_step is not None and bool(run.nodes)
+    has_log_timestamps = run.log_clock_start_ns is not None
+    log_tails = {}
+    if not has_log_timestamps:
+        # Log lines without timestamps cannot be placed in the diagram, so the report shows the end of each log instead.
+        log_tails = {node: read_log_tail(run.folder / "nodes" / node) for node in run.nodes}
+    return {
+        "timeline_data": compress_json_for_page(build_timeline_data(run)) if has_timeline else None,
+        "messages": messages,
+        "message_steps": compress_json_for_page(build_message_steps(messages)) if messages else None,
+        "violation_steps": compress_json_for_page(walkthrough.chapters[0].steps) if has_violation_steps else None,
+        "has_no_relevant_log_lines": has_violation_steps and has_log_timestamps and not select_violation_log_lines(run),
+        "log_tails": log_tails,
+    }
+
+
+def _build_chart_variables(run: RunFiles) -> TemplateVariables:
+    charts = build_charts(run)
+    if not charts:
+        return {"charts": None}
+    return {
+        "charts": compress_json_for_page(charts),
+        "vega": _compress_vega_bundle(),
+        "performance": summarize_performance(run),
+    }
+
+
+def _build_check_variables(run: RunFiles) -> TemplateVariables:
+    checks, raft_properties = run.checks, run.raft_properties
+    if not run.has_raft_events:
+        # Without Raft events, the checks of Raft's invariants and terms pass vacuously, so the report omits them.
+        checks = [check for check in checks if check.get("broken") != []]
+        raft_properties = [item for item in raft_properties if item.get("name") != "terms-and-logs"]
+    return {
+        "checks": checks,
+        "check_budget_seconds": _compute_budget_seconds_per_check(run),
+        "raft_properties": raft_properties,
+        "property_status_labels": PROPERTY_STATUS_LABELS,
+    }
 
 
 @functools.cache
-def _packed_vega() -> Markup:
-    return packed(load_vega_bundle().encode())
+def _compress_vega_bundle() -> Markup:
+    return compress_for_page(load_vega_bundle().encode())
 
 
-def _repeat_command(run: RunFiles) -> str:
-    """Returns the command that repeats a run. In a search, the run's own command would go on with other faults."""
-    if run.coverage is not None and recorded_outcome(run) == "violation":
+def _format_rerun_command(run: RunFiles) -> str:
+    """Returns the command that repeats a run. In a search, the original command would continue with other faults."""
+    if run.coverage is not None and recorded_outcome(run) == Outcome.VIOLATION:
         return shlex.join([PROGRAM, "replay", path_to_text(os.path.relpath(run.folder))])
     return str(run.metadata.get("command") or "")
 
 
-def _build(run: RunFiles) -> str:
+def _read_build_name(run: RunFiles) -> str:
     build = run.metadata.get("build")
     name = build.get("name") if isinstance(build, dict) else build
-    return str(name or (run.metadata.get("plan") or {}).get("build") or "unknown build")
+    return str(name or run.stored_plan.get("build") or "unknown build")
 
 
-def _length(run: RunFiles) -> str:
-    """How long the run was to be, how much longer it went on, and where it was over at once."""
-    seconds = (run.metadata.get("plan") or {}).get("seconds")
-    if seconds is None:
+def _summarize_cluster(run: RunFiles) -> str:
+    """Returns text such as `5 local nodes`."""
+    cluster = str(run.metadata.get("cluster", "?"))
+    label = CLUSTER_LABELS.get(cluster, cluster)
+    return f"{run.stored_plan['nodes']} {label}" if "nodes" in run.stored_plan else label
+
+
+def _summarize_operation_counts(run: RunFiles) -> str:
+    counts = run.metadata.get("operations") or {}
+    return ", ".join(f"{counts[name]:,} {label}" for name, label in OPERATION_COUNT_LABELS.items() if name in counts)
+
+
+def _summarize_duration(run: RunFiles) -> str:
+    """Returns the planned duration of a run, and says whether the run was extended or ended early."""
+    planned_seconds = run.stored_plan.get("seconds")
+    if planned_seconds is None:
         return ""
-    extended = f", extended by {more:.3g} s" if (more := run.metadata.get("extended_seconds")) else ""
-    simulated = run.metadata.get("cluster") == "sim"  # where nothing means anything after that
-    ended = f", ended at {run.broken_invariant.at_ns / SECOND:.2f} s" if run.broken_invariant and simulated else ""
-    return f"{round(seconds, 2):g} s{extended}{ended}"
+    text = f"{round(planned_seconds, 2):g} s"
+    if extended_seconds := run.metadata.get("extended_seconds"):
+        text += f", extended by {extended_seconds:.3g} s"
+    # A simulation stops at the first broken invariant, but a real cluster keeps running.
+    if run.metadata.get("cluster") == "sim" and (broken := run.broken_invariant):
+        text += f", ended at {broken.at_ns / SECOND:.2f} s"
+    return text
 
 
-def _explained(run: RunFiles, outcome: str, sentences: list[str], shown: list[CounterexampleRow]) -> list[str]:
-    """What happened, in words. `shown`: the operations of a violation, whose table tells the rest."""
-    if outcome != "violation":
-        return _rests_on(run) if outcome == "pass" else []
-    sentences = [sentence for sentence in sentences if not (shown and "Let:" in sentence)]
-    return sentences if run.invalid_verdict and not shown else sentences[1:]
+def _explain_violation_below_headline(run: RunFiles, *, has_table: bool) -> list[str]:
+    """Returns the sentences of the explanation that neither the banner nor the counterexample's table repeats."""
+    sentences = explain_outcome(run)
+    if has_table:
+        # The checker's "Let: T1 = ..." lists the same transactions as the table.
+        return [sentence for sentence in sentences if "Let:" not in sentence][1:]
+    return sentences if run.invalid_verdict else sentences[1:]
 
 
-def _rests_on(run: RunFiles) -> list[str]:
-    decided = sum(int(check.get("operations") or 0) for check in run.checks)
-    keys = sum(len(check.get("per_key") or []) for check in run.checks)
-    bit = sum(fault.took_effect and fault.recovered for fault in run.faults)
-    floors = run.metadata.get("floors") or []
-    met = sum(bool(floor.get("met")) for floor in floors)
-    promise = run.findings[0].promise if run.findings else "as promised"
-    like = ": a single correct machine could have given all answers" if promise == "linearizable" else ""
-    said = (
-        f"The history is {promise}{like}. It has {format_count(decided, 'operation')} on {format_count(keys, 'key')}."
-    )
-    said += f" {bit} of {format_count(len(run.faults), 'fault')} took effect and recovered." if run.faults else ""
-    return [f"{said} {met} of {format_count(len(floors), 'coverage requirement')} were met."]
-
-
-def _moment(moment: int | None) -> str:
-    return "\N{EN DASH}" if moment is None else f"{moment / SECOND:.3f} s"
-
-
-def _later(since: int | None, until: int | None) -> str:
-    """How long it took from one moment to another."""
-    if since is None or until is None:
-        return "\N{EN DASH}"
-    took = max(0, until - since)
-    return f"{took / MILLISECOND:.0f} ms" if took < SECOND else f"{took / SECOND:.2f} s"
-
-
-def evidence_lines(evidence: dict[str, Any], but: Collection[str] = ()) -> list[str]:
-    """Evidence as phrases for people: one a name, values as they were recorded; of many counters the sum."""
-    return [
-        f"{name.replace('_', ' ')}: {_counted(value) if _are_counters(name, value) else _told(value)}"
-        for name, value in evidence.items()
-        if name not in but
+def _explain_pass(run: RunFiles) -> str:
+    """Returns the evidence behind a pass: the size of the history, the confirmed faults and the met criteria."""
+    guarantee = run.findings[0].promise if run.findings else "as promised"
+    if guarantee == "linearizable":
+        guarantee += ": a single correct machine could have given all answers"
+    operation_count = sum(int(check.get("operations") or 0) for check in run.checks)
+    key_count = sum(len(check.get("per_key") or []) for check in run.checks)
+    sentences = [
+        f"The history is {guarantee}.",
+        f"It has {format_count(operation_count, 'operation')} on {format_count(key_count, 'key')}.",
     ]
+    if run.faults:
+        confirmed_count = sum(fault.is_confirmed for fault in run.faults)
+        sentences.append(f"{confirmed_count} of {format_count(len(run.faults), 'fault')} took effect and recovered.")
+    criteria = run.metadata.get("floors") or []
+    met_count = sum(bool(criterion.get("met")) for criterion in criteria)
+    sentences.append(f"{met_count} of {format_count(len(criteria), 'coverage requirement')} were met.")
+    return " ".join(sentences)
 
 
-def _are_counters(name: str, value: Any) -> bool:
-    """Whether numbers by node or link mean an amount, which process ids do not."""
-    if not isinstance(value, dict) or len(value) <= MOST_COUNTERS or "pid" in name:
-        return False
-    return all(isinstance(count, int) and not isinstance(count, bool) for count in value.values())
+def _compute_budget_seconds_per_check(run: RunFiles) -> float | None:
+    """Returns the time limit of each history check, or None for a simulated run, whose checks count steps instead."""
+    if run.metadata.get("cluster") == "sim":
+        return None
+    plan = run.stored_plan
+    run_seconds = float(plan.get("seconds") or 0) + float(run.metadata.get("extended_seconds") or 0)
+    total_budget_seconds = max(float(plan.get("check_seconds") or 0), run_seconds)
+    return total_budget_seconds / max(1, len(plan.get("workloads") or run.checks))
 
 
-def _told(value: Any) -> str:
-    if isinstance(value, dict):
-        return ", ".join(f"{name} {_told(inner)}" for name, inner in value.items())
-    if isinstance(value, list):
-        return ", ".join(_told(item) for item in value) or "none"
-    return value if isinstance(value, str) else shorten(value, 160)
-
-
-def _counted(counters: dict[str, int]) -> str:
-    """Many counters as their sum and the greatest of them."""
-    greatest = sorted(counters.items(), key=lambda item: -item[1])[:MOST_COUNTERS]
-    named = ", ".join(f"{name} {count:,}" for name, count in greatest if count)
-    return f"{sum(counters.values()):,} over {len(counters)}" + (f", most of them {named}" if named else "")
-
-
-def _figures(run: RunFiles) -> dict[str, Any]:
-    """The figures over the charts and the table of latencies below them."""
-    if not run.operations:
-        return {"figures": [], "latency": []}
-    table = operations_table(run.operations)
-    gaps = unavailability_table(run)
-    summary = summary_table(table, gaps, run)
-    values = dict(zip(summary["name"], summary["value"], strict=True))
-    shown = [
-        ("answered operations per second", values["ok_per_second"], "{:.0f}"),
-        ("of all operations answered", values["share_ok"] * 100, "{:.1f} %"),
-        ("median latency", values["latency_p50"], "{:.1f} ms"),
-        ("99th percentile of latency", values["latency_p99"], "{:.1f} ms"),
-        (f"longest time without an answered write{_blamed(run, gaps)}", values["longest_without_ok_write"], "{:.2f} s"),
-        (
-            "median time until a write was answered after the leader was killed",
-            values["unavailable_after_leader_kill_median"],
-            "{:.2f} s",
-        ),
-    ]
-    quantiles = latency_table(table, run)
-    quantiles = quantiles[(quantiles["f"] == "all") | (quantiles["phase"] == "all")].replace(
-        {"f": {"all": "all operations"}, "phase": PHASES}
-    )
-    for column in ("p50_ms", "p90_ms", "p99_ms", "max_ms"):
-        quantiles[column] = quantiles[column].map("{:.2f}".format)
-    return {
-        "figures": shown,
-        "latency": quantiles.to_dict("records"),
-    }
-
-
-def _blamed(run: RunFiles, gaps: pd.DataFrame) -> str:
-    """When the longest outage was, how long that is for a Raft node, and the fault during which it began."""
-    longest = gaps[gaps["kind"] == "longest"]
-    if longest.empty:
-        return ""
-    since, lasted = float(longest["start_s"].iloc[0]), float(longest["seconds"].iloc[0])
-    under = [
-        each
-        for each in run.faults
-        if each.start_ns <= (since + 0.5) * SECOND and (each.end_ns is None or each.end_ns >= since * SECOND)
-    ]
-    fault = f", during {max(under, key=lambda each: each.start_ns).display_name}" if under else ""
-    own = (run.metadata.get("plan") or {}).get("system", BUILTIN) == BUILTIN and not run.imported_from
-    timeouts = f", {lasted / ELECTION_TIMEOUT_SECONDS:.1f} election timeouts" if own else ""
-    return f": from {since:.1f} s on{timeouts}{fault}"
-
-
-def _budget(run: RunFiles) -> float:
-    """The seconds that each check might take. In the simulator the budget is one of steps."""
-    plan = run.metadata.get("plan") or {}
-    lasted = float(plan.get("seconds") or 0) + float(run.metadata.get("extended_seconds") or 0)
-    seconds = max(float(plan.get("check_seconds") or 0), lasted)
-    return 0.0 if run.metadata.get("cluster") == "sim" else seconds / max(1, len(plan.get("workloads") or run.checks))
-
-
-def _plain(value: Any) -> str:
-    if isinstance(value, list) and all(isinstance(item, str) for item in value):
-        return ", ".join(value)
-    return value if isinstance(value, str) else shorten(value, 200)
-
-
-def _files(folder: Path) -> list[dict[str, str]]:
-    """What lies in the folder, the counterexample's files one by one and first: they are what one wants to send on."""
-    found = []
-    paths = [*sorted((folder / "counterexample").glob("*"))]
-    paths += sorted(folder.iterdir(), key=lambda each: (each.is_dir(), each.name))
+def _list_file_links(folder: Path) -> list[_FileLink]:
+    """Lists a run's files. The counterexample's files come first, because users attach them to bug reports."""
+    paths = sorted((folder / "counterexample").glob("*"))
+    paths += sorted(folder.iterdir(), key=lambda path: (path.is_dir(), path.name))
+    links = []
     for path in paths:
-        if path.suffix == ".new" or path.name in {"counterexample", "report.html"}:
+        is_temporary = path.suffix == ".new"
+        if is_temporary or path.name in {"counterexample", "report.html"}:
             continue
-        size = (
-            sum(each.stat().st_size for each in path.rglob("*") if each.is_file())
-            if path.is_dir()
-            else path.stat().st_size
-        )
-        name = path.relative_to(folder).as_posix() + ("/" if path.is_dir() else "")
-        found.append(
-            {
-                "name": path_to_text(name),
-                "href": quote(os.fsencode(name)),
-                "size": f"{max(1, round(size / KIBIBYTE)):,} KiB",
-            }
-        )
-    return found
-
-
-def _window(run: RunFiles) -> str:
-    return render_html_page(
-        "window.html",
-        "violation",
-        scripts=SCRIPTS,
-        title=f"Counterexample of {run.folder.name}",
-        sentences=explain_outcome(run),
-        facts=describe_violation_context(run),
-        rows=counterexample_rows(run),
-        timeline_data=as_data(timeline(run, core_only=True)),
-        command=_repeat_command(run),
-    )
+        name = path.relative_to(folder).as_posix()
+        if path.is_dir():
+            name += "/"
+            size = sum(child.stat().st_size for child in path.rglob("*") if child.is_file())
+        else:
+            size = path.stat().st_size
+        links.append(_FileLink(path_to_text(name), quote(os.fsencode(name)), max(1, round(size / KIBIBYTE))))
+    return links

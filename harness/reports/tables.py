@@ -1,238 +1,285 @@
-"""The tables of a run for pandas and spreadsheets: operations, latency, availability, summary.
+"""Builds and writes the tables of a run for pandas and spreadsheets.
 
 | file | one row is |
 |---|---|
-| `history.parquet` | one event of history.jsonl; values, errors and attempts as JSON |
-| `tables/operations.parquet` | one operation: process, worker, workload, f, key, value and result (JSON), type, start, end, latency (ns), node, attempts, error |
-| `tables/latency.csv` | the latency of answered (ok) operations in milliseconds, per phase (before, during, after the faults) and f |
-| `tables/availability.csv` | one second: completions by type per f, and the share that was ok |
-| `tables/unavailability.csv` | a stretch without an answered write: the longest one, and one after each kill of a leader |
-| `tables/summary.csv` | one figure of the run with its unit |
+| `history.parquet` | one event of history.jsonl, with values, errors and attempts as JSON |
+| `tables/operations.parquet` | one operation, with its value and result as JSON and its times in nanoseconds |
+| `tables/latency.csv` | the latency quantiles in milliseconds of the ok operations, per phase and function |
+| `tables/availability.csv` | the completions in one second by type, per function, and the share that was ok |
+| `tables/unavailability.csv` | a period without an acknowledged write: the longest, and one after each leader kill |
+| `tables/summary.csv` | one figure of the run, with its unit |
 
-An operation belongs to the phase in which it was invoked: its latency tells what a client met who came at that time. It is the store's:
-the time that a client let pass between attempts, because no node could do it, lies between `start` and `end` but is not counted.
+The phases are before, during and after the faults. An operation belongs to the phase in which it was invoked, because
+its latency shows what a client experienced who arrived at that time. Latency excludes a client's backoff between
+attempts, although that time lies between `start` and `end`.
 """
 
 from __future__ import annotations
 
 import itertools
 import math
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 import pandas as pd
 
-from splitbrain.harness.reports import run_loader
-from splitbrain.harness.reports.run_loader import UPDATES, RecordedEvent, RecordedFault, RecordedOperation, RunFiles
-from splitbrain.harness.reports.timeline import text_of
+from splitbrain.harness.reports.format_operations import format_json, format_unquoted
+from splitbrain.harness.reports.leader_history import find_latest_election
+from splitbrain.harness.reports.node_outages import list_downtimes
+from splitbrain.harness.reports.run_loader import RunFiles, list_elections, read_run
+from splitbrain.harness.reports.run_records import (
+    COMPLETION_TYPES,
+    UPDATES,
+    RecordedEvent,
+    RecordedFault,
+    RecordedOperation,
+)
+from splitbrain.harness.util.units import MILLISECOND, SECOND
 
-SECOND = 1_000_000_000
-MILLISECOND = 1_000_000
-QUANTILES = {"p50_ms": 0.5, "p90_ms": 0.9, "p99_ms": 0.99, "max_ms": 1.0}
-TYPES = ("ok", "fail", "info")
-
-# Names and types of columns: texts, but for the numbers named last.
+LATENCY_QUANTILES = {"p50_ms": 0.5, "p90_ms": 0.9, "p99_ms": 0.99, "max_ms": 1.0}
 OPERATION_COLUMNS = {
-    **dict.fromkeys(("index", "process", "worker", "workload", "f", "key", "value", "result", "type"), "str"),
-    **dict.fromkeys(("start", "end", "latency", "node", "attempts", "error"), "str"),
-    **dict.fromkeys(("index", "worker", "start", "attempts"), "int64"),
-    **dict.fromkeys(("end", "latency"), "Int64"),
+    "index": "int64",
+    "process": "str",
+    "worker": "int64",
+    "workload": "str",
+    "f": "str",
+    "key": "str",
+    "value": "str",
+    "result": "str",
+    "type": "str",
+    "start": "int64",
+    "end": "Int64",
+    "latency": "Int64",
+    "node": "str",
+    "attempts": "int64",
+    "error": "str",
 }
 EVENT_COLUMNS = {
-    **dict.fromkeys(("i", "t", "type", "process", "worker", "workload", "f"), "str"),
-    **dict.fromkeys(("key", "value", "node", "op", "error", "attempts"), "str"),
-    **dict.fromkeys(("i", "t", "worker"), "int64"),
+    "i": "int64",
+    "t": "int64",
+    "type": "str",
+    "process": "str",
+    "worker": "int64",
+    "workload": "str",
+    "f": "str",
+    "key": "str",
+    "value": "str",
+    "node": "str",
+    "op": "str",
+    "error": "str",
+    "attempts": "str",
 }
+
+
+class _WriteGap(NamedTuple):
+    """A period without an acknowledged write. `end_ns` is None if no write succeeded afterwards."""
+
+    kind: str
+    start_ns: int
+    end_ns: int | None
+    fault_id: str = ""
+    killed_leader: str = ""
+    killed_node_count: int = 0
 
 
 def write_tables(folder: Path) -> None:
-    """Writes every table of a run folder; an empty or torn history gives tables with fewer or no rows.
+    """Writes all tables of a run into its folder. An empty or truncated history gives tables with fewer rows.
 
     Raises:
-        FileNotFoundError: the folder has no run.json.
-        OSError: the tables cannot be written.
+        FileNotFoundError: The folder has no run.json.
+        OSError: The tables cannot be written.
     """
-    run = run_loader.read_run(folder)
-    place = folder / "tables"
-    place.mkdir(exist_ok=True)
-    table = operations_table(run.operations)
-    table.to_parquet(place / "operations.parquet", index=False)
-    history_table(run.events).to_parquet(folder / "history.parquet", index=False)
-    latency_table(table, run).to_csv(place / "latency.csv", index=False)
-    availability_table(table).to_csv(place / "availability.csv", index=False)
-    gaps = unavailability_table(run)
-    gaps.to_csv(place / "unavailability.csv", index=False)
-    summary_table(table, gaps, run).to_csv(place / "summary.csv", index=False)
+    run = read_run(folder)
+    tables_folder = folder / "tables"
+    tables_folder.mkdir(exist_ok=True)
+    operations = build_operations_table(run.operations)
+    operations.to_parquet(tables_folder / "operations.parquet", index=False)
+    _build_history_table(run.events).to_parquet(folder / "history.parquet", index=False)
+    build_latency_table(operations, run).to_csv(tables_folder / "latency.csv", index=False)
+    _build_availability_table(operations).to_csv(tables_folder / "availability.csv", index=False)
+    write_gaps = build_unavailability_table(run)
+    write_gaps.to_csv(tables_folder / "unavailability.csv", index=False)
+    build_summary_table(operations, write_gaps, run).to_csv(tables_folder / "summary.csv", index=False)
 
 
-def typed(rows: Iterable[Sequence[Any]], columns: dict[str, str]) -> pd.DataFrame:
-    """A table of rows; `columns`: their names and types."""
-    return pd.DataFrame(rows, columns=list(columns)).astype(columns)
+def build_typed_table(rows: Iterable[Sequence[Any]], dtype_by_column: dict[str, str]) -> pd.DataFrame:
+    return pd.DataFrame(rows, columns=list(dtype_by_column)).astype(dtype_by_column)
 
 
-def operations_table(operations: list[RecordedOperation]) -> pd.DataFrame:
-    """One row an operation, in the order of their invocations; times in nanoseconds."""
-    return typed([_operation_row(operation) for operation in operations], OPERATION_COLUMNS)
+def build_operations_table(operations: list[RecordedOperation]) -> pd.DataFrame:
+    return build_typed_table([_to_operations_table_row(operation) for operation in operations], OPERATION_COLUMNS)
 
 
-def _operation_row(operation: RecordedOperation) -> tuple[Any, ...]:
-    asked, done = operation.invocation, operation.completion
+def _to_operations_table_row(operation: RecordedOperation) -> tuple[Any, ...]:
+    invocation, completion = operation.invocation, operation.completion
+    result = completion.value if completion and completion.type == "ok" else None
     return (
-        asked.i,
-        str(asked.process),
-        asked.worker,
-        asked.workload,
-        asked.f,
-        text_of(asked.key),
-        _json(asked.value),
-        _json(done.value) if done and done.type == "ok" else "null",
+        invocation.i,
+        str(invocation.process),
+        invocation.worker,
+        invocation.workload,
+        invocation.f,
+        format_unquoted(invocation.key),
+        format_json(invocation.value),
+        format_json(result),
         operation.type,
-        asked.t,
+        operation.start_ns,
         operation.end_ns,
         operation.latency_ns,
         operation.node,
         operation.attempt_count,
-        operation.error,
+        operation.error_code or "",
     )
 
 
-def history_table(events: list[RecordedEvent]) -> pd.DataFrame:
-    """One row an event."""
-    fields = RecordedEvent.__struct_fields__
-    table = pd.DataFrame(map(msgspec.structs.astuple, events), columns=fields, dtype="object")[list(EVENT_COLUMNS)]
-    for name, written in (("key", text_of), ("value", _json), ("error", _json), ("attempts", _json)):
-        table[name] = table[name].map(written)
+def _build_history_table(events: list[RecordedEvent]) -> pd.DataFrame:
+    rows = map(msgspec.structs.astuple, events)
+    table = pd.DataFrame(rows, columns=RecordedEvent.__struct_fields__, dtype="object")[list(EVENT_COLUMNS)]
+    table["key"] = table["key"].map(format_unquoted)
+    for column in ("value", "error", "attempts"):
+        table[column] = table[column].map(format_json)
     return table.astype(EVENT_COLUMNS)
 
 
-def _json(value: Any) -> str:
-    return msgspec.json.encode(value).decode()
-
-
-def latency_table(table: pd.DataFrame, run: RunFiles) -> pd.DataFrame:
-    """Quantiles of the latency of ok operations per phase and f; `all` stands for all of them."""
-    answered = table[table["type"] == "ok"].assign(
-        phase=phases(table["start"], run.faults)[table["type"] == "ok"],
+def build_latency_table(operations: pd.DataFrame, run: RunFiles) -> pd.DataFrame:
+    """Returns the latency quantiles of the ok operations per phase and function. The value `all` marks the totals."""
+    is_ok = operations["type"] == "ok"
+    successful = operations[is_ok].assign(
+        phase=_label_fault_phases(operations["start"], run.faults)[is_ok],
         latency_ms=lambda rows: rows["latency"].astype("float64") / MILLISECOND,
     )
     rows = []
     for phase in ("all", "before", "during", "after"):
-        in_phase = answered if phase == "all" else answered[answered["phase"] == phase]
-        for f in ("all", *sorted(answered["f"].unique())):
-            latency = (in_phase if f == "all" else in_phase[in_phase["f"] == f])["latency_ms"]
-            if len(latency):
-                quantiles = latency.quantile(list(QUANTILES.values()))
-                named = {name: round(float(value), 3) for name, value in zip(QUANTILES, quantiles, strict=True)}
-                rows.append({"phase": phase, "f": f, "count": len(latency), **named})
-    return pd.DataFrame(rows, columns=["phase", "f", "count", *QUANTILES])
+        in_phase = _select_rows_unless_all(successful, "phase", phase)
+        for f in ("all", *sorted(successful["f"].unique())):
+            latencies_ms = _select_rows_unless_all(in_phase, "f", f)["latency_ms"]
+            if len(latencies_ms):
+                quantiles_ms = latencies_ms.quantile(list(LATENCY_QUANTILES.values()))
+                rows.append((phase, f, len(latencies_ms), *(round(float(value), 3) for value in quantiles_ms)))
+    return pd.DataFrame(rows, columns=["phase", "f", "count", *LATENCY_QUANTILES])
 
 
-def phases(moments: pd.Series[int], faults: list[RecordedFault]) -> pd.Series[str]:
-    """before, during or after the faults, for each moment: from the first one installed to the last one healed."""
-    found = pd.Series("before", index=moments.index, dtype="str")
+def _select_rows_unless_all(table: pd.DataFrame, column: str, value: str) -> pd.DataFrame:
+    return table if value == "all" else table[table[column] == value]
+
+
+def _label_fault_phases(times_ns: pd.Series[int], faults: list[RecordedFault]) -> pd.Series[str]:
+    """Labels each time as `before` the first fault's start, `after` the last fault's end, or `during` the faults."""
+    labels = pd.Series("before", index=times_ns.index, dtype="str")
     if faults:
-        first = min(fault.start_ns for fault in faults)
-        ends = [fault.end_ns for fault in faults]
-        found[moments >= first] = "during"
-        last = max((end for end in ends if end is not None), default=first)
-        found[moments > last] = "during" if None in ends else "after"
-    return found
+        first_start_ns = min(fault.start_ns for fault in faults)
+        end_times_ns = [fault.end_ns for fault in faults]
+        last_end_ns = max((end_ns for end_ns in end_times_ns if end_ns is not None), default=first_start_ns)
+        labels[times_ns >= first_start_ns] = "during"
+        labels[times_ns > last_end_ns] = "during" if None in end_times_ns else "after"
+    return labels
 
 
-def availability_table(table: pd.DataFrame) -> pd.DataFrame:
-    """Completions in each second from the first to the last, per f and of `all`; share_ok is empty where nothing ended.
+def _build_availability_table(operations: pd.DataFrame) -> pd.DataFrame:
+    """Counts the completions in each second, per function and for `all` functions.
 
-    Seconds in which nothing ended have their row, too: a store that answers nothing must not look like one nobody asked.
+    A second without completions gets a row too, with an empty `share_ok`. Otherwise an unresponsive store would look
+    like a store that received no requests.
     """
-    columns = ["second", "f", *TYPES, "share_ok"]
-    ended = table[table["end"].notna()]
-    if ended.empty:
+    columns = ["second", "f", *COMPLETION_TYPES, "share_ok"]
+    completed = operations[operations["end"].notna()]
+    if completed.empty:
         return pd.DataFrame(columns=columns)
-    ended = ended.assign(second=(ended["end"] // SECOND).astype("int64"))
-    seconds = range(int(ended["second"].min()), int(ended["second"].max()) + 1)
-    parts = []
-    for f in ("all", *sorted(ended["f"].unique())):
-        rows = ended if f == "all" else ended[ended["f"] == f]
-        counts = pd.crosstab(rows["second"], rows["type"]).reindex(index=seconds, columns=TYPES, fill_value=0)
-        counts = counts.rename_axis(columns=None).rename_axis("second").reset_index().assign(f=f)
-        parts.append(counts)
-    counted = pd.concat(parts, ignore_index=True)
-    whole = counted[list(TYPES)].sum(axis=1)
-    counted["share_ok"] = (counted["ok"] / whole.where(whole > 0)).round(4)
-    return counted[columns]
+    completed = completed.assign(second=(completed["end"] // SECOND).astype("int64"))
+    seconds = range(int(completed["second"].min()), int(completed["second"].max()) + 1)
+    counts_per_function = []
+    for f in ("all", *sorted(completed["f"].unique())):
+        rows = _select_rows_unless_all(completed, "f", f)
+        counts = pd.crosstab(rows["second"], rows["type"])
+        counts = counts.reindex(index=seconds, columns=COMPLETION_TYPES, fill_value=0)
+        counts_per_function.append(counts.rename_axis(columns=None).rename_axis("second").reset_index().assign(f=f))
+    table = pd.concat(counts_per_function, ignore_index=True)
+    totals = table[list(COMPLETION_TYPES)].sum(axis=1)
+    table["share_ok"] = (table["ok"] / totals.where(totals > 0)).round(4)
+    return table[columns]
 
 
-def unavailability_table(run: RunFiles) -> pd.DataFrame:
-    """Stretches without an answered write, in seconds from the start of the run.
-
-    `longest` is the longest one of the run. After each kill of a leader the stretch ends with the first write that was
-    answered later, but for answers of the killed leader that were still on their way.
-    """
+def build_unavailability_table(run: RunFiles) -> pd.DataFrame:
+    """Returns the longest period without an acknowledged write, and the period after each kill of a leader."""
     updates = [operation for operation in run.operations if operation.invocation.f in UPDATES]
-    writes = sorted(
-        (each.end_ns, each.start_ns, each.node) for each in updates if each.type == "ok" and each.end_ns is not None
-    )
-    rows: list[tuple[str, str, str, int, int, int | None]] = []
-    # A store that stops answering for good must show as a gap, too: the time until the last write was asked counts.
-    asked = max((operation.start_ns for operation in updates), default=0)
-    ends = [0, *(end for end, _, _ in writes)]
-    since, until = max(itertools.pairwise([*ends, max(asked, ends[-1])]), key=lambda pair: pair[1] - pair[0])
-    if until > since:
-        rows.append(("longest", "", "", 0, since, until))
+    rows = []
+    for gap in (*_find_longest_write_gap(updates), *_find_gaps_after_leader_kills(run, updates)):
+        duration_ns = None if gap.end_ns is None else gap.end_ns - gap.start_ns
+        seconds = (_to_rounded_seconds(time_ns) for time_ns in (gap.start_ns, gap.end_ns, duration_ns))
+        rows.append((gap.kind, gap.fault_id, gap.killed_leader, gap.killed_node_count, *seconds))
+    return pd.DataFrame(rows, columns=["kind", "fault", "node", "nodes_killed", "start_s", "end_s", "seconds"])
+
+
+def _find_longest_write_gap(updates: list[RecordedOperation]) -> Iterator[_WriteGap]:
+    boundaries_ns = [0, *sorted(update.last_event_ns for update in updates if update.type == "ok")]
+    # The last invocation is a boundary too, so that a store which stops acknowledging writes for good shows a gap.
+    last_invocation_ns = max((update.start_ns for update in updates), default=0)
+    boundaries_ns.append(max(last_invocation_ns, boundaries_ns[-1]))
+    start_ns, end_ns = max(itertools.pairwise(boundaries_ns), key=lambda pair: pair[1] - pair[0])
+    if end_ns > start_ns:
+        yield _WriteGap("longest", start_ns, end_ns)
+
+
+def _find_gaps_after_leader_kills(run: RunFiles, updates: list[RecordedOperation]) -> Iterator[_WriteGap]:
+    acknowledged = [update for update in updates if update.type == "ok"]
+    downtimes = list_downtimes(run)
     for fault in run.faults:
+        if fault.family != "kill":
+            continue
         kills = [
-            span for span in run_loader.outages(run, "kill") if fault.family == "kill" and span.node in fault.nodes
-        ]
-        kills = [
-            span
-            for span in kills
-            if fault.start_ns <= span.start_ns and (fault.end_ns is None or span.start_ns <= fault.end_ns)
+            downtime
+            for downtime in downtimes
+            if downtime.node in fault.nodes and fault.overlaps_interval(downtime.start_ns, downtime.start_ns)
         ]
         for kill in kills:
-            leader = run_loader.leader_at(run, kill.start_ns - 1)
-            if leader is not None and leader.node == kill.node:
-                # Not the answers that the killed leader had sent before.
-                new = [end for end, start, node in writes if node != kill.node or start >= kill.start_ns]
-                later = [end for end in new if end > kill.start_ns]
-                rows.append(("leader-kill", fault.id, kill.node, len(kills), kill.start_ns, min(later, default=None)))
-    table = []
-    for *what, start, end in rows:
-        table.append((*what, _seconds(start), _seconds(end), _seconds(None if end is None else end - start)))
-    return pd.DataFrame(table, columns=["kind", "fault", "node", "nodes_killed", "start_s", "end_s", "seconds"])
+            leader = find_latest_election(run, kill.start_ns - 1)
+            if leader is None or leader.node != kill.node:
+                continue
+            # A response that the leader had sent just before it was killed does not show that the store has recovered.
+            recovery_times_ns = [
+                update.last_event_ns
+                for update in acknowledged
+                if update.last_event_ns > kill.start_ns
+                and (update.node != kill.node or update.start_ns >= kill.start_ns)
+            ]
+            end_ns = min(recovery_times_ns, default=None)
+            yield _WriteGap("leader-kill", kill.start_ns, end_ns, fault.id, kill.node, len(kills))
 
 
-def _seconds(nanoseconds: int | None) -> float | None:
-    return None if nanoseconds is None else round(nanoseconds / SECOND, 6)
+def _to_rounded_seconds(time_ns: int | None) -> float | None:
+    return None if time_ns is None else round(time_ns / SECOND, 6)
 
 
-def summary_table(table: pd.DataFrame, gaps: pd.DataFrame, run: RunFiles) -> pd.DataFrame:
-    """The figures of a run, one a row: name, value, unit."""
-    counts = {type_: int((table["type"] == type_).sum()) for type_ in TYPES}
-    answered = table[table["type"] == "ok"]
-    latency = answered["latency"].astype("float64") / MILLISECOND
-    seconds = run.end_ns / SECOND
-    after_kills = gaps[gaps["kind"] == "leader-kill"]["seconds"].astype("float64")
-    longest = gaps[gaps["kind"] == "longest"]["seconds"].astype("float64")
+def build_summary_table(operations: pd.DataFrame, write_gaps: pd.DataFrame, run: RunFiles) -> pd.DataFrame:
+    """Returns the key figures of a run, with the columns name, value and unit."""
+    counts = {name: int((operations["type"] == name).sum()) for name in COMPLETION_TYPES}
+    latencies_ms = operations[operations["type"] == "ok"]["latency"].astype("float64") / MILLISECOND
+    run_seconds = run.end_ns / SECOND
+    leader_kill_gaps = write_gaps[write_gaps["kind"] == "leader-kill"]["seconds"].astype("float64")
+    longest_gap = write_gaps[write_gaps["kind"] == "longest"]["seconds"].astype("float64")
     figures: list[tuple[str, float | None, str]] = [
-        ("seconds", round(seconds, 3), "s"),
-        ("operations", len(table), "operations"),
-        *((type_, counts[type_], "operations") for type_ in TYPES),
-        ("ok_per_second", round(counts["ok"] / seconds, 2) if counts["ok"] else 0.0, "1/s"),
-        ("share_ok", round(counts["ok"] / len(table), 5) if len(table) else None, "share"),
-        *((f"latency_{name[:-3]}", _round(float(latency.quantile(share))), "ms") for name, share in QUANTILES.items()),
-        ("longest_without_ok_write", _round(float(longest.max())), "s"),
-        ("leader_kills", len(after_kills), "kills"),
-        ("unavailable_after_leader_kill_median", _round(float(after_kills.median())), "s"),
-        ("unavailable_after_leader_kill_max", _round(float(after_kills.max())), "s"),
+        ("seconds", round(run_seconds, 3), "s"),
+        ("operations", len(operations), "operations"),
+        *((name, count, "operations") for name, count in counts.items()),
+        ("ok_per_second", round(counts["ok"] / run_seconds, 2), "1/s"),
+        ("share_ok", round(counts["ok"] / len(operations), 5) if len(operations) else None, "share"),
+        *(
+            (f"latency_{column.removesuffix('_ms')}", _round_unless_nan(float(latencies_ms.quantile(quantile))), "ms")
+            for column, quantile in LATENCY_QUANTILES.items()
+        ),
+        ("longest_without_ok_write", _round_unless_nan(float(longest_gap.max())), "s"),
+        ("leader_kills", len(leader_kill_gaps), "kills"),
+        ("unavailable_after_leader_kill_median", _round_unless_nan(float(leader_kill_gaps.median())), "s"),
+        ("unavailable_after_leader_kill_max", _round_unless_nan(float(leader_kill_gaps.max())), "s"),
         ("faults", len(run.faults), "faults"),
         ("faults_not_reached", len(run.unreached_faults), "faults"),
         ("faults_shown_to_bite", sum(fault.took_effect for fault in run.faults), "faults"),
-        ("elections", len(run_loader.list_elections(run)), "elections"),
+        ("elections", len(list_elections(run)), "elections"),
     ]
     return pd.DataFrame(figures, columns=["name", "value", "unit"])
 
 
-def _round(value: float) -> float | None:
+def _round_unless_nan(value: float) -> float | None:
     return None if math.isnan(value) else round(value, 3)

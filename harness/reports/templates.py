@@ -1,4 +1,7 @@
-"""Draws a template of `page/` as one file that opens without a network: its styles, scripts and data stand in it."""
+"""Renders the Jinja templates in page/.
+
+An HTML page embeds its styles, scripts and data, so that it is a single file which opens without a network.
+"""
 
 from __future__ import annotations
 
@@ -6,7 +9,7 @@ import base64
 import functools
 import gzip
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -14,70 +17,124 @@ import jinja2
 import msgspec
 from markupsafe import Markup
 
-from splitbrain.harness.reports.coverage_text import coverage_headline, failed_names, format_duration
-from splitbrain.harness.reports.run_loader import shorten
+from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.reports.coverage_text import coverage_headline, format_duration, list_names_before_violation
+from splitbrain.harness.reports.format_faults import format_evidence_lines, format_fault_targets
+from splitbrain.harness.reports.format_operations import abbreviate_value
 from splitbrain.harness.util.text import escape_markdown, format_count, format_markdown_code
+from splitbrain.harness.util.units import MILLISECOND, SECOND
 
-PAGE = Path(__file__).parent / "page"
-COLOURS = {"pass": "#1b7a46", "violation": "#b8152e", "inconclusive": "#9a5b00", "infrastructure": "#56606e"}
+TEMPLATE_FOLDER = Path(__file__).parent / "page"
+OUTCOME_COLOURS: dict[str, str] = {
+    Outcome.PASS: "#1b7a46",
+    Outcome.VIOLATION: "#b8152e",
+    Outcome.INCONCLUSIVE: "#9a5b00",
+    Outcome.INFRASTRUCTURE: "#56606e",
+}
+MISSING_VALUE = "\N{EN DASH}"
+
+
+def render_html_page(
+    template: str,
+    outcome: str = Outcome.PASS,
+    styles: Sequence[str] = (),
+    scripts: Sequence[str] = (),
+    **variables: Any,
+) -> str:
+    """Renders a page in the colour of `outcome`, with base.css, `styles` and `scripts` embedded in this order."""
+    return (
+        _html_environment()
+        .get_template(template)
+        .render(
+            outcome=outcome,
+            colour=OUTCOME_COLOURS[outcome],
+            css=_concatenate_assets(["base.css", *styles]),
+            script=_concatenate_assets(scripts),
+            **variables,
+        )
+    )
+
+
+def render_markdown_document(template: str, **variables: Any) -> str:
+    """Renders a Markdown template, and escapes each inserted value so that it is shown literally."""
+    return _markdown_environment().get_template(template).render(variables)
+
+
+def compress_for_page(content: bytes) -> Markup:
+    """Returns `content` as base64-encoded gzip, which page/unpack.js decodes. This saves about four fifths of the size.
+
+    The gzip header has no timestamp, so the same content always gives the same page.
+    """
+    encoded = base64.b64encode(gzip.compress(content, mtime=0)).decode()
+    return Markup(encoded)  # noqa: S704 - Base64 contains no characters that are special in HTML.
+
+
+def compress_json_for_page(value: Any) -> Markup:
+    return compress_for_page(msgspec.json.encode(value))
+
+
+def _concatenate_assets(file_names: Sequence[str]) -> Markup:
+    """Joins style sheets or scripts from the template folder, and strips their indentation to keep pages small."""
+    text = "".join((TEMPLATE_FOLDER / name).read_text(encoding="utf-8") for name in file_names)
+    return Markup(re.sub(r"(?m)^ +", "", text))  # noqa: S704 - These files are part of Splitbrain, so they are trusted.
 
 
 @functools.cache
-def environment() -> jinja2.Environment:
-    """The templates beside this module, compiled once; what is not marked as markup is escaped."""
-    found = jinja2.Environment(
-        loader=jinja2.FileSystemLoader(PAGE),
+def _html_environment() -> jinja2.Environment:
+    """Returns the Jinja environment for HTML, which escapes every value that is not marked as `Markup`."""
+    environment = jinja2.Environment(
+        loader=jinja2.FileSystemLoader(TEMPLATE_FOLDER),
         autoescape=True,
         undefined=jinja2.StrictUndefined,
         trim_blocks=True,
         lstrip_blocks=True,
     )
-    found.filters |= {
+    filters: dict[str, Callable[..., object]] = {
+        "code": _format_as_markdown_code,
         "counted": format_count,
-        "value": shorten,
-        "code": lambda text: Markup(format_markdown_code(text)),
-    }  # noqa: S704
-    found.filters |= {"duration": format_duration, "coverage_headline": coverage_headline, "failed_names": failed_names}
-    return found
+        "coverage_headline": coverage_headline,
+        "duration": format_duration,
+        "elapsed_since": _format_elapsed_time,
+        "evidence_lines": format_evidence_lines,
+        "fault_targets": format_fault_targets,
+        "names_before_violation": list_names_before_violation,
+        "setting": _format_setting_value,
+        "thousands": "{:,}".format,
+        "timestamp": _format_timestamp,
+        "value": abbreviate_value,
+    }
+    environment.filters.update(filters)
+    return environment
 
 
 @functools.cache
-def _of_documents() -> jinja2.Environment:
-    """The same for Markdown."""
-
-    def escaped(value: Any) -> str:
-        return value if isinstance(value, Markup) else escape_markdown(str(value))
-
-    return environment().overlay(autoescape=False, finalize=escaped, keep_trailing_newline=True)
+def _markdown_environment() -> jinja2.Environment:
+    return _html_environment().overlay(autoescape=False, finalize=_escape_unless_markup, keep_trailing_newline=True)
 
 
-def render_markdown_document(template: str, **values: Any) -> str:
-    """A document in Markdown, in which the words of others stand as they are."""
-    return _of_documents().get_template(template).render(values)
+def _escape_unless_markup(value: Any) -> str:
+    return value if isinstance(value, Markup) else escape_markdown(str(value))
 
 
-def render_html_page(
-    template: str, outcome: str = "pass", styles: Sequence[str] = (), scripts: Sequence[str] = (), **values: Any
-) -> str:
-    """The page as one string, in the colour of an outcome; `styles` come after those that all pages have."""
-    css, script = (Markup("").join(map(asset, names)) for names in (("page.css", *styles), scripts))
-    found = environment().get_template(template)
-    return found.render(outcome=outcome, colour=COLOURS[outcome], css=css, script=script, **values)
+def _format_as_markdown_code(text: str) -> Markup:
+    return Markup(format_markdown_code(text))  # noqa: S704 - The code fence already neutralizes the text.
 
 
-def asset(name: str) -> Markup:
-    """A file beside the templates, ready to stand in a page: without its indentation, to keep pages small."""
-    return Markup(re.sub(r"(?m)^ +", "", (PAGE / name).read_text(encoding="utf-8")))  # noqa: S704 - our own sheet and script
+def _format_timestamp(at_ns: int | None) -> str:
+    return MISSING_VALUE if at_ns is None else f"{at_ns / SECOND:.3f} s"
 
 
-def packed(content: bytes) -> Markup:
-    """Bytes to stand inside a script element, compressed (a fifth of what they were) for `unpack` in page/unpack.js.
+def _format_elapsed_time(end_ns: int | None, start_ns: int | None) -> str:
+    if start_ns is None or end_ns is None:
+        return MISSING_VALUE
+    elapsed_ns = max(0, end_ns - start_ns)
+    if elapsed_ns < SECOND:
+        return f"{elapsed_ns / MILLISECOND:.0f} ms"
+    return f"{elapsed_ns / SECOND:.2f} s"
 
-    The same bytes give the same text: no time goes into it.
-    """
-    return Markup(base64.b64encode(gzip.compress(content, mtime=0)).decode())  # noqa: S704 - letters, digits, + / =
 
-
-def as_data(value: Any) -> Markup:
-    """A value as packed JSON."""
-    return packed(msgspec.json.encode(value))
+def _format_setting_value(value: Any) -> str:
+    """Formats a value of run.json for display. Strings and lists of strings are shown without quotes."""
+    if isinstance(value, list) and all(isinstance(item, str) for item in value):
+        return ", ".join(value)
+    return value if isinstance(value, str) else abbreviate_value(value, 200)

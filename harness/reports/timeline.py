@@ -1,277 +1,312 @@
-"""What the timeline of a page draws, as compact columns: operations, faults, leaders and nodes on one axis.
+"""Prepares the data that a report's timeline draws: operations, faults, leaders and node outages on one time axis.
 
-Everything is computed here and only drawn in `page/drawing.js`, on a canvas of our own: chart libraries cannot draw tens of thousands of
-intervals in lanes, and trace viewers do not know that an unknown operation stays open. Times are whole microseconds from the start of the run.
-In a long history only the operations nearest to the point of interest are sent, with those of the key in question;
-the rest are counts per slice of time. Each operation is sent either whole or not at all.
+page/timeline_drawing.js draws the data on a canvas. An existing library would not do: chart libraries cannot draw tens
+of thousands of intervals in lanes, and trace viewers cannot show that an indeterminate operation never ends.
+
+All times in these records are whole microseconds from the start of the run. For a long history, the page only embeds
+the operations near the violation and those on the violated key. A histogram stands in for all other operations.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from typing import Any, Literal
+from collections.abc import Iterable, Sequence
+from typing import Any
 
 import msgspec
 
-from splitbrain.harness.reports import run_loader
-from splitbrain.harness.reports.run_loader import NodeInterval, RecordedFault, RecordedOperation, RunFiles, shorten
+from splitbrain.harness.reports.counterexample import (
+    find_impossible_operation,
+    first_impossible_index,
+    list_core_operations,
+)
+from splitbrain.harness.reports.format_faults import format_fault_targets
+from splitbrain.harness.reports.format_operations import format_operation, format_unquoted, list_attempt_results
+from splitbrain.harness.reports.leader_history import list_claimed_leaderships, list_current_leaders
+from splitbrain.harness.reports.node_outages import list_downtimes, list_pauses
+from splitbrain.harness.reports.run_loader import RunFiles
+from splitbrain.harness.reports.run_records import COMPLETION_TYPES, NodeInterval, RecordedFault, RecordedOperation
+from splitbrain.harness.util.units import MICROSECOND
 
-FAMILY_COLOURS = {"partition": "#E9DCA0", "kill": "#E9A4A0", "pause": "#A0B1E9"}
-OTHER_FAMILY = "#D1E8A0"
-MOST_OPERATIONS = 20_000
-MOST_CHARACTERS = 2_000  # of one value in a note
-SLICES = 600
-MICROSECOND = 1_000
-LATEST = 2**52  # the greatest number of microseconds that JavaScript counts one by one, and more than any run has
-LEAST_VIEW = 60_000  # microseconds: a view opened on an operation shows at least this much
-MOST_BEFORE = 3_000_000  # microseconds: what lies further back is named at the edge of its lane
-TYPES = ("ok", "fail", "info")
+MAX_EMBEDDED_OPERATIONS = 20_000
+MAX_TOOLTIP_VALUE_LENGTH = 2_000
+HISTOGRAM_BUCKETS = 600
+# JavaScript still represents this integer exactly, and no run lasts that many microseconds.
+END_OF_TIME_US = 2**52
+MIN_INITIAL_VIEW_US = 60_000
+MAX_INITIAL_LOOKBACK_US = 3_000_000
 
 
-COLUMNS = ("start", "length", "index", "process", "worker", "type", "key", "label", "note")
-"""What is sent of each operation. `length` is -1 if no completion was recorded; `type`, `key` and `note` are places in lists."""
+class OperationColumns(msgspec.Struct):
+    """The embedded operations as parallel lists, which are much smaller than one object per operation.
 
-
-def timeline(run: RunFiles, most: int = MOST_OPERATIONS, *, core_only: bool = False) -> dict[str, Any]:
-    """The data of the timeline.
-
-    It opens at the first impossible operation, or where an invariant broke, else on the whole run. With `core_only` nothing but
-    the operations of the counterexample is sent.
+    `duration` is -1 if no completion was recorded. `type` is an index into `COMPLETION_TYPES`. `key` and `tooltip` are
+    indexes into the lists `keys` and `tooltips` of `TimelineData`, so that repeated strings are embedded only once.
     """
-    verdict = run.invalid_verdict or {}
-    first = (verdict.get("first_impossible") or {}).get("invoke_index")
-    core = {op.get("invoke_index") for op in verdict.get("core") or []} | ({first} - {None})
-    key = verdict.get("key") if verdict else None
-    told = [operation for operation in run.operations if operation.invocation.i in core]
-    focus = next((operation for operation in told if operation.invocation.i == first), told[-1] if told else None)
-    wanted = told if core_only else run.operations
-    at = focus.start_ns if focus else run.broken_invariant.at_ns if run.broken_invariant else 0
-    chosen, window = choose(wanted, focus, key, core, most, at)
-    notes: dict[str, int] = {}  # strings that occur often are sent once: text -> its place
-    keys: dict[str, int] = {}
-    rows = [_row(operation, keys, notes, long=operation.invocation.i in core) for operation in chosen]
-    columns = {name: [row[place] for row in rows] for place, name in enumerate(COLUMNS)}
+
+    start: list[int] = []
+    duration: list[int] = []
+    index: list[int] = []
+    process: list[int | str] = []
+    worker: list[int] = []
+    type: list[int] = []
+    key: list[int] = []
+    label: list[str] = []
+    tooltip: list[int] = []
+
+
+class CompletionHistogram(msgspec.Struct, rename="camel"):
+    """The number of operations of each type that completed in each time bucket of the run."""
+
+    bucket_width: int
+    ok: list[int]
+    fail: list[int]
+    info: list[int]
+
+
+class TimelineFault(msgspec.Struct, rename="camel"):
+    id: str
+    family: str
+    description: str
+    targets: str
+    start: int
+    end: int | None
+    took_effect: bool
+    recovered: bool
+
+
+class TimelineOutage(msgspec.Struct):
+    node: str
+    family: str
+    start: int
+    end: int | None
+
+
+class TimelineLeadership(msgspec.Struct):
+    node: str
+    term: int
+    start: int
+    end: int | None
+
+
+class TimelineInvariantMarker(msgspec.Struct):
+    at: int
+    node: str
+    message: str
+
+
+class TimelineData(msgspec.Struct, rename="camel"):
+    """Everything that the timeline's scripts need.
+
+    `impossible_op` and `core_ops` are indexes into `operations`, and `violation_key` is an index into `keys`. An index
+    of -1 means that there is no such item. Every operation that starts within `complete_window` is embedded.
+    """
+
+    end: int
+    has_all_ops: bool
+    complete_window: tuple[int, int]
+    initial_view: tuple[int, int]
+    broken_invariant: TimelineInvariantMarker | None
+    impossible_op: int
+    core_ops: list[int]
+    violation_key: int
+    has_all_ops_of_key: bool
+    keys: list[str]
+    tooltips: list[str]
+    operations: OperationColumns
+    histogram: CompletionHistogram
+    nodes: list[str]
+    has_terms: bool
+    faults: list[TimelineFault]
+    outages: list[TimelineOutage]
+    leaderships: list[TimelineLeadership]
+    current_leaders: list[TimelineLeadership]
+
+
+def build_timeline_data(
+    run: RunFiles, max_operations: int = MAX_EMBEDDED_OPERATIONS, *, core_only: bool = False
+) -> TimelineData:
+    """Returns the data of a run's timeline. With `core_only`, only the counterexample's operations are embedded."""
+    verdict = run.invalid_verdict
+    violated_key = (verdict or {}).get("key")
+    core = list_core_operations(run)
+    core_indices = {operation.invocation.i for operation in core}
+    focus = find_impossible_operation(run) or next(reversed(core), None)
     broken = run.broken_invariant
-    return {
-        "end": run.end_ns // MICROSECOND,
-        "whole": len(chosen) == len(wanted),
-        "window": window,
-        "open": opening(run, focus, [operation for operation in chosen if core_only or operation.invocation.i in core]),
-        "broken": {"at": broken.at_ns // MICROSECOND, "node": broken.node, "sentence": broken.message}
-        if broken
-        else None,
-        "first": columns["index"].index(first) if first in columns["index"] else -1,
-        "core": [place for place, index in enumerate(columns["index"]) if index in core],
-        "key": keys.get(text_of(key), -1) if verdict else -1,
-        "keyWhole": bool(verdict) and _count(wanted, key) == _count(chosen, key),
-        "keys": list(keys),
-        "notes": list(notes),
-        "operations": columns,
-        "density": density(run.operations, run.end_ns),
-        **lanes(run),
-    }
-
-
-def _count(operations: Iterable[RecordedOperation], key: Any) -> int:
-    return sum(operation.invocation.key == key for operation in operations)
-
-
-def choose(
-    operations: list[RecordedOperation],
-    focus: RecordedOperation | None,
-    key: Any,
-    core: set[Any],
-    most: int,
-    moment: int,
-) -> tuple[list[RecordedOperation], list[int]]:
-    """At most `most` operations (those of the counterexample always), and the stretch of time that they cover whole.
-
-    `moment` (ns) is what the others are to be near to.
-    """
-    if len(operations) <= most:
-        return operations, [0, LATEST]
-    told = [operation for operation in operations if operation.invocation.i in core]
-    near = sorted(operations, key=lambda operation: abs(operation.start_ns - moment))
-    on_key = [operation for operation in near if focus and operation.invocation.key == key]
-    nearest = near[: max(0, most - len(on_key)) or most // 2]
-    reach = max((abs(operation.start_ns - moment) for operation in nearest), default=0)
-    taken = {id(operation) for group in (told, on_key[: most - len(nearest)], nearest) for operation in group}
-    window = [max(0, moment - reach) // MICROSECOND, (moment + reach) // MICROSECOND]
-    return [operation for operation in operations if id(operation) in taken], window
-
-
-def _row(operation: RecordedOperation, keys: dict[str, int], notes: dict[str, int], *, long: bool) -> tuple[Any, ...]:
-    """One operation, as `COLUMNS` says; with `long` its note has its values in full."""
-    asked, end = operation.invocation, operation.end_ns
-    short, whole = label(operation), label(operation, MOST_CHARACTERS) if long else ""
-    told = "\n".join(filter(None, (whole if whole != short else "", note(operation))))
-    return (
-        asked.t // MICROSECOND,
-        -1 if end is None else max(1, (end - asked.t) // MICROSECOND),
-        asked.i,
-        asked.process,
-        asked.worker,
-        TYPES.index(operation.type) if operation.type in TYPES else TYPES.index("info"),
-        keys.setdefault(text_of(asked.key), len(keys)),
-        short,
-        notes.setdefault(told, len(notes)),
+    marker = None
+    if broken:
+        marker = TimelineInvariantMarker(broken.at_ns // MICROSECOND, broken.node, broken.message)
+    candidates = core if core_only else run.operations
+    if focus:
+        on_violated_key = _filter_by_key(candidates, violated_key)
+        operations, window = select_operations_near(focus.start_ns, candidates, core, on_violated_key, max_operations)
+    else:
+        operations, window = select_operations_near(broken.at_ns if broken else 0, candidates, [], [], max_operations)
+    columns, keys, tooltips = _build_operation_columns(operations, core_indices)
+    omitted_of_key = len(_filter_by_key(candidates, violated_key)) - len(_filter_by_key(operations, violated_key))
+    return TimelineData(
+        end=run.end_ns // MICROSECOND,
+        has_all_ops=len(operations) == len(candidates),
+        complete_window=window,
+        initial_view=_choose_initial_view(run, focus, core),
+        broken_invariant=marker,
+        impossible_op=_index_or_minus_one(columns.index, first_impossible_index(run)),
+        core_ops=[position for position, index in enumerate(columns.index) if index in core_indices],
+        violation_key=_index_or_minus_one(keys, format_unquoted(violated_key)) if verdict else -1,
+        has_all_ops_of_key=bool(verdict) and omitted_of_key == 0,
+        keys=keys,
+        tooltips=tooltips,
+        operations=columns,
+        histogram=build_completion_histogram(run.operations, run.end_ns),
+        nodes=run.nodes,
+        has_terms=run.has_raft_events,
+        faults=[_to_timeline_fault(fault) for fault in run.faults],
+        outages=[
+            *(_to_timeline_outage(downtime, "kill") for downtime in list_downtimes(run)),
+            *(_to_timeline_outage(pause, "pause") for pause in list_pauses(run)),
+        ],
+        leaderships=[_to_timeline_leadership(interval) for interval in list_claimed_leaderships(run)],
+        current_leaders=[_to_timeline_leadership(interval) for interval in list_current_leaders(run)],
     )
 
 
-def text_of(key: Any) -> str:
-    """A key as it is, if it is a text; else as JSON."""
-    return key if isinstance(key, str) else msgspec.json.encode(key).decode()
+def select_operations_near(
+    focus_ns: int,
+    operations: list[RecordedOperation],
+    core: list[RecordedOperation],
+    on_violated_key: list[RecordedOperation],
+    limit: int,
+) -> tuple[list[RecordedOperation], tuple[int, int]]:
+    """Selects `core` and up to `limit` other operations, and returns them with the window in which none is missing.
+
+    The operations on the violated key have priority. If they alone would reach the limit, they get only half of it, so
+    that the page still shows all clients near `focus_ns`.
+    """
+    if len(operations) <= limit:
+        return operations, (0, END_OF_TIME_US)
+
+    def distance_from_focus_ns(operation: RecordedOperation) -> int:
+        return abs(operation.start_ns - focus_ns)
+
+    nearest_count = max(0, limit - len(on_violated_key)) or limit // 2
+    nearest = sorted(operations, key=distance_from_focus_ns)[:nearest_count]
+    nearest_on_key = sorted(on_violated_key, key=distance_from_focus_ns)[: limit - len(nearest)]
+    selected_ids = {id(operation) for operation in (*core, *nearest_on_key, *nearest)}
+    radius_ns = max(map(distance_from_focus_ns, nearest), default=0)
+    window_us = max(0, focus_ns - radius_ns) // MICROSECOND, (focus_ns + radius_ns) // MICROSECOND
+    return [operation for operation in operations if id(operation) in selected_ids], window_us
 
 
-def label(operation: RecordedOperation, most: int = 48) -> str:
-    """An operation in a few words: what was asked, and what came back."""
-    asked, done = operation.invocation, operation.completion
-    told = question(asked.f, asked.value, most)
-    if done and operation.has_result:
-        told += f" \N{RIGHTWARDS ARROW} {returned(operation, most)}"
-    return told
+def build_completion_histogram(operations: list[RecordedOperation], run_end_ns: int) -> CompletionHistogram:
+    bucket_ns = run_end_ns // HISTOGRAM_BUCKETS + 1
+    counts = {completion_type: [0] * HISTOGRAM_BUCKETS for completion_type in COMPLETION_TYPES}
+    for operation in operations:
+        bucket = min(HISTOGRAM_BUCKETS - 1, max(0, operation.last_event_ns // bucket_ns))
+        counts[_known_completion_type(operation)][bucket] += 1
+    return CompletionHistogram(bucket_ns // MICROSECOND, counts["ok"], counts["fail"], counts["info"])
 
 
-def question(f: str, value: Any, most: int = 48) -> str:
-    """What was asked: `read`, `write 3`, `cas 3 \N{RIGHTWARDS ARROW} 4`."""
-    if f == "cas" and isinstance(value, list) and len(value) == 2:
-        return f"cas {shorten(value[0], most)} \N{RIGHTWARDS ARROW} {shorten(value[1], most)}"
-    if f == "transfer" and isinstance(value, dict) and value.keys() == {"from", "to", "amount"}:
-        amount, source, target = (shorten(value[name], most).strip('"') for name in ("amount", "from", "to"))
-        return f"transfer {amount} from {source} to {target}"
-    if f == "txn" and (steps := _steps(value)):
-        words = {"r": "read {0}", "w": "write {1} to {0}", "append": "append {1} to {0}"}
-        return ", ".join(words[kind].format(key, shorten(written, most)) for kind, key, written in steps)
-    return f if value is None or f == "read" else f"{f} {shorten(value, most)}"
+def _known_completion_type(operation: RecordedOperation) -> str:
+    return operation.type if operation.type in COMPLETION_TYPES else "info"
 
 
-def _steps(value: Any) -> list[tuple[str, str, Any]]:
-    """The steps of a transaction; none if they are not what our own workloads ask for."""
-    try:
-        steps = msgspec.convert(value, list[tuple[Literal["r", "w", "append"], Any, Any]])
-    except msgspec.ValidationError:
-        return []
-    return [(kind, text_of(key), found) for kind, key, found in steps]
+def _filter_by_key(operations: Iterable[RecordedOperation], key: Any) -> list[RecordedOperation]:
+    return [operation for operation in operations if operation.invocation.key == key]
 
 
-def returned(operation: RecordedOperation, most: int = 48) -> str:
-    """What came back; of a transaction what it read."""
-    value = operation.completion.value if operation.completion else None
-    if operation.invocation.f == "txn" and (steps := _steps(value)):
-        return ", ".join(f"{key}: {answer(found, most)}" for kind, key, found in steps if kind == "r") or "ok"
-    return answer(value, most)
+def _index_or_minus_one(items: Sequence[object], item: object) -> int:
+    return items.index(item) if item in items else -1
 
 
-def answer(value: Any, most: int = 48) -> str:
-    """What a read returned; `nil`, as in the checker's sentences, if the key has no value."""
-    return "nil" if value is None else shorten(value, most)
+def _build_operation_columns(
+    operations: list[RecordedOperation], core_indices: set[int]
+) -> tuple[OperationColumns, list[str], list[str]]:
+    """Returns the columns, together with the distinct keys and the distinct tooltips that the columns refer to."""
+    columns = OperationColumns()
+    key_indexes: dict[str, int] = {}
+    tooltip_indexes: dict[str, int] = {}
+    for operation in operations:
+        invocation = operation.invocation
+        label = format_operation(operation)
+        tooltip_lines = _list_completion_details(operation)
+        # The tooltip of an operation in the counterexample also shows the values that its label abbreviates.
+        if invocation.i in core_indices:
+            full_label = format_operation(operation, MAX_TOOLTIP_VALUE_LENGTH)
+            if full_label != label:
+                tooltip_lines.insert(0, full_label)
+        columns.start.append(operation.start_ns // MICROSECOND)
+        columns.duration.append(_drawn_duration_us(operation))
+        columns.index.append(invocation.i)
+        columns.process.append(invocation.process)
+        columns.worker.append(invocation.worker)
+        columns.type.append(COMPLETION_TYPES.index(_known_completion_type(operation)))
+        columns.key.append(key_indexes.setdefault(format_unquoted(invocation.key), len(key_indexes)))
+        columns.label.append(label)
+        columns.tooltip.append(tooltip_indexes.setdefault("\n".join(tooltip_lines), len(tooltip_indexes)))
+    return columns, list(key_indexes), list(tooltip_indexes)
 
 
-def note(operation: RecordedOperation) -> str:
-    """Where it was answered, what went wrong, and the attempts, for those who point at an operation."""
-    done = operation.completion
-    if done is None:
-        return "no answer was recorded"
-    lines = [f"answered by {done.node}" if done.type == "ok" else f"last asked: {done.node}"] if done.node else []
-    if done.error is not None:
-        error = done.error if isinstance(done.error, list) else [done.error]
-        lines.append(": ".join(str(part) for part in error))
-    if done.attempts:
-        attempts = [f"{each.get('node')} {each.get('error') or 'ok'}" for each in done.attempts]
-        lines.append(f"attempts: {', '.join(attempts)}")
-    return "\n".join(lines)
+def _drawn_duration_us(operation: RecordedOperation) -> int:
+    if operation.end_ns is None:
+        return -1
+    return max(1, (operation.end_ns - operation.start_ns) // MICROSECOND)
 
 
-def opening(run: RunFiles, focus: RecordedOperation | None, core: list[RecordedOperation]) -> list[int]:
-    """The stretch of time that is seen first: the counterexample with room about it, else the whole run.
+def _list_completion_details(operation: RecordedOperation) -> list[str]:
+    """Returns tooltip lines with the responding node, the error and the attempts of an operation."""
+    completion = operation.completion
+    if completion is None:
+        return ["no answer was recorded"]
+    lines = []
+    if completion.node:
+        lines.append(f"answered by {completion.node}" if completion.type == "ok" else f"last asked: {completion.node}")
+    if completion.error is not None:
+        error_parts = completion.error if isinstance(completion.error, list) else [completion.error]
+        lines.append(": ".join(str(part) for part in error_parts))
+    if attempts := list_attempt_results(operation):
+        lines.append("attempts: " + ", ".join(f"{node} {result}" for node, result in attempts))
+    return lines
 
-    Of a counterexample whose operations lie far apart the end is shown, where the impossible one is.
+
+def _choose_initial_view(
+    run: RunFiles, focus: RecordedOperation | None, core: list[RecordedOperation]
+) -> tuple[int, int]:
+    """Returns the time range that is visible at first: the violation with a margin, or otherwise the whole run.
+
+    If the operations of a counterexample are far apart, only its end is shown, where the impossible operation is.
     """
     if focus is None:
-        whole = run.end_ns // MICROSECOND
-        return (
-            [0, whole]
-            if run.broken_invariant is None
-            else [max(0, run.broken_invariant.at_ns // MICROSECOND - MOST_BEFORE), whole]
-        )
-    end = (focus.end_ns or focus.start_ns) // MICROSECOND
-    start = min(operation.start_ns for operation in [focus, *core]) // MICROSECOND
-    start = max(start, end - MOST_BEFORE)
-    room = max(LEAST_VIEW, end - start)
-    return [max(0, start - room // 6), end + room // 4]
+        broken = run.broken_invariant
+        start_us = max(0, broken.at_ns // MICROSECOND - MAX_INITIAL_LOOKBACK_US) if broken else 0
+        return start_us, run.end_ns // MICROSECOND
+    end_us = focus.last_event_ns // MICROSECOND
+    start_us = min(operation.start_ns for operation in core) // MICROSECOND
+    start_us = max(start_us, end_us - MAX_INITIAL_LOOKBACK_US)
+    duration_us = max(MIN_INITIAL_VIEW_US, end_us - start_us)
+    return max(0, start_us - duration_us // 6), end_us + duration_us // 4
 
 
-def density(operations: list[RecordedOperation], end: int) -> dict[str, Any]:
-    """How many operations ended in each slice of the run, by type."""
-    width = max(1, -(-(end + 1) // SLICES))
-    counts = {type_: [0] * SLICES for type_ in TYPES}
-    for operation in operations:
-        moment = operation.start_ns if operation.end_ns is None else operation.end_ns
-        counts.get(operation.type, counts["info"])[min(SLICES - 1, max(0, moment // width))] += 1
-    return {"width": width // MICROSECOND, **counts}
+def _to_timeline_fault(fault: RecordedFault) -> TimelineFault:
+    return TimelineFault(
+        id=fault.id,
+        family=fault.family,
+        description=fault.description,
+        targets=format_fault_targets(fault),
+        start=fault.start_ns // MICROSECOND,
+        end=_to_optional_microseconds(fault.end_ns),
+        took_effect=fault.took_effect,
+        recovered=fault.recovered,
+    )
 
 
-def lanes(run: RunFiles) -> dict[str, Any]:
-    """Faults, leaders and nodes; a missing end is null."""
-    return {
-        "nodes": run.nodes,
-        "terms": run.has_raft_events,
-        "faults": [_fault(fault) for fault in run.faults],
-        "outages": [_span(each, family=name) for name in ("kill", "pause") for each in run_loader.outages(run, name)],
-        "leaders": [_span(span, term=span.term) for span in run_loader.leaderships(run)],
-        "elected": [_span(span, term=span.term) for span in reigns(run)],
-    }
+def _to_timeline_outage(interval: NodeInterval, family: str) -> TimelineOutage:
+    end_us = _to_optional_microseconds(interval.end_ns)
+    return TimelineOutage(interval.node, family, interval.start_ns // MICROSECOND, end_us)
 
 
-def _span(span: NodeInterval, **what: Any) -> dict[str, Any]:
-    return {"node": span.node, **what, "start": _micro(span.start_ns), "end": _micro(span.end_ns)}
+def _to_timeline_leadership(interval: NodeInterval) -> TimelineLeadership:
+    end_us = _to_optional_microseconds(interval.end_ns)
+    return TimelineLeadership(interval.node, interval.term, interval.start_ns // MICROSECOND, end_us)
 
 
-def reigns(run: RunFiles) -> list[NodeInterval]:
-    """Who led the latest term, with gaps where nobody did: from an election to the next one or to the leader's end."""
-    lost = {(span.node, span.term): span.end_ns for span in run_loader.leaderships(run)}
-    found = []
-    for span in run_loader.list_elections(run):
-        ends = [end for end in (span.end_ns, lost.get((span.node, span.term))) if end is not None]
-        found.append(NodeInterval(span.node, span.start_ns, min(ends, default=None), span.term))
-    return found
-
-
-def _fault(fault: RecordedFault) -> dict[str, Any]:
-    return {
-        "id": fault.id,
-        "family": fault.family,
-        "says": fault.description,
-        "who": who(fault),
-        "start": _micro(fault.start_ns),
-        "end": _micro(fault.end_ns),
-        "bit": fault.took_effect,
-        "healed": fault.recovered,
-    }
-
-
-def _micro(moment: int | None) -> int | None:
-    return None if moment is None else moment // MICROSECOND
-
-
-def who(fault: RecordedFault) -> str:
-    """What a fault acted on, in a few words: nodes, or the two sides of a cut."""
-    edges = {(str(a), str(b)) for a, b in fault.resolved.get("edges") or []}
-    if not edges:
-        return ", ".join(fault.nodes)
-    nodes = sorted({node for edge in edges for node in edge})
-    if len(edges) == len(nodes) * (len(nodes) - 1) and len(nodes) > 2:
-        return f"every link of {' '.join(nodes)}"
-    for node in nodes:
-        # A clean cut: everybody whom the first node does not hear stands on the other side, in both directions.
-        far = {other for other in nodes if (other, node) in edges and (node, other) in edges}
-        near = [other for other in nodes if other not in far]
-        if far and edges == {(a, b) for a in near for b in far} | {(b, a) for a in near for b in far}:
-            return " | ".join(sorted((" ".join(near), " ".join(sorted(far))), key=len))
-    heard: dict[str, list[str]] = {}
-    for a, b in sorted(edges):
-        heard.setdefault(b, []).append(a)
-    senders = {tuple(sources) for sources in heard.values()}
-    if len(senders) == 1:
-        return f"{' '.join(senders.pop())} \N{RIGHTWARDS ARROW WITH STROKE} {' '.join(heard)}"
-    return "; ".join(f"{' '.join(sources)} \N{RIGHTWARDS ARROW WITH STROKE} {node}" for node, sources in heard.items())
+def _to_optional_microseconds(time_ns: int | None) -> int | None:
+    return None if time_ns is None else time_ns // MICROSECOND

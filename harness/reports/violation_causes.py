@@ -1,253 +1,409 @@
-"""What led to a wrong answer, as far as the record of the run proves it: who was cut off, paused, deposed or restarted, and answered all the same.
+"""Explains what led to a violation: which nodes were partitioned, paused, deposed or restarted, and still responded.
 
-Nobody knows from outside what a store decided. So each sentence is about what was done to a node, who led, and which node answered when.
+A store's internal decisions are invisible from outside. Each sentence therefore states only what the run recorded:
+the faults, the leaders, the log lines, and which node responded at which time.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import NamedTuple
 
 from splitbrain.checker import rules
 from splitbrain.harness.analysis.node_role import CATCH_UP_AFTER_RESTART_NS, is_newly_elected
+from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.describe_crash import describe_crashes
+from splitbrain.harness.outcome import Check
 from splitbrain.harness.reports.compound_faults import explain_compound_fault
 from splitbrain.harness.reports.counterexample import (
-    core_operations,
-    cycle_of,
-    impossible_operation,
-    lines_of_logs,
+    find_dependency_cycle,
+    find_impossible_operation,
+    list_core_operations,
     violating_operation,
 )
-from splitbrain.harness.reports.node_logs import NAMED, distance
-from splitbrain.harness.reports.run_loader import (
-    NODE_DOWN_FAMILIES,
-    RecordedOperation,
-    RunFiles,
-    leader_at,
-    leaderships,
-    list_elections,
-    outages,
+from splitbrain.harness.reports.format_operations import format_request, format_result
+from splitbrain.harness.reports.leader_history import (
+    find_latest_election,
+    list_claimed_leaderships,
+    list_current_leaders,
 )
-from splitbrain.harness.reports.timeline import question, reigns, returned
+from splitbrain.harness.reports.log_excerpts import (
+    ORDINARY_WEIGHT,
+    WRITTEN_VALUE_WEIGHT,
+    LogLine,
+    PointOfInterest,
+    select_violation_log_lines,
+    weighted_distance_ns,
+)
+from splitbrain.harness.reports.node_outages import NODE_DOWN_FAMILIES, list_downtimes, list_pauses
+from splitbrain.harness.reports.run_loader import RunFiles, list_elections
+from splitbrain.harness.reports.run_records import RecordedOperation
 from splitbrain.harness.util.text import join_with_and
-from splitbrain.workloads.generator import READS
+from splitbrain.harness.util.units import MILLISECOND, SECOND
 
-SECOND = 1_000_000_000
-MOST = 3  # sentences
-NEAR = 2 * SECOND  # a line of a log that is further away may say nothing about an answer
-ENDS = {"kill": "was killed", "power": "lost power"}
-AGAIN = {"kill": "after it had been killed", "power": "after a power cut"}
+MAX_CAUSES = 3
+MAX_EXPLAINED_CYCLE_LENGTH = 3
+MAX_VALUE_LENGTH = 40
+# A log line that is further away from an operation than this is probably unrelated to the operation.
+MAX_LOG_LINE_DISTANCE_NS = 2 * SECOND
+NODE_DOWN_PHRASES = {"kill": "was killed", "power": "lost power"}
+RESTART_PHRASES = {"kill": "after it had been killed", "power": "after a power cut"}
+
+
+class _CauseOfOperation(NamedTuple):
+    """A sentence about a cause, and the operation that the cause affected."""
+
+    operation: RecordedOperation
+    sentence: str
+
+
+class _CrashAtPoint(NamedTuple):
+    """A crash that a fault injected at a crash point."""
+
+    at_ns: int
+    node: str
+    description: str
 
 
 def explain_violation_causes(run: RunFiles) -> list[str]:
-    """What is proved, nearest to the cause first; nothing where nothing is known."""
-    wrong, last = impossible_operation(run), violating_operation(run)
-    if last is None:
-        return _crash_before_outage(run)
-    updates = [
-        each for each in core_operations(run) if each.invocation.f not in READS and each.type != "info" and each.node
+    """Returns sentences about the causes of a violation, the most direct cause first, or [] if none is known."""
+    violating = violating_operation(run)
+    if violating is None:
+        return _explain_crash_before_liveness_failure(run)
+    impossible = find_impossible_operation(run)
+    missing_updates = _find_missing_updates(run, impossible)
+    causes = _collect_node_causes(run, impossible, missing_updates)
+    sentences = [*_explain_relevant_crash(run, missing_updates, violating), *(cause.sentence for cause in causes)]
+    distinct_sentences = list(dict.fromkeys(sentences))
+    return [
+        *_explain_dependency_cycle(run),
+        *distinct_sentences[:MAX_CAUSES],
+        *explain_compound_fault(run, violating.last_event_ns),
+        *_quote_most_relevant_log_line(run, causes[0].operation if causes else violating),
     ]
-    missing = [each for each in updates if wrong is None or (each is not wrong and not _is_seen(each, wrong))]
-    found = [(each, says) for each in missing for says in _while_answering(run, each)]
-    if wrong is not None and (run.invalid_verdict or {}).get("rule") in {rules.LOST, rules.LOST_WRITE}:
-        found += [(each, says) for each in missing for says in _after(run, each, wrong)]
-    elif wrong is not None and wrong.node:
-        shown = [] if missing else _shown_elsewhere(run, wrong)
-        since = shown[0].start_ns if shown else 0
-        found = [(wrong, says) for says in (*_before(run, wrong, since), *_while_answering(run, wrong))] + found
-        is_told = wrong.invocation.f in {*READS, "cas"}  # what else was answered proves no update missing
-        late = [each for each in missing if is_told and each.type == "ok" and (each.end_ns or 0) <= wrong.start_ns]
-        found = found or [(wrong, _without(wrong, each)) for each in late[-1:]]
-        found = [(wrong, _against(each, wrong)) for each in shown] + found
-    reasons = [why for _, why in cycle_of(run)]
-    order = [f"These transactions have no order: {'; '.join(reasons)}."] if 0 < len(reasons) <= MOST else []
-    crash = _crash_point(run, missing, wrong or last)
-    told = list(dict.fromkeys([*crash, *(says for _, says in found)]))[:MOST]
-    move = explain_compound_fault(run, (wrong or last).end_ns or (wrong or last).start_ns)
-    return [*order, *told, *move, *_logged(run, found[0][0] if found else last)]
 
 
-def _crashes(run: RunFiles) -> list[tuple[int, str, str]]:
-    """Returns the time, the node and the description of each fault that met a crash point."""
-    return sorted(
-        (at_ns, fault.nodes[0], clause)
-        for fault in run.faults
-        if (at_ns := fault.phase_time_ns("bitten")) is not None and fault.nodes
-        if (clause := describe_crashes(fault.nodes[0], fault.resolved.get("parameters") or {}))
-    )
+def describe_responding_node(run: RunFiles) -> str | None:
+    """Returns a sentence about the node that gave the impossible response and its role, or None if it is unknown."""
+    operation = violating_operation(run)
+    if operation is None or not operation.node:
+        return None
+    node, at_ns = operation.node, operation.last_event_ns
+    if find_impossible_operation(run) is None:
+        return f"The last of these answers came from {node} at {at_ns / SECOND:.3f} s."
+    leaders = [leader.node for leader in list_current_leaders(run) if leader.contains_time(at_ns)]
+    if not leaders:
+        return f"The impossible answer came from {node}."
+    if _may_be_newly_elected(run, operation):
+        role = "which was elected leader at about that time"
+    elif leaders[-1] == node:
+        role = "the leader"
+    elif any(claim.node == node and claim.contains_time(at_ns) for claim in list_claimed_leaderships(run)):
+        role = "a deposed leader"
+    else:
+        role = f"while {leaders[-1]} was the leader"
+    return f"The impossible answer came from {node}, {role}."
 
 
-def _crash_before_outage(run: RunFiles) -> list[str]:
-    """Names the crash at a crash point after which a cluster never acknowledged an update again."""
-    if not any(finding.check == "liveness" for finding in run.findings):
+def _find_missing_updates(run: RunFiles, impossible: RecordedOperation | None) -> list[RecordedOperation]:
+    """Returns the completed updates of the counterexample whose values the impossible operation did not observe."""
+    updates = [core for core in list_core_operations(run) if not core.is_read and core.type != "info" and core.node]
+    if impossible is None:
+        return updates
+    return [update for update in updates if update is not impossible and not _may_have_observed(impossible, update)]
+
+
+def _may_have_observed(observer: RecordedOperation, update: RecordedOperation) -> bool:
+    """Returns whether the result of `observer` contains, or may contain, the value that `update` wrote."""
+    written = update.invocation.value[-1] if update.invocation.f == "cas" else update.invocation.value
+    if observer.completion and observer.is_read:
+        observed = observer.completion.value
+    elif observer.invocation.f == "cas" and observer.type == "ok":
+        observed = observer.invocation.value[0]
+    else:
+        observed = None
+    if update.invocation.f == "add" and type(observed) is int:
+        # The sum in a counter does not reveal which increments it includes.
+        return True
+    if isinstance(observed, list):
+        return written in observed
+    return bool(written == observed)
+
+
+def _collect_node_causes(
+    run: RunFiles, impossible: RecordedOperation | None, missing_updates: list[RecordedOperation]
+) -> list[_CauseOfOperation]:
+    """Returns what happened to the nodes that acknowledged the missing updates or gave the impossible response."""
+    update_causes = [
+        _CauseOfOperation(update, sentence)
+        for update in missing_updates
+        for sentence in _explain_disruptions_during(run, update)
+    ]
+    if impossible is None:
+        return update_causes
+    if (run.invalid_verdict or {}).get("rule") in {rules.LOST, rules.LOST_WRITE}:
+        return update_causes + [
+            _CauseOfOperation(update, sentence)
+            for update in missing_updates
+            for sentence in _explain_events_after_acknowledgement(run, update, impossible)
+        ]
+    if not impossible.node:
+        return update_causes
+    conflicting_read = None if missing_updates else _find_conflicting_read(run, impossible)
+    sentences = [
+        *_explain_recent_restart(run, impossible, conflicting_read.start_ns if conflicting_read else 0),
+        *_explain_deposed_leader(run, impossible),
+        *_explain_disruptions_during(run, impossible),
+    ]
+    if not sentences and not update_causes:
+        sentences = _explain_last_unobserved_update(impossible, missing_updates)
+    if conflicting_read:
+        sentences.insert(0, _explain_conflicting_read(conflicting_read, impossible))
+    return [_CauseOfOperation(impossible, sentence) for sentence in sentences] + update_causes
+
+
+def _explain_dependency_cycle(run: RunFiles) -> list[str]:
+    ordering_reasons = [reason for _, reason in find_dependency_cycle(run)]
+    if not 0 < len(ordering_reasons) <= MAX_EXPLAINED_CYCLE_LENGTH:
         return []
-    updates = [update for update in run.operations if update.type == "ok" and update.invocation.f not in READS]
+    return [f"These transactions have no order: {'; '.join(ordering_reasons)}."]
+
+
+def _list_crashes_at_points(run: RunFiles) -> list[_CrashAtPoint]:
+    """Returns the crashes that reached their crash points, in chronological order."""
+    crashes = []
+    for fault in run.faults:
+        at_ns = fault.phase_time_ns(FaultPhase.TOOK_EFFECT)
+        if at_ns is None or not fault.nodes:
+            continue
+        if description := describe_crashes(fault.nodes[0], fault.resolved.get("parameters") or {}):
+            crashes.append(_CrashAtPoint(at_ns, fault.nodes[0], description))
+    return sorted(crashes)
+
+
+def _explain_crash_before_liveness_failure(run: RunFiles) -> list[str]:
+    """Names the crash at a crash point after which the cluster never acknowledged an update again."""
+    if not any(finding.check == Check.LIVENESS for finding in run.findings):
+        return []
+    updates = [operation for operation in run.operations if operation.type == "ok" and not operation.is_read]
     last_update_ns = max((update.start_ns for update in updates), default=0)
-    later = [clause for at_ns, _, clause in _crashes(run) if at_ns >= last_update_ns]
-    return [f"No update succeeded after {clause}." for clause in later[:1]]
+    for crash in _list_crashes_at_points(run):
+        if crash.at_ns >= last_update_ns:
+            return [f"No update succeeded after {crash.description}."]
+    return []
 
 
-def _crash_point(run: RunFiles, missing: list[RecordedOperation], wrong: RecordedOperation) -> list[str]:
+def _explain_relevant_crash(
+    run: RunFiles, missing_updates: list[RecordedOperation], violating: RecordedOperation
+) -> list[str]:
     """Names the first crash at a crash point after a missing update was acknowledged.
 
-    If there is none, it names the last crash of the node that gave the wrong answer.
+    If there is no such crash, names the last crash of the node that gave the wrong response.
     """
-    answered_ns = wrong.end_ns or wrong.start_ns
-    crashes = [crash for crash in _crashes(run) if crash[0] <= answered_ns]
-    acknowledged = [update for update in missing if update.type == "ok" and (update.end_ns or 0) <= wrong.start_ns]
-    if acknowledged:
-        update = max(acknowledged, key=lambda update: update.end_ns or 0)
-        for at_ns, _, clause in crashes:
-            if (delay_ns := at_ns - (update.end_ns or 0)) >= 0:
-                return [f"{_ago(delay_ns)} after {update.node} had acknowledged {_called(update)}, {clause}."]
-    own = [(at_ns, clause) for at_ns, node, clause in crashes if node == wrong.node]
-    return [f"{_ago(answered_ns - at_ns)} before its answer, {clause}." for at_ns, clause in own[-1:]]
+    crashes = [crash for crash in _list_crashes_at_points(run) if crash.at_ns <= violating.last_event_ns]
+    if acknowledged := _filter_acknowledged_before(missing_updates, violating):
+        update = max(acknowledged, key=lambda update: update.last_event_ns)
+        for crash in crashes:
+            if crash.at_ns >= update.last_event_ns:
+                delay = _format_delay(crash.at_ns - update.last_event_ns)
+                return [f"{delay} after {update.node} had acknowledged {_name_operation(update)}, {crash.description}."]
+    for crash in reversed(crashes):
+        if crash.node == violating.node:
+            return [f"{_format_delay(violating.last_event_ns - crash.at_ns)} before its answer, {crash.description}."]
+    return []
 
 
-def _is_seen(update: RecordedOperation, answer: RecordedOperation) -> bool:
-    """Whether an answer has what an update wrote, or may have it: a sum does not say of what it is one."""
-    value = update.invocation.value[-1] if update.invocation.f == "cas" else update.invocation.value
-    replaced = answer.invocation.value[0] if answer.invocation.f == "cas" and answer.type == "ok" else None
-    found = answer.completion.value if answer.completion and answer.invocation.f in READS else replaced
-    is_sum = update.invocation.f == "add" and type(found) is int
-    return is_sum or (value in found if isinstance(found, list) else value == found)
+def _filter_acknowledged_before(
+    operations: list[RecordedOperation], later: RecordedOperation
+) -> list[RecordedOperation]:
+    """Returns the operations that had succeeded before `later` was invoked."""
+    return [earlier for earlier in operations if earlier.type == "ok" and earlier.last_event_ns <= later.start_ns]
 
 
-def _called(operation: RecordedOperation) -> str:
-    asked = operation.invocation
-    return {"txn": "the transaction", "read": "this read"}.get(asked.f) or question(asked.f, asked.value, 40)
+def _explain_disruptions_during(run: RunFiles, operation: RecordedOperation) -> Iterator[str]:
+    """Yields the reasons why a node should not have completed an operation: a partition, a pause or a lost term."""
+    node, start_ns, end_ns = operation.node, operation.start_ns, operation.last_event_ns
+    verb = _choose_response_verb(operation)
+    unreachable_peers = _find_peers_unreachable_throughout(run, operation)
+    if len(unreachable_peers) * 2 >= len(run.nodes):
+        response = verb if operation.is_read else f"{verb} {_name_operation(operation)}"
+        yield f"{node} was cut off from {join_with_and(unreachable_peers)}, and still {response}."
+    ending = f"in the middle of {_name_operation(operation)}, and then {verb} it."
+    for pause in list_pauses(run):
+        if pause.node == node and pause.end_ns is not None and start_ns <= pause.start_ns and pause.end_ns <= end_ns:
+            yield f"{node} was paused from {pause.start_ns / SECOND:.3f} to {pause.end_ns / SECOND:.3f} s, {ending}"
+    crash_times_ns = {downtime.start_ns for downtime in list_downtimes(run) if downtime.node == node}
+    for leadership in list_claimed_leaderships(run):
+        deposed_ns = leadership.end_ns
+        if leadership.node != node or deposed_ns is None or deposed_ns in crash_times_ns:
+            continue
+        if start_ns <= deposed_ns <= end_ns:
+            yield f"{node} was deposed at {deposed_ns / SECOND:.3f} s, {ending}"
 
 
-def _while_answering(run: RunFiles, operation: RecordedOperation) -> Iterator[str]:
-    """What kept the node from asking a majority, from the request to the answer; or what happened to it in between."""
-    node, start, end = operation.node, operation.start_ns, operation.end_ns or operation.start_ns
-    answered = (
-        "answered" if operation.invocation.f in READS else "acknowledged" if operation.type == "ok" else "refused"
-    )
-    whole = [each for each in run.faults if each.took_effect and each.start_ns <= start and (each.end_ns or end) >= end]
-    links = [link for fault in whole if fault.kind != "flapping" for link in fault.blocked_links if node in link]
-    far = sorted({other for link in links for other in link} - {node})
-    if len(far) * 2 >= len(run.nodes):
-        what = "" if operation.invocation.f in READS else f" {_called(operation)}"
-        yield f"{node} was cut off from {join_with_and(far)}, and still {answered}{what}."
-    deaths = {(span.node, span.start_ns) for span in outages(run, "kill")}
-    between = [
-        (each, each.start_ns, f"stood still from {each.start_ns / SECOND:.3f} to") for each in outages(run, "pause")
-    ]
-    deposed = [each for each in leaderships(run) if each.end_ns is not None and (each.node, each.end_ns) not in deaths]
-    between += [(each, each.end_ns or 0, "was deposed at") for each in deposed]
-    for span, since, what in between:
-        if span.node == node and start <= since and span.end_ns is not None and span.end_ns <= end:
-            middle = f"in the middle of {_called(operation)}"
-            yield f"{node} {what} {span.end_ns / SECOND:.3f} s, {middle}, and then {answered} it."
+def _choose_response_verb(operation: RecordedOperation) -> str:
+    if operation.is_read:
+        return "answered"
+    return "acknowledged" if operation.type == "ok" else "refused"
 
 
-def _before(run: RunFiles, wrong: RecordedOperation, since: int) -> Iterator[str]:
-    """What had happened to the node that gave the wrong answer. If it was back before `since`, that explains nothing."""
-    node, at = wrong.node, wrong.end_ns or wrong.start_ns
-    for span in outages(run, "kill"):
-        if (
-            span.node == node
-            and span.end_ns is not None
-            and since <= span.end_ns <= at <= span.end_ns + CATCH_UP_AFTER_RESTART_NS * _tempo(run)
-        ):
-            by = next((each.family for each in run.faults if each.start_ns == span.start_ns and node in each.nodes), "")
-            why = AGAIN.get(by, f"after it had been down since {span.start_ns / SECOND:.3f} s")
-            yield f"{node} had started again {_ago(at - span.end_ns)} before, {why}."
-    newest = leader_at(run, at)
-    own = [span for span in leaderships(run) if span.node == node and span.start_ns <= at and (span.end_ns or at) >= at]
-    if newest and own and newest.node != node and newest.term > own[-1].term and not _is_new_leader(run, wrong):
-        how, when = (
-            ("", "was elected at") if run.has_raft_events else ("at least ", "led at")
-        )  # others are asked now and then
-        elected = f"{newest.node} {when} {newest.start_ns / SECOND:.3f} s"
-        yield f"{node} had been deposed {how}{_ago(at - newest.start_ns)} before: {elected}."
-
-
-def _shown_elsewhere(run: RunFiles, wrong: RecordedOperation) -> list[RecordedOperation]:
-    """The last read that another node had answered otherwise."""
-    reads = [each for each in core_operations(run) if each.invocation.f in READS and each.type == "ok"]
-    others = [each for each in reads if each.node not in {"", wrong.node} and returned(each) != returned(wrong)]
-    return [each for each in others if (each.end_ns or 0) <= wrong.start_ns][-1:]
-
-
-def _against(read: RecordedOperation, wrong: RecordedOperation) -> str:
-    """Nobody had acknowledged what the read showed, so either node may be to blame."""
-    ago = _ago(wrong.start_ns - (read.end_ns or 0))
-    return f"{read.node} had answered {returned(read, 40)} {ago} before the request: {read.node} was too early, or {wrong.node} too late."
-
-
-def _after(run: RunFiles, update: RecordedOperation, wrong: RecordedOperation) -> Iterator[str]:
-    """What happened to the node that had acknowledged an update, before it was found to be lost."""
-    node, end = update.node, update.end_ns or update.start_ns
+def _find_peers_unreachable_throughout(run: RunFiles, operation: RecordedOperation) -> list[str]:
+    """Returns the nodes that were partitioned from an operation's node for the whole duration of the operation."""
+    end_ns = operation.last_event_ns
+    peers: set[str] = set()
     for fault in run.faults:
-        near = fault.family == "power" or fault.start_ns - end <= CATCH_UP_AFTER_RESTART_NS * _tempo(run)
-        if (
-            fault.family in NODE_DOWN_FAMILIES
-            and fault.took_effect
-            and node in fault.nodes
-            and end <= fault.start_ns < wrong.start_ns
-            and near
-        ):
-            what = ENDS.get(fault.family, f"went down ({fault.description})")
-            yield f"{node} {what} {_ago(fault.start_ns - end)} after it had acknowledged {_called(update)}."
-            break
-    leader = leader_at(run, end)
-    later = next(
-        (span for span in list_elections(run) if end < span.start_ns < wrong.start_ns and span.node != node), None
-    )
-    if leader and leader.node == node and later:
-        yield f"{later.node} replaced it as leader {_ago(later.start_ns - end)} after that."
+        spans_operation = fault.start_ns <= operation.start_ns and (fault.end_ns or end_ns) >= end_ns
+        # A flapping partition lets messages through at times, so it does not prove that the node was isolated.
+        if spans_operation and fault.took_effect and fault.kind != "flapping":
+            peers.update(peer for link in fault.blocked_links if operation.node in link for peer in link)
+    return sorted(peers - {operation.node})
 
 
-def _without(wrong: RecordedOperation, update: RecordedOperation) -> str:
-    ago = _ago(wrong.start_ns - (update.end_ns or update.start_ns))
-    by = "it had acknowledged itself" if update.node == wrong.node else f"{update.node} had acknowledged"
-    return f"{wrong.node} answered without {_called(update)}, which {by} {ago} before the request."
+def _explain_recent_restart(run: RunFiles, impossible: RecordedOperation, not_before_ns: int) -> Iterator[str]:
+    """Yields a sentence if the responding node had just restarted. Restarts before `not_before_ns` are ignored."""
+    node, response_ns = impossible.node, impossible.last_event_ns
+    catch_up_ns = CATCH_UP_AFTER_RESTART_NS * _read_time_scale(run)
+    for downtime in list_downtimes(run):
+        restart_ns = downtime.end_ns
+        if downtime.node != node or restart_ns is None:
+            continue
+        if not_before_ns <= restart_ns <= response_ns <= restart_ns + catch_up_ns:
+            faults = [fault for fault in run.faults if fault.start_ns == downtime.start_ns and node in fault.nodes]
+            reason = f"after it had been down since {downtime.start_ns / SECOND:.3f} s"
+            if faults:
+                reason = RESTART_PHRASES.get(faults[0].family, reason)
+            yield f"{node} had started again {_format_delay(response_ns - restart_ns)} before, {reason}."
 
 
-def _logged(run: RunFiles, operation: RecordedOperation) -> list[str]:
-    """The line of the node's log that says most about an answer, if one does. Why a read was wrong was mostly written before it."""
-    node, at, is_read = operation.node, operation.end_ns or operation.start_ns, operation.invocation.f in READS
-    since, until = max(0, operation.start_ns - NEAR), at if is_read else at + NEAR  # how it started explains nothing
-    lines = [each for each in lines_of_logs(run) if each.node == node]
-    lines = [each for each in lines if each.weight == NAMED or (each.weight >= 1 and since <= each.t <= until)]
-    line = min(lines, key=lambda each: distance(each, [(at, node)]), default=None)
-    if line is None:
-        return []
-    what = "this answer" if is_read else f"it acknowledged {_called(operation)}"
-    when = f"{_ago(abs(line.t - at))} {'after' if line.t > at else 'before'} {what}"
-    when = f"while it handled {_called(operation)}" if operation.start_ns <= line.t <= at else when
-    return [f"{node} logged, {when}: \N{LEFT DOUBLE QUOTATION MARK}{line.text}\N{RIGHT DOUBLE QUOTATION MARK}"]
+def _explain_deposed_leader(run: RunFiles, impossible: RecordedOperation) -> Iterator[str]:
+    """Yields a sentence if the responding node still acted as leader after another node had won a higher term."""
+    node, response_ns = impossible.node, impossible.last_event_ns
+    successor = find_latest_election(run, response_ns)
+    claims = [
+        claim for claim in list_claimed_leaderships(run) if claim.node == node and claim.contains_time(response_ns)
+    ]
+    if successor is None or successor.node == node or not claims or successor.term <= claims[-1].term:
+        return
+    if _may_be_newly_elected(run, impossible):
+        return
+    delay = _format_delay(response_ns - successor.start_ns)
+    election_time = f"{successor.start_ns / SECOND:.3f} s"
+    if run.has_raft_events:
+        yield f"{node} had been deposed {delay} before: {successor.node} was elected at {election_time}."
+    else:
+        # The leader of a store without Raft events is found by polling, so the election may have been earlier.
+        yield f"{node} had been deposed at least {delay} before: {successor.node} led at {election_time}."
 
 
-def _ago(nanoseconds: int) -> str:
-    return f"{nanoseconds / 1e6:.0f} ms" if nanoseconds < SECOND // 10 else f"{nanoseconds / SECOND:.2f} s"
-
-
-def _tempo(run: RunFiles) -> float:
-    return max(1.0, (run.metadata.get("plan") or {}).get("tempo") or 1.0)
-
-
-def _is_new_leader(run: RunFiles, answer: RecordedOperation) -> bool:
-    """Whether its node may have led anew by then: other stores than Raft are only asked now and then."""
-    won = [span.start_ns for span in list_elections(run) if span.node == answer.node and not run.has_raft_events]
+def _may_be_newly_elected(run: RunFiles, operation: RecordedOperation) -> bool:
+    """Returns whether the operation's node may already have been leader before the next poll reported it as leader."""
+    if run.has_raft_events:
+        return False
     return any(
-        is_newly_elected(moment, answer.start_ns, answer.end_ns or answer.start_ns, _tempo(run)) for moment in won
+        is_newly_elected(election.start_ns, operation.start_ns, operation.last_event_ns, _read_time_scale(run))
+        for election in list_elections(run)
+        if election.node == operation.node
     )
 
 
-def describe_responding_node(run: RunFiles) -> str:
-    """Which node gave the impossible answer, and who led then; "" if no node is known."""
-    operation, last = impossible_operation(run), violating_operation(run)
-    if operation is None and last and last.node:
-        return f"The last of these answers came from {last.node} at {(last.end_ns or last.start_ns) / SECOND:.3f} s."
-    if operation is None or not operation.node:
-        return ""
-    node, at = operation.node, operation.end_ns or operation.start_ns
-    leader = next((span.node for span in reversed(reigns(run)) if span.start_ns <= at <= (span.end_ns or at)), "")
-    is_deposed = any(span.node == node and span.start_ns <= at <= (span.end_ns or at) for span in leaderships(run))
-    role = "the leader" if leader == node else "a deposed leader" if is_deposed else f"while {leader} was the leader"
-    if _is_new_leader(run, operation):
-        role = "which was elected leader at about that time"
-    return f"The impossible answer came from {node}{f', {role}' if leader else ''}."
+def _find_conflicting_read(run: RunFiles, impossible: RecordedOperation) -> RecordedOperation | None:
+    """Returns the last earlier read in the counterexample for which another node returned a different result."""
+    for earlier in reversed(_filter_acknowledged_before(list_core_operations(run), impossible)):
+        is_from_other_node = earlier.node not in {"", impossible.node}
+        if earlier.is_read and is_from_other_node and format_result(earlier) != format_result(impossible):
+            return earlier
+    return None
+
+
+def _explain_conflicting_read(read: RecordedOperation, impossible: RecordedOperation) -> str:
+    """Blames both nodes, because the value that the earlier read returned had never been acknowledged."""
+    delay = _format_delay(impossible.start_ns - read.last_event_ns)
+    return (
+        f"{read.node} had answered {format_result(read, MAX_VALUE_LENGTH)} {delay} before the request:"
+        f" {read.node} was too early, or {impossible.node} too late."
+    )
+
+
+def _explain_events_after_acknowledgement(
+    run: RunFiles, update: RecordedOperation, impossible: RecordedOperation
+) -> Iterator[str]:
+    """Yields what happened to the node that acknowledged a lost update, up to the time when the loss was observed."""
+    node, acknowledged_ns = update.node, update.last_event_ns
+    catch_up_ns = CATCH_UP_AFTER_RESTART_NS * _read_time_scale(run)
+    for fault in run.faults:
+        took_node_down = fault.family in NODE_DOWN_FAMILIES and fault.took_effect and node in fault.nodes
+        if not took_node_down or not acknowledged_ns <= fault.start_ns < impossible.start_ns:
+            continue
+        # A power cut can lose unsynced data of any age. Other crashes only explain the loss of a recent update.
+        if fault.family == "power" or fault.start_ns - acknowledged_ns <= catch_up_ns:
+            crash = NODE_DOWN_PHRASES.get(fault.family, f"went down ({fault.description})")
+            delay = _format_delay(fault.start_ns - acknowledged_ns)
+            yield f"{node} {crash} {delay} after it had acknowledged {_name_operation(update)}."
+            break
+    leader = find_latest_election(run, acknowledged_ns)
+    if leader is None or leader.node != node:
+        return
+    for election in list_elections(run):
+        if election.node != node and acknowledged_ns < election.start_ns < impossible.start_ns:
+            delay = _format_delay(election.start_ns - acknowledged_ns)
+            yield f"{election.node} replaced it as leader {delay} after that."
+            break
+
+
+def _explain_last_unobserved_update(
+    impossible: RecordedOperation, missing_updates: list[RecordedOperation]
+) -> list[str]:
+    # Only a read or a cas reveals the stored value, so other operations cannot prove that an update was missing.
+    reveals_value = impossible.is_read or impossible.invocation.f == "cas"
+    acknowledged = _filter_acknowledged_before(missing_updates, impossible)
+    if not reveals_value or not acknowledged:
+        return []
+    update = acknowledged[-1]
+    delay = _format_delay(impossible.start_ns - update.last_event_ns)
+    clause = "it had acknowledged itself" if update.node == impossible.node else f"{update.node} had acknowledged"
+    return [f"{impossible.node} answered without {_name_operation(update)}, which {clause} {delay} before the request."]
+
+
+def _quote_most_relevant_log_line(run: RunFiles, operation: RecordedOperation) -> list[str]:
+    """Quotes the line in the responding node's log that best explains an operation, if there is such a line."""
+    node, response_ns = operation.node, operation.last_event_ns
+    lines = [line for line in select_violation_log_lines(run) if _may_explain_operation(line, operation)]
+    if not lines:
+        return []
+    line = min(lines, key=lambda line: weighted_distance_ns(line, [PointOfInterest(response_ns, node)]))
+    if operation.start_ns <= line.at_ns <= response_ns:
+        timing = f"while it handled {_name_operation(operation)}"
+    else:
+        direction = "after" if line.at_ns > response_ns else "before"
+        response = "this answer" if operation.is_read else f"it acknowledged {_name_operation(operation)}"
+        timing = f"{_format_delay(abs(line.at_ns - response_ns))} {direction} {response}"
+    return [f"{node} logged, {timing}: \N{LEFT DOUBLE QUOTATION MARK}{line.text}\N{RIGHT DOUBLE QUOTATION MARK}"]
+
+
+def _may_explain_operation(line: LogLine, operation: RecordedOperation) -> bool:
+    if line.node != operation.node:
+        return False
+    if line.weight == WRITTEN_VALUE_WEIGHT:
+        return True
+    # Lines with negative times are the node's startup messages, which explain nothing.
+    earliest_ns = max(0, operation.start_ns - MAX_LOG_LINE_DISTANCE_NS)
+    # The cause of a wrong read precedes the response, but an update can still get lost after its acknowledgement.
+    latest_ns = operation.last_event_ns + (0 if operation.is_read else MAX_LOG_LINE_DISTANCE_NS)
+    return line.weight >= ORDINARY_WEIGHT and earliest_ns <= line.at_ns <= latest_ns
+
+
+def _name_operation(operation: RecordedOperation) -> str:
+    """Returns a noun phrase for use in a sentence, such as `write 3` or `this read`."""
+    phrase = {"txn": "the transaction", "read": "this read"}.get(operation.invocation.f)
+    return phrase or format_request(operation, MAX_VALUE_LENGTH)
+
+
+def _format_delay(delay_ns: int) -> str:
+    if delay_ns < 100 * MILLISECOND:
+        return f"{delay_ns / MILLISECOND:.0f} ms"
+    return f"{delay_ns / SECOND:.2f} s"
+
+
+def _read_time_scale(run: RunFiles) -> float:
+    """Returns the factor by which the run stretched its timeouts for a slow store. The factor is at least 1."""
+    return float(max(1.0, run.stored_plan.get("tempo") or 1.0))

@@ -1,43 +1,45 @@
-"""The page that plays a run step by step: `visualiser.html`, one file that needs no network."""
+"""Writes visualiser.html, a self-contained page that plays a run step by step."""
 
 from __future__ import annotations
 
 from pathlib import Path
 
+from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.headline import explain_outcome, recorded_outcome
 from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.reports.run_report import VISUALISER_FILE
-from splitbrain.harness.reports.templates import as_data, render_html_page
+from splitbrain.harness.reports.templates import compress_json_for_page, render_html_page
 from splitbrain.harness.reports.visualiser_chapters import Walkthrough, build_walkthrough
 from splitbrain.harness.util.files import write_atomically
 
 
 def write_visualiser(folder: Path) -> Path:
-    """Draws the page into a run folder and returns its path. Raises as `read_run` does, and OSError."""
+    """Writes the page into a run's folder, and returns its path. Raises OSError and the errors of `read_run`."""
     run = read_run(folder)
     outcome = recorded_outcome(run)
-    sentence = explain_outcome(run)[0] if outcome == "violation" else ""
-    return write_atomically(
-        folder / VISUALISER_FILE,
-        render_visualiser(build_walkthrough(run), "Step by step", folder.name, outcome, sentence),
-    )
+    headline = explain_outcome(run)[0] if outcome == Outcome.VIOLATION else ""
+    page = render_visualiser(build_walkthrough(run), "Step by step", folder.name, outcome, headline)
+    return write_atomically(folder / VISUALISER_FILE, page)
 
 
 def render_visualiser(
-    play: Walkthrough, heading: str, name: str, outcome: str, sentence: str = "", *, autoplay: bool = False
+    walkthrough: Walkthrough, heading: str, run_name: str, outcome: str, headline: str = "", *, autoplay: bool = False
 ) -> str:
-    """The page of some chapters; `by_itself`: it plays them one after the other when it is opened."""
+    """Returns the HTML of the visualiser. With `autoplay`, the page plays all chapters in turn when it opens."""
+    nodes = (node for chapter in walkthrough.chapters for step in chapter.steps for node in step.nodes)
+    chapter_data = {"chapters": walkthrough.chapters, "violationStep": walkthrough.violation_step, "autoplay": autoplay}
     return render_html_page(
-        "play.html",
+        "visualiser.html",
         outcome,
-        ["play.css"],
-        ["unpack.js", "scene.js", "diagram.js", "play.js"],
-        title=f"{heading}: {name} \N{MIDDLE DOT} Splitbrain",
+        styles=["play.css"],
+        scripts=["unpack.js", "scene.js", "sequence_diagram.js", "visualiser.js"],
+        title=f"{heading}: {run_name} \N{MIDDLE DOT} Splitbrain",
         heading=heading,
-        name=name,
-        sentence=sentence,
-        play=play,
-        logs=any(node.cells for chapter in play.chapters for scene in chapter.steps for node in scene.nodes),
-        report="" if autoplay else "report.html",
-        data=as_data({"chapters": play.chapters, "broken": play.broken, "byItself": autoplay}),
+        run_name=run_name,
+        headline=headline,
+        walkthrough=walkthrough,
+        has_raft_logs=any(node.entries for node in nodes),
+        # Only the lessons play automatically, and they have no report to link to.
+        report_link=None if autoplay else "report.html",
+        chapter_data=compress_json_for_page(chapter_data),
     )

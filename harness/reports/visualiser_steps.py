@@ -1,26 +1,40 @@
-"""What the nodes of a run did, step by step: a sentence for each step, the messages, and what every node knew then.
+"""Replays a run's events to track the state of each node, and turns events into the steps of the visualiser.
 
-It is made from the events that the nodes wrote themselves, so that simulated nodes, processes and containers are shown alike. Which steps are
-worth seeing is decided in `highlights.py`.
+A step has a sentence, arrows for messages, and a snapshot of all nodes. The input is mostly the events that the nodes
+wrote themselves, so simulated nodes, processes and containers all look alike. chapter_queries.py decides which steps
+are worth showing.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from enum import StrEnum
 from typing import Any
 
 import msgspec
 
 from splitbrain.harness.util.text import format_count, join_with_and
 
-LEADER, CANDIDATE, PRE_CANDIDATE, FOLLOWER = "leader", "candidate", "pre-candidate", "follower"
-DEPOSED = "deposed"  # another node leads, and this one has not said that it knows: seen from outside
-CELLS = 12  # of each log that a scene shows
+VISIBLE_LOG_ENTRIES = 12
+
+
+class DisplayedRole(StrEnum):
+    """The role in which the visualiser shows a node."""
+
+    LEADER = "leader"
+    CANDIDATE = "candidate"
+    PRE_CANDIDATE = "pre-candidate"
+    FOLLOWER = "follower"
+    # A node of a black-box store is deposed if it still claims leadership after another node has become leader.
+    DEPOSED = "deposed"
 
 
 class VisualiserEvent(msgspec.Struct, frozen=True):
-    """Something that a node wrote, or that a fault or a client did to it; `t` in nanoseconds from the start of the run."""
+    """An event of a node, a fault or a client. `at_ns` counts from the start of the run.
+
+    Events that do not come from a Raft node carry their own description in the field `says`.
+    """
 
     at_ns: int
     node: str
@@ -28,284 +42,381 @@ class VisualiserEvent(msgspec.Struct, frozen=True):
     fields: Mapping[str, Any] = {}
 
 
-def saying(t: int, node: str, kind: str, says: str, **more: Any) -> VisualiserEvent:
-    """An event that has its sentence with it."""
-    return VisualiserEvent(t, node, kind, {"says": says, **more})
-
-
-class Arrow(msgspec.Struct, frozen=True):
-    """What one node tells another one."""
-
+class MessageArrow(msgspec.Struct, frozen=True):
     source: str
     target: str
-    says: str
+    label: str
 
 
-class LogCell(msgspec.Struct, frozen=True):
-    """An entry in a node's log. `final`: the node knows that it is committed."""
+class LogEntryView(msgspec.Struct, frozen=True, rename="camel"):
+    """An entry in one node's Raft log. `is_committed` means that this node knows of the commit."""
 
     index: int
     term: int
-    says: str
-    final: bool
+    label: str
+    is_committed: bool
 
 
-class NodeView(msgspec.Struct, frozen=True):
-    """A node as a scene shows it."""
+class NodeView(msgspec.Struct, frozen=True, rename="camel"):
+    """A snapshot of one node at one step. `state` is "down", "paused", or empty for a running node."""
 
     id: str
     role: str
     term: int
-    vote: str
+    voted_for: str
     leader: str
-    state: str  # "", down or paused
-    votes: bool  # whether it counts for a majority
+    state: str
+    is_voter: bool
     commit: int
-    last: int
-    cells: tuple[LogCell, ...]
-    wrote: str = ""  # the last line of its log that was shown
+    last_index: int
+    entries: tuple[LogEntryView, ...]
+    last_log_line: str = ""
 
 
-class VisualiserStep(msgspec.Struct, frozen=True):
-    """One step of a run."""
+class VisualiserStep(msgspec.Struct, frozen=True, rename="camel"):
+    """One step of the visualiser, which page/scene.js draws.
 
-    at_ns: int = msgspec.field(name="t")
+    `caption` is the vote count during an election, or the file name for a log line. `focus_index` is the log index
+    that the step is about, or 0 if there is none. `kind` is the kind of the event behind the step.
+    """
+
+    at_ns: int
     node: str
-    text: str = msgspec.field(name="says")
-    arrows: tuple[Arrow, ...]
+    text: str
+    arrows: tuple[MessageArrow, ...]
     nodes: tuple[NodeView, ...]
-    cut: tuple[tuple[str, str], ...]  # links over which nothing passes, from and to
-    tally: str = ""  # of an election; of a line of a log its file
-    focus: int = 0  # the index that it is about; 0: none
-    kind: str = ""  # of what happened
+    blocked_links: tuple[tuple[str, str], ...]
+    caption: str = ""
+    focus_index: int = 0
+    kind: str = ""
 
 
 @dataclass(slots=True)
-class Actor:
-    """What is known of one node so far."""
+class TrackedNode:
+    """The state of one node after the events that have been replayed so far."""
 
     id: str
-    role: str = FOLLOWER
+    role: str = DisplayedRole.FOLLOWER
     term: int = 0
-    vote: str = ""
+    voted_for: str = ""
     leader: str = ""
-    down: bool = False
-    paused: bool = False
-    commit: int = 0
-    last: int = 0
-    terms: dict[int, int] = field(default_factory=dict)  # index -> term of the entry there
-    wrote: str = ""
+    is_down: bool = False
+    is_paused: bool = False
+    commit_index: int = 0
+    last_index: int = 0
+    term_by_index: dict[int, int] = field(default_factory=dict)
+    last_log_line: str = ""
+
+    @property
+    def process_state(self) -> str:
+        if self.is_down:
+            return "down"
+        return "paused" if self.is_paused else ""
+
+    def keep_entries_where(self, should_keep_index: Callable[[int], bool]) -> None:
+        self.term_by_index = {index: term for index, term in self.term_by_index.items() if should_keep_index(index)}
 
 
-Said = tuple[str, list[Arrow]]
-Labels = Mapping[int, Mapping[int, str]]
-"""Index -> what the entries say that were ever there, by their terms."""
+Narration = tuple[str, list[MessageArrow]]
+"""A narration is the sentence and the arrows for an event. An empty sentence means that the event is not shown."""
+EntryLabels = Mapping[int, Mapping[int, str]]
+"""This maps a log index and a term to a short description of that entry's command, such as `x = 1`."""
+EventFields = Mapping[str, Any]
 
 
 class ClusterStateTracker:
-    """All nodes of a run; each happening changes them, and may be a scene."""
+    """Applies events to a model of all nodes, and captures that model as steps for the visualiser."""
 
-    def __init__(self, nodes: Sequence[str], labels: Labels) -> None:
-        self.nodes = {node: Actor(node) for node in nodes}
-        self._labels = labels
-        self.voters = tuple(nodes)  # by the last configuration that anybody went by
-        self._votes: dict[int, dict[str, set[str]]] = {}  # term -> candidate -> who has voted for it
-        self._cut: dict[str, list[tuple[str, str]]] = {}  # fault -> links
+    def __init__(self, node_ids: Sequence[str], entry_labels: EntryLabels) -> None:
+        self.nodes = {node_id: TrackedNode(node_id) for node_id in node_ids}
+        self._entry_labels = entry_labels
+        # These are the voters of the latest configuration that any node has used.
+        self._voters = tuple(node_ids)
+        self._votes_by_term_and_candidate: dict[int, dict[str, set[str]]] = {}
+        self._blocked_links_by_fault: dict[str, list[tuple[str, str]]] = {}
+        self._handlers: dict[str, Callable[[TrackedNode, EventFields], Narration]] = {
+            "appended": self._apply_log_append,
+            "cut": _apply_log_truncation,
+            "committed": _apply_commit,
+            "snapshot-taken": _narrate_snapshot_taken,
+            "compacted": _apply_log_compaction,
+            "snapshot-installed": _apply_snapshot_install,
+            "role": self._apply_role_change,
+            "vote-granted": self._apply_granted_vote,
+            "leader-elected": self._apply_election_win,
+            "leader-known": _apply_leader_discovery,
+            "resigned": _apply_step_down,
+            "started": _apply_node_start,
+            "disk-replaced": _apply_disk_replacement,
+            "process-exited": _apply_process_exit,
+            "configured": self._apply_configuration,
+            "fault": self._apply_fault_change,
+            "message": _narrate_message,
+            "lost": _narrate_message,
+            "leads": self._apply_observed_leadership,
+            "seen-resigned": _apply_observed_step_down,
+            "seen-serves-again": _apply_observed_restart,
+            "log": _apply_log_line,
+            "client": _narrate_with_given_text,
+            "request": _narrate_with_given_text,
+            "broken": _narrate_with_given_text,
+        }
 
-    def label(self, index: int, term: int) -> str:
-        """What an entry says, as far as it is known."""
-        return self._labels.get(index, {}).get(term, "")
+    def apply_event(self, event: VisualiserEvent) -> Narration:
+        """Updates the nodes, and returns the event's narration. Events of unknown kinds are ignored."""
+        handler = self._handlers.get(event.kind)
+        if handler is None:
+            return "", []
+        return handler(self.nodes.get(event.node) or TrackedNode(""), event.fields)
 
-    def apply_event(self, happening: VisualiserEvent) -> Said:
-        """Something has happened; the sentence is "" if there is nothing to tell."""
-        node = self.nodes.get(happening.node) or Actor("")
-        for told in (self._entries, self._snapshots, self._leaders, self._nodes):
-            if (said := told(node, happening.kind, happening.fields)) is not None:
-                return said
+    def capture_step(self, event: VisualiserEvent, narration: Narration, focus_index: int) -> VisualiserStep:
+        """Returns a step with the current state of all nodes.
+
+        The step shows the log entries around `focus_index`, or the ends of the logs if `focus_index` is 0.
+        """
+        if focus_index:
+            last_visible_index = focus_index + VISIBLE_LOG_ENTRIES // 3
+        else:
+            last_visible_index = max((node.last_index for node in self.nodes.values()), default=0)
+        first_visible_index = max(1, last_visible_index - VISIBLE_LOG_ENTRIES + 1)
+        blocked_links = (link for links in self._blocked_links_by_fault.values() for link in links)
+        text, arrows = narration
+        return VisualiserStep(
+            at_ns=event.at_ns,
+            node=event.node,
+            text=text,
+            arrows=tuple(arrows),
+            nodes=tuple(self._snapshot_node(node, first_visible_index) for node in self.nodes.values()),
+            blocked_links=tuple(dict.fromkeys(blocked_links)),
+            caption=self._format_step_caption(event),
+            focus_index=focus_index,
+            kind=event.kind,
+        )
+
+    def _look_up_entry_label(self, index: int, term: int) -> str:
+        return self._entry_labels.get(index, {}).get(term, "")
+
+    def _snapshot_node(self, node: TrackedNode, first_visible_index: int) -> NodeView:
+        entries = []
+        for index in range(first_visible_index, first_visible_index + VISIBLE_LOG_ENTRIES):
+            if (term := node.term_by_index.get(index)) is not None:
+                label = self._look_up_entry_label(index, term)
+                entries.append(LogEntryView(index, term, label, is_committed=index <= node.commit_index))
+        return NodeView(
+            id=node.id,
+            role=node.role,
+            term=node.term,
+            voted_for=node.voted_for,
+            leader=node.leader,
+            state=node.process_state,
+            is_voter=node.id in self._voters,
+            commit=node.commit_index,
+            last_index=node.last_index,
+            entries=tuple(entries),
+            last_log_line=node.last_log_line,
+        )
+
+    def _format_step_caption(self, event: VisualiserEvent) -> str:
+        is_election_event = event.kind in {"role", "vote-granted", "leader-elected"}
+        if not is_election_event or event.fields.get("role") == DisplayedRole.PRE_CANDIDATE:
+            return str(event.fields.get("file", ""))
+        term = event.fields.get("term", 0)
+        votes_by_candidate = self._votes_by_term_and_candidate.get(term)
+        if not votes_by_candidate:
+            return ""
+        counts = ", ".join(f"{candidate} has {len(votes)}" for candidate, votes in sorted(votes_by_candidate.items()))
+        return f"Votes of term {term}: {counts}; {len(self._voters) // 2 + 1} are needed"
+
+    def _apply_log_append(self, node: TrackedNode, fields: EventFields) -> Narration:
+        first, last, last_term = fields["first"], fields["last"], fields["term"]
+        # The event only has the term of the last appended entry. The labels reveal the terms of the earlier entries.
+        for index in range(first, last + 1):
+            possible_terms = (term for term in self._entry_labels.get(index, ()) if term <= last_term)
+            node.term_by_index[index] = max(possible_terms, default=last_term)
+        node.last_index = last
+        entry_range = _format_entry_range(first, last)
+        entries = entry_range
+        if first == last and (label := self._look_up_entry_label(last, last_term)):
+            entries += f" ({label})"
+        if node.role == DisplayedRole.LEADER:
+            return f"{node.id} adds {entries} to its log. This is only a proposal until a majority has it.", []
+        return f"{node.id} copies {entries} from {node.leader or 'its leader'}.", _arrow_from_leader(node, entry_range)
+
+    def _apply_role_change(self, node: TrackedNode, fields: EventFields) -> Narration:
+        was_leader = node.role == DisplayedRole.LEADER
+        if fields["term"] != node.term:
+            node.voted_for = ""
+        node.role, node.term, node.leader = fields["role"], fields["term"], fields.get("leader", "")
+        peers = [peer for peer in self.nodes if peer != node.id]
+        if node.role == DisplayedRole.PRE_CANDIDATE:
+            text = (
+                f"{node.id} has had no contact with a leader for a while."
+                " It asks the others whether they would vote for it."
+            )
+            return text, [MessageArrow(node.id, peer, "would you vote for me?") for peer in peers]
+        if node.role == DisplayedRole.CANDIDATE:
+            self._record_vote(node, node.id)
+            text = f"{node.id} starts an election: it begins term {node.term}, votes for itself and asks for votes."
+            return text, [MessageArrow(node.id, peer, f"vote? term {node.term}") for peer in peers]
+        if node.role == DisplayedRole.FOLLOWER and was_leader:
+            return f"{node.id} steps down as leader, because term {node.term} has begun.", []
         return "", []
 
-    def capture_step(self, happening: VisualiserEvent, said: Said, focus: int) -> VisualiserStep:
-        """All nodes as they are now; their logs around `focus` (an index), or their ends where that is 0."""
-        end = max((actor.last for actor in self.nodes.values()), default=0)
-        first = max(1, (focus + CELLS // 3 if focus else end) - CELLS + 1)
-        nodes = tuple(self._seen(actor, first) for actor in self.nodes.values())
-        cut = tuple(dict.fromkeys(link for links in self._cut.values() for link in links))
-        tally, kind = self._tally(happening), happening.kind
-        return VisualiserStep(happening.at_ns, happening.node, said[0], tuple(said[1]), nodes, cut, tally, focus, kind)
+    def _apply_granted_vote(self, node: TrackedNode, fields: EventFields) -> Narration:
+        node.term = fields["term"]
+        self._record_vote(node, fields["candidate"])
+        text = f"{node.id} votes for {node.voted_for} in term {node.term}. Each node has one vote per term."
+        return text, [MessageArrow(node.id, node.voted_for, "vote")]
 
-    def _seen(self, actor: Actor, first: int) -> NodeView:
-        cells = tuple(
-            LogCell(index, actor.terms[index], self.label(index, actor.terms[index]), index <= actor.commit)
-            for index in range(first, first + CELLS)
-            if index in actor.terms
-        )
-        state = "down" if actor.down else "paused" if actor.paused else ""
-        votes = actor.id in self.voters
-        known = (actor.id, actor.role, actor.term, actor.vote, actor.leader, state, votes, actor.commit, actor.last)
-        return NodeView(*known, cells, actor.wrote)
+    def _record_vote(self, voter: TrackedNode, candidate: str) -> None:
+        voter.voted_for = candidate
+        self._votes_by_term_and_candidate.setdefault(voter.term, {}).setdefault(candidate, set()).add(voter.id)
 
-    def _tally(self, happening: VisualiserEvent) -> str:
-        counted_in = {"role", "vote-granted", "leader-elected"}
-        if happening.kind not in counted_in or happening.fields.get("role") == PRE_CANDIDATE:
-            return str(happening.fields.get("file", ""))
-        term = happening.fields.get("term", 0)
-        counts = [f"{who} has {len(votes)}" for who, votes in sorted(self._votes.get(term, {}).items())]
-        return f"Votes of term {term}: {', '.join(counts)}; {len(self.voters) // 2 + 1} are needed" if counts else ""
+    def _apply_election_win(self, node: TrackedNode, fields: EventFields) -> Narration:
+        node.role, node.term, node.leader = DisplayedRole.LEADER, fields["term"], node.id
+        voters = fields.get("votes") or []
+        votes = f"{join_with_and(voters)} have voted for it" if len(voters) > 1 else "it has the votes that it needs"
+        return f"{node.id} is elected leader of term {node.term}: {votes}, a majority of {len(self._voters)}.", []
 
-    # --- each changes the node, and says what happened; None: it knows no such kind of events ---
+    def _apply_configuration(self, node: TrackedNode, fields: EventFields) -> Narration:
+        voters, old_voters = fields.get("voters", ()), fields.get("old", ())
+        self._voters = tuple(voters) or self._voters
+        # The initial configuration has no log index, and is not worth a step.
+        if not fields.get("index"):
+            return "", []
+        if old_voters:
+            majorities = f"a majority of {join_with_and(old_voters)}, and one of {join_with_and(voters)}"
+            return f"{node.id} now needs two majorities for every decision: {majorities}.", []
+        return f"{node.id} uses a configuration with the members {join_with_and(voters)}.", []
 
-    def _entries(self, node: Actor, kind: str, event: Mapping[str, Any]) -> Said | None:
-        """What becomes of the entries of a log."""
-        match kind:
-            case "appended":
-                first, last, term = event["first"], event["last"], event["term"]
-                for index in range(first, last + 1):  # of those that came in one go, `term` is that of the last one
-                    known = (each for each in self._labels.get(index, ()) if each <= term)
-                    node.terms[index] = max(known, default=term)
-                node.last = last
-                says = self.label(last, term) if first == last else ""
-                what = f"entry {last} ({says})" if says else _places(first, last)
-                if node.role == LEADER:
-                    return f"{node.id} adds {what} to its log. This is only a proposal until a majority has it.", []
-                arrows = _from_leader(node, _places(first, last))
-                return f"{node.id} copies {what} from {node.leader or 'its leader'}.", arrows
-            case "cut":
-                first, last = event["from"], node.last
-                node.terms = {index: term for index, term in node.terms.items() if index < first}
-                node.last = first - 1
-                return f"{node.id} removes {_places(first, max(first, last))}: its leader has other entries there.", []
-            case "committed":
-                first, last = node.commit + 1, event["index"]
-                node.commit, what, one = last, _places(first, last), first == last
-                if node.role == LEADER:
-                    commits = f"{node.id} commits {'it' if one else 'them'}, and may answer"
-                    return f"A majority has {what} on disk: {commits}.", []
-                arrows = _from_leader(node, f"committed up to {last}")
-                return f"{node.id} learns that {what} {'is' if one else 'are'} committed.", arrows
-        return None
+    def _apply_fault_change(self, _node: TrackedNode, fields: EventFields) -> Narration:
+        """Starts or ends a fault. The fields list the `down` and `paused` nodes, and the `cut` links."""
+        self._blocked_links_by_fault[fields["fault"]] = [(source, target) for source, target in fields.get("cut", ())]
+        for node in self.nodes.values():
+            if node.id in fields.get("down", ()):
+                node.is_down, node.is_paused, node.role = fields["begins"], False, DisplayedRole.FOLLOWER
+            if node.id in fields.get("paused", ()):
+                node.is_paused = fields["begins"]
+        return fields["says"], []
 
-    def _snapshots(self, node: Actor, kind: str, event: Mapping[str, Any]) -> Said | None:
-        """What replaces entries."""
-        index = event.get("index", 0)
-        replaces = f"which replaces all entries up to {index}"
-        match kind:
-            case "snapshot-taken":
-                return f"{node.id} has a snapshot on its disk, {replaces}.", []
-            case "compacted":
-                node.terms = {each: term for each, term in node.terms.items() if each > index}
-                return f"{node.id} removes the entries up to {index} from its log: its snapshot replaces them.", []
-            case "snapshot-installed":
-                if not event.get("stays"):
-                    node.terms, node.last = {}, index
-                node.commit = max(node.commit, index)
-                arrows = _from_leader(node, f"snapshot up to {index}")
-                return f"{node.id} was too far behind. It installs a snapshot, {replaces}.", arrows
-        return None
-
-    def _leaders(self, node: Actor, kind: str, event: Mapping[str, Any]) -> Said | None:
-        """How a leader comes and goes."""
-        match kind:
-            case "role":
-                return self._role(node, event)
-            case "vote-granted":
-                node.term, node.vote = event["term"], event["candidate"]
-                self._vote(node)
-                says = f"{node.id} votes for {node.vote} in term {node.term}. Each node has one vote per term."
-                return says, [Arrow(node.id, node.vote, "vote")]
-            case "leader-elected":
-                node.role, node.term, node.leader = LEADER, event["term"], node.id
-                voters = event.get("votes") or []
-                who = (
-                    f"{join_with_and(voters)} have voted for it"
-                    if len(voters) > 1
-                    else "it has the votes that it needs"
-                )
-                return f"{node.id} is elected leader of term {node.term}: {who}, a majority of {len(self.voters)}.", []
-            case "leader-known":
-                node.role, node.term, node.leader = FOLLOWER, event["term"], event["leader"]
-                says = f"{node.id} gets a message from {node.leader}, the leader of term {node.term}, and follows it."
-                return says, _from_leader(node, f"I lead term {node.term}")
-            case "resigned":
-                node.role, node.leader = FOLLOWER, ""
-                return f"{node.id} steps down as leader: {event.get('why', 'it cannot reach a majority')}.", []
-        return None
-
-    def _role(self, node: Actor, event: Mapping[str, Any]) -> Said:
-        before, node.role = node.role, event["role"]
-        node.vote = node.vote if event["term"] == node.term else ""
-        node.term, node.leader = event["term"], event.get("leader", "")
-        others = [each for each in self.nodes if each != node.id]
-        if node.role == PRE_CANDIDATE:
-            alone = f"{node.id} has had no contact with a leader for a while"
-            asks = f"{alone}. It asks the others whether they would vote for it."
-            return asks, [Arrow(node.id, other, "would you vote for me?") for other in others]
-        if node.role == CANDIDATE:
-            node.vote = node.id
-            self._vote(node)
-            begins = f"it begins term {node.term}, votes for itself and asks for votes"
-            arrows = [Arrow(node.id, other, f"vote? term {node.term}") for other in others]
-            return f"{node.id} starts an election: {begins}.", arrows
-        deposed = node.role == FOLLOWER and before == LEADER
-        return f"{node.id} steps down as leader, because term {node.term} has begun." if deposed else "", []
-
-    def _vote(self, node: Actor) -> None:
-        self._votes.setdefault(node.term, {}).setdefault(node.vote, set()).add(node.id)
-
-    def _nodes(self, node: Actor, kind: str, event: Mapping[str, Any]) -> Said | None:
-        """What nodes, faults and clients do. A fault says which nodes are `down` and `paused`, and which links it cuts."""
-        match kind:
-            case "started":
-                node.down, node.paused, node.role, node.leader = False, False, FOLLOWER, ""
-                node.term, node.vote = event["term"], event.get("vote", "")
-                node.commit, node.last = event.get("commit", 0), event.get("last", 0)
-                node.terms = {index: term for index, term in node.terms.items() if index <= node.last}
-                log = f"a log of {format_count(node.last, 'entry', 'entries')}"
-                had = f"in term {node.term}, with {log}" if node.term else "with an empty disk"
-                return f"{node.id} starts {had}.", []
-            case "disk-replaced":
-                node.terms, node.commit, node.last, node.term, node.vote = {}, 0, 0, 0, ""
-                return f"{node.id} has left the cluster and lost its disk. It will start with an empty disk.", []
-            case "process-exited":
-                node.down = True
-                return f"The process of {node.id} ended by itself.", []
-            case "configured":
-                voters, old = event.get("voters", ()), event.get("old", ())
-                self.voters = tuple(voters) or self.voters
-                if old and event.get("index"):
-                    both = f"a majority of {join_with_and(old)}, and one of {join_with_and(voters)}"
-                    return f"{node.id} now needs two majorities for every decision: {both}.", []
-                uses = f"{node.id} uses a configuration with the members {join_with_and(voters)}."
-                return uses if event.get("index") else "", []
-            case "fault":
-                self._cut[event["fault"]] = [(source, target) for source, target in event.get("cut", ())]
-                for name, actor in self.nodes.items():
-                    if name in event.get("down", ()):
-                        actor.down, actor.paused, actor.role = event["begins"], False, FOLLOWER
-                    actor.paused = event["begins"] if name in event.get("paused", ()) else actor.paused
-            case "message" | "lost":  # word for word
-                late = (
-                    f" This message was sent {event['late']:.1f} s ago and arrives only now." if event["late"] else ""
-                )
-                says = f"{node.id} to {event['to']}: \u201c{event['says']}\u201d{event.get('more', '')}.{late}"
-                return says, [Arrow(node.id, event["to"], "")]
-            case "leads":
-                for actor in self.nodes.values():
-                    actor.role = FOLLOWER if actor.role == FOLLOWER else DEPOSED
-                node.role = LEADER
-            case "seen-resigned":
-                node.role = FOLLOWER
-            case "log":
-                node.wrote = event["text"]
-            case "client" | "request" | "broken" | "seen-serves-again":
-                node.down = node.down and kind != "seen-serves-again"
-            case _:
-                return None
-        return event["says"], []
+    def _apply_observed_leadership(self, new_leader: TrackedNode, fields: EventFields) -> Narration:
+        for node in self.nodes.values():
+            if node.role != DisplayedRole.FOLLOWER:
+                node.role = DisplayedRole.DEPOSED
+        new_leader.role = DisplayedRole.LEADER
+        return fields["says"], []
 
 
-def _from_leader(node: Actor, says: str) -> list[Arrow]:
-    return [Arrow(node.leader, node.id, says)] if node.leader else []
+def make_text_event(at_ns: int, node: str, kind: str, text: str, **other_fields: Any) -> VisualiserEvent:
+    """Returns an event that carries its own description."""
+    return VisualiserEvent(at_ns, node, kind, {"says": text, **other_fields})
 
 
-def _places(first: int, last: int) -> str:
+def _apply_log_truncation(node: TrackedNode, fields: EventFields) -> Narration:
+    first_removed = fields["from"]
+    removed_entries = _format_entry_range(first_removed, max(first_removed, node.last_index))
+    node.keep_entries_where(lambda index: index < first_removed)
+    node.last_index = first_removed - 1
+    return f"{node.id} removes {removed_entries}: its leader has other entries there.", []
+
+
+def _apply_commit(node: TrackedNode, fields: EventFields) -> Narration:
+    first, last = node.commit_index + 1, fields["index"]
+    node.commit_index = last
+    entries = _format_entry_range(first, last)
+    pronoun, verb = ("it", "is") if first == last else ("them", "are")
+    if node.role == DisplayedRole.LEADER:
+        return f"A majority has {entries} on disk: {node.id} commits {pronoun}, and may answer.", []
+    return f"{node.id} learns that {entries} {verb} committed.", _arrow_from_leader(node, f"committed up to {last}")
+
+
+def _narrate_snapshot_taken(node: TrackedNode, fields: EventFields) -> Narration:
+    return f"{node.id} has a snapshot on its disk, which replaces all entries up to {fields.get('index', 0)}.", []
+
+
+def _apply_log_compaction(node: TrackedNode, fields: EventFields) -> Narration:
+    snapshot_index = fields.get("index", 0)
+    node.keep_entries_where(lambda index: index > snapshot_index)
+    return f"{node.id} removes the entries up to {snapshot_index} from its log: its snapshot replaces them.", []
+
+
+def _apply_snapshot_install(node: TrackedNode, fields: EventFields) -> Narration:
+    snapshot_index = fields.get("index", 0)
+    keeps_log = fields.get("stays")
+    if not keeps_log:
+        node.term_by_index, node.last_index = {}, snapshot_index
+    node.commit_index = max(node.commit_index, snapshot_index)
+    text = f"{node.id} was too far behind. It installs a snapshot, which replaces all entries up to {snapshot_index}."
+    return text, _arrow_from_leader(node, f"snapshot up to {snapshot_index}")
+
+
+def _apply_leader_discovery(node: TrackedNode, fields: EventFields) -> Narration:
+    node.role, node.term, node.leader = DisplayedRole.FOLLOWER, fields["term"], fields["leader"]
+    text = f"{node.id} gets a message from {node.leader}, the leader of term {node.term}, and follows it."
+    return text, _arrow_from_leader(node, f"I lead term {node.term}")
+
+
+def _apply_step_down(node: TrackedNode, fields: EventFields) -> Narration:
+    node.role, node.leader = DisplayedRole.FOLLOWER, ""
+    return f"{node.id} steps down as leader: {fields.get('why', 'it cannot reach a majority')}.", []
+
+
+def _apply_node_start(node: TrackedNode, fields: EventFields) -> Narration:
+    node.is_down = node.is_paused = False
+    node.role, node.leader = DisplayedRole.FOLLOWER, ""
+    node.term, node.voted_for = fields["term"], fields.get("vote", "")
+    node.commit_index, node.last_index = fields.get("commit", 0), fields.get("last", 0)
+    node.keep_entries_where(lambda index: index <= node.last_index)
+    if not node.term:
+        return f"{node.id} starts with an empty disk.", []
+    log_length = format_count(node.last_index, "entry", "entries")
+    return f"{node.id} starts in term {node.term}, with a log of {log_length}.", []
+
+
+def _apply_disk_replacement(node: TrackedNode, _fields: EventFields) -> Narration:
+    node.term_by_index, node.voted_for = {}, ""
+    node.commit_index = node.last_index = node.term = 0
+    return f"{node.id} has left the cluster and lost its disk. It will start with an empty disk.", []
+
+
+def _apply_process_exit(node: TrackedNode, _fields: EventFields) -> Narration:
+    node.is_down = True
+    return f"The process of {node.id} ended by itself.", []
+
+
+def _narrate_message(node: TrackedNode, fields: EventFields) -> Narration:
+    text = f"{node.id} to {fields['to']}: \N{LEFT DOUBLE QUOTATION MARK}{fields['says']}\N{RIGHT DOUBLE QUOTATION MARK}"
+    if details := fields.get("details"):
+        text += f" ({details})"
+    text += "."
+    if delay_seconds := fields.get("delay_seconds"):
+        text += f" This message was sent {delay_seconds:.1f} s ago and arrives only now."
+    return text, [MessageArrow(node.id, fields["to"], "")]
+
+
+def _apply_observed_step_down(node: TrackedNode, fields: EventFields) -> Narration:
+    node.role = DisplayedRole.FOLLOWER
+    return fields["says"], []
+
+
+def _apply_observed_restart(node: TrackedNode, fields: EventFields) -> Narration:
+    node.is_down = False
+    return fields["says"], []
+
+
+def _apply_log_line(node: TrackedNode, fields: EventFields) -> Narration:
+    node.last_log_line = fields["log_line"]
+    return fields["says"], []
+
+
+def _narrate_with_given_text(_node: TrackedNode, fields: EventFields) -> Narration:
+    return fields["says"], []
+
+
+def _arrow_from_leader(node: TrackedNode, label: str) -> list[MessageArrow]:
+    """Returns an arrow from a node's leader to the node, or no arrow if the node knows of no leader."""
+    return [MessageArrow(node.leader, node.id, label)] if node.leader else []
+
+
+def _format_entry_range(first: int, last: int) -> str:
     return f"entry {first}" if first == last else f"entries {first} to {last}"

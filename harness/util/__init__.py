@@ -1,1 +1,1 @@
-"""Small shared helpers: errors, files, signals, progress, text and statistics."""
+"""Contains small helpers that the whole harness shares: errors, files, signals, progress, text and statistics."""

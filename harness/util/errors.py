@@ -1,4 +1,4 @@
-"""The errors that all parts of the harness share: wrong usage, and failures of the host."""
+"""Defines the errors that all parts of the harness share: wrong usage, and failures of the host."""
 
 from __future__ import annotations
 
@@ -7,17 +7,24 @@ from collections.abc import Collection
 
 
 class UsageError(Exception):
-    """The user asked for something that does not exist or makes no sense; the sentence says what is expected."""
+    """The user requested something that does not exist or makes no sense. The message says what is expected."""
 
 
 class HostError(Exception):
     """The kernel refused a request, or a helper process has ended. The message says what to do about it."""
 
 
-def require_known_name(what: str, name: str, names: Collection[str], listed: Collection[str] = ()) -> str:
-    """`name`, if it is one of `names`; else a UsageError that names the nearest ones, or those that are to be listed."""
-    if name in names:
+def require_known_name(kind: str, name: str, known_names: Collection[str], listed: Collection[str] = ()) -> str:
+    """Returns `name` if it is one of `known_names`.
+
+    Raises:
+        UsageError: The name is unknown. The message suggests similar names. If no name is similar, the message lists
+            the names in `listed`, which defaults to all known names.
+    """
+    if name in known_names:
         return name
-    near = difflib.get_close_matches(name, set(names), n=3, cutoff=0.5)
-    hint = f"did you mean {' or '.join(near)}?" if near else f"known: {', '.join(sorted(listed or names))}"
-    raise UsageError(f"unknown {what} {name!r}; {hint}")
+    if similar_names := difflib.get_close_matches(name, set(known_names), n=3, cutoff=0.5):
+        hint = f"did you mean {' or '.join(similar_names)}?"
+    else:
+        hint = f"known: {', '.join(sorted(listed or known_names))}"
+    raise UsageError(f"unknown {kind} {name!r}; {hint}")

@@ -1,4 +1,4 @@
-"""Files that several processes read and write at the same time: replaced as a whole, and by one process after the other."""
+"""Provides atomic writes and locks for files that several processes use at the same time."""
 
 from __future__ import annotations
 
@@ -13,71 +13,74 @@ from uuid import uuid4
 import msgspec
 
 JSON_DECODE_ERRORS = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
-"""What it raises to decode JSON that is damaged."""
+"""msgspec raises these exceptions when it decodes corrupt or too deeply nested JSON."""
 JSON_READ_ERRORS = (OSError, *JSON_DECODE_ERRORS)
 
 LOCK_FILE_NAME = ".lock"
 
 
 def temporary_path_for(path: Path) -> Path:
-    """Where to write what will replace a file; two runs that end at the same moment do not meet there."""
+    """Returns a unique path next to `path`, so that concurrent writers never share a temporary file."""
     return path.with_name(f"{path.name}.{uuid4().hex}.new")
 
 
 def write_atomically(path: Path, text: str) -> Path:
-    """Writes a file so that a reader sees the old one or the new one."""
-    draft = temporary_path_for(path)
-    draft.write_text(text, encoding="utf-8")
-    return draft.replace(path)
+    """Replaces a file so that a reader sees either the old or the new content, and returns the path."""
+    temporary_path = temporary_path_for(path)
+    temporary_path.write_text(text, encoding="utf-8")
+    return temporary_path.replace(path)
 
 
 def is_traversable_by_all_users(folder: Path) -> bool:
-    """Whether every user may pass through a folder, and through those above it."""
-    return all(each.stat().st_mode & stat.S_IXOTH for each in (folder, *folder.parents))
+    """Returns whether all users have execute permission on a folder and on each of its parents."""
+    return all(path.stat().st_mode & stat.S_IXOTH for path in (folder, *folder.parents))
 
 
-def rename_folder_unless_exists(draft: Path, folder: Path) -> None:
-    """Gives a finished folder its name, unless another process was faster."""
+def rename_folder_unless_exists(source: Path, target: Path) -> None:
+    """Renames `source` to `target`. Does nothing if another process has already created the target folder."""
     try:
-        draft.rename(folder)
+        source.rename(target)
     except OSError:
-        if not folder.is_dir():
+        if not target.is_dir():
             raise
 
 
 def path_to_text(path: Path | str) -> str:
-    """A path with a question mark for each byte that is no text."""
+    """Returns a path as valid Unicode, with a question mark in place of each byte that is not UTF-8."""
     return str(path).encode(errors="replace").decode()
 
 
 @contextlib.contextmanager
 def lock_folder(folder: Path, *, wait: bool) -> Iterator[bool]:
-    """Holds the lock of a folder; gives False if another process holds it and `wait` is off.
+    """Takes an exclusive flock(2) on a folder's lock file, and yields whether the caller may proceed.
 
-    The system releases the lock when its process dies. If the file system has no locks, everybody gets True.
+    Yields False only if another process has the lock and `wait` is off. On a file system without locks, every caller
+    gets True. The kernel releases the lock if its process dies.
 
     Raises:
-        OSError: there is no such folder, or nothing can be written there.
+        OSError: The folder does not exist, or the lock file cannot be created.
     """
-    file = _opened(folder / LOCK_FILE_NAME)
+    fd = _open_lock_file(folder / LOCK_FILE_NAME)
     try:
-        yield _taken(file, wait=wait)
+        yield _acquire_flock(fd, wait=wait)
     finally:
-        os.close(file)
+        os.close(fd)
 
 
-def _opened(path: Path) -> int:
+def _open_lock_file(path: Path) -> int:
     try:
         return os.open(path, os.O_RDWR | os.O_CREAT, 0o666)
     except PermissionError:
-        return os.open(path, os.O_RDONLY)  # another user's: enough except on network file systems
+        # The lock file belongs to another user. Read access is enough for flock, except on network file systems.
+        return os.open(path, os.O_RDONLY)
 
 
-def _taken(file: int, *, wait: bool) -> bool:
+def _acquire_flock(fd: int, *, wait: bool) -> bool:
     try:
-        fcntl.flock(file, fcntl.LOCK_EX if wait else fcntl.LOCK_EX | fcntl.LOCK_NB)
+        fcntl.flock(fd, fcntl.LOCK_EX if wait else fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
         return False
     except OSError:
+        # The file system does not support locks, so the caller proceeds without one.
         return True
     return True

@@ -1,4 +1,4 @@
-"""How the user calls this program, in a clone or installed: for commands that can be copied."""
+"""Defines Splitbrain's name and version, and the command that printed instructions use to start Splitbrain."""
 
 from __future__ import annotations
 
@@ -8,25 +8,29 @@ import sysconfig
 from pathlib import Path
 
 PROGRAM_NAME = "splitbrain"
-VERSION = "0.2.0"  # as pyproject.toml has it
+VERSION = "0.2.0"  # This must match the version in pyproject.toml.
 
 
 def _find_program_command() -> str:
-    """The command as a shell finds it that stands where this process was started: in a clone, or installed."""
-    in_clone = "/packaging/splitbrain/" in __file__
-    command = (
-        Path(__file__).resolve().parents[2] / PROGRAM_NAME
-        if in_clone
-        else Path(sysconfig.get_path("scripts"), PROGRAM_NAME)
-    )
-    on_path = shutil.which(PROGRAM_NAME)
-    if not command.is_file() or (not in_clone and on_path and command.samefile(on_path)):
+    """Returns the command that starts this copy of Splitbrain from a shell in the current working directory."""
+    is_clone = "/packaging/splitbrain/" in __file__
+    if is_clone:
+        executable = Path(__file__).resolve().parents[2] / PROGRAM_NAME
+    else:
+        executable = Path(sysconfig.get_path("scripts"), PROGRAM_NAME)
+    if not executable.is_file():
+        return PROGRAM_NAME
+    executable_on_path = shutil.which(PROGRAM_NAME)
+    if not is_clone and executable_on_path and executable.samefile(executable_on_path):
         return PROGRAM_NAME
     try:
-        below = os.path.relpath(command)
-    except FileNotFoundError:  # the working directory was removed
-        return str(command)
-    return str(command) if below.startswith(os.pardir) else f".{os.sep}{below}"
+        relative_path = os.path.relpath(executable)
+    except FileNotFoundError:
+        # The working directory has been removed, so only an absolute path works.
+        return str(executable)
+    if relative_path.startswith(os.pardir):
+        return str(executable)
+    return f".{os.sep}{relative_path}"
 
 
 PROGRAM = _find_program_command()

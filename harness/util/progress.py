@@ -1,6 +1,6 @@
-"""What a person sees while long work goes on: a progress bar on a terminal, plain lines in a log, or nothing.
+"""Reports the progress of long work: as a progress bar on a terminal, as plain lines in a log, or not at all.
 
-Everything goes to standard error; standard output belongs to the answer.
+Progress goes to standard error, because standard output is reserved for a command's result.
 """
 
 from __future__ import annotations
@@ -15,87 +15,101 @@ from rich.text import Text
 
 from splitbrain.harness.util.text import escape_for_terminal
 
-MAX_SILENCE_SECONDS = 10.0  # seconds of wall clock; a simulated second can take longer than one
-OF_SECONDS = "{task.completed:4.1f} of {task.total:g} s {task.description}"
+# A log gets a progress line at this interval of the run's clock.
+LINE_INTERVAL_SECONDS = 5.0
+# A simulated clock can be much slower than real time, so a log also gets a line after this much wall-clock time.
+MAX_SILENCE_SECONDS = 10.0
+SECONDS_BAR_FORMAT = "{task.completed:4.1f} of {task.total:g} s {task.description}"
 
 
 class EscapingConsole(Console):
-    """A console for text that others wrote, and whose reader may leave (`| head`)."""
+    """A rich console that is safe for untrusted text, and that survives a closed pipe, as after `| head`."""
 
     def render_str(self, text: str, **options: Any) -> Text:
-        """Everything that is printed comes through here. A key `:x:` stays what it is, and is no picture."""
+        """Escapes control characters in every printed string, and keeps a key such as `:x:` from becoming an emoji."""
         return super().render_str(escape_for_terminal(text), **{**options, "emoji": False})
 
     def on_broken_pipe(self) -> None:
-        """What is printed now goes nowhere, and the work goes on. Rich would end with status 1, which accuses the store."""
+        """Discards all further output. By default rich would exit with status 1, which means "violation" here."""
         self.quiet = True
 
 
 class EscapingFormatter(logging.Formatter):
-    """Formats log records for a terminal. The exception in a traceback may quote a node."""
+    """Escapes control characters in log records, because an exception's message may quote a node's output."""
 
     def format(self, record: logging.LogRecord) -> str:
         return escape_for_terminal(super().format(record))
 
 
 class ProgressReporter:
-    """Who watches a run."""
+    """Receives the messages and progress updates of a run. This base class ignores both."""
 
-    def print_message(self, sentence: str) -> None:
-        """Something worth a line happened."""
+    def print_message(self, message: str) -> None:
+        """Shows a message on a line of its own."""
 
-    def update_progress(self, seconds: float, whole: float, state: str) -> None:
-        """So far of so many seconds are over; `state` says what is going on."""
+    def update_progress(self, elapsed_seconds: float, total_seconds: float, status: str) -> None:
+        """Shows how far the work has come, together with a short description of its current state."""
 
 
 class SilentProgress(ProgressReporter):
-    """Nobody watches."""
+    """Shows no progress at all."""
 
 
 class LineProgress(ProgressReporter):
-    """Plain lines, for a log: every sentence, and the state of things every five seconds of the run's clock or ten of ours."""
+    """Prints progress as plain lines for a log: every message, and a status line at regular intervals."""
 
     def __init__(self, console: Console) -> None:
         self._console = console
-        self._next = 5.0
-        self._spoken = time.monotonic()
+        self._next_line_seconds = LINE_INTERVAL_SECONDS
+        self._last_printed_at = time.monotonic()
 
-    def print_message(self, sentence: str) -> None:
-        self._next = 5.0 if "waiting for the first leader" in sentence else self._next
-        self._spoken = time.monotonic()
-        self._console.print(sentence, markup=False, highlight=False, soft_wrap=True)
+    def print_message(self, message: str) -> None:
+        if "waiting for the first leader" in message:
+            # This message starts a new run, whose clock begins at zero again.
+            self._next_line_seconds = LINE_INTERVAL_SECONDS
+        self._print_line(message)
 
-    def update_progress(self, seconds: float, whole: float, state: str) -> None:
-        if seconds >= self._next or time.monotonic() >= self._spoken + MAX_SILENCE_SECONDS:
-            self._next, self._spoken = seconds - seconds % 5 + 5, time.monotonic()
-            text = f"{seconds:5.1f} of {round(whole, 1):g} s: {state}"
-            self._console.print(text, markup=False, highlight=False, soft_wrap=True)
+    def update_progress(self, elapsed_seconds: float, total_seconds: float, status: str) -> None:
+        was_silent_too_long = time.monotonic() >= self._last_printed_at + MAX_SILENCE_SECONDS
+        if elapsed_seconds >= self._next_line_seconds or was_silent_too_long:
+            self._next_line_seconds = (elapsed_seconds // LINE_INTERVAL_SECONDS + 1) * LINE_INTERVAL_SECONDS
+            self._print_line(f"{elapsed_seconds:5.1f} of {round(total_seconds, 1):g} s: {status}")
+
+    def _print_line(self, line: str) -> None:
+        self._last_printed_at = time.monotonic()
+        self._console.print(line, markup=False, highlight=False, soft_wrap=True)
 
 
 class ProgressBar(ProgressReporter):
-    """A progress bar for a terminal; it is gone when the work is done. `threaded`: a thread of its own draws it."""
+    """Draws a progress bar on a terminal, and erases the bar when the work is done.
 
-    def __init__(self, console: Console, text: str = OF_SECONDS, *, threaded: bool = True) -> None:
-        columns = BarColumn(bar_width=24), TextColumn(text, markup=False)
+    If `threaded` is set, a background thread redraws the bar. Otherwise each update redraws it.
+    """
+
+    def __init__(self, console: Console, text_format: str = SECONDS_BAR_FORMAT, *, threaded: bool = True) -> None:
+        columns = BarColumn(bar_width=24), TextColumn(text_format, markup=False)
         self._progress = Progress(*columns, console=console, transient=True, auto_refresh=threaded)
-        self._threaded = threaded
+        self._is_threaded = threaded
         self._task: TaskID | None = None
         self._console = console
 
-    def print_message(self, sentence: str) -> None:
+    def print_message(self, message: str) -> None:
         self.stop()
-        self._console.print(sentence, markup=False, highlight=False, soft_wrap=True)
+        self._console.print(message, markup=False, highlight=False, soft_wrap=True)
 
-    def update_progress(self, seconds: float, whole: float | None, state: str) -> None:
-        """`whole` None: nobody knows how much there is to do."""
-        total = whole and round(whole, 1)
+    def update_progress(self, elapsed_seconds: float, total_seconds: float | None, status: str) -> None:
+        """Updates the bar. `total_seconds` is None if the total amount of work is unknown."""
+        total = total_seconds and round(total_seconds, 1)
         if self._task is None:
             self._progress.start()
             self._task = self._progress.add_task("", total=total)
-        done, draw = min(seconds, whole or seconds), not self._threaded
-        self._progress.update(self._task, total=total, completed=done, description=state, refresh=draw)
+        completed = min(elapsed_seconds, total_seconds or elapsed_seconds)
+        self._progress.update(
+            self._task, total=total, completed=completed, description=status, refresh=not self._is_threaded
+        )
 
     def stop(self) -> None:
+        """Erases the bar from the terminal. The next update draws a new bar."""
         if self._task is not None:
             self._progress.stop()
             self._progress.remove_task(self._task)
@@ -103,6 +117,6 @@ class ProgressBar(ProgressReporter):
 
 
 def make_progress_reporter() -> ProgressReporter:
-    """A bar where standard error is a terminal, else plain lines."""
+    """Returns a progress bar if standard error is a terminal, and a reporter of plain lines otherwise."""
     console = EscapingConsole(stderr=True)
     return ProgressBar(console) if console.is_terminal else LineProgress(console)

@@ -1,7 +1,7 @@
-"""Ctrl-C, SIGTERM and a closed terminal: one request to stop, which waits while something is being taken down.
+"""Turns SIGINT, SIGTERM and SIGHUP into `KeyboardInterrupt`, and lets cleanup code postpone that exception.
 
-It arrives as `KeyboardInterrupt`, wherever the main thread is. What must be completed (removing what a run started)
-runs under `held_back`, however often the user presses Ctrl-C meanwhile.
+The exception is raised wherever the main thread happens to be. Work that must finish, such as removing the processes
+of a run, goes inside `defer_interrupts`. That work then completes however often the user presses Ctrl-C.
 """
 
 from __future__ import annotations
@@ -13,61 +13,65 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+STDOUT_AND_STDERR_FDS = (1, 2)
 
 
 @dataclass
-class _Wish:
-    holders: int = 0
-    waiting: bool = False
-    terminals: tuple[int, ...] = ()  # of standard output and error; one that is gone is no longer known as one
+class _InterruptState:
+    defer_depth: int = 0
+    is_pending: bool = False
+    # These descriptors are recorded in advance, because isatty() returns False once a terminal has been closed.
+    terminal_fds: tuple[int, ...] = ()
 
 
-_wish = _Wish()
+_state = _InterruptState()
 
 
 def install_signal_handlers() -> None:
-    """From now on each of the signals is a wish to stop, unless this process was started to ignore it (nohup).
+    """Makes each stop signal raise `KeyboardInterrupt`, unless the process was started to ignore it, as under nohup.
 
-    One that came while this process started was kept by `./splitbrain`, and is heard now.
+    The `./splitbrain` launcher blocks these signals while Python starts. A signal that arrived in that time is
+    delivered now.
     """
-    _wish.terminals = tuple(stream for stream in (1, 2) if os.isatty(stream))
-    for number in STOP_SIGNALS:
-        if signal.getsignal(number) != signal.SIG_IGN:
-            signal.signal(number, _heard)
+    _state.terminal_fds = tuple(fd for fd in STDOUT_AND_STDERR_FDS if os.isatty(fd))
+    for signal_number in STOP_SIGNALS:
+        if signal.getsignal(signal_number) != signal.SIG_IGN:
+            signal.signal(signal_number, _handle_stop_signal)
     signal.pthread_sigmask(signal.SIG_UNBLOCK, STOP_SIGNALS)
 
 
 def reset_interrupts_after_fork() -> None:
-    """Called in a process that was forked: what its parent holds back is not its own."""
-    _wish.holders, _wish.waiting = 0, False
+    """Makes a forked child forget its parent's `defer_interrupts` blocks and its parent's pending interrupt."""
+    _state.defer_depth = 0
+    _state.is_pending = False
 
 
-def _heard(number: int, _frame: object) -> None:
-    if number == signal.SIGHUP:
-        # The terminal is gone: what is still said to it must not fail, since things remain to be taken down.
-        for stream in _wish.terminals:
-            redirect_to_devnull(stream)
-    if _wish.holders:
-        _wish.waiting = True
+def _handle_stop_signal(signal_number: int, _frame: object) -> None:
+    if signal_number == signal.SIGHUP:
+        # Writes to a closed terminal fail with EIO, and such an error would abort the cleanup that follows.
+        for fd in _state.terminal_fds:
+            redirect_to_devnull(fd)
+    if _state.defer_depth:
+        _state.is_pending = True
         return
     raise KeyboardInterrupt
 
 
 @contextlib.contextmanager
 def defer_interrupts() -> Iterator[None]:
-    """While this lasts a wish to stop waits; at the end it is heard (once, however often it was made)."""
-    _wish.holders += 1
+    """Postpones stop signals until the outermost such block ends, and then raises a single `KeyboardInterrupt`."""
+    _state.defer_depth += 1
     try:
         yield
     finally:
-        _wish.holders -= 1
-        if _wish.waiting and not _wish.holders:
-            _wish.waiting = False
+        _state.defer_depth -= 1
+        if _state.is_pending and not _state.defer_depth:
+            _state.is_pending = False
             raise KeyboardInterrupt
 
 
-def redirect_to_devnull(stream: int) -> None:
-    """Lets what is written to a file descriptor, whose reader is gone, go nowhere from now on."""
-    nobody = os.open(os.devnull, os.O_WRONLY)
-    os.dup2(nobody, stream)
-    os.close(nobody)
+def redirect_to_devnull(fd: int) -> None:
+    """Points a file descriptor at /dev/null, so that writes keep succeeding after its reader has gone."""
+    devnull_fd = os.open(os.devnull, os.O_WRONLY)
+    os.dup2(devnull_fd, fd)
+    os.close(devnull_fd)

@@ -1,4 +1,4 @@
-"""How often something happens, as far as few runs show it."""
+"""Estimates and compares failure rates from small numbers of runs."""
 
 from __future__ import annotations
 
@@ -6,11 +6,20 @@ import math
 
 import msgspec
 
-Z_95 = 1.959963984540054  # the standard normal quantile of 0.975
+Z_95 = 1.959963984540054  # This is the 0.975 quantile of the standard normal distribution.
+
+# `is_frequent_failure` decides between these two failure rates, which a few runs are enough to tell apart.
+FREQUENT_FAILURE_RATE = 0.8
+RARE_FAILURE_RATE = 0.4
+MAX_DECISION_ERROR_RATE = 0.15
+MAX_RUNS_TO_DECIDE = 8
+
+DEFAULT_RUNS_TO_REPRODUCE = 10
+"""A failure whose rate has not been measured is retried this many times."""
 
 
 class Estimate(msgspec.Struct, frozen=True):
-    """A value with its 95 % interval; `low` and `high` are None where too few runs were made to tell."""
+    """A value with its 95 % confidence interval. `low` and `high` are None if there were too few runs."""
 
     value: float | None
     low: float | None = None
@@ -18,53 +27,58 @@ class Estimate(msgspec.Struct, frozen=True):
 
 
 def wilson_interval(hits: int, tries: int) -> Estimate:
-    """The rate hits / tries with Wilson's score interval, which also holds for 0 of 5 and 5 of 5.
+    """Returns the rate `hits / tries` with its Wilson score interval, which is also valid for 0 of 5 and 5 of 5.
 
-    E. B. Wilson, "Probable inference, the law of succession, and statistical inference", JASA 22 (1927).
+    See E. B. Wilson, "Probable inference, the law of succession, and statistical inference", JASA 22 (1927).
     """
-    assert 0 <= hits <= tries, "there are not more hits than tries"
+    assert 0 <= hits <= tries, "there cannot be more hits than tries"
     if tries == 0:
         return Estimate(None)
     rate = hits / tries
-    spread = Z_95 * math.sqrt(rate * (1 - rate) / tries + Z_95**2 / (4 * tries**2))
-    middle = rate + Z_95**2 / (2 * tries)
+    margin = Z_95 * math.sqrt(rate * (1 - rate) / tries + Z_95**2 / (4 * tries**2))
+    centre = rate + Z_95**2 / (2 * tries)
     scale = 1 + Z_95**2 / tries
-    low, high = (middle - spread) / scale, (middle + spread) / scale
-    return Estimate(rate, low if hits else 0.0, high if hits < tries else 1.0)  # not 3e-17, by rounding
+    # At the extremes the bounds are set exactly, because rounding errors would turn 0 into a value such as 3e-17.
+    low = (centre - margin) / scale if hits else 0.0
+    high = (centre + margin) / scale if hits < tries else 1.0
+    return Estimate(rate, low, high)
 
 
 def fisher_exact_p_value(hits: tuple[int, int], tries: tuple[int, int]) -> float:
-    """How likely it is by chance alone that the second side has so many more hits than the first: Fisher's exact test, one-sided."""
-    both = sum(hits)
-    ways = math.comb(sum(tries), both)
-    most = min(both, tries[1])
-    return sum(math.comb(tries[1], k) * math.comb(tries[0], both - k) for k in range(hits[1], most + 1)) / ways
+    """Returns the p-value of Fisher's one-sided exact test that the second group has a higher rate than the first."""
+    total_hits = sum(hits)
+    extreme_hit_counts = range(hits[1], min(total_hits, tries[1]) + 1)
+    extreme_outcomes = sum(math.comb(tries[1], k) * math.comb(tries[0], total_hits - k) for k in extreme_hit_counts)
+    return extreme_outcomes / math.comb(sum(tries), total_hits)
 
 
-OFTEN, SELDOM = 0.8, 0.4  # rates that few runs can tell apart
-MISTAKEN = 0.15  # how often at most that goes wrong
-DEFAULT_RUNS_TO_REPRODUCE = 10  # runs of what fails nobody knows how often
-ENOUGH = 8  # runs after which the likelier of the two counts
+def is_frequent_failure(failures: int, runs: int) -> bool | None:
+    """Returns whether a failure is frequent rather than rare, or None if more runs are needed to decide.
 
+    This is a sequential probability ratio test. Three failures in a row mean "frequent", and two passes in a row mean
+    "rare". After `MAX_RUNS_TO_DECIDE` runs, the more likely rate wins.
 
-def is_frequent_failure(failed: int, tried: int) -> bool | None:
-    """Whether something fails often rather than seldom; None: more runs are needed. Three failures in a row are enough, or two runs without any.
-
-    A. Wald, "Sequential tests of statistical hypotheses", Annals of Mathematical Statistics 16 (1945).
+    See A. Wald, "Sequential tests of statistical hypotheses", Annals of Mathematical Statistics 16 (1945).
     """
-    evidence = failed * math.log(OFTEN / SELDOM) + (tried - failed) * math.log((1 - OFTEN) / (1 - SELDOM))
-    return None if tried < ENOUGH and abs(evidence) < math.log((1 - MISTAKEN) / MISTAKEN) else evidence > 0
+    weight_of_failure = math.log(FREQUENT_FAILURE_RATE / RARE_FAILURE_RATE)
+    weight_of_pass = math.log((1 - FREQUENT_FAILURE_RATE) / (1 - RARE_FAILURE_RATE))
+    log_likelihood_ratio = failures * weight_of_failure + (runs - failures) * weight_of_pass
+    threshold = math.log((1 - MAX_DECISION_ERROR_RATE) / MAX_DECISION_ERROR_RATE)
+    if runs < MAX_RUNS_TO_DECIDE and abs(log_likelihood_ratio) < threshold:
+        return None
+    return log_likelihood_ratio > 0
 
 
-def runs_needed_to_reproduce(failed: int, tried: int, error: float = 0.01) -> int:
-    """How many runs show a failure again that came in `failed` of `tried` runs, but for `error` of all cases.
+def runs_needed_to_reproduce(failures: int, runs: int, error: float = 0.01) -> int:
+    """Returns how many further runs reproduce a failure with a probability of at least `1 - error`.
 
-    The rate itself is known from few runs only. So this is the chance of so many passes in a row over all rates that fit them (Laplace's rule
-    of succession).
+    The failure occurred in `failures` of `runs` runs. So few runs give only a rough rate. The chance of a streak of
+    passes is therefore averaged over all rates that fit the observations, by Laplace's rule of succession.
     """
-    assert 0 < failed <= tried, "nobody knows how often something fails that never did"
-    missed, runs = 1.0, 0
-    while missed > error:
-        missed *= (tried - failed + 1 + runs) / (tried + 2 + runs)
-        runs += 1
-    return runs
+    assert 0 < failures <= runs, "the rate of a failure that never occurred is unknown"
+    chance_of_only_passes = 1.0
+    further_runs = 0
+    while chance_of_only_passes > error:
+        chance_of_only_passes *= (runs - failures + 1 + further_runs) / (runs + 2 + further_runs)
+        further_runs += 1
+    return further_runs

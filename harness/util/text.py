@@ -1,4 +1,4 @@
-"""Words for sentences that people read: counts, and what others wrote."""
+"""Formats counts and lists for messages, and escapes untrusted text for terminals, Markdown and TOML."""
 
 from __future__ import annotations
 
@@ -9,44 +9,60 @@ from typing import Any
 
 from splitbrain.checker.printable import escape_controls
 
-# What Markdown takes for markup inside of a line; an underscore or a bracket only where it can begin or end some.
-MARKUP = re.compile(r"[\\`*<&|~]|(?<![^\W_])_|_(?![^\W_])|\](?=[(\[:])")
+# This matches the characters that Markdown reads as inline markup. An underscore or a closing bracket only matches
+# where it could start or end markup, so that names such as `read_round` stay readable.
+MARKDOWN_MARKUP = re.compile(r"[\\`*<&|~]|(?<![^\W_])_|_(?![^\W_])|\](?=[(\[:])")
 
-# GitHub Actions executes output lines such as `::error::text`, and `##[error]text` anywhere in a line. Rich's markup may
-# have a backslash before the bracket.
-WORKFLOW_COMMAND = re.compile(r"^[^\S\n]*:(?=:[A-Za-z][\w-]*(?: .*)?::)|#(?=#\\*\[)", re.MULTILINE)
+# GitHub Actions executes output lines such as `::error::text`, and `##[error]text` anywhere in a line. Rich's markup
+# may have a backslash before the bracket.
+GITHUB_WORKFLOW_COMMAND = re.compile(r"^[^\S\n]*:(?=:[A-Za-z][\w-]*(?: .*)?::)|#(?=#\\*\[)", re.MULTILINE)
 
 PROPERTY_STATUS_LABELS = {True: "kept", False: "broken", None: "not seen"}
-"""Whether a property of consensus held in a run."""
+"""These labels say whether a consensus property held in a run. None means that the run did not exercise it."""
 
 
 def format_count(number: int, noun: str, plural: str = "") -> str:
-    """`1 seed`, `12,000 seeds`; `plural`: that of a noun that takes more than an s."""
-    return f"{number:,} {noun if number == 1 else plural or f'{noun}s'}"
-
-
-def escape_for_terminal(text: str) -> str:
-    """Escapes what would control a terminal, or be a command in the log of a CI job. Nodes and adapters can write both."""
-    return WORKFLOW_COMMAND.sub(lambda match: f"{match[0][:-1]}\\x{ord(match[0][-1]):02x}", escape_controls(text))
-
-
-def escape_markdown(text: str) -> str:
-    """Text of others as Markdown shows it unchanged, on one line: no HTML, no links and no cells of a table."""
-    return MARKUP.sub(r"\\\g<0>", " ".join(escape_controls(text).split()))
-
-
-def format_markdown_code(text: str) -> str:
-    """The same for a command: as code, between more backticks than it has itself."""
-    fence = "`" * (1 + max(map(len, re.findall("`+", text)), default=0))
-    space = " " if "`" in text else ""
-    return f"{fence}{space}{' '.join(escape_controls(text).split())}{space}{fence}"
-
-
-def format_toml_value(value: Any) -> str:
-    """A number, a string or a list of one of them as TOML has it: JSON's escapes are some of those, but that DEL must be one."""
-    return json.dumps(value, ensure_ascii=False).replace("\x7f", "\\u007f")
+    """Returns text such as `1 seed` or `12,000 seeds`. Pass `plural` if the noun's plural is irregular."""
+    if number != 1:
+        noun = plural or f"{noun}s"
+    return f"{number:,} {noun}"
 
 
 def join_with_and(names: Sequence[str]) -> str:
-    """`n1, n2 and n3`."""
-    return ", ".join(names[:-1]) + (f" and {names[-1]}" if len(names) > 1 else (names[-1] if names else ""))
+    """Returns text such as `n1, n2 and n3`."""
+    if len(names) <= 1:
+        return "".join(names)
+    return f"{', '.join(names[:-1])} and {names[-1]}"
+
+
+def escape_for_terminal(text: str) -> str:
+    """Escapes terminal control codes and GitHub Actions commands, either of which a node or an adapter could print."""
+    return GITHUB_WORKFLOW_COMMAND.sub(_hex_escape_last_character, escape_controls(text))
+
+
+def _hex_escape_last_character(match: re.Match[str]) -> str:
+    return f"{match[0][:-1]}\\x{ord(match[0][-1]):02x}"
+
+
+def escape_markdown(text: str) -> str:
+    """Returns untrusted text as one line that Markdown shows literally, without HTML, links or table cells."""
+    return MARKDOWN_MARKUP.sub(r"\\\g<0>", _collapse_to_one_line(text))
+
+
+def format_markdown_code(text: str) -> str:
+    """Returns untrusted text as inline code, fenced by more backticks than the text itself has in a row."""
+    fence = "`" * (1 + max(map(len, re.findall("`+", text)), default=0))
+    padding = " " if "`" in text else ""
+    return f"{fence}{padding}{_collapse_to_one_line(text)}{padding}{fence}"
+
+
+def _collapse_to_one_line(text: str) -> str:
+    return " ".join(escape_controls(text).split())
+
+
+def format_toml_value(value: Any) -> str:
+    """Returns a number, a string or a list of them in TOML syntax.
+
+    For these types JSON is valid TOML, except that TOML also requires the DEL character to be escaped.
+    """
+    return json.dumps(value, ensure_ascii=False).replace("\x7f", "\\u007f")

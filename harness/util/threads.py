@@ -1,4 +1,4 @@
-"""Several things at once: in threads, or in two processes that begin at the same moment."""
+"""Runs work concurrently: in a pool of threads, or in two processes that start together at a barrier."""
 
 from __future__ import annotations
 
@@ -8,27 +8,33 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-SECOND = 1_000_000_000
-LOOK_SECONDS = 0.01
-SOON = SECOND // 10  # after both are there: until then each has seen the other
+from splitbrain.harness.util.units import MILLISECOND, SECOND
+
+BARRIER_POLL_SECONDS = 0.01
+# The barrier opens this long after the second process has arrived, which gives the first process time to notice.
+BARRIER_RELEASE_DELAY_NS = 100 * MILLISECOND
 
 
 def map_in_threads(function: Callable[[Any], Any], items: Sequence[Any]) -> list[Any]:
-    """`function` of every item; the first exception is raised after all have ended."""
+    """Calls `function` on each item in a separate thread. Raises the first exception only after all calls return."""
     if not items:
         return []
-    with ThreadPoolExecutor(max_workers=len(items)) as threads:
-        return [future.result() for future in [threads.submit(function, item) for item in items]]
+    with ThreadPoolExecutor(max_workers=len(items)) as executor:
+        futures = [executor.submit(function, item) for item in items]
+        return [future.result() for future in futures]
 
 
-def wait_at_file_barrier(mine: Path, other: Path, timeout_seconds: float) -> bool:
-    """Waits for the other one, which calls this with the same files, and returns with it; False: it has not come in time."""
-    mine.touch()
-    end = time.monotonic() + timeout_seconds
-    while not other.exists():
-        if time.monotonic() > end:
+def wait_at_file_barrier(local_marker: Path, peer_marker: Path, timeout_seconds: float) -> bool:
+    """Waits for another process that calls this function with the two marker files swapped.
+
+    Both processes return True at the same moment. Returns False if the other process does not arrive in time.
+    """
+    local_marker.touch()
+    deadline = time.monotonic() + timeout_seconds
+    while not peer_marker.exists():
+        if time.monotonic() > deadline:
             return False
-        time.sleep(LOOK_SECONDS)
-    begin = max(mine.stat().st_mtime_ns, other.stat().st_mtime_ns) + SOON
-    time.sleep(max(0, begin - time.time_ns()) / SECOND)
+        time.sleep(BARRIER_POLL_SECONDS)
+    last_arrival_ns = max(local_marker.stat().st_mtime_ns, peer_marker.stat().st_mtime_ns)
+    time.sleep(max(0, last_arrival_ns + BARRIER_RELEASE_DELAY_NS - time.time_ns()) / SECOND)
     return True

@@ -7,8 +7,9 @@ from collections.abc import Callable
 
 
 class Waiters:
-    """Unlike with `threading.Condition`, the notifying thread checks the conditions, so no waiter wakes in vain.
+    """Wakes each waiting thread when that thread's condition becomes true.
 
+    Unlike with `threading.Condition`, the notifying thread evaluates the conditions, so there are no spurious wakeups.
     Conditions must therefore be quick, and must not block. Methods may be called from any thread.
     """
 
@@ -16,7 +17,7 @@ class Waiters:
         self._conditions: dict[threading.Event, Callable[[], object]] = {}
 
     def wait_for(self, condition: Callable[[], object], timeout_seconds: float) -> bool:
-        """Returns whether the condition holds, as soon as it does at a call of `notify`, or else after the timeout."""
+        """Blocks until `notify` finds the condition true or the timeout expires, and returns whether it is true."""
         is_met = threading.Event()
         self._conditions[is_met] = condition
         try:
@@ -27,6 +28,7 @@ class Waiters:
         return bool(condition())
 
     def notify(self) -> None:
+        """Wakes the threads whose conditions are now true."""
         for is_met, condition in self._conditions.copy().items():
             if condition():
                 is_met.set()

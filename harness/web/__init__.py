@@ -1,1 +1,1 @@
-"""The web server behind `splitbrain serve`."""
+"""Implements the web server behind `splitbrain serve`."""

@@ -1,110 +1,116 @@
-"""All runs of a results folder as they are now. Only what has changed since the last question is read again."""
+"""Finds the runs and campaigns in a results folder that are still in progress, and estimates how far they have come."""
 
 from __future__ import annotations
 
 import os
 import time
-from collections import Counter
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 
 from splitbrain.harness.campaigns.failure_groups import JOURNAL_FILE, METADATA_FILE, read_campaign_outline
 from splitbrain.harness.reports.run_index import UNFINISHED, RunIndex, RunIndexRow
 from splitbrain.harness.util.files import JSON_READ_ERRORS
+from splitbrain.harness.util.units import SECOND
 
-LIVELY = 20.0  # seconds: a run that has written nothing for so long is not under way any more
-TAIL = 8192  # bytes of a history in which its last event stands
+# An unfinished run that has written nothing for this long is assumed to have been killed.
+MAX_IDLE_SECONDS = 20.0
+# The last complete event of a history is expected within this many bytes of the end of the file.
+HISTORY_TAIL_BYTES = 8192
 
 
-class Underway(msgspec.Struct, frozen=True):
-    """A run or a campaign that goes on."""
+class WorkInProgress(msgspec.Struct, frozen=True):
+    """A run or a campaign that is still running."""
 
     name: str
-    says: str
-    share: float | None = None  # of what there is to do
+    status: str = msgspec.field(name="says")
+    fraction_done: float | None = msgspec.field(name="share", default=None)
+
+
+class _JournalPosition(NamedTuple):
+    """How much of a campaign's journal has been read."""
+
+    offset: int = 0
+    finished_runs: int = 0
+    elapsed_seconds: float = 0.0
 
 
 class LiveRunIndex(RunIndex):
-    """The runs below a folder, and what is being done there at the moment."""
+    """An index of runs that also lists the runs and campaigns in progress."""
 
     def __init__(self, results: Path) -> None:
         super().__init__(results)
-        # How far each was read: bytes, runs, seconds that were spent.
-        self._journals: dict[Path, tuple[int, int, float]] = {}
+        self._journal_positions: dict[Path, _JournalPosition] = {}
 
-    def underway(self) -> list[Underway]:
-        """What is being done at the moment."""
-        unfinished = [entry for entry in self.list_runs() if entry.outcome == UNFINISHED]
-        runs = [(entry.campaign, told) for entry in unfinished if (told := _run(self.results / entry.run, entry))]
-        lively = {campaign for campaign, _ in runs}
-        folders = [place.parent for place in self.results.glob(f"*/{METADATA_FILE}") if not place.parent.is_symlink()]
-        campaigns = [self._campaign(each) for each in folders if each.name in lively or _is_lively(each)]
-        return [*filter(None, campaigns), *(told for _, told in runs)]
+    def list_work_in_progress(self) -> list[WorkInProgress]:
+        """Returns the active campaigns, followed by the active runs."""
+        active_runs = [
+            run
+            for run in self.list_runs()
+            if run.outcome == UNFINISHED and _was_written_recently(self.results / run.run)
+        ]
+        campaigns_with_active_runs = {run.campaign for run in active_runs}
+        campaigns = []
+        for metadata_path in self.results.glob(f"*/{METADATA_FILE}"):
+            folder = metadata_path.parent
+            if folder.is_symlink():
+                continue
+            is_active = folder.name in campaigns_with_active_runs or _was_written_recently(folder)
+            if is_active and (progress := self._read_campaign_progress(folder)):
+                campaigns.append(progress)
+        return [*campaigns, *(_read_run_progress(self.results / run.run, run) for run in active_runs)]
 
-    def _campaign(self, folder: Path) -> Underway | None:
-        """One that goes on: how much of its runs, or of its time, is over. Its journal may have a million lines: only new ones are read."""
-        read, done, spent = self._journals.get(folder, (0, 0, 0.0))
-        last = b""
+    def _read_campaign_progress(self, folder: Path) -> WorkInProgress | None:
+        """Returns None if the campaign has ended, or if its files cannot be read."""
         try:
-            facts = read_campaign_outline(folder)
-            with (folder / JOURNAL_FILE).open("rb") as journal:
-                journal.seek(read)
-                for line in journal:
-                    if line.endswith(b"\n"):
-                        read, done, last = read + len(line), done + 1, line
-            spent = msgspec.json.decode(last, type=dict[str, Any])["at"] if last else spent
+            outline = read_campaign_outline(folder)
+            position = _advance_journal(folder / JOURNAL_FILE, self._journal_positions.get(folder, _JournalPosition()))
         except (*JSON_READ_ERRORS, KeyError):
             return None
-        self._journals[folder] = read, done, spent
-        if facts.ended:
+        self._journal_positions[folder] = position
+        if outline.ended:
             return None
-        share = (
-            spent / facts.budget_seconds
-            if facts.budget_seconds
-            else done / facts.planned_jobs
-            if facts.planned_jobs
-            else None
-        )
-        says = (
-            f"{done} of {facts.planned_jobs} runs"
-            if facts.planned_jobs and not facts.budget_seconds
-            else f"{done} runs"
-        )
-        return Underway(folder.name, says, share)
+        finished = position.finished_runs
+        if outline.budget_seconds:
+            return WorkInProgress(folder.name, f"{finished} runs", position.elapsed_seconds / outline.budget_seconds)
+        if planned := outline.planned_jobs:
+            return WorkInProgress(folder.name, f"{finished} of {planned} runs", finished / planned)
+        return WorkInProgress(folder.name, f"{finished} runs")
 
 
-def _is_lively(folder: Path) -> bool:
-    """Whether something was written there a moment ago."""
+def _advance_journal(path: Path, position: _JournalPosition) -> _JournalPosition:
+    """Reads only the complete lines that follow `position`, because a journal can have a million lines."""
+    offset, finished_runs, elapsed_seconds = position
+    last_line = None
+    with path.open("rb") as journal:
+        journal.seek(offset)
+        for line in journal:
+            if line.endswith(b"\n"):
+                offset += len(line)
+                finished_runs += 1
+                last_line = line
+    if last_line is not None:
+        elapsed_seconds = msgspec.json.decode(last_line, type=dict[str, Any])["at"]
+    return _JournalPosition(offset, finished_runs, elapsed_seconds)
+
+
+def _was_written_recently(folder: Path) -> bool:
     try:
-        return time.time() - max(each.stat().st_mtime for each in (folder, *folder.iterdir())) < LIVELY
+        last_write = max(path.stat().st_mtime for path in (folder, *folder.iterdir()))
     except OSError:
         return False
+    return time.time() - last_write < MAX_IDLE_SECONDS
 
 
-def _run(folder: Path, entry: RunIndexRow) -> Underway | None:
-    if not _is_lively(folder):
-        return None
-    says = f"{entry.build} on {entry.cluster}, seed {entry.seed}"
+def _read_run_progress(folder: Path, run: RunIndexRow) -> WorkInProgress:
+    status = f"{run.build} on {run.cluster}, seed {run.seed}"
     try:
-        with (folder / "history.jsonl").open("rb") as file:
-            file.seek(max(0, file.seek(0, os.SEEK_END) - TAIL))
-            last = msgspec.json.decode(file.read().splitlines()[-2], type=dict[str, Any])
-        says += f": {last['i'] + 1:,} events in {last['t'] / 1e9:.0f} s"
+        with (folder / "history.jsonl").open("rb") as history:
+            history.seek(max(0, history.seek(0, os.SEEK_END) - HISTORY_TAIL_BYTES))
+            # The last line of the history may be half written, so the line before it is used.
+            event = msgspec.json.decode(history.read().splitlines()[-2], type=dict[str, Any])
+        status += f": {event['i'] + 1:,} events in {event['t'] / SECOND:.0f} s"
     except (*JSON_READ_ERRORS, IndexError, KeyError, TypeError):
-        pass  # it has asked for nothing yet
-    return Underway(entry.name, says)
-
-
-def kinds(entries: list[RunIndexRow]) -> list[tuple[str, int]]:
-    """The kinds of violations, the most frequent first."""
-    return Counter(each.kind for each in entries if each.outcome == "violation").most_common(12)
-
-
-def trends(entries: list[RunIndexRow]) -> list[tuple[str, list[RunIndexRow]]]:
-    """The last runs of each build in the order in which they were made; the build that was run last comes first."""
-    by_build: dict[str, list[RunIndexRow]] = {}
-    for each in sorted(entries, key=lambda each: each.name, reverse=True):
-        by_build.setdefault(each.build, []).append(each)
-    return [(build, runs[:40][::-1]) for build, runs in list(by_build.items())[:20]]
+        pass  # The run has not recorded any operations yet.
+    return WorkInProgress(run.name, status)

@@ -1,4 +1,4 @@
-"""Listens for browsers until Ctrl-C."""
+"""Runs a web application with uvicorn until the user presses Ctrl-C."""
 
 from __future__ import annotations
 
@@ -10,14 +10,15 @@ from starlette.types import ASGIApp
 
 from splitbrain.harness.util.errors import UsageError
 
-LAST_WORDS_SECONDS = 1  # for pages that are open when it ends: some listen for ever
+# Shutdown needs a timeout, because an open page keeps its stream of server-sent events open forever.
+SHUTDOWN_TIMEOUT_SECONDS = 1
 
 
-def serve_until_interrupted(app: ASGIApp, host: str, port: int, tell: str) -> None:
-    """Serves until it is interrupted; `tell` is said once it listens, with its address in the place of `{}`.
+def serve_until_interrupted(app: ASGIApp, host: str, port: int, announcement: str) -> None:
+    """Serves `app`. Once the socket listens, prints `announcement` with the server's URL in place of `{}`.
 
     Raises:
-        UsageError: nobody can listen there.
+        UsageError: The address cannot be bound.
     """
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     try:
@@ -25,8 +26,9 @@ def serve_until_interrupted(app: ASGIApp, host: str, port: int, tell: str) -> No
     except OSError as error:
         raise UsageError(f"cannot listen on {host}:{port}: {error.strerror}; choose another --port") from error
     with listener:
-        place = f"[{host}]" if family == socket.AF_INET6 else host
-        print(tell.format(f"http://{place}:{listener.getsockname()[1]}/"), flush=True)
-        config = uvicorn.Config(app, log_level="warning", timeout_graceful_shutdown=LAST_WORDS_SECONDS)
-        with contextlib.suppress(KeyboardInterrupt):  # its usual end
+        url_host = f"[{host}]" if family == socket.AF_INET6 else host
+        print(announcement.format(f"http://{url_host}:{listener.getsockname()[1]}/"), flush=True)
+        config = uvicorn.Config(app, log_level="warning", timeout_graceful_shutdown=SHUTDOWN_TIMEOUT_SECONDS)
+        # Ctrl-C is the normal way to stop the server, so it is not an error.
+        with contextlib.suppress(KeyboardInterrupt):
             uvicorn.Server(config).run(sockets=[listener])

@@ -1,25 +1,31 @@
-// Buttons that copy a command; pages opened from a file have no clipboard API everywhere.
+// Makes the "Copy" buttons next to commands copy their command to the clipboard.
 "use strict";
 (() => {
-  function copyText(text) {
+  const FEEDBACK_MS = 1600;
+
+  /* Some browsers hide the clipboard API from pages that were opened from a file, so `execCommand` is the fallback. */
+  function copyToClipboard(text) {
     if (navigator.clipboard && window.isSecureContext) return navigator.clipboard.writeText(text);
-    const area = document.createElement("textarea");
-    area.value = text;
-    document.body.append(area);
-    area.select();
-    const done = document.execCommand("copy");
-    area.remove();
-    return done ? Promise.resolve() : Promise.reject(new Error("copying is not allowed here"));
+    const textArea = document.createElement("textarea");
+    textArea.value = text;
+    document.body.append(textArea);
+    textArea.select();
+    const wasCopied = document.execCommand("copy");
+    textArea.remove();
+    return wasCopied ? Promise.resolve() : Promise.reject(new Error("copying is not allowed here"));
   }
 
-  function wireCopyButtons() {
-    for (const button of document.querySelectorAll("button.copy")) {
-      button.addEventListener("click", () => {
-        const tell = (words) => { button.textContent = words; setTimeout(() => { button.textContent = "Copy"; }, 1600); };
-        copyText(button.dataset.copy).then(() => tell("Copied"), () => tell("Press Ctrl C"));
-      });
-    }
+  function flashButtonLabel(button, label) {
+    button.textContent = label;
+    setTimeout(() => { button.textContent = "Copy"; }, FEEDBACK_MS);
   }
 
-  wireCopyButtons();
+  for (const button of document.querySelectorAll("button.copy")) {
+    button.addEventListener("click", () => {
+      copyToClipboard(button.dataset.copy).then(
+        () => flashButtonLabel(button, "Copied"),
+        () => flashButtonLabel(button, "Press Ctrl C"),
+      );
+    });
+  }
 })();

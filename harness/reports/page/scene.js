@@ -1,104 +1,146 @@
-// Draws one scene of a run: each node with what it knows, its log, and the messages between nodes.
+// Draws the cluster at one step of a run: each node with its role and its log, and the messages between the nodes.
+// A step is a `VisualiserStep` of visualiser_steps.py.
 "use strict";
 ((page) => {
-  const ROW = 58, SVG = "http://www.w3.org/2000/svg";
+  const ROW_HEIGHT = 58;
+  const SVG_NAMESPACE = "http://www.w3.org/2000/svg";
 
-  function element(name, classes, ...children) {
-    const made = document.createElement(name);
-    if (classes) made.className = classes;
-    made.append(...children);
-    return made;
+  function createElement(tag, className, ...children) {
+    const element = document.createElement(tag);
+    if (className) element.className = className;
+    element.append(...children);
+    return element;
   }
 
-  function drawn(name, attributes, text) {
-    const made = document.createElementNS(SVG, name);
-    for (const [key, value] of Object.entries(attributes)) made.setAttribute(key, value);
-    if (text) made.textContent = text;
-    return made;
+  function createSvgElement(tag, attributes, text) {
+    const element = document.createElementNS(SVG_NAMESPACE, tag);
+    for (const [name, value] of Object.entries(attributes)) element.setAttribute(name, value);
+    if (text) element.textContent = text;
+    return element;
   }
 
-  /* Nodes that have something else at the place that a scene is about. */
-  function differs(scene, index) {
-    const terms = scene.nodes.flatMap((node) => node.cells.filter((entry) => entry.index === index).map((entry) => entry.term));
-    return index === scene.focus && new Set(terms).size > 1;
+  function createArrowheadMarker(id, orient) {
+    const marker = createSvgElement("marker", {
+      id, viewBox: "0 0 8 8", refX: 7, refY: 4, markerWidth: 6, markerHeight: 6, orient,
+    });
+    marker.append(createSvgElement("path", { d: "M 0 0 L 8 4 L 0 8 z", fill: "context-stroke" }));
+    return marker;
   }
 
-  function cell(entry, odd) {
-    const made = element("span", `cell${entry.final ? " final" : ""}${odd ? " odd" : ""}`, String(entry.term), element("small", "", String(entry.index)));
-    made.title = `entry ${entry.index} of term ${entry.term}${entry.says ? `: ${entry.says}` : ""}${entry.final ? ", committed" : ""}`;
-    return made;
+  /* Only the built-in Raft store reports terms and log entries. Any other store is a black box. */
+  const isBlackBoxStore = (step) => step.nodes.every((node) => !node.term);
+
+  /* Returns the ids of the nodes that a partition separates from this node in at least one direction. */
+  function unreachablePeers(step, id) {
+    const isBlocked = (peer) => step.blockedLinks.some((link) => link.includes(id) && link.includes(peer));
+    return step.nodes.map((node) => node.id).filter((peer) => peer !== id && isBlocked(peer));
   }
 
-  /* Cells of the same index stand below each other. Other stores than Raft's have the last line of the node's log there. */
-  function log(node, scene, first, last) {
-    if (isPlain(scene)) return element("span", "wrote", node.wrote);
-    const at = new Map(node.cells.map((entry) => [entry.index, entry])), made = element("span", "cells");
-    for (let index = first; index <= last; index += 1) made.append(at.has(index) ? cell(at.get(index), differs(scene, index)) : element("span", "cell none"));
-    if (!node.cells.length && node.last) made.replaceChildren(element("span", "ends", `the log ends at entry ${node.last}`));
-    return made;
+  /* Returns the step's message arrows, except for those that would cross a blocked link. */
+  function deliveredArrows(step) {
+    return step.arrows.filter(({ source, target }) =>
+      !step.blockedLinks.some(([from, to]) => from === source && to === target));
   }
 
-  /* Whether nothing is known of terms and logs, since the store is not Raft's. */
-  const isPlain = (scene) => scene.nodes.every((node) => !node.term);
-
-  /* The nodes that one does not hear, or that do not hear it. */
-  const apart = (scene, id) => scene.nodes.map((node) => node.id).filter((other) => scene.cut.some((link) => link.includes(id) && link.includes(other) && other !== id));
-
-  function seenFromOutside(node, scene) {
-    const far = apart(scene, node.id), role = { leader: "leader", deposed: "deposed leader" }[node.role];
-    return [node.state || role, far.length ? `cut off from ${far.join(" ")}` : ""].filter(Boolean).join(", ");
+  /* Returns whether the step is about this log index, and the nodes have entries of different terms there. */
+  function isConflictingIndex(step, index) {
+    const entries = step.nodes.flatMap((node) => node.entries.filter((entry) => entry.index === index));
+    return index === step.focusIndex && new Set(entries.map((entry) => entry.term)).size > 1;
   }
 
-  function words(node, scene) {
-    if (isPlain(scene)) return seenFromOutside(node, scene);
+  function createEntryCell(entry, isConflicting) {
+    const cell = createElement("span", "cell", String(entry.term), createElement("small", "", String(entry.index)));
+    cell.classList.toggle("final", entry.isCommitted);
+    cell.classList.toggle("conflict", isConflicting);
+    cell.title = `entry ${entry.index} of term ${entry.term}`;
+    if (entry.label) cell.title += `: ${entry.label}`;
+    if (entry.isCommitted) cell.title += ", committed";
+    return cell;
+  }
+
+  /* Missing entries get empty cells, so that the same index lines up across nodes. For a black-box store, the node's
+     latest line of log output takes the place of the Raft log. */
+  function createLogView(node, step, firstIndex, lastIndex) {
+    if (isBlackBoxStore(step)) return createElement("span", "log-line", node.lastLogLine);
+    const cells = createElement("span", "cells");
+    if (!node.entries.length && node.lastIndex) {
+      cells.append(createElement("span", "ends", `the log ends at entry ${node.lastIndex}`));
+      return cells;
+    }
+    const entriesByIndex = new Map(node.entries.map((entry) => [entry.index, entry]));
+    for (let index = firstIndex; index <= lastIndex; index += 1) {
+      const entry = entriesByIndex.get(index);
+      if (entry) cells.append(createEntryCell(entry, isConflictingIndex(step, index)));
+      else cells.append(createElement("span", "cell none"));
+    }
+    return cells;
+  }
+
+  function describeBlackBoxNode(node, step) {
+    const role = { leader: "leader", deposed: "deposed leader" }[node.role];
+    const peers = unreachablePeers(step, node.id);
+    return [node.state || role, peers.length ? `cut off from ${peers.join(" ")}` : ""].filter(Boolean).join(", ");
+  }
+
+  function describeNodeStatus(node, step) {
+    if (isBlackBoxStore(step)) return describeBlackBoxNode(node, step);
     if (node.state || !node.term) return node.state;
-    if (!node.votes) return `${node.role}, without a vote`;
-    const follows = node.role === "follower" && node.leader ? `follows ${node.leader}` : node.role;
-    return node.vote && node.role !== "leader" ? `${follows}, voted for ${node.vote}` : follows;
+    if (!node.isVoter) return `${node.role}, without a vote`;
+    const status = node.role === "follower" && node.leader ? `follows ${node.leader}` : node.role;
+    return node.votedFor && node.role !== "leader" ? `${status}, voted for ${node.votedFor}` : status;
   }
 
-  function actor(node, scene, first, last) {
-    const who = element("span", "who", element("b", "", node.id), node.term ? ` term ${node.term}` : "", element("span", "", words(node, scene)));
-    const made = element("div", `actor ${node.role} ${node.state}`, who, log(node, scene, first, last));
-    made.classList.toggle("acts", node.id === scene.node);
-    return made;
+  function createNodeRow(node, step, firstIndex, lastIndex) {
+    const name = createElement("b", "", node.id);
+    const status = createElement("span", "", describeNodeStatus(node, step));
+    const heading = createElement("span", "node-heading", name, node.term ? ` term ${node.term}` : "", status);
+    const log = createLogView(node, step, firstIndex, lastIndex);
+    const row = createElement("div", `actor ${node.role} ${node.state}`, heading, log);
+    row.classList.toggle("active", node.id === step.node);
+    return row;
   }
 
-  function curve(x, from, to, bend) {
-    return `M ${x} ${from} C ${x - bend} ${from}, ${x - bend} ${to}, ${x} ${to}`;
-  }
+  /* Draws the messages and the blocked links as curves to the left of the node rows. */
+  function createLinkDiagram(step) {
+    const yByNode = new Map(step.nodes.map((node, row) => [node.id, row * ROW_HEIGHT + ROW_HEIGHT / 2]));
+    // A black-box store has no message labels, so its diagram can be narrower.
+    const width = isBlackBoxStore(step) ? 84 : 150;
+    const height = step.nodes.length * ROW_HEIGHT;
+    const svg = createSvgElement("svg", { class: "links", width, height, "aria-hidden": "true" });
+    svg.append(createArrowheadMarker("tip", "auto-start-reverse"));
 
-  /* Nothing arrives over a link that is cut. */
-  const arriving = (scene) => scene.arrows.filter(({ source, target }) => !scene.cut.some(([from, to]) => from === source && to === target));
+    function appendCurve(source, target, attributes) {
+      if (!yByNode.has(source) || !yByNode.has(target)) return;
+      const x = width - 22;
+      const fromY = yByNode.get(source);
+      const toY = yByNode.get(target);
+      const controlX = x - (20 + Math.abs(fromY - toY) / ROW_HEIGHT * 20) * width / 150;
+      const d = `M ${x} ${fromY} C ${controlX} ${fromY}, ${controlX} ${toY}, ${x} ${toY}`;
+      svg.append(createSvgElement("path", { ...attributes, d }));
+    }
 
-  function talk(scene) {
-    const place = new Map(scene.nodes.map((node, row) => [node.id, row * ROW + ROW / 2]));
-    const gutter = isPlain(scene) ? 84 : 150, x = gutter - 22; // without messages, curves may be narrow
-    const svg = drawn("svg", { class: "talk", width: gutter, height: scene.nodes.length * ROW, "aria-hidden": "true" });
-    const tip = drawn("marker", { id: "tip", viewBox: "0 0 8 8", refX: 7, refY: 4, markerWidth: 6, markerHeight: 6, orient: "auto-start-reverse" });
-    tip.append(drawn("path", { d: "M 0 0 L 8 4 L 0 8 z", fill: "context-stroke" }));
-    svg.append(tip);
-    const bend = (a, b) => (20 + Math.abs(place.get(a) - place.get(b)) / ROW * 20) * gutter / 150;
-    const pairs = new Set();
-    for (const [source, target] of scene.cut) {
+    const drawnPairs = new Set();
+    for (const [source, target] of step.blockedLinks) {
       const pair = [source, target].sort().join(" ");
-      if (!pairs.has(pair) && place.has(source) && place.has(target)) svg.append(drawn("path", { class: "cut", d: curve(x, place.get(source), place.get(target), bend(source, target)) }));
-      pairs.add(pair);
+      if (!drawnPairs.has(pair)) appendCurve(source, target, { class: "cut" });
+      drawnPairs.add(pair);
     }
-    for (const { source, target } of arriving(scene)) {
-      if (place.has(source) && place.has(target)) svg.append(drawn("path", { class: "line", d: curve(x, place.get(source), place.get(target), bend(source, target)), "marker-end": "url(#tip)" }));
+    for (const { source, target } of deliveredArrows(step)) {
+      appendCurve(source, target, { class: "line", "marker-end": "url(#tip)" });
     }
-    for (const y of place.values()) svg.append(drawn("circle", { cx: gutter - 14, cy: y, r: 7 }));
-    if (scene.arrows.length) svg.append(drawn("text", { x: 0, y: 12 }, scene.arrows[0].says));
+    for (const y of yByNode.values()) svg.append(createSvgElement("circle", { cx: width - 14, cy: y, r: 7 }));
+    if (step.arrows.length) svg.append(createSvgElement("text", { x: 0, y: 12 }, step.arrows[0].label));
     return svg;
   }
 
-  function drawScene(scene, into) {
-    const indexes = scene.nodes.flatMap((node) => node.cells.map((entry) => entry.index));
-    const first = Math.min(...indexes), last = Math.max(...indexes);
-    into.className = isPlain(scene) ? "plain" : "";
-    into.replaceChildren(talk(scene), ...scene.nodes.map((node) => actor(node, scene, first, last)));
+  function drawClusterState(step, container) {
+    const indexes = step.nodes.flatMap((node) => node.entries.map((entry) => entry.index));
+    const rows = step.nodes.map((node) => createNodeRow(node, step, Math.min(...indexes), Math.max(...indexes)));
+    container.className = isBlackBoxStore(step) ? "plain" : "";
+    container.replaceChildren(createLinkDiagram(step), ...rows);
   }
 
-  Object.assign(page, { element, drawn, drawScene, arriving, apart });
+  Object.assign(page, {
+    createArrowheadMarker, createElement, createSvgElement, deliveredArrows, drawClusterState, unreachablePeers,
+  });
 })(window.Splitbrain);

@@ -1,41 +1,43 @@
-// Keeps the list of what is under way, and says when there are new runs. Nobody's page is changed under their eyes.
+// Updates the "Running now" list of `splitbrain serve` from server-sent events.
+// New runs only add a reload link, so that the table of runs never changes while the user reads it.
 "use strict";
 (() => {
-  const section = document.getElementById("underway"), list = section.querySelector("ul"), shown = document.querySelector(".shown");
-  let source;
+  const section = document.getElementById("underway");
+  const runCount = document.querySelector(".shown");
+  let eventSource;
 
-  function item(each) {
-    const made = document.createElement("li");
-    if (each.share !== null) {
-      const bar = document.createElement("progress");
-      bar.value = each.share;
-      bar.setAttribute("aria-label", each.name);
-      made.append(bar);
+  function createActivityItem(activity) {
+    const item = document.createElement("li");
+    if (activity.share !== null) {
+      const progressBar = document.createElement("progress");
+      progressBar.value = activity.share;
+      progressBar.setAttribute("aria-label", activity.name);
+      item.append(progressBar);
     }
-    made.append(`${each.name}: ${each.says}`);
-    return made;
+    item.append(`${activity.name}: ${activity.says}`);
+    return item;
   }
 
-  function tell(now) {
-    section.hidden = !now.underway.length;
-    list.replaceChildren(...now.underway.map(item));
-    if (now.mark === shown.dataset.mark || document.getElementById("newer")) return;
-    const link = document.createElement("a");
-    link.id = "newer";
-    link.href = location.href;
-    link.textContent = "There are new runs: show them";
-    shown.after(" ", link);
+  function showLiveStatus(status) {
+    section.hidden = !status.underway.length;
+    section.querySelector("ul").replaceChildren(...status.underway.map(createActivityItem));
+    if (status.mark === runCount.dataset.mark || document.getElementById("newer")) return;
+    const reloadLink = document.createElement("a");
+    reloadLink.id = "newer";
+    reloadLink.href = location.href;
+    reloadLink.textContent = "There are new runs: show them";
+    runCount.after(" ", reloadLink);
   }
 
-  /* A browser opens six connections to a site: a page that nobody looks at keeps none. */
-  function listen() {
-    source?.close();
+  /* A browser opens at most six connections per site, so a hidden tab must not keep one of them. */
+  function connectWhileVisible() {
+    eventSource?.close();
     if (document.hidden) return;
-    source = new EventSource("/live");
-    source.addEventListener("message", (event) => tell(JSON.parse(event.data)));
+    eventSource = new EventSource("/live");
+    eventSource.addEventListener("message", (event) => showLiveStatus(JSON.parse(event.data)));
   }
 
-  document.addEventListener("visibilitychange", listen);
-  addEventListener("pagehide", () => source?.close());
-  addEventListener("pageshow", listen);
+  document.addEventListener("visibilitychange", connectWhileVisible);
+  addEventListener("pagehide", () => eventSource?.close());
+  addEventListener("pageshow", connectWhileVisible);
 })();

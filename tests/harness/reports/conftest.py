@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 import pytest
-from tests.conftest import browser_path
 from playwright.sync_api import Browser, sync_playwright
+
+from tests.conftest import browser_path
 
 
 @pytest.fixture(scope="module")

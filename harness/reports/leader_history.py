@@ -1,0 +1,59 @@
+"""Reconstructs from a run's files which node was the leader at which time."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+
+from splitbrain.harness.reports.node_outages import list_downtimes
+from splitbrain.harness.reports.run_loader import RunFiles, list_elections
+from splitbrain.harness.reports.run_records import NodeInterval
+
+EVENTS_THAT_END_LEADERSHIP = frozenset({"resigned", "process-exited", "started", "ready"})
+
+
+def list_claimed_leaderships(run: RunFiles) -> list[NodeInterval]:
+    """Returns the intervals in which nodes considered themselves leader.
+
+    These intervals can overlap, because a deposed leader keeps acting as leader until it learns of its successor.
+    """
+    downtimes = list_downtimes(run)
+    leaderships = []
+    for election in list_elections(run):
+        end_times_ns = [event["t"] for event in run.cluster_events if _ends_leadership(event, election)]
+        end_times_ns += [
+            downtime.start_ns
+            for downtime in downtimes
+            if downtime.node == election.node and downtime.start_ns >= election.start_ns
+        ]
+        leaderships.append(msgspec.structs.replace(election, end_ns=min(end_times_ns, default=None)))
+    return leaderships
+
+
+def _ends_leadership(event: dict[str, Any], election: NodeInterval) -> bool:
+    if event.get("node") != election.node or event["t"] < election.start_ns:
+        return False
+    if event.get("kind") == "role":
+        return event.get("role") != "leader"
+    return event.get("kind") in EVENTS_THAT_END_LEADERSHIP and event["t"] > election.start_ns
+
+
+def list_current_leaders(run: RunFiles) -> list[NodeInterval]:
+    """Returns the intervals in which a node led the latest term. The cluster had no leader in the gaps between them.
+
+    Each interval lasts from an election until the next election, or until the leader steps down or dies.
+    """
+    step_down_ns = {(claim.node, claim.term): claim.end_ns for claim in list_claimed_leaderships(run)}
+    leaders = []
+    for election in list_elections(run):
+        candidates_ns = (election.end_ns, step_down_ns.get((election.node, election.term)))
+        end_ns = min((time_ns for time_ns in candidates_ns if time_ns is not None), default=None)
+        leaders.append(msgspec.structs.replace(election, end_ns=end_ns))
+    return leaders
+
+
+def find_latest_election(run: RunFiles, at_ns: int) -> NodeInterval | None:
+    """Returns the election with the highest term among those that had been won by `at_ns`."""
+    earlier_elections = [election for election in list_elections(run) if election.start_ns <= at_ns]
+    return max(earlier_elections, key=lambda election: election.term, default=None)

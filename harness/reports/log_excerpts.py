@@ -1,0 +1,216 @@
+"""Selects the lines of the nodes' logs that are most likely to explain a violation.
+
+Splitbrain does not know the log format of a store, so the selection is a heuristic. A line is more relevant if it is
+close in time to the violation, if it mentions a value from the counterexample, or if it has keywords about leadership
+or errors. nodes/log_timestamps.py records when each line was written.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import deque
+from collections.abc import Collection, Iterator
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import msgspec
+
+from splitbrain.harness.nodes.log_timestamps import read_timestamped_lines
+from splitbrain.harness.reports.counterexample import list_core_operations, violating_operation
+from splitbrain.harness.reports.format_operations import ELLIPSIS, format_unquoted
+from splitbrain.harness.reports.run_loader import RunFiles, list_elections
+from splitbrain.harness.reports.run_records import RecordedOperation
+from splitbrain.harness.util.files import JSON_DECODE_ERRORS
+from splitbrain.harness.util.units import MILLISECOND, SECOND
+
+CONTEXT_BEFORE_VIOLATION_NS = 4 * SECOND
+CONTEXT_AFTER_VIOLATION_NS = SECOND
+
+# The nodes share the total equally, so that one noisy node cannot crowd out the lines of the others.
+MAX_EXCERPT_LINES = 24
+MIN_LINES_PER_NODE = 4
+MAX_LINE_LENGTH = 260
+LOG_TAIL_LINES = 15
+
+# The distance of a line from the violation is divided by the line's weight.
+WRITTEN_VALUE_WEIGHT = 1000.0
+STATE_CHANGE_WEIGHT = 6.0
+ERROR_WEIGHT = 3.0
+ORDINARY_WEIGHT = 1.0
+MAX_ORDINARY_LINE_DISTANCE_NS = 300 * MILLISECOND
+# This is added to every distance, so that the weight still decides between lines that are almost simultaneous.
+BASE_DISTANCE_NS = 20 * MILLISECOND
+
+STATE_CHANGE_KEYWORDS = re.compile(
+    r"elect|leader|master|primary|promot|demot|fail-?over|\bvot(e|ing)|\bterm\b|epoch"
+    r"|start|listen|recover|ready|shut|exit",
+    re.IGNORECASE,
+)
+ERROR_KEYWORDS = re.compile(
+    r"warn|error|fail|fatal|panic|exception|refus|reject|denied|lost|time.?out|timed out|conflict|abort|discard"
+    r"|truncat|corrupt|disconnect|unreach|stale|down\b",
+    re.IGNORECASE,
+)
+# A message has at least one word. It is not indented, because an indented line continues the line before it.
+MESSAGE_LINE = re.compile(r"\S.*[^\W\d]{2}")
+NUMBER_OR_HEX_ID = re.compile(r"\W*[\da-f]*\d\w*[\W\d]*")
+HIDDEN_JSON_LOG_FIELDS = frozenset({"ts", "time", "timestamp", "caller", "logger"})
+
+
+class LogLine(msgspec.Struct, frozen=True):
+    """A line of a node's log. A higher `weight` means that the line is more informative."""
+
+    at_ns: int
+    node: str
+    file: str
+    text: str
+    weight: float
+
+
+class PointOfInterest(NamedTuple):
+    """A time and a node around which log lines are relevant, such as the response of a node to a client."""
+
+    at_ns: int
+    node: str
+
+
+class _WrittenValue(NamedTuple):
+    key: str
+    value: str
+
+
+def select_violation_log_lines(run: RunFiles) -> list[LogLine]:
+    """Returns the log lines that are most relevant to a run's violation, in chronological order."""
+    if operation := violating_operation(run):
+        violation = PointOfInterest(operation.last_event_ns, operation.node)
+    elif broken := run.broken_invariant:
+        violation = PointOfInterest(broken.at_ns, broken.node)
+    else:
+        return []
+    core = list_core_operations(run)
+    first_ns = min([violation.at_ns, *(operation.start_ns for operation in core)])
+    points = [violation, *(PointOfInterest(operation.last_event_ns, operation.node) for operation in core)]
+    for election in list_elections(run):
+        if first_ns <= election.start_ns <= violation.at_ns:
+            points.append(PointOfInterest(election.start_ns, election.node))
+    written_values = {written for operation in core for written in _iter_written_values(operation)}
+    start_ns = first_ns - CONTEXT_BEFORE_VIOLATION_NS
+    end_ns = min(violation.at_ns + CONTEXT_AFTER_VIOLATION_NS, run.end_ns)
+    node_ids = run.nodes
+    excerpt = []
+    for node in node_ids:
+        groups = _group_similar_lines(run, node, start_ns, end_ns, written_values)
+        line_limit = max(MIN_LINES_PER_NODE, MAX_EXCERPT_LINES // len(node_ids))
+        for line in _rank_line_groups(groups, points)[:line_limit]:
+            excerpt.append(msgspec.structs.replace(line, text=_shorten_log_line(line.text, written_values)))
+    return sorted(excerpt, key=lambda line: line.at_ns)
+
+
+def weighted_distance_ns(line: LogLine, points: Collection[PointOfInterest]) -> float:
+    """Returns how far a line is from the nearest point of interest. A smaller distance means a more relevant line.
+
+    The time difference counts double if another node wrote the line, and the result is divided by the line's weight.
+    """
+    distances_ns = (abs(line.at_ns - point.at_ns) * (1 if line.node == point.node else 2) for point in points)
+    return (min(distances_ns) + BASE_DISTANCE_NS) / line.weight
+
+
+def read_log_tail(node_folder: Path) -> list[str]:
+    """Returns the last lines of a node's log files."""
+    lines: list[str] = []
+    for path in sorted(node_folder.glob("*.log")):
+        with path.open(encoding="utf-8", errors="replace") as file:
+            lines += [line.rstrip("\n") for line in deque(file, maxlen=LOG_TAIL_LINES)]
+    return lines[-LOG_TAIL_LINES:]
+
+
+def _iter_written_values(operation: RecordedOperation) -> Iterator[_WrittenValue]:
+    invocation = operation.invocation
+    if invocation.f == "txn":
+        micro_operations = invocation.value
+    elif invocation.f == "cas":
+        micro_operations = [("w", invocation.key, invocation.value[-1])]
+    else:
+        micro_operations = [("w", invocation.key, invocation.value)]
+    for kind, key, value in micro_operations:
+        if kind != "r" and value is not None:
+            yield _WrittenValue(format_unquoted(key), format_unquoted(value))
+
+
+def _group_similar_lines(
+    run: RunFiles, node: str, start_ns: int, end_ns: int, written_values: Collection[_WrittenValue]
+) -> list[list[LogLine]]:
+    """Reads a node's log lines, and groups those that mention the same written value or differ only in numbers."""
+    offset_ns = run.log_clock_start_ns
+    if offset_ns is None:
+        return []
+    groups: dict[_WrittenValue | str, list[LogLine]] = {}
+    node_folder = run.folder / "nodes" / node
+    for clock_ns, file, text in read_timestamped_lines(node_folder, start_ns + offset_ns, end_ns + offset_ns):
+        at_ns = clock_ns - offset_ns
+        if mentioned := next((written for written in written_values if _mentions_value(text, written)), None):
+            groups.setdefault(mentioned, []).append(LogLine(at_ns, node, file, text, WRITTEN_VALUE_WEIGHT))
+        elif (weight := _weigh_by_keywords(file, text)) and MESSAGE_LINE.match(text):
+            pattern = NUMBER_OR_HEX_ID.sub("#", text)[:60]
+            groups.setdefault(pattern, []).append(LogLine(at_ns, node, file, text, weight))
+    return list(groups.values())
+
+
+def _weigh_by_keywords(file: str, text: str) -> float:
+    if STATE_CHANGE_KEYWORDS.search(text):
+        return STATE_CHANGE_WEIGHT
+    if ERROR_KEYWORDS.search(text):
+        return ERROR_WEIGHT
+    # A file in the node's data folder may contain stored data rather than log messages.
+    return 0.0 if file.startswith("data/") else ORDINARY_WEIGHT
+
+
+def _rank_line_groups(groups: list[list[LogLine]], points: Collection[PointOfInterest]) -> list[LogLine]:
+    """Returns one line per group, the most relevant line first. Ordinary lines only count if they are close in time."""
+    lines = [_pick_representative_line(group, points) for group in groups]
+    relevant_lines = [
+        line
+        for line in lines
+        if line.weight > ORDINARY_WEIGHT or weighted_distance_ns(line, points) < MAX_ORDINARY_LINE_DISTANCE_NS
+    ]
+    return sorted(relevant_lines, key=lambda line: weighted_distance_ns(line, points))
+
+
+def _pick_representative_line(similar_lines: list[LogLine], points: Collection[PointOfInterest]) -> LogLine:
+    if similar_lines[0].weight == WRITTEN_VALUE_WEIGHT:
+        # The first mention of a written value shows when the node received that value.
+        return min(similar_lines, key=lambda line: line.at_ns)
+    nearest = min(similar_lines, key=lambda line: weighted_distance_ns(line, points))
+    # A message that a node logs all the time is less informative, so repetitions reduce its weight.
+    return msgspec.structs.replace(nearest, weight=nearest.weight / len(similar_lines))
+
+
+def _mentions_value(text: str, written: _WrittenValue) -> bool:
+    """Returns whether a line contains both the key and the value as whole words."""
+    return all(word in text and re.search(rf"(?<!\w){re.escape(word)}(?!\w)", text) for word in written)
+
+
+def _shorten_log_line(text: str, written_values: Collection[_WrittenValue]) -> str:
+    """Returns a line for display. A long line keeps its beginning and the part that mentions a written value."""
+    text = _flatten_json_log_line(text)
+    if len(text) <= MAX_LINE_LENGTH:
+        return text
+    value_offsets = (text.rfind(written.value) for written in written_values if _mentions_value(text, written))
+    half = MAX_LINE_LENGTH // 2
+    excerpt_start = max(value_offsets, default=0) - half // 2
+    if excerpt_start <= half:
+        return f"{text[:MAX_LINE_LENGTH]}{ELLIPSIS}"
+    excerpt_end = excerpt_start + half
+    suffix = ELLIPSIS if excerpt_end < len(text) else ""
+    return f"{text[:half]} {ELLIPSIS} {text[excerpt_start:excerpt_end]}{suffix}"
+
+
+def _flatten_json_log_line(text: str) -> str:
+    """Turns a JSON log line into its level and message, followed by `name=value` pairs. Other lines stay unchanged."""
+    try:
+        fields = msgspec.json.decode(text, type=dict[str, Any])
+        parts = [str(fields.pop(name)) for name in ("level", "msg", "message") if name in fields]
+        parts += [f"{name}={value}" for name, value in fields.items() if name not in HIDDEN_JSON_LOG_FIELDS]
+    except JSON_DECODE_ERRORS:
+        return text
+    return " ".join(parts)

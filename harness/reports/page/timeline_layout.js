@@ -1,0 +1,172 @@
+// Holds the state of a report's timeline, and assigns faults to rows and operations to lanes.
+//
+// The data is a `TimelineData` of timeline.py, and all times are in microseconds. Operations are stored as columns, so
+// `op` is always an index into these columns. The "core" is the set of operations that form the counterexample.
+"use strict";
+window.Splitbrain = {};
+((page) => {
+  // These sizes are in CSS pixels.
+  const RULER_HEIGHT = 24;
+  const SECTION_GAP = 8;
+  const ROW_HEIGHT = 20;
+  const THIN_LANE_HEIGHT = 13;
+  const OVERVIEW_HEIGHT = 46;
+
+  const MAX_FULL_HEIGHT_LANES = 24;
+  const MAX_CORE_LANES = 12;
+  const THEME_VARIABLES = [
+    "ground", "surface", "raised", "ink", "soft", "faint", "line", "accent", "violation", "ok", "info", "fail", "mark",
+    "partition", "kill", "pause", "other", "leader", "deposed", "sans", "mono",
+  ];
+
+  /* Returns the colours and fonts of base.css, because a canvas cannot use CSS variables directly. */
+  function readCssTheme() {
+    const style = getComputedStyle(document.documentElement);
+    return Object.fromEntries(THEME_VARIABLES.map((name) => [name, style.getPropertyValue(`--${name}`).trim()]));
+  }
+
+  function onColourSchemeChange(listener) {
+    window.matchMedia("(prefers-color-scheme: dark)").addEventListener("change", listener);
+  }
+
+  function createTimelineView(data) {
+    const root = document.getElementById("timeline");
+    const operationCount = data.operations.start.length;
+    const view = {
+      data,
+      root,
+      operations: data.operations,
+      operationCount,
+      core: new Set(data.coreOps),
+      runEnd: Math.max(data.end, data.initialView[1]),
+      canvas: root.querySelector("canvas.lanes"),
+      overviewCanvas: root.querySelector("canvas.overview"),
+      tooltip: root.querySelector(".tip"),
+      selectionDetails: root.querySelector(".selection-details"),
+      from: data.initialView[0],
+      to: data.initialView[1],
+      keyFilter: data.violationKey, // This is an index into `data.keys`, or -1 to show all keys.
+      selectedOp: data.impossibleOp,
+      rows: [],
+      lanes: [],
+      laneByOp: new Int32Array(operationCount),
+      theme: readCssTheme(),
+      pendingFrame: 0,
+    };
+    layOutRows(view);
+    return view;
+  }
+
+  /* An operation without a recorded completion extends to the end of the run. */
+  function operationEnd(view, op) {
+    const duration = view.operations.duration[op];
+    return duration < 0 ? view.runEnd : view.operations.start[op] + duration;
+  }
+
+  function passesKeyFilter(view, op) {
+    return view.keyFilter < 0 || view.operations.key[op] === view.keyFilter || view.core.has(op);
+  }
+
+  /* Puts each fault into the first row that is free at its start, and returns the number of rows. With few fault rows,
+     the nodes and clients below them stay in sight. */
+  function assignFaultRows(view) {
+    const rowEnds = [];
+    view.rowByFault = new Map();
+    for (const fault of [...view.data.faults].sort((a, b) => a.start - b.start)) {
+      const freeRow = rowEnds.findIndex((end) => end < fault.start);
+      const row = freeRow < 0 ? rowEnds.length : freeRow;
+      rowEnds[row] = fault.end ?? Infinity;
+      view.rowByFault.set(fault, row);
+    }
+    return rowEnds.length;
+  }
+
+  /* From top to bottom, the timeline shows the faults, the leader, the nodes and the lanes of the clients. */
+  function layOutRows(view) {
+    const { data } = view;
+    let y = RULER_HEIGHT + 4;
+    view.rows = [];
+
+    function appendRow(row) {
+      view.rows.push({ ...row, y, height: ROW_HEIGHT });
+      y += ROW_HEIGHT;
+    }
+
+    const faultRowCount = assignFaultRows(view);
+    for (let faultRow = 0; faultRow < faultRowCount; faultRow += 1) {
+      appendRow({ kind: "faults", faultRow, label: faultRow ? "" : "faults" });
+    }
+    if (data.currentLeaders.length) appendRow({ kind: "leader", label: "leader" });
+    for (const node of data.nodes) appendRow({ kind: "node", node, label: node });
+    y += SECTION_GAP;
+    view.lanesTop = y;
+    assignOperationLanes(view);
+    const laneHeight = view.lanes.length > MAX_FULL_HEIGHT_LANES ? THIN_LANE_HEIGHT : ROW_HEIGHT;
+    for (const lane of view.lanes) {
+      Object.assign(lane, { y, height: laneHeight });
+      y += laneHeight;
+    }
+    view.height = y + 6;
+  }
+
+  /* Each process of the counterexample gets its own lane. The other operations get one lane per worker if all keys are
+     shown, and are packed into as few lanes as possible if only one key is shown. */
+  function assignOperationLanes(view) {
+    const { process, worker } = view.operations;
+    const showsAllKeys = view.keyFilter < 0;
+    const lanes = [];
+    const laneByLabel = new Map();
+    const sharedLanes = [];
+
+    function findOrAddLane(label, isCore) {
+      if (!laneByLabel.has(label)) {
+        laneByLabel.set(label, lanes.length);
+        lanes.push({ label, isCore, operations: [] });
+      }
+      return laneByLabel.get(label);
+    }
+
+    view.laneByOp.fill(-1);
+    for (const op of coreOpsWithOwnLanes(view)) view.laneByOp[op] = findOrAddLane(`process ${process[op]}`, true);
+    if (showsAllKeys) {
+      // An imported history has no worker numbers, so its operations have worker -1.
+      const workers = [...new Set(worker)].filter((number) => number >= 0).sort((a, b) => a - b);
+      for (const number of workers) findOrAddLane(`client ${number}`, false);
+    }
+    for (let op = 0; op < view.operationCount; op += 1) {
+      if (!passesKeyFilter(view, op)) continue;
+      if (view.laneByOp[op] < 0) {
+        if (showsAllKeys && worker[op] >= 0) view.laneByOp[op] = laneByLabel.get(`client ${worker[op]}`);
+        else view.laneByOp[op] = packIntoSharedLane(view, op, sharedLanes, lanes);
+      }
+      lanes[view.laneByOp[op]].operations.push(op);
+    }
+    view.lanes = lanes;
+  }
+
+  /* In a large counterexample, only the processes with the latest operations get their own lanes. */
+  function coreOpsWithOwnLanes(view) {
+    const { start, process } = view.operations;
+    const newestFirst = [...view.core].sort((a, b) => start[b] - start[a]);
+    const processes = new Set(newestFirst.slice(0, MAX_CORE_LANES).map((op) => process[op]));
+    return newestFirst.filter((op) => processes.has(process[op])).reverse();
+  }
+
+  /* Returns the index of the first shared lane that is free when the operation starts, and adds a lane if none is. */
+  function packIntoSharedLane(view, op, sharedLanes, lanes) {
+    let sharedLane = sharedLanes.find(({ busyUntil }) => busyUntil < view.operations.start[op]);
+    if (!sharedLane) {
+      const firstLabel = view.core.size ? "other clients" : "clients";
+      sharedLane = { busyUntil: 0, laneIndex: lanes.length };
+      lanes.push({ label: sharedLanes.length ? "" : firstLabel, isCore: false, operations: [] });
+      sharedLanes.push(sharedLane);
+    }
+    sharedLane.busyUntil = operationEnd(view, op);
+    return sharedLane.laneIndex;
+  }
+
+  Object.assign(page, {
+    OVERVIEW_HEIGHT, ROW_HEIGHT, RULER_HEIGHT, SECTION_GAP,
+    createTimelineView, layOutRows, onColourSchemeChange, operationEnd, passesKeyFilter, readCssTheme,
+  });
+})(window.Splitbrain);

@@ -1,0 +1,96 @@
+"""Computes the key figures and the latency table for the throughput and latency section of a report."""
+
+from __future__ import annotations
+
+import math
+
+import msgspec
+import pandas as pd
+
+from splitbrain.harness.adapters.catalog import BUILTIN
+from splitbrain.harness.analysis.raft.consensus_properties import ELECTION_TIMEOUT_SECONDS
+from splitbrain.harness.reports.run_loader import RunFiles
+from splitbrain.harness.reports.tables import (
+    LATENCY_QUANTILES,
+    build_latency_table,
+    build_operations_table,
+    build_summary_table,
+    build_unavailability_table,
+)
+from splitbrain.harness.util.units import SECOND
+
+PHASE_LABELS = {
+    "all": "whole run",
+    "before": "before the faults",
+    "during": "during the faults",
+    "after": "after the faults",
+}
+# A gap starts at the last acknowledged write, so the fault that caused the gap can start up to this much later.
+MAX_FAULT_DELAY_SECONDS = 0.5
+
+
+class LatencyRow(msgspec.Struct, frozen=True):
+    """The latency quantiles of the operations with one function, or of all operations in one phase."""
+
+    f: str
+    phase: str
+    count: int
+    quantiles_ms: list[float]
+
+
+class PerformanceSummary(msgspec.Struct, frozen=True):
+    """The figures around a report's charts. Each key figure is a label and a formatted value."""
+
+    key_figures: list[tuple[str, str]] = []
+    latency_rows: list[LatencyRow] = []
+
+
+def summarize_performance(run: RunFiles) -> PerformanceSummary:
+    if not run.operations:
+        return PerformanceSummary()
+    operations = build_operations_table(run.operations)
+    return PerformanceSummary(_format_key_figures(operations, run), _list_latency_rows(operations, run))
+
+
+def _format_key_figures(operations: pd.DataFrame, run: RunFiles) -> list[tuple[str, str]]:
+    write_gaps = build_unavailability_table(run)
+    summary = build_summary_table(operations, write_gaps, run)
+    values = dict(zip(summary["name"], summary["value"], strict=True))
+    longest_gap_label = f"longest time without an answered write{_describe_longest_gap(run, write_gaps)}"
+    leader_kill_label = "median time until a write was answered after the leader was killed"
+    figures = [
+        ("answered operations per second", values["ok_per_second"], "{:.0f}"),
+        ("of all operations answered", values["share_ok"] * 100, "{:.1f} %"),
+        ("median latency", values["latency_p50"], "{:.1f} ms"),
+        ("99th percentile of latency", values["latency_p99"], "{:.1f} ms"),
+        (longest_gap_label, values["longest_without_ok_write"], "{:.2f} s"),
+        (leader_kill_label, values["unavailable_after_leader_kill_median"], "{:.2f} s"),
+    ]
+    return [(label, template.format(value)) for label, value, template in figures if not math.isnan(value)]
+
+
+def _describe_longest_gap(run: RunFiles, write_gaps: pd.DataFrame) -> str:
+    """Returns a suffix that says when the longest gap between writes began, and during which fault."""
+    longest = write_gaps[write_gaps["kind"] == "longest"]
+    if longest.empty:
+        return ""
+    start_seconds = float(longest["start_s"].iloc[0])
+    text = f": from {start_seconds:.1f} s on"
+    # The election timeout is only known for the built-in store.
+    if run.stored_plan.get("system", BUILTIN) == BUILTIN and not run.imported_from:
+        text += f", {float(longest['seconds'].iloc[0]) / ELECTION_TIMEOUT_SECONDS:.1f} election timeouts"
+    window_ns = start_seconds * SECOND, (start_seconds + MAX_FAULT_DELAY_SECONDS) * SECOND
+    if active_faults := [fault for fault in run.faults if fault.overlaps_interval(*window_ns)]:
+        text += f", during {max(active_faults, key=lambda fault: fault.start_ns).display_name}"
+    return text
+
+
+def _list_latency_rows(operations: pd.DataFrame, run: RunFiles) -> list[LatencyRow]:
+    """Returns one row per function and one row per phase, but no rows for their combinations."""
+    rows = []
+    for record in build_latency_table(operations, run).to_dict("records"):
+        if "all" in {record["f"], record["phase"]}:
+            f = "all operations" if record["f"] == "all" else record["f"]
+            quantiles_ms = [record[column] for column in LATENCY_QUANTILES]
+            rows.append(LatencyRow(f, PHASE_LABELS[record["phase"]], record["count"], quantiles_ms))
+    return rows

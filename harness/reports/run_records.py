@@ -1,0 +1,213 @@
+"""Defines the records that reports read from a run's files. All times are nanoseconds from the start of the run."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+
+from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.workloads.generator import READS
+
+COMPLETION_TYPES = ("ok", "fail", "info")
+UPDATES_WITH_RESULT = frozenset({"generate", "txn", "dequeue", "pop"})
+UPDATES = UPDATES_WITH_RESULT.union(
+    ("write", "put", "cas", "append", "delete", "add", "remove", "enqueue", "push", "acquire", "release", "transfer")
+)
+
+
+class RecordedEvent(msgspec.Struct):
+    """One line of history.jsonl. As in Jepsen, `f` is the operation's function, `i` the index and `t` the time."""
+
+    type: str
+    process: int | str
+    f: str = ""
+    i: int = -1
+    t: int = 0
+    worker: int = -1
+    workload: str = ""
+    key: Any = None
+    value: Any = None
+    op: str = ""
+    node: str = ""
+    error: Any = None
+    attempts: list[dict[str, Any]] = []
+    backoff_ns: int = msgspec.field(name="waited", default=0)
+
+
+class RecordedOperation(msgspec.Struct):
+    """An invocation together with its completion.
+
+    An operation without a recorded completion has the type `info`, and its `end_ns` is None. Any operation of type
+    `info` may have taken effect at any time after its start, even long after its end.
+    """
+
+    invocation: RecordedEvent
+    completion: RecordedEvent | None = None
+
+    @property
+    def type(self) -> str:
+        return self.completion.type if self.completion else "info"
+
+    @property
+    def is_read(self) -> bool:
+        return self.invocation.f in READS
+
+    @property
+    def has_result(self) -> bool:
+        """Returns whether the operation succeeded and returned a value, rather than a mere acknowledgement."""
+        if self.completion is None or self.completion.type != "ok":
+            return False
+        if self.is_read or self.invocation.f in UPDATES_WITH_RESULT:
+            return True
+        return bool(self.completion.value != self.invocation.value)
+
+    @property
+    def start_ns(self) -> int:
+        return self.invocation.t
+
+    @property
+    def end_ns(self) -> int | None:
+        return self.completion.t if self.completion else None
+
+    @property
+    def last_event_ns(self) -> int:
+        """Returns the time of the completion, or the time of the invocation if there is no completion."""
+        return self.end_ns or self.start_ns
+
+    @property
+    def latency_ns(self) -> int | None:
+        """Returns the time that the store took, which excludes the client's backoff between attempts."""
+        if self.completion is None:
+            return None
+        return max(0, self.completion.t - self.invocation.t - self.completion.backoff_ns)
+
+    @property
+    def node(self) -> str:
+        """Returns the node that received the last attempt, or "" if that node is unknown."""
+        return self.completion.node if self.completion else ""
+
+    @property
+    def attempt_count(self) -> int:
+        return max(1, len(self.completion.attempts)) if self.completion else 1
+
+    @property
+    def error_code(self) -> str | None:
+        if self.completion is None:
+            return "no completion was recorded"
+        error = self.completion.error
+        if not error:
+            return None
+        return str(error[0] if isinstance(error, list) else error)
+
+
+class FaultPhaseRecord(msgspec.Struct, frozen=True):
+    """One line of faults.jsonl: a phase that a fault reached, and the evidence for it."""
+
+    phase: str
+    at_ns: int
+    evidence: dict[str, Any]
+
+
+class RecordedFault(msgspec.Struct):
+    """A fault with all the phases that it reached. `resolved` has its concrete targets and parameters."""
+
+    id: str
+    family: str
+    kind: str
+    description: str
+    phases: list[FaultPhaseRecord] = []
+    resolved: dict[str, Any] = {}
+
+    def phase_time_ns(self, *phases: str) -> int | None:
+        """Returns the time of the first of `phases` that the fault reached, or None if it reached none of them."""
+        return next((record.at_ns for phase in phases for record in self.phases if record.phase == phase), None)
+
+    def phase_evidence(self, *phases: str) -> dict[str, Any]:
+        """Returns the evidence of the first of `phases` that has any evidence."""
+        evidence_by_phase = {record.phase: record.evidence for record in self.phases}
+        return next((evidence_by_phase[phase] for phase in phases if evidence_by_phase.get(phase)), {})
+
+    @property
+    def start_ns(self) -> int:
+        return self.phase_time_ns(FaultPhase.INSTALLED, FaultPhase.REQUESTED) or 0
+
+    @property
+    def end_ns(self) -> int | None:
+        """Returns None if the run ended while the fault was still active."""
+        return self.phase_time_ns(
+            FaultPhase.HEALED,
+            FaultPhase.HEAL_FAILED,
+            FaultPhase.UNSUPPORTED,
+            FaultPhase.FAILED,
+            FaultPhase.HEAL_CONFIRMED,
+        )
+
+    def overlaps_interval(self, start_ns: float, end_ns: float) -> bool:
+        return self.start_ns <= end_ns and (self.end_ns is None or self.end_ns >= start_ns)
+
+    @property
+    def took_effect(self) -> bool:
+        return self.phase_time_ns(FaultPhase.TOOK_EFFECT) is not None
+
+    @property
+    def recovered(self) -> bool:
+        return self.phase_time_ns(FaultPhase.HEAL_CONFIRMED) is not None
+
+    @property
+    def is_confirmed(self) -> bool:
+        """Returns whether there is evidence both that the fault took effect and that the cluster recovered."""
+        return self.took_effect and self.recovered
+
+    @property
+    def display_name(self) -> str:
+        """Returns a description that includes the fault's type, such as `kill leader` or `partition (halves)`."""
+        return self.description if self.family in self.description else f"{self.family} ({self.description})"
+
+    @property
+    def affected_links(self) -> list[tuple[str, str]]:
+        """Returns the network links that the fault acted on, as (source, target) pairs."""
+        return [(str(source), str(target)) for source, target in self.resolved.get("edges") or []]
+
+    @property
+    def blocked_links(self) -> list[tuple[str, str]]:
+        """Returns the links between nodes that a partition blocked completely, as (source, target) pairs."""
+        if self.family != "partition" or self.kind == "clients-cut":
+            return []
+        return self.affected_links
+
+    @property
+    def nodes(self) -> list[str]:
+        """Returns the nodes that the fault targeted. For a network fault, these are the ends of the affected links."""
+        for key in ("nodes", "targets", "node"):
+            if targets := self.resolved.get(key):
+                return [targets] if isinstance(targets, str) else [str(node) for node in targets]
+        return sorted({node for link in self.affected_links for node in link})
+
+
+class NodeInterval(msgspec.Struct, frozen=True):
+    """A period in which a node was leader, down or paused. `end_ns` is None if it lasted until the run ended."""
+
+    node: str
+    start_ns: int
+    end_ns: int | None
+    term: int = 0
+
+    def contains_time(self, at_ns: int) -> bool:
+        return self.start_ns <= at_ns <= (self.end_ns or at_ns)
+
+
+class BrokenInvariantAt(msgspec.Struct, frozen=True):
+    """The first observation that an invariant was broken, that an assertion failed, or that a node crashed.
+
+    `node` is empty if no single node is responsible. `rule` is empty for an assertion or a crash.
+    """
+
+    at_ns: int
+    node: str
+    evidence: str
+    rule: str = ""
+
+    @property
+    def message(self) -> str:
+        return f"{self.rule}: {self.evidence}" if self.rule else self.evidence

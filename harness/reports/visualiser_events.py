@@ -1,0 +1,146 @@
+"""Reads the events of a run's nodes and faults for the visualiser, and converts their times to the run's clock.
+
+A run can have a million events, and almost all of them are about log replication. These frequent events are only
+decoded within the time windows that the visualiser shows.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+from splitbrain.harness.cluster import SERVES_AGAIN
+from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.reports.format_faults import format_fault_targets
+from splitbrain.harness.reports.jsonl_files import iter_jsonl_records, read_gzipped_jsonl
+from splitbrain.harness.reports.node_outages import NODE_DOWN_FAMILIES
+from splitbrain.harness.reports.run_loader import RunFiles, list_elections
+from splitbrain.harness.reports.run_records import RecordedFault
+from splitbrain.harness.reports.visualiser_steps import EntryLabels, VisualiserEvent, make_text_event
+
+ENTRY_LABELS_FILE = "log.jsonl.gz"
+REPLICATION_EVENT_PATTERN = re.compile(rb'"kind":"(appended|committed|durable)"')
+TIMESTAMP_PATTERN = re.compile(rb'"t":(\d+)')
+# An event that lacks one of these fields cannot be narrated, and is skipped.
+REQUIRED_FIELDS_BY_KIND: dict[str, set[str]] = {
+    "leader-elected": {"term"},
+    "started": {"term"},
+    "leader-known": {"term", "leader"},
+    "role": {"role", "term"},
+    "vote-granted": {"term", "candidate"},
+    "appended": {"first", "last", "term"},
+    "cut": {"from"},
+    "committed": {"index"},
+    "snapshot-installed": {"index"},
+    "snapshot-taken": {"index"},
+    "compacted": {"index"},
+}
+OBSERVED_EVENT_PHRASES = {"resigned": "no longer says that it leads", SERVES_AGAIN: "was started again, and serves"}
+
+RawEvent = dict[str, Any]
+
+
+def read_control_events(run: RunFiles) -> tuple[list[VisualiserEvent], int]:
+    """Returns all events except those of log replication, and the offset of the nodes' clock from the run's clock."""
+    events_by_node = {
+        node: list(_iter_node_events(run.folder, node, lambda line: not REPLICATION_EVENT_PATTERN.search(line)))
+        for node in run.nodes
+    }
+    clock_offset_ns = estimate_clock_offset_ns(run, events_by_node) or 0
+    events = [
+        _to_visualiser_event(event, node, clock_offset_ns)
+        for node, node_events in events_by_node.items()
+        for event in node_events
+    ]
+    if not events and run.has_raft_events:
+        # The nodes' own files have been deleted, but cluster.jsonl has copies of the most important events.
+        complete_events = filter(_has_required_fields, run.cluster_events)
+        events = [_to_visualiser_event(event, str(event.get("node"))) for event in complete_events]
+    for fault in run.faults:
+        events += _iter_fault_start_and_end(fault)
+    exits = [event for event in run.events_of_kind("process-exited") if event.get("node")]
+    events += [_to_visualiser_event(event, str(event["node"])) for event in exits]
+    if not run.has_raft_events:
+        events += _iter_black_box_events(run)
+    return events, clock_offset_ns
+
+
+def iter_replication_events(
+    run: RunFiles, windows_ns: Sequence[tuple[int, int]], clock_offset_ns: int
+) -> Iterator[VisualiserEvent]:
+    """Yields the events of log replication that lie within any of the time windows."""
+
+    def is_replication_event_in_window(line: bytes) -> bool:
+        timestamp = REPLICATION_EVENT_PATTERN.search(line) and TIMESTAMP_PATTERN.search(line)
+        if not timestamp:
+            return False
+        at_ns = int(timestamp[1]) - clock_offset_ns
+        return any(start_ns <= at_ns <= end_ns for start_ns, end_ns in windows_ns)
+
+    for node in run.nodes:
+        for event in _iter_node_events(run.folder, node, is_replication_event_in_window):
+            yield _to_visualiser_event(event, node, clock_offset_ns)
+
+
+def read_entry_labels(run_folder: Path) -> EntryLabels:
+    labels: dict[int, dict[int, str]] = {}
+    for index, term, label in read_gzipped_jsonl(run_folder / ENTRY_LABELS_FILE, tuple[int, int, str]):
+        labels.setdefault(index, {})[term] = label
+    return labels
+
+
+def estimate_clock_offset_ns(run: RunFiles, events_by_node: Mapping[str, list[RawEvent]]) -> int | None:
+    """Returns the amount to subtract from a node's timestamp to get the run's time, or None without a shared election.
+
+    Nodes use their host's clock, and both they and the harness record elections. The harness may learn of an election
+    slightly late, which makes the difference too small. The largest difference is therefore the best estimate.
+    """
+    run_time_ns_by_election = {
+        (event.get("node"), event.get("term")): event["t"] for event in run.events_of_kind("leader-elected")
+    }
+    offsets_ns: list[int] = []
+    for node, events in events_by_node.items():
+        for event in events:
+            if event.get("kind") == "leader-elected" and (node, event.get("term")) in run_time_ns_by_election:
+                offsets_ns.append(event["t"] - run_time_ns_by_election[node, event.get("term")])
+    return max(offsets_ns, default=None)
+
+
+def _iter_node_events(run_folder: Path, node: str, line_filter: Callable[[bytes], object]) -> Iterator[RawEvent]:
+    for event in iter_jsonl_records(run_folder / "nodes" / node / "events.jsonl", dict[str, Any], line_filter):
+        if isinstance(event.get("t"), int) and _has_required_fields(event):
+            yield event
+
+
+def _has_required_fields(event: RawEvent) -> bool:
+    return event.keys() >= REQUIRED_FIELDS_BY_KIND.get(str(event.get("kind")), set())
+
+
+def _to_visualiser_event(event: RawEvent, node: str, clock_offset_ns: int = 0) -> VisualiserEvent:
+    return VisualiserEvent(event["t"] - clock_offset_ns, node, str(event.get("kind", "")), event)
+
+
+def _iter_black_box_events(run: RunFiles) -> Iterator[VisualiserEvent]:
+    """Yields the leader changes and restarts that the harness observed in a store whose nodes write no events."""
+    for election in list_elections(run):
+        yield make_text_event(election.start_ns, election.node, "leads", f"{election.node} is the leader now.")
+    for event in run.cluster_events:
+        if (kind := event.get("kind")) in OBSERVED_EVENT_PHRASES:
+            text = f"{event['node']} {OBSERVED_EVENT_PHRASES[kind]}."
+            yield make_text_event(event["t"], event["node"], f"seen-{kind}", text)
+
+
+def _iter_fault_start_and_end(fault: RecordedFault) -> Iterator[VisualiserEvent]:
+    description = f"{fault.display_name}, {format_fault_targets(fault)}"
+    fields = {
+        "fault": fault.id,
+        "down": fault.nodes if fault.family in NODE_DOWN_FAMILIES else [],
+        "paused": fault.nodes if fault.family == "pause" else [],
+    }
+    if (start_ns := fault.phase_time_ns(FaultPhase.INSTALLED)) is not None:
+        text = f"A fault begins: {description}."
+        yield make_text_event(start_ns, "", "fault", text, begins=True, cut=fault.blocked_links, **fields)
+    if (end_ns := fault.phase_time_ns(FaultPhase.HEALED)) is not None:
+        yield make_text_event(end_ns, "", "fault", f"The fault ends: {description}.", begins=False, cut=[], **fields)
