@@ -1,19 +1,27 @@
-"""The browser of the tests of pages."""
+"""Provides a headless browser and a sample run for the tests of reports."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 from playwright.sync_api import Browser, sync_playwright
 
 from tests.conftest import browser_path
+from tests.support.harness.sample_run_folder import write_run_folder
 
 
 @pytest.fixture(scope="module")
 def browser() -> Iterator[Browser]:
     with sync_playwright() as playwright:
-        # Containers seldom have the name spaces that Chromium's own sandbox asks for; the pages are ours.
-        started = playwright.chromium.launch(executable_path=browser_path(), args=["--no-sandbox"])
-        yield started
-        started.close()
+        # Containers rarely allow the namespaces that Chromium's sandbox needs. The tests only open trusted pages.
+        chromium = playwright.chromium.launch(executable_path=browser_path(), args=["--no-sandbox"])
+        yield chromium
+        chromium.close()
+
+
+@pytest.fixture(scope="module")
+def violation_run(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Returns the folder of a run in which the deposed leader n3 serves a stale read."""
+    return write_run_folder(tmp_path_factory.mktemp("report") / "violation", violation=True)

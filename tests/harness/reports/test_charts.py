@@ -1,4 +1,4 @@
-"""The charts are valid Vega-Lite: the product does not check them, since they depend on a run only by their data."""
+"""Validates the charts against the Vega-Lite schema, which reports skip for speed, and tests the Vega cache."""
 
 from __future__ import annotations
 
@@ -14,23 +14,23 @@ from splitbrain.harness.reports.run_loader import read_run
 from tests.support.source_tree import ROOT
 
 
-def test_the_charts_follow_the_schema_of_vega_lite() -> None:
-    drawn = build_charts(read_run(ROOT / "results" / "sample"))
-    assert set(drawn) == {"rate", "latency"}
-    for specification in drawn.values():
-        assert len(specification["layer"]) == 3, "faults, the impossible operation, and what was measured"
+def test_charts_conform_to_the_vega_lite_schema() -> None:
+    charts = build_charts(read_run(ROOT / "results" / "sample"))
+    assert set(charts) == {"rate", "latency"}
+    for specification in charts.values():
+        assert len(specification["layer"]) == 3, "the faults, the impossible operation and the measurements"
         alt.LayerChart.from_dict(specification)
         with pytest.raises(ValidationError):
             alt.LayerChart.from_dict({**specification, "layer": [{"mark": "no such mark"}]})
 
 
-@pytest.mark.parametrize("cache, made", [("cache", 1), ("a-file/cache", 2)])
-def test_the_script_that_draws_them_is_made_once_where_it_can_be_kept(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, cache: str, made: int
+@pytest.mark.parametrize("cache_path, expected_builds", [("cache", 1), ("a-file/cache", 2)])
+def test_vega_bundle_is_built_once_if_the_cache_is_writable(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, cache_path: str, expected_builds: int
 ) -> None:
-    asked: list[str] = []
+    bundled_scripts: list[str] = []
     (tmp_path / "a-file").touch()
-    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / cache))
-    monkeypatch.setattr(vl_convert, "javascript_bundle", lambda script: asked.append(script) or "draw()")
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / cache_path))
+    monkeypatch.setattr(vl_convert, "javascript_bundle", lambda script: bundled_scripts.append(script) or "draw()")
     assert load_vega_bundle() == load_vega_bundle() == "(() => {draw()\n})();"
-    assert len(asked) == made
+    assert len(bundled_scripts) == expected_builds

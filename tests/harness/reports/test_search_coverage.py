@@ -1,6 +1,5 @@
-"""The terminal, the report and the campaign's files say what a search has covered."""
+"""Tests how the terminal, a run's report and a campaign's files show the coverage of a search."""
 
-import json
 from functools import partial
 
 import msgspec
@@ -23,18 +22,19 @@ from splitbrain.harness.search.memory import SearchTotals
 from splitbrain.harness.util.progress import SilentProgress
 from tests.support.harness.browser_page import BrowserPage
 from tests.support.harness.inline_pool import InlinePool
+from tests.support.harness.run_file_edits import update_json_file
 from tests.support.harness.sample_run_folder import write_run_folder
 from tests.support.harness.search_coverage_samples import (
+    FAULT_KINDS,
     HOSTILE_POINT,
-    KINDS,
-    after_a_night,
-    after_first_run,
-    write_searched_run,
+    make_first_run_coverage,
+    make_long_search_coverage,
+    write_run_with_coverage,
 )
 
 
-def test_a_first_run_says_that_the_search_has_only_begun_and_names_the_gaps():
-    assert coverage_lines(*after_first_run()) == [
+def test_first_run_reports_a_search_that_has_only_begun_and_lists_the_gaps():
+    assert coverage_lines(*make_first_run_coverage()) == [
         "the search has only begun (30 s under load in 1 run)",
         "4 faults, 2 elections, 3 restarts",
         "crash points: 2 of 5 tried",
@@ -44,20 +44,23 @@ def test_a_first_run_says_that_the_search_has_only_begun_and_names_the_gaps():
     ]
 
 
-def test_kinds_that_run_only_on_request_are_named(tmp_path):
-    coverage, points = after_first_run()
+def test_opt_in_fault_kinds_are_listed_until_a_run_uses_them(tmp_path):
+    coverage, points = make_first_run_coverage()
     coverage = replace(coverage, on_request=["power:unsynced-names"])
     assert coverage_lines(coverage, points)[-1] == "only if added to --faults: power:unsynced-names"
     assert "survives them: power:unsynced-names." in render_report(
-        write_searched_run(tmp_path / "run", coverage, points)
+        write_run_with_coverage(tmp_path / "run", coverage, points)
     )
-    runs = [replace(run_with(1, 1), coverage=coverage), run_with(1, 1, kind="power:unsynced-names")]
+    runs = [
+        replace(make_result_with_tries(1, 1), coverage=coverage),
+        make_result_with_tries(1, 1, kind="power:unsynced-names"),
+    ]
     assert combine_run_coverage(runs[:1]).on_request == ["power:unsynced-names"]
     assert combine_run_coverage(runs).on_request == []
 
 
-def test_a_night_reads_differently():
-    assert coverage_lines(*after_a_night()) == [
+def test_exhaustive_search_is_reported_as_complete():
+    assert coverage_lines(*make_long_search_coverage()) == [
         "the search has tried everything that it knows of (7 h 12 min under load in 800 runs)",
         "5,200 faults, 3,100 elections, 4,400 restarts",
         "crash points: 200 of 200 tried, half of them 13 times or more",
@@ -65,8 +68,8 @@ def test_a_night_reads_differently():
     ]
 
 
-def test_a_failed_point_is_named_only_in_the_phase_in_which_it_failed():
-    lines = coverage_lines(*after_a_night(has_failed=True))
+def test_failed_crash_point_is_listed_only_in_the_phase_in_which_it_failed():
+    lines = coverage_lines(*make_long_search_coverage(has_failed=True))
     assert lines[0].startswith("the search has not tried everything yet")
     assert lines[-2:] == [
         f"last fault before a violation: {HOSTILE_POINT} (catch-up), crash:kill",
@@ -74,8 +77,8 @@ def test_a_failed_point_is_named_only_in_the_phase_in_which_it_failed():
     ]
 
 
-def test_many_crash_points_do_not_make_up_for_untried_faults_and_long_lists_are_cut():
-    coverage, points = after_a_night()
+def test_crash_points_do_not_hide_untried_faults_and_long_lists_are_abbreviated():
+    coverage, points = make_long_search_coverage()
     kinds = [FaultKindSummary(f"kill:{number}", 0, int(number == 0), 0) for number in range(11)]
     kinds += [FaultKindSummary(family, 0, 0, 0) for family in ("pause", "clock", "slow", "disk")]
     lines = coverage_lines(replace(coverage, kinds=kinds), points)
@@ -85,48 +88,50 @@ def test_many_crash_points_do_not_make_up_for_untried_faults_and_long_lists_are_
     assert lines[-1] == "ruled out: a, b, c, d, e, f and 4 more"
 
 
-def test_a_search_with_nothing_to_choose_from_is_not_called_complete():
+def test_search_without_any_options_is_not_reported_as_complete():
     assert coverage_lines(SearchCoverage(SearchTotals(), SearchTotals(), []), [])[0].startswith(
         "the search has only begun"
     )
 
 
 def test_show_prints_the_coverage_without_control_characters(tmp_path, capsys):
-    show.command(str(write_searched_run(tmp_path / "run", *after_a_night(has_failed=True))))
+    show.command(str(write_run_with_coverage(tmp_path / "run", *make_long_search_coverage(has_failed=True))))
     printed = capsys.readouterr().out
     assert "coverage    the search has not tried everything yet" in printed
     assert "[link](x)\\x1b[31m" in printed
 
 
-def test_a_run_without_a_search_has_no_such_section_and_damaged_coverage_is_refused(tmp_path):
+def test_report_omits_missing_coverage_and_loader_rejects_corrupt_coverage(tmp_path):
     folder = write_run_folder(tmp_path / "run", seconds=2.0, rate=20.0, concurrency=2)
     assert "Search coverage" not in render_report(folder)
-    facts = json.loads((folder / "run.json").read_bytes())
-    (folder / "run.json").write_text(json.dumps({**facts, "coverage": {"kinds": 3}}))
+    update_json_file(folder / "run.json", coverage={"kinds": 3})
     with pytest.raises(msgspec.DecodeError, match="coverage"):
         read_run(folder)
 
 
-def test_the_pages_of_a_violation_in_a_search_offer_its_replay(tmp_path, monkeypatch):
+def test_pages_of_a_violation_in_a_search_offer_the_replay_command(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     folder = write_run_folder(tmp_path / "run", violation=True)
     assert " replay run" not in render_report(folder)
-    facts = json.loads((folder / "run.json").read_bytes())
-    (folder / "run.json").write_bytes(msgspec.json.encode({**facts, "coverage": after_first_run()[0]}))
-    place = write_counterexample(folder)
-    for text in (render_report(folder), (place / "window.html").read_text(), (place / "explain.md").read_text()):
+    update_json_file(folder / "run.json", coverage=make_first_run_coverage()[0])
+    counterexample_folder = write_counterexample(folder)
+    for text in (
+        render_report(folder),
+        (counterexample_folder / "window.html").read_text(),
+        (counterexample_folder / "explain.md").read_text(),
+    ):
         assert " replay run" in text
 
 
-def run_with(own, total, *, kind="kill:all", ruled_out=()):
-    """Returns a run that made `own` tries of one kind and one point, and then knew of `total`."""
+def make_result_with_tries(run_tries, total_tries, *, kind="kill:all", ruled_out=()):
+    """Returns a run that made `run_tries` tries of a fault kind and a crash point, out of `total_tries` so far."""
     coverage = SearchCoverage(
-        this_run=SearchTotals(runs=1, seconds=0.5, restarts=own),
-        so_far=SearchTotals(runs=total, seconds=total * 0.5, restarts=total),
-        kinds=[FaultKindSummary(kind, own, total, 0)],
+        this_run=SearchTotals(runs=1, seconds=0.5, restarts=run_tries),
+        so_far=SearchTotals(runs=total_tries, seconds=total_tries * 0.5, restarts=total_tries),
+        kinds=[FaultKindSummary(kind, run_tries, total_tries, 0)],
         ruled_out=list(ruled_out),
     )
-    points = [PointSummary(NodePhase.LEADER, "sync db", own, total)]
+    points = [PointSummary(NodePhase.LEADER, "sync db", run_tries, total_tries)]
     return replace(make_run_result(Plan(), "pass", []), coverage=coverage, crash_points=points)
 
 
@@ -138,31 +143,36 @@ def run_with(own, total, *, kind="kill:all", ruled_out=()):
         pytest.param((12, 40), 40, id="with runs of another command in between"),
     ],
 )
-def test_a_campaign_counts_each_try_once(totals, expected):
-    combined = combine_run_coverage([run_with(2, totals[0]), run_with(3, totals[1])])
+def test_campaign_counts_each_try_once(totals, expected):
+    combined = combine_run_coverage([make_result_with_tries(2, totals[0]), make_result_with_tries(3, totals[1])])
     (point,), (kind,) = combined.points, combined.kinds
     assert (point.total_tries, kind.total_tries, combined.so_far.restarts) == (expected,) * 3
     assert (point.recent_tries, kind.recent_tries, combined.recent.restarts) == (5, 5, 5)
 
 
-def test_a_family_that_one_cell_of_a_campaign_allows_is_not_ruled_out():
-    runs = [run_with(1, 1, ruled_out=["pause", "members"]), run_with(1, 1, kind="pause:leader")]
+def test_fault_type_that_one_run_of_a_campaign_allows_is_not_ruled_out():
+    runs = [
+        make_result_with_tries(1, 1, ruled_out=["pause", "members"]),
+        make_result_with_tries(1, 1, kind="pause:leader"),
+    ]
     assert combine_run_coverage(runs).ruled_out == ["members"]
 
 
 def run_searching_campaign(folder, builds):
-    """Runs a campaign of made-up runs, in which the build `current` has had a night and the others a first run."""
+    """Runs a campaign of fake runs. The build `current` has had a long search, and each other build only one run."""
 
-    def runner(plan, *_):
-        coverage, points = after_a_night(has_failed=True) if plan.build == "current" else after_first_run()
+    def fake_run_plan(plan, *_):
+        coverage, points = (
+            make_long_search_coverage(has_failed=True) if plan.build == "current" else make_first_run_coverage()
+        )
         return replace(make_run_result(plan, "pass", ["linearizable"]), coverage=coverage, crash_points=points)
 
     campaign = Campaign("night", (Matrix(seeds="1", builds=builds),))
-    crew = InlinePool(partial(run_job, runner=runner))
-    return run_campaign(campaign, folder / "night.toml", folder / "results", SilentProgress(), pool=crew).folder
+    pool = InlinePool(partial(run_job, runner=fake_run_plan))
+    return run_campaign(campaign, folder / "night.toml", folder / "results", SilentProgress(), pool=pool).folder
 
 
-def test_a_campaign_shows_each_build_apart_and_keeps_paths_as_text(tmp_path):
+def test_campaign_shows_coverage_per_build_and_escapes_paths(tmp_path):
     folder = run_searching_campaign(tmp_path, ("current", "bug:vote-twice"))
     summary, page = (folder / "summary.md").read_text(), (folder / "index.html").read_text()
     assert "Coverage of current, 5 nodes, with earlier campaigns:\n\n- the search has not tried everything" in summary
@@ -175,7 +185,7 @@ def test_a_campaign_shows_each_build_apart_and_keeps_paths_as_text(tmp_path):
     assert "<img" not in page
 
 
-def test_the_banner_of_a_campaign_with_many_builds_has_one_line(tmp_path):
+def test_banner_of_a_campaign_with_many_builds_has_one_coverage_line(tmp_path):
     folder = run_searching_campaign(tmp_path, ("current", "bug:vote-twice", "bug:no-dedup", "bug:quorum-half"))
     page = (folder / "index.html").read_text()
     assert page.count('class="coverage-line"') == 1
@@ -185,18 +195,18 @@ def test_the_banner_of_a_campaign_with_many_builds_has_one_line(tmp_path):
 @pytest.mark.browser
 @pytest.mark.slow
 @pytest.mark.parametrize("scheme, width", [("light", 1400), pytest.param("dark", 700, marks=pytest.mark.thorough)])
-def test_the_picture_shows_every_point_by_a_symbol_and_fits_the_page(browser, tmp_path, scheme, width):
-    folder = write_searched_run(tmp_path / "run", *after_a_night(has_failed=True))
+def test_coverage_picture_has_a_symbol_for_every_point_and_fits_the_page(browser, tmp_path, scheme, width):
+    folder = write_run_with_coverage(tmp_path / "run", *make_long_search_coverage(has_failed=True))
     opened = BrowserPage(browser, write_report(folder), width=width, scheme=scheme)
     page = opened.page
     page.click("#search summary")
-    opened.picture(f"search-coverage-{scheme}")
+    opened.save_screenshots(f"search-coverage-{scheme}")
     symbols = page.locator("#search .tile-rows:not(.families) .tile").all_inner_texts()
     assert [symbols.count(symbol) for symbol in "✕✓?"] == [1, 179, 20]
-    assert page.locator("#search .families .tile").count() == len(KINDS)
+    assert page.locator("#search .families .tile").count() == len(FAULT_KINDS)
     assert HOSTILE_POINT in page.locator("table.crash-points code").all_text_contents()
     assert "180 of 200 crash points" in page.inner_text("header")
     assert page.locator("#search img").count() == 0
-    assert page.evaluate("document.documentElement.scrollWidth") <= width
-    assert opened.hurdles() == []
-    assert opened.complaints == []
+    assert opened.measure_content_width() <= width
+    assert opened.find_accessibility_violations() == []
+    assert opened.console_messages == []

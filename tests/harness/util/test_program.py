@@ -1,4 +1,4 @@
-"""The name by which the user calls the program, as it stands in commands that can be copied."""
+"""Tests the command that printed instructions use to start Splitbrain."""
 
 from __future__ import annotations
 
@@ -7,26 +7,25 @@ from pathlib import Path
 import pytest
 
 from splitbrain.harness.util import program
+from tests.support.source_tree import ROOT
 
-ROOT = Path(__file__).resolve().parents[3]
 
-
-def test_in_a_clone_the_command_is_there_from_where_the_user_is(
+def test_command_in_a_clone_is_a_path_from_the_working_directory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for place, command in (
+    for working_directory, command in (
         (ROOT, "./splitbrain"),
         (ROOT.parent, f"./{ROOT.name}/splitbrain"),
         (tmp_path, f"{ROOT}/splitbrain"),
     ):
-        monkeypatch.chdir(place)
+        monkeypatch.chdir(working_directory)
         assert program._find_program_command() == command
 
 
-def test_installed_the_command_is_a_path_unless_the_shell_finds_it(
+def test_installed_command_is_a_path_unless_it_is_on_the_search_path(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As after `.venv/bin/python -m splitbrain` in an environment that is not active."""
+    """The command is not on PATH when `.venv/bin/python -m splitbrain` runs in an inactive virtual environment."""
     scripts = tmp_path / ".venv" / "bin"
     scripts.mkdir(parents=True)
     monkeypatch.chdir(tmp_path)

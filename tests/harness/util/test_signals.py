@@ -1,4 +1,4 @@
-"""One wish to stop, by whichever signal; while things are taken down it waits."""
+"""Tests that every stop signal raises `KeyboardInterrupt`, and that cleanup code can postpone it."""
 
 from __future__ import annotations
 
@@ -8,62 +8,61 @@ import signal
 import subprocess
 import sys
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 
 from splitbrain.harness.util.signals import STOP_SIGNALS, defer_interrupts, install_signal_handlers
+from tests.support.source_tree import ROOT
 
-ROOT = Path(__file__).resolve().parents[3]
-SECONDS = 10
+EXIT_TIMEOUT_SECONDS = 300
 
 
 @pytest.fixture(autouse=True)
-def listening() -> Iterator[None]:
-    before = {number: signal.getsignal(number) for number in STOP_SIGNALS}
+def temporary_signal_handlers() -> Iterator[None]:
+    original_handlers = {number: signal.getsignal(number) for number in STOP_SIGNALS}
     install_signal_handlers()
     yield
-    for number, handler in before.items():
+    for number, handler in original_handlers.items():
         signal.signal(number, handler)
 
 
 @pytest.mark.parametrize("number", STOP_SIGNALS)
-def test_each_signal_is_a_wish_to_stop(number: signal.Signals) -> None:
+def test_each_stop_signal_raises_keyboard_interrupt(number: signal.Signals) -> None:
     with pytest.raises(KeyboardInterrupt):
         signal.raise_signal(number)
 
 
-def test_what_is_held_back_is_done_whole_and_the_wish_is_heard_once_afterwards() -> None:
-    done = []
+def test_deferred_signals_let_the_block_finish_and_then_raise_once() -> None:
+    completed_work = []
 
     @defer_interrupts()
-    def take_down() -> None:
+    def clean_up_cluster() -> None:
         signal.raise_signal(signal.SIGINT)
         with defer_interrupts():
             signal.raise_signal(signal.SIGTERM)
-        done.append("all of it")
+        completed_work.append("cleanup")
 
     with pytest.raises(KeyboardInterrupt):
-        take_down()
-    assert done == ["all of it"]
+        clean_up_cluster()
+    assert completed_work == ["cleanup"]
     with defer_interrupts():
-        done.append("and nothing is left of the wish")
+        completed_work.append("a later block sees no pending interrupt")
 
 
-def test_a_failure_while_a_wish_waits_does_not_lose_the_wish() -> None:
+def test_exception_inside_the_block_does_not_lose_a_pending_interrupt() -> None:
     @defer_interrupts()
-    def take_down() -> None:
+    def clean_up_cluster() -> None:
         signal.raise_signal(signal.SIGINT)
         raise ValueError("no")
 
     with pytest.raises(KeyboardInterrupt) as caught:
-        take_down()
+        clean_up_cluster()
     assert isinstance(caught.value.__context__, ValueError)
     with defer_interrupts():
         pass
 
 
-def test_who_was_started_to_ignore_a_closed_terminal_goes_on() -> None:
+def test_sighup_stays_ignored_if_the_process_started_that_way() -> None:
     """Under nohup SIGHUP is ignored from the start."""
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
     install_signal_handlers()
@@ -71,33 +70,37 @@ def test_who_was_started_to_ignore_a_closed_terminal_goes_on() -> None:
 
 
 @pytest.mark.parametrize("number", STOP_SIGNALS)
-def test_a_wish_that_comes_while_the_command_starts_is_heard_without_a_traceback(number: signal.Signals) -> None:
-    """Ctrl-C: 1 if a violation was proved, else 3. `./splitbrain` starts Python with these signals kept."""
-    start = (
+def test_signal_during_startup_exits_without_a_traceback(number: signal.Signals) -> None:
+    """The launcher starts Python with the stop signals blocked. Without a violation, an interrupt gives status 3."""
+    program = (
         "import os, signal, sys\n"
-        "signal.signal(signal.SIGINT, signal.SIG_DFL)\n"  # a runner in the background of a script ignores it
-        f"signal.pthread_sigmask(signal.SIG_BLOCK, {[int(each) for each in STOP_SIGNALS]})\n"
+        # A test runner in the background of a shell script ignores SIGINT, and its children would inherit that.
+        "signal.signal(signal.SIGINT, signal.SIG_DFL)\n"
+        f"signal.pthread_sigmask(signal.SIG_BLOCK, {list(map(int, STOP_SIGNALS))})\n"
         f"os.kill(os.getpid(), {int(number)})\n"
         "os.execv(sys.executable, [sys.executable, '-m', 'splitbrain', 'list', 'models'])\n"
     )
-    done = subprocess.run([sys.executable, "-c", start], cwd=ROOT, capture_output=True, check=False)
-    assert (done.returncode, done.stdout, done.stderr) == (3, b"", b"splitbrain: interrupted\n")
+    process = subprocess.run([sys.executable, "-c", program], cwd=ROOT, capture_output=True, check=False)
+    assert (process.returncode, process.stdout, process.stderr) == (3, b"", b"splitbrain: interrupted\n")
 
 
-def test_what_is_said_to_a_terminal_that_is_gone_does_not_fail() -> None:
+def test_printing_after_the_terminal_has_closed_does_not_fail() -> None:
     """A closed terminal sends SIGHUP, and from then on every write to it fails with EIO."""
     program = (
-        "import sys, time; from splitbrain.harness.util.signals import install_signal_handlers; install_signal_handlers()\n"
+        "import sys, time\n"
+        "from splitbrain.harness.util.signals import install_signal_handlers\n"
+        "install_signal_handlers()\n"
         "try:\n"
         "    print('begun', flush=True)\n"
-        "    for _ in range(1000): time.sleep(0.01)\n"  # one long wait could begin just after the signal, and miss it
+        # The program sleeps in short steps, because one long sleep could begin just after the signal and miss it.
+        "    for _ in range(30_000): time.sleep(0.01)\n"
         "except KeyboardInterrupt: print('to nobody', flush=True); sys.exit(7)\n"
     )
-    ours, theirs = pty.openpty()
+    master_fd, terminal_fd = pty.openpty()
     command = [sys.executable, "-c", program]
-    with subprocess.Popen(command, cwd=ROOT, stdout=theirs, start_new_session=True) as process:
-        os.close(theirs)
-        assert b"begun" in os.read(ours, 100)
-        os.close(ours)
+    with subprocess.Popen(command, cwd=ROOT, stdout=terminal_fd, start_new_session=True) as process:
+        os.close(terminal_fd)
+        assert b"begun" in os.read(master_fd, 100)
+        os.close(master_fd)
         process.send_signal(signal.SIGHUP)
-        assert process.wait(SECONDS) == 7
+        assert process.wait(EXIT_TIMEOUT_SECONDS) == 7

@@ -1,4 +1,4 @@
-"""Counts in words, and what others wrote in Markdown."""
+"""Tests the formatting of counts, and the escaping of untrusted text for Markdown."""
 
 from __future__ import annotations
 
@@ -7,22 +7,23 @@ import pytest
 from splitbrain.harness.campaigns.seed_search import SeedSearchResult, _report_search_progress
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.sim.coverage.counters import Coverage
+from splitbrain.harness.util.progress import ProgressReporter
 from splitbrain.harness.util.text import escape_markdown, format_count, format_markdown_code
 
 
 @pytest.mark.parametrize(
-    "number, words", [(0, "0 seeds"), (1, "1 seed"), (2, "2 seeds"), (12_000, "12,000 seeds")]
-)  # fmt: skip
-def test_one_thing_is_told_in_the_singular(number: int, words: str) -> None:
-    assert format_count(number, "seed") == words
+    "number, expected_text", [(0, "0 seeds"), (1, "1 seed"), (2, "2 seeds"), (12_000, "12,000 seeds")]
+)
+def test_count_uses_the_singular_only_for_one(number: int, expected_text: str) -> None:
+    assert format_count(number, "seed") == expected_text
 
 
-def test_a_noun_may_have_a_plural_of_its_own() -> None:
+def test_count_accepts_an_irregular_plural() -> None:
     assert [format_count(number, "key is", "keys are") for number in (1, 2)] == ["1 key is", "2 keys are"]
 
 
 @pytest.mark.parametrize(
-    "text, shown",
+    "text, expected_markdown",
     [
         ("write 5 to read_round, then 7 -> 8", "write 5 to read_round, then 7 -> 8"),
         ("<img src=x> &lt; a|b", r"\<img src=x> \&lt; a\|b"),
@@ -31,29 +32,29 @@ def test_a_noun_may_have_a_plural_of_its_own() -> None:
         ("two\nlines and \x1b[31m", r"two lines and \\x1b[31m"),
     ],
 )
-def test_markdown_shows_what_others_wrote_as_they_wrote_it(text: str, shown: str) -> None:
-    assert escape_markdown(text) == shown
+def test_markdown_escaping_shows_text_literally_on_one_line(text: str, expected_markdown: str) -> None:
+    assert escape_markdown(text) == expected_markdown
 
 
-def test_a_command_in_markdown_may_have_backticks() -> None:
+def test_inline_code_may_contain_backticks() -> None:
     assert [format_markdown_code(text) for text in ("run --seed 1", "run '`x`'")] == [
         "`run --seed 1`",
         "`` run '`x`' ``",
     ]
 
 
-def test_a_hunt_of_one_seed_says_so_while_it_goes_on_and_in_the_end() -> None:
-    told: list[str] = []
+def test_seed_search_of_one_seed_uses_the_singular_in_progress_and_summary() -> None:
+    messages: list[str] = []
 
-    class Listening:
-        def say(self, sentence: str) -> None:
-            told.append(sentence)
+    class RecordingProgress(ProgressReporter):
+        def print_message(self, message: str) -> None:
+            messages.append(message)
 
-        def clock(self, _seconds: float, _whole: float, state: str) -> None:
-            told.append(state)
+        def update_progress(self, _seconds: float, _total_seconds: float, status: str) -> None:
+            messages.append(status)
 
-    record = RunResult("violation", ["x"], "", 1, "current", "sim", [], [], {}, 0.0, None, "", simulated_seconds=1.0)
-    found = SeedSearchResult([record], Coverage(), wall_seconds=2.0)
-    _report_search_progress(Listening(), found, 0.0, None)
-    assert told == ["1 seed, 1 simulated second, 1 violation"]
-    assert found.summary.startswith("1 seed in 2.0 s (1 violation): 1 simulated second, 0 per second")
+    result = RunResult("violation", ["x"], "", 1, "current", "sim", [], [], {}, 0.0, None, "", simulated_seconds=1.0)
+    search = SeedSearchResult([result], Coverage(), wall_seconds=2.0)
+    _report_search_progress(RecordingProgress(), search, 0.0, None)
+    assert messages == ["1 seed, 1 simulated second, 1 violation"]
+    assert search.summary.startswith("1 seed in 2.0 s (1 violation): 1 simulated second, 0 per second")

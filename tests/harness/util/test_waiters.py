@@ -1,4 +1,4 @@
-"""Waiting threads wake up when their condition holds."""
+"""Tests that a waiting thread wakes up when its condition becomes true."""
 
 from __future__ import annotations
 
@@ -12,18 +12,18 @@ NEVER_SECONDS = 3600
 def test_a_waiter_returns_once_its_condition_holds() -> None:
     waiters, updates, is_waiting = Waiters(), [], threading.Event()
 
-    def has_enough() -> bool:
+    def has_three_updates() -> bool:
         is_waiting.set()
         return len(updates) >= 3
 
-    def acknowledge() -> None:
+    def publish_updates() -> None:
         is_waiting.wait()
         for update in range(3):
             updates.append(update)
             waiters.notify()
 
-    threading.Thread(target=acknowledge).start()
-    assert waiters.wait_for(has_enough, NEVER_SECONDS)
+    threading.Thread(target=publish_updates).start()
+    assert waiters.wait_for(has_three_updates, NEVER_SECONDS)
 
 
 def test_a_condition_that_holds_already_needs_no_notification() -> None:

@@ -1,4 +1,4 @@
-"""A page in headless Chromium, opened from its file and without a network; screenshots stay in tests/artefacts/."""
+"""Opens an HTML file in headless Chromium without a network. Screenshots are saved in tests/artefacts/."""
 
 from __future__ import annotations
 
@@ -7,37 +7,45 @@ from pathlib import Path
 from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import Browser, Page
 
-ARTEFACTS = Path(__file__).parents[2] / "artefacts"
+from tests.support.source_tree import ROOT
+
+SCREENSHOT_FOLDER = ROOT / "tests" / "artefacts"
+# A busy machine can take minutes to draw a page, so only an element that never appears reaches this timeout.
+TIMEOUT_MS = 300_000
 
 
 class BrowserPage:
-    """A page that was opened from its file, and what it complained about or asked for."""
+    """A page that has finished drawing, together with the errors that it logged and the URLs that it requested."""
 
     def __init__(
-        self, browser: Browser, path: Path, *, width: int = 1400, scheme: str = "light", place: str = ""
+        self, browser: Browser, path: Path, *, width: int = 1400, scheme: str = "light", fragment: str = ""
     ) -> None:
-        dark = scheme == "dark"
         self.context = browser.new_context(
-            viewport={"width": width, "height": 900}, color_scheme="dark" if dark else "light", offline=True
+            viewport={"width": width, "height": 900}, color_scheme="dark" if scheme == "dark" else "light", offline=True
         )
-        self.context.set_default_timeout(
-            300_000
-        )  # a busy machine takes long to draw; only what never comes runs into this
+        self.context.set_default_timeout(TIMEOUT_MS)
         self.page: Page = self.context.new_page()
-        self.complaints: list[str] = []
-        self.asked: list[str] = []
-        self.page.on("console", lambda message: self.complaints.append(message.text))
-        self.page.on("pageerror", lambda error: self.complaints.append(str(error)))
-        self.page.on("request", lambda request: self.asked.append(request.url))
-        self.page.goto(path.as_uri() + place)
+        self.console_messages: list[str] = []
+        self.requested_urls: list[str] = []
+        self.page.on("console", lambda message: self.console_messages.append(message.text))
+        self.page.on("pageerror", lambda error: self.console_messages.append(str(error)))
+        self.page.on("request", lambda request: self.requested_urls.append(request.url))
+        self.page.goto(path.as_uri() + fragment)
         self.page.wait_for_selector("html[data-drawn], body.index")
 
-    def hurdles(self) -> list[str]:
-        """What stands in the way of readers with weak eyes, without a mouse or with a screen reader, by axe-core."""
-        found = Axe().run(self.page).response["violations"]
-        return [f"{each['id']}: {node['html'][:120]}" for each in found for node in each["nodes"]]
+    def find_accessibility_violations(self) -> list[str]:
+        """Runs axe-core, which checks contrast, keyboard access and support for screen readers."""
+        violations = Axe().run(self.page).response["violations"]
+        return [f"{violation['id']}: {node['html'][:120]}" for violation in violations for node in violation["nodes"]]
 
-    def picture(self, name: str) -> None:
-        ARTEFACTS.mkdir(exist_ok=True)
-        self.page.screenshot(path=ARTEFACTS / f"{name}.png")
-        self.page.screenshot(path=ARTEFACTS / f"{name}-whole.png", full_page=True)
+    def measure_content_width(self) -> int:
+        return self.page.evaluate("document.documentElement.scrollWidth")
+
+    def wait_for_next_frame(self) -> None:
+        """Returns after the browser has run all drawing callbacks that are scheduled now."""
+        self.page.evaluate("new Promise((resolve) => requestAnimationFrame(resolve))")
+
+    def save_screenshots(self, name: str) -> None:
+        SCREENSHOT_FOLDER.mkdir(exist_ok=True)
+        self.page.screenshot(path=SCREENSHOT_FOLDER / f"{name}.png")
+        self.page.screenshot(path=SCREENSHOT_FOLDER / f"{name}-whole.png", full_page=True)

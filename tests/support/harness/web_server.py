@@ -1,4 +1,4 @@
-"""A site that listens on a free port of this machine while a test asks it."""
+"""Serves a web application on a free local port for the duration of a test."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from starlette.types import ASGIApp
 
 @contextmanager
 def serve_in_thread(app: ASGIApp, host: str = "localhost") -> Iterator[httpx.Client]:
-    """A client of the site; `host` is the name by which it is called."""
+    """Yields an HTTP client for the application. The client sends `host` in the Host header of its requests."""
     server = uvicorn.Server(uvicorn.Config(app, host="127.0.0.1", port=0, log_level="error"))
     thread = threading.Thread(target=server.run)
     thread.start()
