@@ -171,11 +171,15 @@ def _format_completion(operation: RecordedOperation) -> str:
     if completion is None:
         return "no answer was recorded"
     if completion.type == "ok":
-        return format_result(operation, 110) if operation.has_result else "ok"
+        if operation.has_result:
+            return format_result(operation, 110)
+        return "ok"
     if error_code == "cas-mismatch" and isinstance(completion.error, list) and len(completion.error) > 1:
         return f"refused: the value is {abbreviate_value(completion.error[1])}"
     label = "failed" if completion.type == "fail" else "unknown"
-    return f"{label} ({error_code})" if error_code else label
+    if error_code:
+        return f"{label} ({error_code})"
+    return label
 
 
 def describe_violation_context(run: RunFiles) -> list[ContextFact]:
@@ -186,8 +190,10 @@ def describe_violation_context(run: RunFiles) -> list[ContextFact]:
     start_ns, end_ns = interval_ns
     facts = []
     if broken := run.broken_invariant:
-        location = f", at {broken.node}" if broken.node else ""
-        facts.append(ContextFact("Broken at", f"{broken.at_ns / SECOND:.3f} s{location}"))
+        time_and_node = f"{broken.at_ns / SECOND:.3f} s"
+        if broken.node:
+            time_and_node += f", at {broken.node}"
+        facts.append(ContextFact("Broken at", time_and_node))
     if active_faults := faults_active_at_violation(run):
         facts += [ContextFact("Active fault", _describe_active_fault(fault), fault.family) for fault in active_faults]
     else:
@@ -231,6 +237,10 @@ def _describe_last_ended_fault(run: RunFiles, before_ns: int) -> str:
 
 
 def _describe_leader(election: NodeInterval, *, with_term: bool) -> str:
-    since = f"elected at {election.start_ns / SECOND:.3f} s" if election.start_ns > 0 else "since the start"
-    term = f" in term {election.term}" if with_term else ""
-    return f"{election.node}, {since}{term}"
+    if election.start_ns > 0:
+        text = f"{election.node}, elected at {election.start_ns / SECOND:.3f} s"
+    else:
+        text = f"{election.node}, since the start"
+    if with_term:
+        text += f" in term {election.term}"
+    return text

@@ -79,7 +79,9 @@ class CoverageMap(msgspec.Struct, frozen=True):
         share = min(shares, default=0.0)
         if share < 0.5:
             return SearchDepth.BEGUN
-        return SearchDepth.COMPLETE if share == 1 else SearchDepth.PARTIAL
+        if share == 1:
+            return SearchDepth.COMPLETE
+        return SearchDepth.PARTIAL
 
     @property
     def point_table(self) -> dict[str, list[Tile | None]]:
@@ -124,4 +126,6 @@ def map_coverage(coverage: SearchCoverage, crash_points: Sequence[PointSummary])
 def _classify_tile(tries: int, *, has_failed: bool) -> TileState:
     if has_failed:
         return TileState.FAILED
-    return TileState.SURVIVED if tries else TileState.UNTRIED
+    if tries:
+        return TileState.SURVIVED
+    return TileState.UNTRIED

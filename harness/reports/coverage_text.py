@@ -77,24 +77,33 @@ def format_duration(seconds: float) -> str:
     if seconds < 100:
         return f"{seconds:.0f} s"
     hours, minutes = divmod(round(seconds / 60), 60)
-    return f"{hours} h {minutes} min" if hours else f"{minutes} min"
+    if hours:
+        return f"{hours} h {minutes} min"
+    return f"{minutes} min"
 
 
 def _describe_tries(tiles: Sequence[Tile]) -> str:
     description = f"{count_tried(tiles):,} of {len(tiles):,} tried"
     median = median_tries(tiles)
-    return f"{description}, half of them {median:,} times or more" if median > 1 else description
+    if median > 1:
+        return f"{description}, half of them {median:,} times or more"
+    return description
 
 
 def _list_untried_names(coverage: CoverageMap) -> list[str]:
     """Lists the largest gaps first: the number of crash points, whole fault types, and then single fault kinds."""
     untried_points = len(coverage.points) - count_tried(coverage.points)
-    names = [format_count(untried_points, "crash point")] if untried_points else []
+    names = []
+    if untried_points:
+        names.append(format_count(untried_points, "crash point"))
     names += [family.name for family in coverage.families if not family.tried_count]
     partly_tried_families = [family for family in coverage.families if family.tried_count]
     for family in sorted(partly_tried_families, key=lambda family: family.tried_count - len(family.tiles)):
         kinds = [tile.name for tile in family.tiles if tile.state is TileState.UNTRIED]
-        names += [f"{len(kinds)} kinds of {family.name}"] if len(kinds) > 1 else kinds
+        if len(kinds) > 1:
+            names.append(f"{len(kinds)} kinds of {family.name}")
+        else:
+            names += kinds
     return names
 
 

@@ -66,7 +66,7 @@ class Run:
                 fault.start_ns,
                 fault.end_ns,
                 fault.took_effect,
-                fault.recovered,
+                fault.has_recovered,
             )
             for fault in self._files.faults
         ]
@@ -76,7 +76,9 @@ class Run:
     def cluster(self) -> pd.DataFrame:
         """Returns one row per cluster event. A field that an event lacks is a missing value in that row."""
         table = pd.DataFrame(self._files.cluster_events)
-        return table if "t" in table else pd.DataFrame(columns=["t", "kind", "node"])
+        if "t" in table:
+            return table
+        return pd.DataFrame(columns=["t", "kind", "node"])
 
     @cached_property
     def checks(self) -> pd.DataFrame:

@@ -58,8 +58,11 @@ def format_evidence_lines(evidence: dict[str, Any], omit: Collection[str] = ()) 
     for name, value in evidence.items():
         if name in omit:
             continue
-        text = _summarize_counters(value) if _is_large_counter_table(name, value) else _format_evidence_value(value)
-        lines.append(f"{name.replace('_', ' ')}: {text}")
+        label = name.replace("_", " ")
+        if _is_large_counter_table(name, value):
+            lines.append(f"{label}: {_summarize_counters(value)}")
+        else:
+            lines.append(f"{label}: {_format_evidence_value(value)}")
     return lines
 
 
@@ -84,4 +87,6 @@ def _format_evidence_value(value: Any) -> str:
         return ", ".join(f"{name} {_format_evidence_value(item)}" for name, item in value.items())
     if isinstance(value, list):
         return ", ".join(_format_evidence_value(item) for item in value) or "none"
-    return value if isinstance(value, str) else abbreviate_value(value, 160)
+    if isinstance(value, str):
+        return value
+    return abbreviate_value(value, 160)

@@ -89,7 +89,9 @@ def _describe_rule_and_role(failure: str) -> str:
     phrase = RULE_PHRASES.get(rule, rule)
     if detail in NODE_ROLE_PHRASES:
         return f"{phrase} {NODE_ROLE_PHRASES[detail]}"
-    return f"{phrase}: {detail}" if slash else phrase
+    if slash:
+        return f"{phrase}: {detail}"
+    return phrase
 
 
 def format_reason(finding: Finding) -> str:

@@ -20,7 +20,9 @@ def format_json(value: Any) -> str:
 
 def format_unquoted(value: Any) -> str:
     """Returns a string unchanged, and any other value as JSON."""
-    return value if isinstance(value, str) else format_json(value)
+    if isinstance(value, str):
+        return value
+    return format_json(value)
 
 
 def abbreviate_value(value: Any, max_length: int = 72) -> str:
@@ -31,7 +33,9 @@ def abbreviate_value(value: Any, max_length: int = 72) -> str:
     """
     if not isinstance(value, list):
         text = format_json(value)
-        return text if len(text) <= max_length else text[: max_length - 1] + ELLIPSIS
+        if len(text) <= max_length:
+            return text
+        return text[: max_length - 1] + ELLIPSIS
     elements = [abbreviate_value(element, max_length) for element in value]
     text = f"[{' '.join(elements)}]"
     if len(text) <= max_length:
@@ -99,4 +103,6 @@ def _parse_micro_operations(value: Any) -> list[tuple[str, str, Any]]:
 
 def _format_read_value(value: Any, max_length: int) -> str:
     """Formats a missing value as `nil`, as the checker's explanations do."""
-    return "nil" if value is None else abbreviate_value(value, max_length)
+    if value is None:
+        return "nil"
+    return abbreviate_value(value, max_length)

@@ -27,7 +27,9 @@ TRANSACTION_EXPLANATION = re.compile(r"(?P<level>Not [^\n]+)\n[\w-]+: (?P<exampl
 def recorded_outcome(run: RunFiles) -> Outcome:
     """Returns the outcome in run.json. A run that was never analyzed has proved nothing, so it is inconclusive."""
     outcome = str(run.metadata.get("outcome"))
-    return Outcome(outcome) if outcome in OUTCOME_LABELS else Outcome.INCONCLUSIVE
+    if outcome in OUTCOME_LABELS:
+        return Outcome(outcome)
+    return Outcome.INCONCLUSIVE
 
 
 def explain_outcome(run: RunFiles) -> list[str]:
@@ -43,8 +45,9 @@ def explain_outcome(run: RunFiles) -> list[str]:
     if not checker_explanation or not _list_history_findings(run):
         return root_cause
     anomaly = _split_into_sentences(str(checker_explanation))
-    responder_sentence = describe_responding_node(run)
-    responder = [responder_sentence] if responder_sentence else []
+    responder = []
+    if responder_sentence := describe_responding_node(run):
+        responder.append(responder_sentence)
     if root_cause == anomaly:
         return [anomaly[0], *responder, *anomaly[1:]]
     return [*root_cause, *responder, *anomaly]
@@ -95,4 +98,6 @@ def _split_long_headline(sentence: str) -> list[str]:
 
 
 def _end_with_period(sentence: str, *, unless_ends_with: str) -> str:
-    return sentence if sentence.endswith(tuple(unless_ends_with)) else f"{sentence}."
+    if sentence.endswith(tuple(unless_ends_with)):
+        return sentence
+    return f"{sentence}."

@@ -162,7 +162,9 @@ def _weigh_by_keywords(file: str, text: str) -> float:
     if ERROR_KEYWORDS.search(text):
         return ERROR_WEIGHT
     # A file in the node's data folder may contain stored data rather than log messages.
-    return 0.0 if file.startswith("data/") else ORDINARY_WEIGHT
+    if file.startswith("data/"):
+        return 0.0
+    return ORDINARY_WEIGHT
 
 
 def _rank_line_groups(groups: list[list[LogLine]], points: Collection[PointOfInterest]) -> list[LogLine]:

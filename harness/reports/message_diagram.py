@@ -248,14 +248,18 @@ def _source_and_target_lanes(message: RecordedMessage) -> tuple[str, str]:
 
 
 def _lane_of_participant(name: str) -> str:
-    return CLIENTS_LANE if re.fullmatch(r"c\d*", name) else name
+    if re.fullmatch(r"c\d*", name):
+        return CLIENTS_LANE
+    return name
 
 
 def _list_traceable_values(operation: RecordedOperation) -> list[Any]:
     """Returns the values by which an operation's messages can be recognized: those it wrote, or the id it generated."""
     invocation, completion = operation.invocation, operation.completion
     if invocation.f == "generate":
-        return [completion.value] if completion and completion.type == "ok" else []
+        if completion and completion.type == "ok":
+            return [completion.value]
+        return []
     if invocation.f == "txn":
         written = [step[2] for step in invocation.value if len(step) > 2 and step[0] != "r"]
     elif invocation.f == "cas":

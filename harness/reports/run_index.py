@@ -201,7 +201,9 @@ def _read_index_cache(path: Path) -> dict[str, _CachedRow]:
         version, cache = msgspec.msgpack.decode(path.read_bytes(), type=tuple[int, dict[str, _CachedRow]])
     except JSON_READ_ERRORS:
         return {}
-    return cache if version == CACHE_VERSION else {}
+    if version == CACHE_VERSION:
+        return cache
+    return {}
 
 
 def _write_index_cache(path: Path, cache: dict[str, _CachedRow]) -> None:

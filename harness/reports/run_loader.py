@@ -93,7 +93,9 @@ class RunFiles(msgspec.Struct):
     def coverage(self) -> CoverageMap | None:
         """Returns what the search had covered after this run, or None if the run was not part of a search."""
         metadata = msgspec.convert(self.metadata, _MetadataSchema)
-        return map_coverage(metadata.coverage, metadata.crash_points) if metadata.coverage else None
+        if metadata.coverage:
+            return map_coverage(metadata.coverage, metadata.crash_points)
+        return None
 
     @property
     def client_errors(self) -> list[ClientError]:

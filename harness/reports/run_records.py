@@ -47,7 +47,9 @@ class RecordedOperation(msgspec.Struct):
 
     @property
     def type(self) -> str:
-        return self.completion.type if self.completion else "info"
+        if self.completion:
+            return self.completion.type
+        return "info"
 
     @property
     def is_read(self) -> bool:
@@ -68,7 +70,9 @@ class RecordedOperation(msgspec.Struct):
 
     @property
     def end_ns(self) -> int | None:
-        return self.completion.t if self.completion else None
+        if self.completion:
+            return self.completion.t
+        return None
 
     @property
     def last_event_ns(self) -> int:
@@ -85,11 +89,15 @@ class RecordedOperation(msgspec.Struct):
     @property
     def node(self) -> str:
         """Returns the node that received the last attempt, or "" if that node is unknown."""
-        return self.completion.node if self.completion else ""
+        if self.completion:
+            return self.completion.node
+        return ""
 
     @property
     def attempt_count(self) -> int:
-        return max(1, len(self.completion.attempts)) if self.completion else 1
+        if self.completion:
+            return max(1, len(self.completion.attempts))
+        return 1
 
     @property
     def error_code(self) -> str | None:
@@ -151,18 +159,20 @@ class RecordedFault(msgspec.Struct):
         return self.phase_time_ns(FaultPhase.TOOK_EFFECT) is not None
 
     @property
-    def recovered(self) -> bool:
+    def has_recovered(self) -> bool:
         return self.phase_time_ns(FaultPhase.HEAL_CONFIRMED) is not None
 
     @property
     def is_confirmed(self) -> bool:
         """Returns whether there is evidence both that the fault took effect and that the cluster recovered."""
-        return self.took_effect and self.recovered
+        return self.took_effect and self.has_recovered
 
     @property
     def display_name(self) -> str:
         """Returns a description that includes the fault's type, such as `kill leader` or `partition (halves)`."""
-        return self.description if self.family in self.description else f"{self.family} ({self.description})"
+        if self.family in self.description:
+            return self.description
+        return f"{self.family} ({self.description})"
 
     @property
     def affected_links(self) -> list[tuple[str, str]]:
@@ -181,7 +191,9 @@ class RecordedFault(msgspec.Struct):
         """Returns the nodes that the fault targeted. For a network fault, these are the ends of the affected links."""
         for key in ("nodes", "targets", "node"):
             if targets := self.resolved.get(key):
-                return [targets] if isinstance(targets, str) else [str(node) for node in targets]
+                if isinstance(targets, str):
+                    return [targets]
+                return [str(node) for node in targets]
         return sorted({node for link in self.affected_links for node in link})
 
 
@@ -210,4 +222,6 @@ class BrokenInvariantAt(msgspec.Struct, frozen=True):
 
     @property
     def message(self) -> str:
-        return f"{self.rule}: {self.evidence}" if self.rule else self.evidence
+        if self.rule:
+            return f"{self.rule}: {self.evidence}"
+        return self.evidence

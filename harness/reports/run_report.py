@@ -183,22 +183,26 @@ def _build_explanation_variables(run: RunFiles, outcome: Outcome) -> TemplateVar
 
 
 def _build_diagram_variables(run: RunFiles, walkthrough: Walkthrough) -> TemplateVariables:
-    has_timeline = run.operations or run.faults or run.cluster_events
     messages = select_diagram_messages(run)
-    has_violation_steps = walkthrough.violation_step is not None and bool(run.nodes)
     has_log_timestamps = run.log_clock_start_ns is not None
-    log_tails = {}
+    variables: TemplateVariables = {
+        "timeline_data": None,
+        "messages": messages,
+        "message_steps": None,
+        "violation_steps": None,
+        "log_tails": {},
+    }
+    if run.operations or run.faults or run.cluster_events:
+        variables["timeline_data"] = compress_json_for_page(build_timeline_data(run))
+    if messages:
+        variables["message_steps"] = compress_json_for_page(build_message_steps(messages))
+    if walkthrough.violation_step is not None and run.nodes:
+        variables["violation_steps"] = compress_json_for_page(walkthrough.chapters[0].steps)
+        variables["has_no_relevant_log_lines"] = has_log_timestamps and not select_violation_log_lines(run)
     if not has_log_timestamps:
         # Log lines without timestamps cannot be placed in the diagram, so the report shows the end of each log instead.
-        log_tails = {node: read_log_tail(run.folder / "nodes" / node) for node in run.nodes}
-    return {
-        "timeline_data": compress_json_for_page(build_timeline_data(run)) if has_timeline else None,
-        "messages": messages,
-        "message_steps": compress_json_for_page(build_message_steps(messages)) if messages else None,
-        "violation_steps": compress_json_for_page(walkthrough.chapters[0].steps) if has_violation_steps else None,
-        "has_no_relevant_log_lines": has_violation_steps and has_log_timestamps and not select_violation_log_lines(run),
-        "log_tails": log_tails,
-    }
+        variables["log_tails"] = {node: read_log_tail(run.folder / "nodes" / node) for node in run.nodes}
+    return variables
 
 
 def _build_chart_variables(run: RunFiles) -> TemplateVariables:
@@ -248,7 +252,9 @@ def _summarize_cluster(run: RunFiles) -> str:
     """Returns text such as `5 local nodes`."""
     cluster = str(run.metadata.get("cluster", "?"))
     label = CLUSTER_LABELS.get(cluster, cluster)
-    return f"{run.stored_plan['nodes']} {label}" if "nodes" in run.stored_plan else label
+    if "nodes" in run.stored_plan:
+        return f"{run.stored_plan['nodes']} {label}"
+    return label
 
 
 def _summarize_operation_counts(run: RunFiles) -> str:
@@ -276,7 +282,9 @@ def _explain_violation_below_headline(run: RunFiles, *, has_table: bool) -> list
     if has_table:
         # The checker's "Let: T1 = ..." lists the same transactions as the table.
         return [sentence for sentence in sentences if "Let:" not in sentence][1:]
-    return sentences if run.invalid_verdict else sentences[1:]
+    if run.invalid_verdict:
+        return sentences
+    return sentences[1:]
 
 
 def _explain_pass(run: RunFiles) -> str:

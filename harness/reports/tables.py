@@ -162,7 +162,9 @@ def build_latency_table(operations: pd.DataFrame, run: RunFiles) -> pd.DataFrame
 
 
 def _select_rows_unless_all(table: pd.DataFrame, column: str, value: str) -> pd.DataFrame:
-    return table if value == "all" else table[table[column] == value]
+    if value == "all":
+        return table
+    return table[table[column] == value]
 
 
 def _label_fault_phases(times_ns: pd.Series[int], faults: list[RecordedFault]) -> pd.Series[str]:
@@ -249,7 +251,9 @@ def _find_gaps_after_leader_kills(run: RunFiles, updates: list[RecordedOperation
 
 
 def _to_rounded_seconds(time_ns: int | None) -> float | None:
-    return None if time_ns is None else round(time_ns / SECOND, 6)
+    if time_ns is None:
+        return None
+    return round(time_ns / SECOND, 6)
 
 
 def build_summary_table(operations: pd.DataFrame, write_gaps: pd.DataFrame, run: RunFiles) -> pd.DataFrame:
@@ -282,4 +286,6 @@ def build_summary_table(operations: pd.DataFrame, write_gaps: pd.DataFrame, run:
 
 
 def _round_unless_nan(value: float) -> float | None:
-    return None if math.isnan(value) else round(value, 3)
+    if math.isnan(value):
+        return None
+    return round(value, 3)

@@ -113,7 +113,9 @@ def _markdown_environment() -> jinja2.Environment:
 
 
 def _escape_unless_markup(value: Any) -> str:
-    return value if isinstance(value, Markup) else escape_markdown(str(value))
+    if isinstance(value, Markup):
+        return value
+    return escape_markdown(str(value))
 
 
 def _format_as_markdown_code(text: str) -> Markup:
@@ -121,7 +123,9 @@ def _format_as_markdown_code(text: str) -> Markup:
 
 
 def _format_timestamp(at_ns: int | None) -> str:
-    return MISSING_VALUE if at_ns is None else f"{at_ns / SECOND:.3f} s"
+    if at_ns is None:
+        return MISSING_VALUE
+    return f"{at_ns / SECOND:.3f} s"
 
 
 def _format_elapsed_time(end_ns: int | None, start_ns: int | None) -> str:
@@ -137,4 +141,6 @@ def _format_setting_value(value: Any) -> str:
     """Formats a value of run.json for display. Strings and lists of strings are shown without quotes."""
     if isinstance(value, list) and all(isinstance(item, str) for item in value):
         return ", ".join(value)
-    return value if isinstance(value, str) else abbreviate_value(value, 200)
+    if isinstance(value, str):
+        return value
+    return abbreviate_value(value, 200)

@@ -206,7 +206,9 @@ def build_completion_histogram(operations: list[RecordedOperation], run_end_ns: 
 
 
 def _known_completion_type(operation: RecordedOperation) -> str:
-    return operation.type if operation.type in COMPLETION_TYPES else "info"
+    if operation.type in COMPLETION_TYPES:
+        return operation.type
+    return "info"
 
 
 def _filter_by_key(operations: Iterable[RecordedOperation], key: Any) -> list[RecordedOperation]:
@@ -214,7 +216,9 @@ def _filter_by_key(operations: Iterable[RecordedOperation], key: Any) -> list[Re
 
 
 def _index_or_minus_one(items: Sequence[object], item: object) -> int:
-    return items.index(item) if item in items else -1
+    if item in items:
+        return items.index(item)
+    return -1
 
 
 def _build_operation_columns(
@@ -257,11 +261,14 @@ def _list_completion_details(operation: RecordedOperation) -> list[str]:
     if completion is None:
         return ["no answer was recorded"]
     lines = []
-    if completion.node:
-        lines.append(f"answered by {completion.node}" if completion.type == "ok" else f"last asked: {completion.node}")
-    if completion.error is not None:
-        error_parts = completion.error if isinstance(completion.error, list) else [completion.error]
-        lines.append(": ".join(str(part) for part in error_parts))
+    if completion.node and completion.type == "ok":
+        lines.append(f"answered by {completion.node}")
+    elif completion.node:
+        lines.append(f"last asked: {completion.node}")
+    if isinstance(completion.error, list):
+        lines.append(": ".join(str(part) for part in completion.error))
+    elif completion.error is not None:
+        lines.append(str(completion.error))
     if attempts := list_attempt_results(operation):
         lines.append("attempts: " + ", ".join(f"{node} {result}" for node, result in attempts))
     return lines
@@ -275,9 +282,10 @@ def _choose_initial_view(
     If the operations of a counterexample are far apart, only its end is shown, where the impossible operation is.
     """
     if focus is None:
-        broken = run.broken_invariant
-        start_us = max(0, broken.at_ns // MICROSECOND - MAX_INITIAL_LOOKBACK_US) if broken else 0
-        return start_us, run.end_ns // MICROSECOND
+        run_end_us = run.end_ns // MICROSECOND
+        if broken := run.broken_invariant:
+            return max(0, broken.at_ns // MICROSECOND - MAX_INITIAL_LOOKBACK_US), run_end_us
+        return 0, run_end_us
     end_us = focus.last_event_ns // MICROSECOND
     start_us = min(operation.start_ns for operation in core) // MICROSECOND
     start_us = max(start_us, end_us - MAX_INITIAL_LOOKBACK_US)
@@ -294,7 +302,7 @@ def _to_timeline_fault(fault: RecordedFault) -> TimelineFault:
         start=fault.start_ns // MICROSECOND,
         end=_to_optional_microseconds(fault.end_ns),
         took_effect=fault.took_effect,
-        recovered=fault.recovered,
+        recovered=fault.has_recovered,
     )
 
 
@@ -309,4 +317,6 @@ def _to_timeline_leadership(interval: NodeInterval) -> TimelineLeadership:
 
 
 def _to_optional_microseconds(time_ns: int | None) -> int | None:
-    return None if time_ns is None else time_ns // MICROSECOND
+    if time_ns is None:
+        return None
+    return time_ns // MICROSECOND

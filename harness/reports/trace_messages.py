@@ -74,6 +74,10 @@ def _describe_raft_message(kind: str, numbers: Sequence[int]) -> str:
     if kind != "append":
         return MESSAGE_TEMPLATES.get(kind, kind).format(*numbers)
     term, previous_index, previous_term, entry_count, commit_index = numbers
-    payload = format_count(entry_count, "entry", "entries") if entry_count else "a heartbeat"
-    position = f" after entry {previous_index} of term {previous_term}" if previous_index else ""
-    return f"{payload} of term {term}{position}; committed up to entry {commit_index}"
+    if entry_count:
+        text = f"{format_count(entry_count, 'entry', 'entries')} of term {term}"
+    else:
+        text = f"a heartbeat of term {term}"
+    if previous_index:
+        text += f" after entry {previous_index} of term {previous_term}"
+    return f"{text}; committed up to entry {commit_index}"

@@ -244,7 +244,9 @@ def _explain_disruptions_during(run: RunFiles, operation: RecordedOperation) -> 
 def _choose_response_verb(operation: RecordedOperation) -> str:
     if operation.is_read:
         return "answered"
-    return "acknowledged" if operation.type == "ok" else "refused"
+    if operation.type == "ok":
+        return "acknowledged"
+    return "refused"
 
 
 def _find_peers_unreachable_throughout(run: RunFiles, operation: RecordedOperation) -> list[str]:
@@ -388,7 +390,9 @@ def _may_explain_operation(line: LogLine, operation: RecordedOperation) -> bool:
     # Lines with negative times are the node's startup messages, which explain nothing.
     earliest_ns = max(0, operation.start_ns - MAX_LOG_LINE_DISTANCE_NS)
     # The cause of a wrong read precedes the response, but an update can still get lost after its acknowledgement.
-    latest_ns = operation.last_event_ns + (0 if operation.is_read else MAX_LOG_LINE_DISTANCE_NS)
+    latest_ns = operation.last_event_ns
+    if not operation.is_read:
+        latest_ns += MAX_LOG_LINE_DISTANCE_NS
     return line.weight >= ORDINARY_WEIGHT and earliest_ns <= line.at_ns <= latest_ns
 
 

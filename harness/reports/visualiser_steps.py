@@ -111,7 +111,9 @@ class TrackedNode:
     def process_state(self) -> str:
         if self.is_down:
             return "down"
-        return "paused" if self.is_paused else ""
+        if self.is_paused:
+            return "paused"
+        return ""
 
     def keep_entries_where(self, should_keep_index: Callable[[int], bool]) -> None:
         self.term_by_index = {index: term for index, term in self.term_by_index.items() if should_keep_index(index)}
@@ -415,8 +417,12 @@ def _narrate_with_given_text(_node: TrackedNode, fields: EventFields) -> Narrati
 
 def _arrow_from_leader(node: TrackedNode, label: str) -> list[MessageArrow]:
     """Returns an arrow from a node's leader to the node, or no arrow if the node knows of no leader."""
-    return [MessageArrow(node.leader, node.id, label)] if node.leader else []
+    if node.leader:
+        return [MessageArrow(node.leader, node.id, label)]
+    return []
 
 
 def _format_entry_range(first: int, last: int) -> str:
-    return f"entry {first}" if first == last else f"entries {first} to {last}"
+    if first == last:
+        return f"entry {first}"
+    return f"entries {first} to {last}"

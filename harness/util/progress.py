@@ -119,4 +119,6 @@ class ProgressBar(ProgressReporter):
 def make_progress_reporter() -> ProgressReporter:
     """Returns a progress bar if standard error is a terminal, and a reporter of plain lines otherwise."""
     console = EscapingConsole(stderr=True)
-    return ProgressBar(console) if console.is_terminal else LineProgress(console)
+    if console.is_terminal:
+        return ProgressBar(console)
+    return LineProgress(console)

@@ -76,7 +76,10 @@ async def _stream_live_status(
     previous_status = ""
     while not await is_disconnected():
         status = await asyncio.to_thread(_encode_live_status, index)
-        yield f"data: {status}\n\n" if status != previous_status else ": nothing new\n\n"
+        if status == previous_status:
+            yield ": nothing new\n\n"
+        else:
+            yield f"data: {status}\n\n"
         previous_status = status
         await asyncio.sleep(LIVE_POLL_SECONDS)
 
