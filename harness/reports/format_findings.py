@@ -55,9 +55,9 @@ RULE_PHRASES = {
     rules.DIVERGED: "two clients saw different updates at the same place",
     rules.INVENTED: "a value that nobody had written",
     "bank": "money was made or lost",
-    rules.NO_ORDER: "answers that fit no order",
-    "liveness": "a healed cluster did not come to work again",
-    "exit": "a node ended by itself",
+    rules.NO_ORDER: "responses that fit no valid order",
+    "liveness": "the cluster did not recover after the faults were healed",
+    "exit": "a node exited unexpectedly",
     "assertion": "an assertion of a node failed",
     "log": "a node logged an error",
     "replicas": "the replicas differ",
@@ -114,7 +114,7 @@ def format_headline(finding: Finding) -> str:
 def verdict_lines(finding: Finding) -> list[str]:
     """Returns a finding for the terminal: a short first line, and then one fact per line."""
     if finding.check == Check.HISTORY:
-        return [_summarize_invalid_history(finding), *_split_explanation_into_facts(finding.evidence)]
+        return [_summarize_invalid_history(finding), *split_explanation_into_facts(finding.evidence)]
     summary, *details = finding.lines
     first_line = _prefix_with_check(finding, summary)
     # Evidence that already has several lines can quote a node's log, and such quotes must stay intact.
@@ -126,7 +126,7 @@ def verdict_lines(finding: Finding) -> list[str]:
     return split_outside_delimiters(first_line, SENTENCE_GAP)
 
 
-def _split_explanation_into_facts(explanation: str) -> list[str]:
+def split_explanation_into_facts(explanation: str) -> list[str]:
     """Splits the checker's explanation into sentences, and splits the long sentences further into clauses."""
     facts = []
     for line in explanation.splitlines():
