@@ -10,6 +10,7 @@ from splitbrain.harness.adapters.catalog import prepare_adapter
 from splitbrain.harness.clusters.local_cluster import open_local_cluster
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.failures.replay import load_replay_source
+from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.runner.run import run_plan, run_scenario
 from splitbrain.harness.util.progress import SilentProgress
 
@@ -115,7 +116,7 @@ def make_short_plan(adapter_file, faults):
 @pytest.mark.thorough
 def test_a_single_node_passes_under_maintenance_and_kills(adapter_file):
     result = run_plan(make_short_plan(adapter_file, ("maintenance", "kill")), SilentProgress(), report="unless-pass")
-    assert result.outcome == "pass", result.reasons
+    assert result.outcome == Outcome.PASS, result.reasons
     steps = map(json.loads, Path(result.run, "faults.jsonl").read_text().splitlines())
     completed = [step["evidence"]["completed"] for step in steps if "completed" in step.get("evidence", {})]
     assert completed

@@ -10,6 +10,7 @@ import pytest
 from splitbrain.harness.adapters.cluster_operator import ClusterOperator
 from splitbrain.harness.adapters.loader import AdapterChoice, load_adapter, read_capabilities
 from splitbrain.harness.cluster import Fault
+from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.membership import MEMBERSHIP_METHODS
 from tests.support.harness.local_clusters import (
     NODES,
@@ -19,7 +20,13 @@ from tests.support.harness.local_clusters import (
     read_node_statuses,
 )
 
-ALL_PHASES = ["requested", "installed", "bitten", "healed", "heal-shown"]
+ALL_PHASES = [
+    FaultPhase.REQUESTED,
+    FaultPhase.INSTALLED,
+    FaultPhase.TOOK_EFFECT,
+    FaultPhase.HEALED,
+    FaultPhase.HEAL_CONFIRMED,
+]
 
 
 def test_a_removed_leader_is_a_voter_again_after_the_fault_heals(watched: ClusterObserver) -> None:
@@ -27,11 +34,11 @@ def test_a_removed_leader_is_a_voter_again_after_the_fault_heals(watched: Cluste
     leader = watched.await_leader()
     removal = make_fault("members", "remove", "leader")
     watched.inject(removal)
-    evidence = watched.await_phase(removal, "bitten").evidence
+    evidence = watched.await_phase(removal, FaultPhase.TOOK_EFFECT).evidence
     assert evidence["voters"] == sorted(set(NODES) - {leader})
     assert watched.run_request(make_write_request(0, "n1", 1, 5.0)).attempts[-1].status == 200
     watched.heal(removal)
-    restored = watched.await_phase(removal, "heal-shown").evidence
+    restored = watched.await_phase(removal, FaultPhase.HEAL_CONFIRMED).evidence
     assert restored["voters"] == list(NODES)
     assert restored["configured"] > evidence["configured"]
     assert watched.phases(removal) == ALL_PHASES
@@ -40,13 +47,16 @@ def test_a_removed_leader_is_a_voter_again_after_the_fault_heals(watched: Cluste
 def test_a_second_membership_fault_waits_until_the_first_has_healed(watched: ClusterObserver) -> None:
     first, second = make_fault("members", "remove", "one"), make_fault("members", "remove", "leader")
     watched.inject(first)
-    watched.await_phase(first, "bitten")
+    watched.await_phase(first, FaultPhase.TOOK_EFFECT)
     watched.inject(second)
     watched.heal(first)
-    restored, removed = watched.await_phase(first, "heal-shown"), watched.await_phase(second, "bitten")
+    restored, removed = (
+        watched.await_phase(first, FaultPhase.HEAL_CONFIRMED),
+        watched.await_phase(second, FaultPhase.TOOK_EFFECT),
+    )
     assert restored.at < removed.at
     watched.heal(second)
-    assert watched.await_phase(second, "heal-shown").evidence["voters"] == list(NODES)
+    assert watched.await_phase(second, FaultPhase.HEAL_CONFIRMED).evidence["voters"] == list(NODES)
 
 
 def test_leadership_is_transferred_to_the_node_that_the_fault_names(watched: ClusterObserver) -> None:
@@ -54,18 +64,18 @@ def test_leadership_is_transferred_to_the_node_that_the_fault_names(watched: Clu
     transferee = next(node for node in NODES if node != leader)
     transfer = make_fault("transfer", "transfer", "leader", heir=transferee)
     watched.inject(transfer)
-    evidence = watched.await_phase(transfer, "bitten").evidence
+    evidence = watched.await_phase(transfer, FaultPhase.TOOK_EFFECT).evidence
     assert (evidence["before"]["leader"], evidence["after"]["leader"]) == (leader, transferee)
     assert evidence["after"]["term"] > evidence["before"]["term"]
     watched.heal(transfer)
-    assert watched.await_phase(transfer, "heal-shown").evidence["leader"] == transferee
+    assert watched.await_phase(transfer, FaultPhase.HEAL_CONFIRMED).evidence["leader"] == transferee
 
 
 def run_snapshot_fault(watched: ClusterObserver, fault: Fault) -> dict[str, int]:
     watched.inject(fault)
-    snapshots: dict[str, int] = watched.await_phase(fault, "bitten").evidence["snapshots"]
+    snapshots: dict[str, int] = watched.await_phase(fault, FaultPhase.TOOK_EFFECT).evidence["snapshots"]
     watched.heal(fault)
-    watched.await_phase(fault, "heal-shown")
+    watched.await_phase(fault, FaultPhase.HEAL_CONFIRMED)
     return snapshots
 
 

@@ -21,6 +21,7 @@ from splitbrain.harness.adapters.catalog import (
 )
 from splitbrain.harness.adapters.stores import ovsdb
 from splitbrain.harness.cluster import OperationAttempt, OperationRequest
+from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.units import SECOND
 from tests.support.harness.cli import RunCli
@@ -88,9 +89,9 @@ def test_a_store_serves_all_operations_and_keeps_its_data_when_all_nodes_are_kil
         assert clients.read_at_all_nodes("elements", "a") == {node: [1, 2, 3] for node in NODES}
         kill = make_fault("kill", "kill", "all")
         observer.inject(kill)
-        observer.await_phase(kill, "bitten")
+        observer.await_phase(kill, FaultPhase.TOOK_EFFECT)
         observer.heal(kill)
-        observer.await_phase(kill, "heal-shown")
+        observer.await_phase(kill, FaultPhase.HEAL_CONFIRMED)
         assert clients.read_at_all_nodes("read", "r") == dict.fromkeys(NODES, 2)
         assert clients.read_at_all_nodes("elements", "a") == {node: [1, 2, 3] for node in NODES}
 

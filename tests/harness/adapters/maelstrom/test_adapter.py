@@ -24,6 +24,7 @@ from splitbrain.harness.adapters.maelstrom.node import MessageLog
 from splitbrain.harness.adapters.return_values import find_result_error, normalize_result
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import SilentProgress
@@ -449,5 +450,5 @@ def test_a_run_with_partitions_accepts_correct_programs_and_rejects_buggy_ones(
     result = run_plan(plan, SilentProgress(), [])
     check_result = json.loads((Path(result.run) / "checks" / f"{workload}.json").read_text())
     assert check_result["verdict"] == verdict, result.reasons
-    assert (result.outcome == "violation") == (verdict == "invalid"), result.reasons
+    assert (result.outcome == Outcome.VIOLATION) == (verdict == "invalid"), result.reasons
     assert 'id="messages"' in (Path(result.run) / "report.html").read_text(), "it draws the messages"
