@@ -32,7 +32,7 @@ STATUS_REJECTED = 409
 STATUS_UNAVAILABLE = 503
 REDIRECT_AND_CLIENT_ERROR_STATUSES = range(300, 500)
 
-ANY_NODE = ""  # as the preferred node of a request: the client chooses the node
+ANY_NODE = ""  # If a request has this value as its preferred node, the client chooses the node.
 
 
 class OperationRequest(msgspec.Struct, frozen=True):
@@ -43,10 +43,10 @@ class OperationRequest(msgspec.Struct, frozen=True):
     """
 
     worker: int  # The worker's home node is node_ids[worker % len(node_ids)].
-    op: str  # the id of the operation in the history
-    f: str  # the kind of operation, such as read, write, cas or append
+    op: str  # `op` is the id of the operation in the history.
+    f: str  # `f` is the kind of operation, such as read, write, cas or append.
     key: str
-    value: Any  # the argument: a value to write, [expected, new] for cas, or None for a read
+    value: Any  # The operation's argument is a value to write, [expected, new] for cas, or None for a read.
     # The client tries this node first. With ANY_NODE, reads go to the home node and updates to the last known leader.
     preferred_node: str = msgspec.field(name="prefer")
     deadline_ns: int = msgspec.field(name="deadline")  # The deadline is relative to the time of submission.
@@ -60,10 +60,11 @@ class OperationAttempt(msgspec.Struct, frozen=True):
 
     node: str
     status: int = STATUS_NO_RESPONSE
-    error: str = ""  # the store's error code, or a transport error such as connect-failed or timeout; "" on success
+    # The error is the store's error code, or a transport error such as connect-failed. It is empty on success.
+    error: str = ""
     sent: bool = True  # This is False only if the request certainly never left, as when the connection was refused.
     definite: bool = False  # True means that the node has declared that the operation did not happen.
-    body: Any = None  # the decoded JSON body of the response
+    body: Any = None  # `body` is the decoded JSON body of the response.
     # Some client libraries find the leader by themselves. This field names the responding node if it is not `node`.
     served_by: str = msgspec.field(default="", name="by")
 
@@ -132,7 +133,7 @@ class Trigger(msgspec.Struct, frozen=True):
 
     on: str
     nth: int = 1  # The trigger fires at this occurrence of the event, counted from 1.
-    after: int = 0  # the delay after the event, in nanoseconds
+    after: int = 0  # `after` is the delay after the event, in nanoseconds.
     within: int = 0  # The event must happen within this many nanoseconds of the run; 0 allows the whole fault period.
     node: str = ""  # Only this node's events are counted; "" counts the events of all nodes.
 
@@ -164,8 +165,9 @@ class Fault(msgspec.Struct, frozen=True):
     """One scheduled fault. The module of its fault type in `harness/faults/` defines `kind` and `parameters`."""
 
     id: str
-    family: str  # the name of the fault type in `harness/faults/catalog.py`
-    kind: str  # the variant, such as the shape of a partition; equal to `family` if the fault type has only one
+    family: str  # `family` is the name of the fault type in `harness/faults/catalog.py`.
+    # The kind is a variant of the fault type, such as a partition's shape. It equals `family` if there is only one.
+    kind: str
     # Targets are node ids, or symbolic names that `harness/faults/targets.py` resolves: leader, one, $<fault id>, ...
     targets: tuple[str, ...]
     parameters: dict[str, Any]  # The key "order" is always present: a permutation of the node ids, drawn from the seed.
@@ -189,11 +191,11 @@ FINAL_PHASES = frozenset(
 class FaultProgress(msgspec.Struct, frozen=True):
     """Reports that a fault has reached the next phase of its lifecycle."""
 
-    fault: str  # the id of the fault
+    fault: str  # `fault` is the id of the fault.
     phase: FaultPhase
-    at: int  # nanoseconds by the cluster's clock; in the run log, from the start of the run
-    resolved: dict[str, Any] = {}  # the nodes and edges that the symbolic targets were resolved to
-    evidence: dict[str, Any] = {}  # measurements and reasons, which the report shows
+    at: int  # The time is in nanoseconds by the cluster's clock. In the run log, it counts from the start of the run.
+    resolved: dict[str, Any] = {}  # `resolved` holds the nodes and edges that the symbolic targets were resolved to.
+    evidence: dict[str, Any] = {}  # The evidence consists of measurements and reasons, which the report shows.
 
 
 SERVES_AGAIN = "serves-again"
@@ -208,7 +210,7 @@ class NodeEvent(msgspec.Struct, frozen=True):
 
     node: str
     kind: str
-    at: int  # nanoseconds by the cluster's clock
+    at: int  # The time is in nanoseconds by the cluster's clock.
     fields: dict[str, Any]
 
 
@@ -218,7 +220,7 @@ ClusterReport = Completion | FaultProgress | NodeEvent
 class UnsupportedFault(msgspec.Struct, frozen=True):
     """Explains why a cluster cannot inject faults of a type."""
 
-    fault: str  # the name of the fault type
+    fault: str  # `fault` is the name of the fault type.
     reason: str
 
 

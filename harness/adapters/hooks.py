@@ -17,8 +17,8 @@ ASSERTION_MARKER = "assertion failed"  # Rust's `assert!` prints this, as do man
 class FailedAssertion:
     """Describes a node that stopped itself because it had detected a bug in the store."""
 
-    message: str  # the text of the assertion; empty if the node printed none
-    cause: str = ""  # the `part` of the finding, if the hook knows which safety property was broken
+    message: str  # The message is empty if the node printed no text for the assertion.
+    cause: str = ""  # `cause` is the `part` of the finding, if the hook knows which safety property was broken.
 
 
 class ExtraCheck(StrEnum):

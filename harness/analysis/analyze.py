@@ -58,11 +58,11 @@ class RunAnalysis(msgspec.Struct):
 
     outcome: Outcome
     findings: list[Finding]
-    verdicts: dict[str, Verdict]  # by workload
+    verdicts: dict[str, Verdict]  # This maps each workload to the checker's verdict.
     criteria: list[PassCriterion]
     raft: RaftCheck
     disks: DiskComparison | None = None  # This is None if the nodes' disks were not compared.
-    logs: RaftLogs = []  # the Raft logs that were read from the disks
+    logs: RaftLogs = []  # `logs` holds the Raft logs that were read from the disks.
     resources: ResourceCheck | None = None  # This is None if the run was too short to show growth.
 
     @property
@@ -143,7 +143,7 @@ def _check_histories(log: RunLog, print_message: Callable[[str], None]) -> dict[
 
 
 def _checker_budget_per_workload(log: RunLog) -> Budget:
-    """A deterministic run gets a budget in steps, so that its verdict does not depend on the machine's speed."""
+    """Returns the checker's budget. It is in steps for a deterministic run, whose verdict must not depend on speed."""
     if log.capabilities.is_deterministic:
         return STEP_BUDGET
     total_seconds = max(log.plan.check_budget_seconds, (log.plan.end_ns + log.extended_ns) / SECOND)

@@ -23,7 +23,7 @@ class FailedOperation(msgspec.Struct, frozen=True):
     at_ns: int
     workload: str
     f: str
-    attempts: tuple[OperationAttempt, ...]  # only the attempts that failed
+    attempts: tuple[OperationAttempt, ...]  # Only the failed attempts are kept.
     succeeded_later: bool = False
 
     @property
@@ -42,7 +42,7 @@ class ClientError(msgspec.Struct, frozen=True):
     message: str
     count: int
     in_adapter: bool = False  # True means a programming error in the adapter, not an error of the store or the network.
-    operations: tuple[str, ...] = ()  # the kinds of operations that got the error, such as "read"
+    operations: tuple[str, ...] = ()  # `operations` holds the kinds of operations that got the error, such as "read".
 
 
 def is_failed_operation(completion: Completion) -> bool:

@@ -12,10 +12,12 @@ JSON_FIELDS = ("msg", "message", "error", "err")
 # These patterns match the parts of a message that vary between occurrences. They are applied in this order.
 VARIABLE_PARTS = (
     re.compile(r"\b(?:Mon|Tue|Wed|Thu|Fri|Sat|Sun|Jan|Feb|Mar|Apr|May|Jun|Jul|Aug|Sep|Oct|Nov|Dec)\b(?=,? +[\dA-Z])"),
-    re.compile(r"(?<=^thread )'[^']*'"),  # the name of a Rust thread
-    re.compile(r"\"[^\"\s]*\"|(?<!\w)'[^'\s]*'"),  # a quoted name or value; quoted sentences are kept
-    re.compile(r"(?<![\w/])(?![iI]/[oO]\b|input/output)[\w.~@-]*/[^\s:,;()\[\]\"']+"),  # a path or the end of a URL
-    re.compile(r"\b[a-f]{8,}\b|[\w.+-]*\d[\w+-]*(?:\.\w+)*"),  # a number, time, address, id or numbered name
+    re.compile(r"(?<=^thread )'[^']*'"),  # This pattern matches the name of a Rust thread.
+    re.compile(r"\"[^\"\s]*\"|(?<!\w)'[^'\s]*'"),  # This matches a quoted name or value, but not a quoted sentence.
+    # This pattern matches a path or the end of a URL.
+    re.compile(r"(?<![\w/])(?![iI]/[oO]\b|input/output)[\w.~@-]*/[^\s:,;()\[\]\"']+"),
+    # This pattern matches a number, time, address, id or numbered name.
+    re.compile(r"\b[a-f]{8,}\b|[\w.+-]*\d[\w+-]*(?:\.\w+)*"),
 )
 BRACKETS_WITH_VALUES = re.compile(r"\[[^\[\]]*#[^\[\]]*\]|\{[^{}]*#[^{}]*\}")
 SEVERAL_VALUES = re.compile(r"#(?:[\s,.:-]*#)+")

@@ -22,11 +22,13 @@ CANONICAL_RULES = {
 }
 """One bug can break several rules, and chance decides which of them a run shows. Such rules share one name."""
 
-BRACKETED_VALUE = re.compile(r"\w*\([^()]*\)|\[[^\]]*\]")  # the repr of a request, an exception or a list
+# This pattern matches the repr of a request, an exception or a list.
+BRACKETED_VALUE = re.compile(r"\w*\([^()]*\)|\[[^\]]*\]")
 VALUE_PATTERNS = (
-    re.compile(r"'[^']*'|\"[^\"]*\"|\b[0-9a-f]{8,}\b"),  # a quoted string or a digest
-    re.compile(r"\b[a-z]+-?\d+\b|\b\d[\d,.]*"),  # a numbered name or a number
-    re.compile(r"(?:#(?:,? and |, | )?)+(?=\W|$)|nobody"),  # a list of values that are masked already, or an empty list
+    re.compile(r"'[^']*'|\"[^\"]*\"|\b[0-9a-f]{8,}\b"),  # This pattern matches a quoted string or a digest.
+    re.compile(r"\b[a-z]+-?\d+\b|\b\d[\d,.]*"),  # This pattern matches a numbered name or a number.
+    # This pattern matches a list of values that are masked already, or an empty list.
+    re.compile(r"(?:#(?:,? and |, | )?)+(?=\W|$)|nobody"),
 )
 
 

@@ -107,7 +107,7 @@ def describe_lost_data(log: RunLog, node: str, at_ns: int) -> list[str]:
 
 
 def _data_lost_by_node(step: FaultProgress, node: str) -> dict[str, Any]:
-    """A `crash` fault reports the loss of its single target, whereas a `power` fault lists the losses by node."""
+    """Returns a node's loss from a fault's evidence. A `crash` has one target, whereas `power` lists losses by node."""
     lost: dict[str, Any] = step.evidence.get("lost") or {}
     return lost if "point" in step.evidence else lost.get(node, {})
 

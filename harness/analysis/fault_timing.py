@@ -33,7 +33,7 @@ class FaultTiming:
     def __init__(
         self, log: RunLog, latest_end_ns: int, *, is_replay: bool, cluster_timing: ClusterTiming = REAL_TIME
     ) -> None:
-        """The load ends no later than `latest_end_ns`. A replay's schedule includes the original delays already."""
+        """Prepares for a load that ends by `latest_end_ns`. A replay's schedule has the original delays already."""
         self._log = log
         self._latest_end_ns = latest_end_ns
         self._is_replay = is_replay

@@ -18,7 +18,7 @@ import msgspec
 from splitbrain.checker import rules
 from splitbrain.harness.outcome import Check, Outcome
 
-OUTCOMES = tuple(Outcome)  # worst first
+OUTCOMES = tuple(Outcome)  # The outcomes are ordered from worst to best.
 EXIT_STATUS: dict[str, int] = {
     Outcome.PASS: 0,
     Outcome.VIOLATION: 1,
@@ -65,11 +65,12 @@ class Finding(msgspec.Struct, frozen=True, omit_defaults=True):
     check: Check
     rule: str = ""
     part: str = ""
-    subject: str = ""  # the workload, pass criterion or fault that the finding is about
-    promise: str = ""  # the consistency model against which a history was checked
+    subject: str = ""  # `subject` is the workload, pass criterion or fault that the finding is about.
+    promise: str = ""  # `promise` is the consistency model against which a history was checked.
     node: str = ""
     evidence: str = ""
-    at_ns: int | None = None  # the time at which a log line, an exit or a difference between replicas was first seen
+    # `at_ns` is the time at which a log line, an exit or a difference between replicas was first seen.
+    at_ns: int | None = None
 
     @property
     def is_violation(self) -> bool:

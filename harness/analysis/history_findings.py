@@ -138,7 +138,7 @@ def _find_served_operations(
     events: Iterable[dict[str, Any]], workload: str, invocation_indexes: set[Any]
 ) -> dict[Any, ServedOperation]:
     """Returns the requested operations that got a response, by the index of their invocation in the history."""
-    open_invocations: dict[Any, dict[str, Any]] = {}  # by process
+    open_invocations: dict[Any, dict[str, Any]] = {}  # This maps each process to its open invocation.
     served = {}
     for event in events:
         if event.get("workload") == workload and event["type"] == "invoke":

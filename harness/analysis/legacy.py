@@ -126,7 +126,7 @@ def load_stored_findings(result: Any) -> list[Finding]:
 
 
 def _upgrade_lost_update_rule(finding: Finding) -> Finding:
-    """Two transactions that replaced the same version used to have the same rule as a loss of stored data."""
+    """Renames the rule for two transactions that replaced the same version, which used to be that of lost data."""
     if finding.rule == rules.LOST and finding.evidence.startswith("Not "):
         return msgspec.structs.replace(finding, rule=MISSED_UPDATE)
     return finding

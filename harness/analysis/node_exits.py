@@ -110,7 +110,7 @@ def _exit_signature(node_exit: NodeExit) -> str:
 
 
 def _has_crashed_while_serving(event: NodeEvent) -> bool:
-    """If the node's address was in use, the process that seemed to serve was another one, and the node never did."""
+    """Returns whether the node had served. If its address was in use, another process accepted the connections."""
     return event.fields["crashed"] and ADDRESS_IN_USE not in event.fields.get("first_error", "").lower()
 
 

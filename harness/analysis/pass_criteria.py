@@ -152,7 +152,7 @@ def _unscheduled_type_criteria(log: RunLog) -> dict[str, PassCriterion]:
 
 
 def _started_type_criteria(log: RunLog) -> dict[str, PassCriterion]:
-    """For each fault type with faults that never started, requires that at least one other fault of that type did."""
+    """Requires at least one started fault of each type that also has faults which never started."""
     started_ids = {fault.id for fault in started_faults(log)}
     missed_by_type: dict[str, list[Fault]] = {}
     for fault in log.schedule:

@@ -54,7 +54,7 @@ class ReplicaComparison:
         self._differences: Differences = {}
         self._stable_since_ns = start_ns
         self._stable_rounds = 0
-        self._all_read_ns = start_ns  # the last time at which all differing replicas could be read
+        self._all_read_ns = start_ns  # `_all_read_ns` is the last time at which all differing replicas could be read.
         self.finding: Finding | None = None
         self.summary: str | None = None  # This is set when the comparison is over.
 

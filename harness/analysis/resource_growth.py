@@ -38,7 +38,7 @@ Sample = Mapping[str, Any]
 class UsageGrowth(msgspec.Struct, frozen=True):
     """The bytes that one node used in the second third (`before`) and in the last third (`after`) of a period."""
 
-    samples: int  # the number of samples in the third that has fewer
+    samples: int  # This is the number of samples in whichever of the two thirds has fewer.
     before: int
     after: int
 
@@ -54,9 +54,9 @@ class NodeUsage(msgspec.Struct, frozen=True):
 class ResourceCheck(msgspec.Struct, frozen=True):
     """The content of `checks/resources.json`."""
 
-    verdict: str  # "valid", or "unknown" if a node grew or had too few samples
+    verdict: str  # The verdict is "valid", or "unknown" if a node grew or had too few samples.
     reason: str
-    broken: list[str]  # a message for each unmet criterion
+    broken: list[str]  # `broken` holds a message for each unmet criterion.
     nodes: dict[str, NodeUsage]
     criteria: list[PassCriterion] = msgspec.field(name="floors")
 

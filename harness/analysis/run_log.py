@@ -35,13 +35,13 @@ class NodeExit(msgspec.Struct, frozen=True):
     """An exit of a node that no fault has caused, after which the node was restarted."""
 
     at_ns: int
-    fields: dict[str, Any]  # the fields of the `process-exited` event
+    fields: dict[str, Any]  # `fields` holds the fields of the `process-exited` event.
 
 
 class NodeLogs(msgspec.Struct, frozen=True):
     """The output of real nodes at the end of a run, and the adapter's rules for finding errors in it."""
 
-    spans: dict[str, list[OutputSpan]]  # by node
+    spans: dict[str, list[OutputSpan]]  # This maps each node to the parts of its output that no fault excuses.
     end_ns: int  # This time is by the cluster's clock, and not relative to the start of the run.
     error_patterns: tuple[str, ...] = ()
     ignore_patterns: tuple[str, ...] = ()
@@ -60,49 +60,57 @@ class RunLog(msgspec.Struct):
     planned_faults_end_ns: int = 0  # If the run was extended with extra faults, this is the original `faults_end_ns`.
     fault_types: tuple[str, ...] = ()  # A pass requires a fault of each of these types.
     unsupported_fault_types: tuple[str, ...] = ()  # Chaos left these types out, because they do not work on this host.
-    start_ns: int = 0  # the time on the cluster's clock at which the run started
+    start_ns: int = 0  # `start_ns` is the time on the cluster's clock at which the run started.
 
-    # Operations
-    completions: list[tuple[int, str, str, str]] = []  # (end time, workload, f, type)
+    # The following fields record the operations.
+    # Each completed operation is stored as (end time, workload, f, type).
+    completions: list[tuple[int, str, str, str]] = []
     failed: list[FailedOperation] = []
     final_read_count: int = 0
     unread_keys: list[str] = []  # No node has served the final read of these keys.
-    unresponsive_nodes: list[tuple[str, str]] = []  # (workload, node) if the node served no final read of the workload
+    # An entry (workload, node) means that the node served no final read of that workload.
+    unresponsive_nodes: list[tuple[str, str]] = []
     final_adapter_error: str | None = None  # This is set if all missing final reads failed with programming errors.
 
-    # Faults
+    # The following fields record the faults.
     fault_steps: list[FaultProgress] = []
     faults_delayed: bool = False  # The loop has delayed faults to let the cluster recover.
     crash_visits: list[CrashAttempt] = []
-    crash_points: list[PointSummary] = []  # all known crash points of the store, including those from earlier runs
+    # `crash_points` holds all known crash points of the store, including those from earlier runs.
+    crash_points: list[PointSummary] = []
 
-    # Nodes
-    elections: list[tuple[int, str, int]] = []  # (time, node, term)
-    resignations: list[tuple[int, str]] = []  # (time, node) for each leader that has stepped down
-    failover_seconds: float = 0.0  # the longest time that the cluster took to replace an absent leader
+    # The following fields record what happened to the nodes.
+    elections: list[tuple[int, str, int]] = []  # Each election is stored as (time, node, term).
+    resignations: list[tuple[int, str]] = []  # Each leader that stepped down is stored as (time, node).
+    # `failover_seconds` is the longest time that the cluster took to replace an absent leader.
+    failover_seconds: float = 0.0
     refused_starts: list[str] = []  # These nodes have rightly refused to start on a corrupted disk.
-    crashes: dict[str, NodeExit] = {}  # the first exit of each node that crashed while it was serving
-    crash_times: dict[str, list[int]] = {}  # the times of all such crashes, by node
-    failed_starts: dict[str, NodeExit] = {}  # the exits of nodes that had not served since their last start
+    crashes: dict[str, NodeExit] = {}  # `crashes` holds the first exit of each node that crashed while it was serving.
+    crash_times: dict[str, list[int]] = {}  # `crash_times` holds the times of all such crashes, by node.
+    # `failed_starts` holds the exits of nodes that had not served since their last start.
+    failed_starts: dict[str, NodeExit] = {}
     restarts: int = 0
 
-    # The course of the run
-    findings: list[Finding] = []  # only the findings made during the run; the analysis adds more to its own result
+    # The following fields record how the run went.
+    # These findings were made during the run. The analysis returns further findings in its own result.
+    findings: list[Finding] = []
     interrupted: bool = False
     stopped_at_violation: bool = False
     completed: bool = False  # The loop has gone through all of its phases.
     extended_ns: int = 0  # The load lasted this much longer than planned.
-    extended_for: list[str] = []  # the names of the pass criteria for which the run was extended
-    worst_stall_ns: int = 0  # the longest time by which the harness itself was late
-    simulated_ns: int = 0  # the virtual time that a simulated run took
-    trace_hash: str = ""  # a digest of all events of a simulated run
+    extended_for: list[str] = []  # `extended_for` holds the names of the pass criteria for which the run was extended.
+    worst_stall_ns: int = 0  # `worst_stall_ns` is the longest time by which the harness itself was late.
+    simulated_ns: int = 0  # `simulated_ns` is the virtual time that a simulated run took.
+    trace_hash: str = ""  # `trace_hash` is a digest of all events of a simulated run.
 
     # These inputs of the analysis are added when the run is over.
     history: list[dict[str, Any]] = []
-    node_events: Mapping[str, EventSource] = {}  # the protocol events of each node, if they are to be checked
+    # `node_events` holds the protocol events of each node, if they are to be checked.
+    node_events: Mapping[str, EventSource] = {}
     node_logs: NodeLogs | None = None
-    node_data_dir: Path | None = None  # the folder that contains `<node>/data` for each node
-    resource_samples: list[dict[str, Any]] = []  # the lines of cluster.jsonl, if the run needs a resource check
+    node_data_dir: Path | None = None  # `node_data_dir` is the folder that contains `<node>/data` for each node.
+    # `resource_samples` holds the lines of cluster.jsonl, if the run needs a resource check.
+    resource_samples: list[dict[str, Any]] = []
 
     @property
     def capabilities(self) -> ClusterCapabilities:

@@ -18,7 +18,8 @@ class ErrorTracker:
     def __init__(self, log: RunLog) -> None:
         self._log = log
         self._detector = PersistentErrorDetector(round(log.plan.time_scale * SECOND))
-        self._final_read_errors: dict[tuple[Hashable, str], str] = {}  # by read and node
+        # This maps a final read and a node to the adapter's latest error.
+        self._final_read_errors: dict[tuple[Hashable, str], str] = {}
 
     def record_completion(self, op: Op, completion: Completion, now_ns: int) -> None:
         """Records the errors of an operation. Raises `ClusterError` if the adapter keeps raising programming errors."""

@@ -112,7 +112,10 @@ def extend_until_covered(loop: LoopState) -> None:
 
 
 def _can_extend_run(loop: LoopState) -> bool:
-    """An unresponsive cluster gets no extension, because that would give it more than the recovery timeout."""
+    """Returns whether the run may be extended.
+
+    An unresponsive cluster gets no extension, because that would give it more than the recovery timeout.
+    """
     if loop.end_ns >= loop.latest_end_ns or loop.should_stop_load():
         return False
     grace_ns = round(loop.cluster.timing.election_grace_ns * loop.log.time_scale)

@@ -51,7 +51,7 @@ class LoopState:
     log: RunLog
     progress: ProgressReporter
     workers: list[Worker]
-    idle_workers: list[int]  # indexes into `workers`
+    idle_workers: list[int]  # This lists the numbers of the workers that have no open operation.
     load: Load
     fault_scheduler: FaultScheduler
     end_ns: int  # The load ends at this time, which moves if the run is extended.
@@ -65,11 +65,13 @@ class LoopState:
     introspection: Introspection | None = None
     read_replica: ReadReplica | None = None
 
-    start_ns: int = 0  # the time on the cluster's clock at which the run started
-    unrecovered_faults: set[str] = field(default_factory=set)  # the ids of started faults that are not over yet
-    kills_awaiting_leader: dict[str, Fault] = field(default_factory=dict)  # by fault id
+    start_ns: int = 0  # `start_ns` is the time on the cluster's clock at which the run started.
+    # `unrecovered_faults` holds the ids of started faults that are not over yet.
+    unrecovered_faults: set[str] = field(default_factory=set)
+    # These kills of the leader wait until there is one. The key is the fault id.
+    kills_awaiting_leader: dict[str, Fault] = field(default_factory=dict)
     leader_by_term: dict[int, str] = field(default_factory=dict)
-    baseline_read_nodes: set[str] = field(default_factory=set)  # nodes that served reads before the first fault
+    baseline_read_nodes: set[str] = field(default_factory=set)  # These nodes served reads before the first fault.
     # For the workload and key of each queue, these are the elements that were enqueued and not dequeued yet.
     queued_elements: dict[tuple[str, str], set[Any]] = field(default_factory=dict)
     # While the loop waits for the nodes to converge, this holds the distinct results of each read in the current round.
@@ -77,10 +79,12 @@ class LoopState:
 
     is_final_phase: bool = False  # All faults have ended, and the operations now test the healed cluster.
     unhealed_nodes: frozenset[str] = frozenset()  # These nodes may lag, because a fault on them did not provably heal.
-    served_final_reads: set[tuple[ReadId, str]] = field(default_factory=set)  # pairs of a read and a node
+    # Each entry is a final read and a node that has served it.
+    served_final_reads: set[tuple[ReadId, str]] = field(default_factory=set)
     has_committed_probe: bool = False  # The healed cluster has acknowledged an update of RECOVERY_PROBE_KEY.
 
-    pending_commit_samples: dict[str, dict[str, Any]] = field(default_factory=dict)  # timeline lines, by node
+    # This holds the latest unwritten commit event of each node.
+    pending_commit_samples: dict[str, dict[str, Any]] = field(default_factory=dict)
     next_commit_sample_ns: int = 0
     last_progress_tick: int = -1
 

@@ -132,7 +132,7 @@ def _track_successful_operation(loop: LoopState, invoked: Op, completed: Op, nod
 
 
 def _order_independent_repr(value: Any) -> str:
-    """Nodes may return the elements of the same set or map in different orders, so the elements are sorted."""
+    """Returns a repr with sorted elements, because nodes may return the same set or map in different orders."""
     if isinstance(value, list):
         return repr(sorted(value, key=repr))
     if isinstance(value, dict):

@@ -44,15 +44,16 @@ class Scenario(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     conditions: Conditions
     faults: tuple[Fault, ...]
     operations: tuple[PlannedOp, ...] | None = None  # With None, the workloads generate the operations during the run.
-    strategy: str = ""  # the chaos strategy that generated the faults, if any
+    strategy: str = ""  # `strategy` is the chaos strategy that generated the faults, if any.
     # A different salt gives the same operations and faults different delays, disks, clocks and timeouts.
     salt: int = 0
     # A black-box run is checked like a real cluster: by its history and the nodes' events, without introspection.
     black_box: bool = msgspec.field(default=False, name="by_lines")
-    failure: Failure | None = None  # the failure that this scenario is known to produce
+    failure: Failure | None = None  # `failure` is the failure that this scenario is known to produce.
     # This is (failed runs, all runs), counted in fresh runs that played no part in choosing this scenario.
     recurrence: tuple[int, int] = msgspec.field(default=(0, 0), name="recurs")
-    summary: tuple[str, ...] = msgspec.field(default=(), name="story")  # lines that explain how the failure happens
+    # The lines of the summary explain how the failure happens.
+    summary: tuple[str, ...] = msgspec.field(default=(), name="story")
     # A run that was extended stores (baseline_end_ns, faults_end_ns, planned_faults_end_ns) of its run log here.
     periods: tuple[int, int, int] = (0, 0, 0)
 

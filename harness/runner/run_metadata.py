@@ -31,7 +31,7 @@ class RunMetadata(TypedDict):
     host: dict[str, str]
     simulator: NotRequired[str]  # A replay compares this digest to find out whether the simulator has changed.
     command: str
-    trial: NotRequired[dict[str, Any] | None]  # the result of the adapter check
+    trial: NotRequired[dict[str, Any] | None]  # `trial` is the result of the adapter check.
 
 
 def collect_run_metadata(

@@ -25,29 +25,31 @@ class RunResult(msgspec.Struct):
     """The result of one run. The field names are the keys that `run --json` prints."""
 
     outcome: Outcome
-    reasons: list[str]  # the findings as messages for people
-    run: str  # the absolute path of the run's folder, or "" if the run has none
+    reasons: list[str]  # `reasons` holds the findings as messages for people.
+    run: str  # `run` is the absolute path of the run's folder, or "" if the run has none.
     seed: int
     build: str
     cluster: str
     workload: list[str]
     faults: list[str]
-    operations: dict[str, int]  # the number of ok, fail and info operations
+    operations: dict[str, int]  # `operations` holds the number of ok, fail and info operations.
     wall_seconds: float
     explanation: str | None
     command: str
     extended_seconds: float = 0.0  # The load lasted this much longer than planned.
-    extended_for: list[str] = []  # the pass criteria for which the run was extended
-    strategy: str = ""  # the chaos strategy, if any
+    extended_for: list[str] = []  # `extended_for` holds the pass criteria for which the run was extended.
+    strategy: str = ""  # This names the chaos strategy, and is empty for other runs.
     simulated_seconds: float | None = None  # This field and `trace_hash` are set only for simulated runs.
     trace_hash: str | None = None
     failure: Failure | None = None  # A replay reproduces this run if it ends with the same failure.
-    promises: list[ConsensusProperty] = []  # the evidence that the run gives for each property of consensus
+    # `promises` holds the evidence that the run gives for each property of consensus.
+    promises: list[ConsensusProperty] = []
     findings: list[Finding] = []
     adapter_check_skipped: bool = False
     adapter_warnings: list[str] = []  # The adapter check could not tell whether the adapter or the store caused these.
-    client_errors: list[ClientError] = []  # only the most frequent errors
-    crash_points: list[PointSummary] = []  # all known crash points of the store, and how often each was tried
+    client_errors: list[ClientError] = []  # Only the most frequent client errors are listed.
+    # `crash_points` holds all known crash points of the store, and how often each was tried.
+    crash_points: list[PointSummary] = []
     coverage: SearchCoverage | None = None  # This field is set only for a search on real nodes.
 
     @property

@@ -64,12 +64,12 @@ DIGEST_LENGTH = 12
 class NodeBuild(msgspec.Struct, frozen=True):
     """A build that is ready to start, as `[*argv, "--id", "n1", ...]` with `env` added to the environment."""
 
-    name: str  # the name that the user gave, such as "bug:vote-twice"
-    argv: tuple[str, ...]  # the start of a node's command line on this machine; empty for an image
+    name: str  # `name` is the name that the user gave, such as "bug:vote-twice".
+    argv: tuple[str, ...]  # `argv` is the start of a node's command line on this machine. It is empty for an image.
     env: dict[str, str]
-    source: Path | None  # the folder that contains raftnode/, or None for an image
+    source: Path | None  # `source` is the folder that contains raftnode/, or None for an image.
     node_options: tuple[str, ...]  # These options of the node are part of the build. They are also the end of `argv`.
-    image: str  # the id of the image, or "" if an image has to be built from `source`
+    image: str  # `image` is the id of the image, or "" if an image has to be built from `source`.
     # A run stores this metadata: `name`, the `digest` of the node's code, its git `revision`, and whether the working
     # tree is `dirty`. An image has no revision, and its id serves as its digest.
     facts: dict[str, Any]

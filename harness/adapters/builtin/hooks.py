@@ -12,7 +12,7 @@ from splitbrain.harness.adapters.hooks import (
     extract_assertion_message,
 )
 
-ASSERTION_EXIT_CODE = 70  # EX_SOFTWARE in sysexits.h
+ASSERTION_EXIT_CODE = 70  # A node exits with EX_SOFTWARE from sysexits.h after a failed assertion.
 # A node prints this text if it finds that data which it had synced is missing from its disk.
 DURABLE_DATA_LOST = "what this node has promised is lost"
 # A node prints this text if a leader tells it to truncate entries that are committed.

@@ -149,7 +149,7 @@ def _run_transaction(_key: str, steps: Any) -> OperationScript:
 
 
 def _read_counter(key: str, _value: Any) -> OperationScript:
-    """A counter is stored as the list of all increments, so its value is their sum."""
+    """Returns the sum of all increments, because a counter is stored as the list of its increments."""
     increments = yield from _read_key(key)
     return sum(increments or ())
 
@@ -333,7 +333,7 @@ class StoreSession(Asker):
     """One client of the built-in store, with its known leader, its session, and the highest log index it has seen."""
 
     def __init__(self, nodes: KnownNodes, home: str, clock: Callable[[], int]) -> None:
-        """`home` is the node that gets the client's reads, and its updates while no leader is known."""
+        """Creates a client that sends its reads to `home`, and also its updates while no leader is known."""
         super().__init__(nodes, clock)
         self._home = home
         self._session_id = ""

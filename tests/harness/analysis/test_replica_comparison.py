@@ -93,7 +93,7 @@ ADAPTER_METHODS = """
         return dict(http_request(node, "GET", "/log/0").json)
 """
 PLANTED_BUGS = """                    threading.Thread(target=lambda: values["missing"]).start() if not log else None
-                    store(key, "0" if ADDRESS == NODES[2] else value)
+                    append_to_log(key, "0" if ADDRESS == NODES[2] else value)
 """
 
 
@@ -103,7 +103,7 @@ def test_diverging_follower_and_dying_thread_are_found_in_a_real_store(tmp_path,
     source = Path(skeleton.__file__).parent
     store = (source / "store.py").read_text()
     if is_buggy:
-        store = store.replace(" " * 20 + "store(key, value)\n", PLANTED_BUGS)
+        store = store.replace(" " * 20 + "append_to_log(key, value)\n", PLANTED_BUGS)
     (tmp_path / "store.py").write_text(store)
     (tmp_path / "adapter.py").write_text((source / "adapter.py").read_text() + ADAPTER_METHODS)
     plan = Plan(
