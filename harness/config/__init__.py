@@ -1,1 +1,1 @@
-"""The settings of a run: its plan and its scenario."""
+"""Defines the settings of a run: its plan, and the conditions and faults that simulated chaos draws."""

@@ -1,7 +1,4 @@
-"""How many files and sockets a process of a run needs to have open, and whether this machine lets it.
-
-Not here: how the limit is raised (`harness/process/fd_limit.py`), which the processes of a run import as well.
-"""
+"""Estimates how many file descriptors the processes of a run need, and checks that against this machine's limit."""
 
 from __future__ import annotations
 
@@ -12,27 +9,34 @@ from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.process.fd_limit import raise_file_limit
 from splitbrain.harness.util.text import format_count
 
-SPARE_FILES = 32  # what every process has open: libraries, pipes, logs
-SPARE_FILES_OF_NODES = 400  # what a node keeps free for its log and its peers; all clients may connect to one leader
+# Every process needs some descriptors for libraries, pipes and logs.
+RESERVED_FDS_PER_PROCESS = 32
+# A built-in node reserves this many descriptors for its log and its peers, and gives only the rest to clients.
+RESERVED_FDS_PER_NODE = 400
 
 
 def require_file_descriptors(plan: Plan) -> None:
-    """Before a run starts: raises `ClusterError` if one of its processes could not open the files and sockets it needs.
-
-    Of local clusters that is a node, or the process of the links: it has a port and two sockets for each link between nodes,
-    of which there is one for peers and one for clients, and two sockets for each client. Containers have limits of their own.
-    """
+    """Raises this process's descriptor limit, and raises `ClusterError` if it is still too low for the run."""
     if plan.cluster == "sim":
         return
     raise_file_limit()
-    most, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    of_clients = SPARE_FILES + 8 * plan.nodes + plan.concurrency + plan.concurrency // plan.nodes
-    of_links = SPARE_FILES + 4 * plan.nodes * (plan.nodes - 1) + 2 * plan.concurrency
-    of_nodes = SPARE_FILES_OF_NODES + plan.concurrency
-    needed = max(of_links, of_nodes) if plan.cluster == "local" else of_clients
-    if most != resource.RLIM_INFINITY and most < needed:
+    limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    needed = _estimate_needed_descriptors(plan)
+    if limit != resource.RLIM_INFINITY and limit < needed:
         raise ClusterError(
-            f"a process may have only {most} files and sockets open here, and with {format_count(plan.concurrency, 'client')} and"
-            f" {format_count(plan.nodes, 'node')} one needs {needed}: allow more (`ulimit -n 4096`), or use fewer clients"
-            " (--concurrency)"
+            f"a process may have only {limit} files and sockets open here, and with"
+            f" {format_count(plan.concurrency, 'client')} and {format_count(plan.nodes, 'node')} one needs {needed}:"
+            " allow more (`ulimit -n 4096`), or use fewer clients (--concurrency)"
         )
+
+
+def _estimate_needed_descriptors(plan: Plan) -> int:
+    """Returns the number of descriptors that the most demanding process of the run needs on this machine."""
+    if plan.cluster != "local":
+        # Containers and external nodes have their own limits, so only the process that runs the clients counts.
+        return RESERVED_FDS_PER_PROCESS + 8 * plan.nodes + plan.concurrency + plan.concurrency // plan.nodes
+    # The TCP proxy needs four descriptors for each directed pair of nodes, and two sockets for each client.
+    proxy_fds = RESERVED_FDS_PER_PROCESS + 4 * plan.nodes * (plan.nodes - 1) + 2 * plan.concurrency
+    # All clients may connect to the same leader.
+    node_fds = RESERVED_FDS_PER_NODE + plan.concurrency
+    return max(proxy_fds, node_fds)

@@ -1,7 +1,7 @@
-"""Workloads of a user's own: `--workload FILE.py` names a Python file with one, or with several.
+"""Loads user-defined workloads from the Python files that `--workload FILE.py` names.
 
-The file says what clients ask and which model the answers must fit, as those of `workloads/` do. Its model can be a class of the same
-file, by its name, or one of another (`model="FILE.py:Name"`).
+Like the modules in `workloads/`, such a file defines which operations clients send and which model checks the results.
+A workload names its model either as a class of the same file, or as `model="FILE.py:Name"`.
 """
 
 from __future__ import annotations
@@ -18,67 +18,84 @@ from splitbrain.checker.user_models import EXITED_WHILE_LOADING, is_file_referen
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.workload import Workload
 
-_adopted: dict[str, str] = {}  # name -> the file that it came from
+_source_files_by_workload: dict[str, str] = {}
 
 
 class UserWorkloadError(Exception):
-    """The file is none, or has no workload; the sentence says what is expected."""
+    """Reports a workload file that is missing or invalid. The message says what was expected."""
 
 
 def register_workload_file(file: str) -> tuple[str, ...]:
-    """Adds the workloads of a file to the catalog, and returns their names. Raises `OwnWorkloadError`."""
+    """Adds the workloads of a file to the catalog, and returns their names. Raises `UserWorkloadError`."""
     path = Path(file).resolve()
     if not path.is_file():
         raise UserWorkloadError(
             f"there is no file {file}: --workload takes the name of a workload, or a Python file with one"
         )
-    module = _loaded(path, file)
-    found = [
-        each for each in vars(module).values() if isinstance(each, Workload) and WORKLOADS.get(each.name) is not each
+    module = _load_workload_module(path, file)
+    # The file may import built-in workloads, which are in the catalog already and are skipped.
+    workloads = [
+        value
+        for value in vars(module).values()
+        if isinstance(value, Workload) and WORKLOADS.get(value.name) is not value
     ]
-    if not found:
+    if not workloads:
         raise UserWorkloadError(
             f"{file} has no workload: expected NAME = Workload(...), from splitbrain.workloads.workload"
         )
-    for each in found:
-        if each.name in WORKLOADS and _adopted.get(each.name) != str(path):
-            raise UserWorkloadError(f"{file} has a workload {each.name!r}, but that name is taken: choose another one")
-        if odd := _first_asked(each) - {*each.kinds}:
-            kinds = ", ".join(each.kinds)
-            raise UserWorkloadError(
-                f"{file}: the workload {each.name!r} asks {min(odd)!r}, but its `kinds` are {kinds}"
-            )
-        model = str(path.parent / each.model) if is_file_reference(each.model) else each.model
-        if isinstance(vars(module).get(model), type):  # a class of the same file
-            model = f"{path}:{model}"
-        WORKLOADS[each.name] = msgspec.structs.replace(each, model=model)
-        _adopted[each.name] = str(path)
-    return tuple(each.name for each in found)
+    for workload in workloads:
+        _validate_user_workload(workload, path, file)
+        model = _resolve_model_reference(workload.model, module, path)
+        WORKLOADS[workload.name] = msgspec.structs.replace(workload, model=model)
+        _source_files_by_workload[workload.name] = str(path)
+    return tuple(workload.name for workload in workloads)
 
 
-def _first_asked(workload: Workload) -> set[str]:
-    """What the first operations of a workload are called."""
-    with contextlib.suppress(Exception):  # the run says where in the file that comes from
-        first = workload.make(1).next_op(0, 1)
-        return {workload.final, first.f if first else workload.final}
-    return set()
+def workload_source_file(name: str) -> str | None:
+    """Returns the absolute path of the file that defines a workload, or None for a built-in workload."""
+    return _source_files_by_workload.get(name)
 
 
-def locate_error_in_files(files: Collection[str], error: BaseException) -> str:
-    """Where in a user's own files an error came up; "" if it did elsewhere."""
-    places = [frame for frame in traceback.extract_tb(error.__traceback__) if frame.filename in files]
-    return f"{places[-1].filename}, line {places[-1].lineno}, in {places[-1].name}" if places else ""
+def locate_error_in_files(files: Collection[str], error: BaseException) -> str | None:
+    """Returns the innermost traceback location that lies in one of these files, or None if there is none."""
+    frames = [frame for frame in traceback.extract_tb(error.__traceback__) if frame.filename in files]
+    if not frames:
+        return None
+    return f"{frames[-1].filename}, line {frames[-1].lineno}, in {frames[-1].name}"
 
 
-def workload_source_file(name: str) -> str:
-    """The file that a workload came from; "" for one that ships."""
-    return _adopted.get(name, "")
-
-
-def _loaded(path: Path, file: str) -> ModuleType:
+def _load_workload_module(path: Path, file: str) -> ModuleType:
     try:
         return load_user_module(path)
     except SystemExit:
         raise UserWorkloadError(f"{file} {EXITED_WHILE_LOADING}") from None
     except Exception as error:
         raise UserWorkloadError(f"{file} cannot be loaded: {type(error).__name__}: {error}") from error
+
+
+def _validate_user_workload(workload: Workload, path: Path, file: str) -> None:
+    if workload.name in WORKLOADS and _source_files_by_workload.get(workload.name) != str(path):
+        raise UserWorkloadError(f"{file} has a workload {workload.name!r}, but that name is taken: choose another one")
+    if undeclared_kinds := _sample_operation_kinds(workload) - set(workload.kinds):
+        raise UserWorkloadError(
+            f"{file}: the workload {workload.name!r} generates {min(undeclared_kinds)!r},"
+            f" but its `kinds` are {', '.join(workload.kinds)}"
+        )
+
+
+def _sample_operation_kinds(workload: Workload) -> set[str]:
+    """Returns the kinds of the workload's first operation and of its final reads."""
+    # An exception in the user's generator is ignored here, because the run reports it with its file and line.
+    with contextlib.suppress(Exception):
+        first_operation = workload.make(1).next_op(0, 1)
+        return {workload.final, first_operation.f if first_operation else workload.final}
+    return set()
+
+
+def _resolve_model_reference(model: str, module: ModuleType, path: Path) -> str:
+    """Turns a model that is relative to the workload's file into a reference that works from any directory."""
+    if is_file_reference(model):
+        return str(path.parent / model)
+    if isinstance(vars(module).get(model), type):
+        return f"{path}:{model}"
+    return model

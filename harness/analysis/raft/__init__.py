@@ -1,1 +1,1 @@
-"""Checks the events and the disks of Raft nodes against Raft's invariants."""
+"""Checks the event logs and the disks of Raft nodes against the invariants of Raft."""

@@ -1,9 +1,9 @@
-"""What consensus promises, promise by promise, and how much of each a run has seen: `checks/promises.json`.
+"""Summarizes a run by the textbook properties of consensus, with the evidence for each, for `checks/promises.json`.
 
-These are the words in which people speak of it; the verdicts are those of the other checks, which see more. Only one promise is judged
-here alone: our own node refuses its clients where it has no majority. An update that it acknowledged, though it was asked and answered while
-the node was cut off with less than half of the others, is a violation whatever the history says. Other stores may have good reasons,
-such as a primary that never changes; of them it is only told.
+The summary is for readers. The outcome of a run comes from the other checks, which are stricter, with one exception:
+the built-in store must reject updates where it has no majority. If one of its nodes receives and acknowledges an update
+while it is partitioned into a minority, that is a violation even if the history is linearizable. Other stores may have
+good reasons to do so, such as a fixed primary, so for them this is only reported.
 """
 
 from __future__ import annotations
@@ -16,325 +16,435 @@ import msgspec
 from splitbrain.harness.adapters.api import LINEARIZABLE
 from splitbrain.harness.analysis.raft.invariants import RaftCheck
 from splitbrain.harness.analysis.run_log import RunLog
-from splitbrain.harness.cluster import NANOSECONDS, Edge, Fault
+from splitbrain.harness.cluster import Edge, Fault
+from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.catalog import NODE_KILLING_TYPES, SIMULTANEOUS_OUTAGE_TYPES
 from splitbrain.harness.faults.description_helpers import format_nodes
 from splitbrain.harness.faults.membership import MEMBERS
 from splitbrain.harness.faults.partition import PARTITION, SYMMETRIC_PARTITION_KINDS
+from splitbrain.harness.outcome import Check
 from splitbrain.harness.util.text import format_count, join_with_and
+from splitbrain.harness.util.units import SECOND
 from splitbrain.workloads.catalog import WORKLOADS
 
-ELECTION_TIMEOUT_SECONDS = 0.6  # our longest election timeout; other stores take `tempo` times as long
-VALUES = frozenset(
-    {"cas-register", "register", "key-value", "kv"}
-)  # models of workloads whose reads return what was written
-LISTS = frozenset({"append"})
-UPDATES = frozenset({"write", "put", "cas", "append", "delete"})
-LOGS = frozenset({"election-safety", "log-matching", "leader-completeness"}) | frozenset(
-    {"leader-append-only", "vote-quorum", "one-vote-a-term"}
-)
-MINORITY_WRITE_RULE = "consistency-over-availability"
 PROPERTIES_FILE = "checks/promises.json"
+MINORITY_WRITE_RULE = "consistency-over-availability"
+# This is the built-in store's longest election timeout. For other stores it is multiplied by their time scale.
+ELECTION_TIMEOUT_SECONDS = 0.6
+# In workloads with these models, a read returns a value that was written.
+REGISTER_MODELS = frozenset({"cas-register", "register", "key-value", "kv"})
+LIST_MODELS = frozenset({"append"})
+UPDATE_FUNCTIONS = frozenset({"write", "put", "cas", "append", "delete"})
+TERM_AND_LOG_RULES = frozenset(
+    {"election-safety", "log-matching", "leader-completeness", "leader-append-only", "vote-quorum", "one-vote-a-term"}
+)
 
 
 class ConsensusProperty(msgspec.Struct, frozen=True):
-    """`holds` None: nothing was seen of it."""
+    """Holds the result for one property.
+
+    Attributes:
+        holds: Whether the property held, or None if the run has no evidence either way.
+        evidence: How much was checked, or what violated the property.
+    """
 
     name: str
     description: str = msgspec.field(name="says")
     holds: bool | None
-    evidence: str = msgspec.field(name="seen")  # how much was looked at, or what broke it
+    evidence: str = msgspec.field(name="seen")
 
 
-class AnsweredOperation(msgspec.Struct, frozen=True):
-    """An operation and its answer."""
+class PairedOperation(msgspec.Struct, frozen=True):
+    """Pairs the invocation of an operation with its completion. `node` is the node that responded."""
 
     workload: str
     f: str
     key: str
-    asked: Any
-    value: Any
+    argument: Any
+    result: Any
     type: str
-    node: str  # that answered
-    start: int
-    end: int
-    sent: int  # how often
+    node: str
+    start_ns: int
+    end_ns: int
+    attempt_count: int
+
+    @property
+    def is_update(self) -> bool:
+        return self.f in UPDATE_FUNCTIONS
+
+    @property
+    def is_successful_read(self) -> bool:
+        return self.f in {"read", "get"} and self.type == "ok"
 
 
-Objects = dict[tuple[str, str], list[AnsweredOperation]]
-"""(workload, key) -> its operations."""
+OperationsByObject = dict[tuple[str, str], list[PairedOperation]]
+"""Maps each (workload, key) to the operations on that object."""
 
 
 def evaluate_consensus_properties(log: RunLog, raft: RaftCheck, *, requires_majority: bool) -> list[ConsensusProperty]:
-    """All of them, of one run. `raft` is what the nodes' own events say.
-
-    `by_majority`: the store is known to need one for each update.
-    """
-    done = list(_operations(log.history))
-    objects: Objects = {}
-    for operation in done:
+    """Evaluates all properties for one run. `requires_majority` says that each update of this store needs a quorum."""
+    operations = list(_pair_operations(log.history))
+    objects: OperationsByObject = {}
+    for operation in operations:
         objects.setdefault((operation.workload, operation.key), []).append(operation)
-    values = {name: each for name, each in objects.items() if _model(name) in VALUES | LISTS}
-    lists = {name: each for name, each in objects.items() if _model(name) in LISTS}
+    registers_and_lists = _select_objects_by_model(objects, REGISTER_MODELS | LIST_MODELS)
+    lists = _select_objects_by_model(objects, LIST_MODELS)
     return [
-        _agreement(values if log.plan.promises == LINEARIZABLE else {}, raft),
-        _validity(values),
-        _termination(log, done),
-        _consistency(log, done, by_majority=requires_majority),
-        _durability(log, lists),
-        _exactly_once(lists, done),
-        _logs(raft),
-        _recovery(log),
+        _evaluate_agreement(registers_and_lists if log.plan.promises == LINEARIZABLE else {}, raft),
+        _evaluate_validity(registers_and_lists),
+        _evaluate_termination(log, operations),
+        _evaluate_minority_writes(log, operations, requires_majority=requires_majority),
+        _evaluate_durability(log, lists),
+        _evaluate_exactly_once(lists, operations),
+        _evaluate_terms_and_logs(raft),
+        _evaluate_bounded_recovery(log),
     ]
 
 
-def _model(name: tuple[str, str]) -> str:
-    workload = WORKLOADS[name[0]]
-    return "" if workload.eventual or workload.promise else workload.model
+def find_minority_write(log: RunLog) -> str | None:
+    """Describes the first update that a node acknowledged while it was in a minority, or returns None."""
+    if next(_find_minority_periods(log), None) is None:
+        return None
+    result = _evaluate_minority_writes(log, list(_pair_operations(log.history)), requires_majority=True)
+    return result.evidence if result.holds is False else None
 
 
-def _operations(events: Iterable[Mapping[str, Any]]) -> Iterator[AnsweredOperation]:
-    """All of them. Those that were still open at the end may have taken effect."""
-    asked: dict[int, Mapping[str, Any]] = {}  # process -> what is open
-    for event in events:
+def _pair_operations(history: Iterable[Mapping[str, Any]]) -> Iterator[PairedOperation]:
+    """Yields all operations. One that never completed has the type `info`, because it may have taken effect."""
+    open_invocations: dict[int, Mapping[str, Any]] = {}
+    for event in history:
         if event["type"] == "invoke":
-            asked[event["process"]] = event
-        elif (invoked := asked.pop(event["process"], None)) is not None:
-            yield AnsweredOperation(
+            open_invocations[event["process"]] = event
+        elif (invocation := open_invocations.pop(event["process"], None)) is not None:
+            yield PairedOperation(
                 workload=event["workload"],
                 f=event["f"],
                 key=event["key"],
-                asked=invoked["value"],
-                value=event["value"],
+                argument=invocation["value"],
+                result=event["value"],
                 type=event["type"],
                 node=event.get("node", ""),
-                start=invoked["t"],
-                end=event["t"],
-                sent=max(1, len(event.get("attempts", ()))),
+                start_ns=invocation["t"],
+                end_ns=event["t"],
+                attempt_count=max(1, len(event.get("attempts", ()))),
             )
-    for invoked in asked.values():
-        what, value, at = (invoked["workload"], invoked["f"], invoked["key"]), invoked["value"], invoked["t"]
-        yield AnsweredOperation(*what, asked=value, value=value, type="info", node="", start=at, end=at, sent=1)
+    for invocation in open_invocations.values():
+        yield PairedOperation(
+            workload=invocation["workload"],
+            f=invocation["f"],
+            key=invocation["key"],
+            argument=invocation["value"],
+            result=invocation["value"],
+            type="info",
+            node="",
+            start_ns=invocation["t"],
+            end_ns=invocation["t"],
+            attempt_count=1,
+        )
 
 
-# --- one function a promise -----------------------------------------------------------------------------------------------
+def _select_objects_by_model(objects: OperationsByObject, models: Collection[str]) -> OperationsByObject:
+    """Returns the objects with one of these models, except those whose workload has its own weaker guarantee."""
+    selected: OperationsByObject = {}
+    for (workload_name, key), operations in objects.items():
+        workload = WORKLOADS[workload_name]
+        if workload.model in models and not workload.eventual and not workload.promise:
+            selected[workload_name, key] = operations
+    return selected
 
 
-def _agreement(objects: Objects, raft: RaftCheck) -> ConsensusProperty:
-    says = "all nodes decide the same"
-    keys, differing = 0, ""
+def _build_property_result(
+    name: str, description: str, *, checked_count: int, violation: str | None, summary: str
+) -> ConsensusProperty:
+    """Returns a violated property, a property that held, or one without evidence if nothing was checked."""
+    if violation:
+        return ConsensusProperty(name, description, holds=False, evidence=violation)
+    return ConsensusProperty(name, description, holds=True if checked_count else None, evidence=summary)
+
+
+def _describe_first_violation(raft: RaftCheck, rules: Collection[str]) -> str | None:
+    return next((f"{finding.rule}: {finding.evidence}" for finding in raft.findings if finding.rule in rules), None)
+
+
+def _list_elements(result: Any) -> list[Any]:
+    """Returns the elements of a list read. A faulty store may return any value, which then counts as an empty list."""
+    return result if isinstance(result, list) else []
+
+
+# --- The properties ---
+# Values are compared by their repr, because they may be unhashable.
+
+
+def _evaluate_agreement(objects: OperationsByObject, raft: RaftCheck) -> ConsensusProperty:
+    """Checks that all nodes return the same value for a key after its last update."""
+    compared_key_count = 0
+    violation = None
     for (_, key), operations in objects.items():
-        updates = [each for each in operations if each.f in UPDATES]
-        if any(each.type == "info" for each in updates):
-            continue  # it may still take effect between two reads
-        last = max((each.end for each in updates), default=0)
-        reads = {each.node: each.value for each in operations if _was_read(each) and each.start > last}
-        keys += len(reads) > 1
-        if any(value != next(iter(reads.values())) for value in reads.values()):
-            differing = (
-                differing or f"{key} was read differently at {join_with_and(sorted(reads))} after its last update"
-            )
-    broken = differing or _broken(raft, {"state-machine-safety"})
-    logs = f"; the logs agree at {format_count(raft.commits, 'commit')}" if raft.commits else ""
-    seen = f"{format_count(keys, 'key')} read with the same value from several nodes at the end{logs}"
-    return ConsensusProperty("agreement", says, _holds(keys + raft.commits, broken), broken or seen)
-
-
-def _validity(objects: Objects) -> ConsensusProperty:
-    says = "only what a client has asked for is decided"
-    count, foreign = 0, ""
-    for (_, key), operations in objects.items():
-        written = {_plain(each.asked[1] if each.f == "cas" else each.asked) for each in operations if each.f in UPDATES}
-        for read in operations:
-            if _was_read(read) and read.value is not None:
-                found = read.value if isinstance(read.value, list) else [read.value]
-                count += 1
-                if strange := [each for each in found if _plain(each) not in written]:
-                    foreign = foreign or f"{key} was read as {strange[0]!r}, which nobody had written"
-    return ConsensusProperty(
-        "validity",
-        says,
-        _holds(count, foreign),
-        foreign or f"{format_count(count, 'read')} of values that clients wrote",
+        updates = [operation for operation in operations if operation.is_update]
+        if any(update.type == "info" for update in updates):
+            continue  # An update with an unknown outcome may take effect between two of the final reads.
+        last_update_ns = max((update.end_ns for update in updates), default=0)
+        results_by_node = {
+            read.node: read.result for read in operations if read.is_successful_read and read.start_ns > last_update_ns
+        }
+        if len(results_by_node) > 1:
+            compared_key_count += 1
+        results = list(results_by_node.values())
+        if violation is None and any(result != results[0] for result in results):
+            violation = f"{key} was read differently at {join_with_and(sorted(results_by_node))} after its last update"
+    summary = f"{format_count(compared_key_count, 'key')} read with the same value from several nodes at the end"
+    if raft.commits:
+        summary += f"; the logs agree at {format_count(raft.commits, 'commit')}"
+    return _build_property_result(
+        "agreement",
+        "all nodes decide the same",
+        checked_count=compared_key_count + raft.commits,
+        violation=violation or _describe_first_violation(raft, {"state-machine-safety"}),
+        summary=summary,
     )
 
 
-def _termination(log: RunLog, done: Sequence[AnsweredOperation]) -> ConsensusProperty:
-    """The final reads ask every node: one that sends its clients to another node answers them, too."""
-    says = "once the faults are over, every node answers"
-    healed = max((step.at for step in log.fault_steps if step.phase == "healed"), default=0)
-    first: dict[str, int] = {}
-    for each in done:
-        if each.type != "info" and each.end > healed:
-            first.setdefault(each.node, each.end)
-    if log.plan.cluster == "sim" and log.findings_of_checks("invariant"):
-        return ConsensusProperty("termination", says, None, "the run ended when a node broke a rule")
-    if not healed or not log.completed:
-        return ConsensusProperty("termination", says, None, "no fault ended in this run")
-    silent = {node for _, node in log.unresponsive_nodes}
-    if not log.final_read_count:  # the cluster did not recover, so no node was asked in particular
-        silent = {each.node for each in done if each.node and each.end > healed} - first.keys()
-    if silent:
-        return ConsensusProperty(
-            "termination", says, False, f"{', '.join(sorted(silent))} did not answer after the last fault"
-        )
-    late = (max(first.values(), default=healed) - healed) / NANOSECONDS
-    timeouts = late / (ELECTION_TIMEOUT_SECONDS * log.plan.time_scale)
-    others = [node for node in log.plan.node_ids if log.final_read_count and node not in {*first, *log.refused_starts}]
-    sent_on = f"; {join_with_and(others)} sent clients to other nodes" if others else ""
-    seen = f"all answered within {late:.2f} s of the last fault, {timeouts:.1f} election timeouts{sent_on}"
-    return ConsensusProperty("termination", says, _holds(len(first), ""), seen)
+def _evaluate_validity(objects: OperationsByObject) -> ConsensusProperty:
+    """Checks that reads return only values that some client has written."""
+    read_count = 0
+    violation = None
+    for (_, key), operations in objects.items():
+        written_values = {
+            repr(update.argument[1] if update.f == "cas" else update.argument)
+            for update in operations
+            if update.is_update
+        }
+        for read in operations:
+            if not read.is_successful_read or read.result is None:
+                continue
+            read_count += 1
+            values = read.result if isinstance(read.result, list) else [read.result]
+            invented_values = [value for value in values if repr(value) not in written_values]
+            if invented_values and violation is None:
+                violation = f"{key} was read as {invented_values[0]!r}, which nobody had written"
+    return _build_property_result(
+        "validity",
+        "only what a client has asked for is decided",
+        checked_count=read_count,
+        violation=violation,
+        summary=f"{format_count(read_count, 'read')} of values that clients wrote",
+    )
 
 
-def _consistency(log: RunLog, done: Sequence[AnsweredOperation], *, by_majority: bool) -> ConsensusProperty:
-    says = "a node without a majority refuses updates rather than diverge"
-    refused, broken = 0, ""
-    updates = [each for each in done if each.f in UPDATES and not WORKLOADS[each.workload].eventual]
-    for since, until, nodes in _minorities(log):
-        for each in updates:
-            if each.node in nodes and each.start >= since and each.end <= until:
-                refused += each.type != "ok"
-                if each.type == "ok" and not broken:
-                    broken = (
-                        f"{each.node} acknowledged {each.f} of {each.key} at {each.end / NANOSECONDS:.3f} s, cut off"
-                        f" with {format_nodes(sorted(nodes - {each.node}))} from the majority since {since / NANOSECONDS:.3f} s"
-                    )
-    if broken and not by_majority:
-        return ConsensusProperty(
-            MINORITY_WRITE_RULE, says, None, f"this store works in another way, or is broken: {broken}"
-        )
-    seen = f"{format_count(refused, 'update')} refused or unanswered where there was no majority"
-    return ConsensusProperty(MINORITY_WRITE_RULE, says, _holds(refused, broken), broken or seen)
+def _evaluate_termination(log: RunLog, operations: Sequence[PairedOperation]) -> ConsensusProperty:
+    """Checks that every node responds after the last fault. A redirect of a final read counts as a response."""
+    name, description = "termination", "once the faults are over, every node answers"
+    if log.plan.cluster == "sim" and log.findings_of_checks(Check.INVARIANT):
+        return ConsensusProperty(name, description, holds=None, evidence="the run ended when a node broke a rule")
+    healed_ns = max((step.at for step in log.fault_steps if step.phase == FaultPhase.HEALED), default=0)
+    if not healed_ns or not log.completed:
+        return ConsensusProperty(name, description, holds=None, evidence="no fault ended in this run")
+
+    operations_after_heal = [operation for operation in operations if operation.end_ns > healed_ns]
+    first_response_ns: dict[str, int] = {}
+    for operation in operations_after_heal:
+        if operation.type != "info":
+            first_response_ns.setdefault(operation.node, operation.end_ns)
+    if log.final_read_count:
+        silent_nodes = {node for _, node in log.unresponsive_nodes}
+    else:
+        # The cluster never recovered, so there were no final reads. Only the ordinary operations can show silent nodes.
+        contacted_nodes = {operation.node for operation in operations_after_heal if operation.node}
+        silent_nodes = contacted_nodes - first_response_ns.keys()
+    violation = None
+    if silent_nodes:
+        violation = f"{', '.join(sorted(silent_nodes))} did not answer after the last fault"
+
+    delay_seconds = (max(first_response_ns.values(), default=healed_ns) - healed_ns) / SECOND
+    timeouts = delay_seconds / (ELECTION_TIMEOUT_SECONDS * log.plan.time_scale)
+    summary = f"all answered within {delay_seconds:.2f} s of the last fault, {timeouts:.1f} election timeouts"
+    redirecting_nodes = [node for node in log.plan.node_ids if node not in {*first_response_ns, *log.refused_starts}]
+    if log.final_read_count and redirecting_nodes:
+        summary += f"; {join_with_and(redirecting_nodes)} sent clients to other nodes"
+    return _build_property_result(
+        name, description, checked_count=len(first_response_ns), violation=violation, summary=summary
+    )
 
 
-def find_minority_write(log: RunLog) -> str:
-    """Which update a node acknowledged without a majority; "" if none did."""
-    if next(_minorities(log), None) is None:
-        return ""
-    promise = _consistency(log, list(_operations(log.history)), by_majority=True)
-    return promise.evidence if promise.holds is False else ""
+def _evaluate_minority_writes(
+    log: RunLog, operations: Sequence[PairedOperation], *, requires_majority: bool
+) -> ConsensusProperty:
+    """Checks that no node acknowledges an update that started and ended while the node was in a minority."""
+    description = "a node without a majority refuses updates rather than diverge"
+    updates = [update for update in operations if update.is_update and not WORKLOADS[update.workload].eventual]
+    rejected_count = 0
+    violation = None
+    for start_ns, end_ns, minority in _find_minority_periods(log):
+        for update in updates:
+            if update.node not in minority or update.start_ns < start_ns or update.end_ns > end_ns:
+                continue
+            if update.type != "ok":
+                rejected_count += 1
+            elif violation is None:
+                violation = (
+                    f"{update.node} acknowledged {update.f} of {update.key} at {update.end_ns / SECOND:.3f} s,"
+                    f" cut off with {format_nodes(sorted(minority - {update.node}))}"
+                    f" from the majority since {start_ns / SECOND:.3f} s"
+                )
+    if violation and not requires_majority:
+        evidence = f"this store works in another way, or is broken: {violation}"
+        return ConsensusProperty(MINORITY_WRITE_RULE, description, holds=None, evidence=evidence)
+    return _build_property_result(
+        MINORITY_WRITE_RULE,
+        description,
+        checked_count=rejected_count,
+        violation=violation,
+        summary=f"{format_count(rejected_count, 'update')} refused or unanswered where there was no majority",
+    )
 
 
-def _minorities(log: RunLog) -> Iterator[tuple[int, int, frozenset[str]]]:
-    """Since when and until when which nodes were together cut off from a majority. Where members change, as in chaos, it is not known what that is."""
+def _find_minority_periods(log: RunLog) -> Iterator[tuple[int, int, frozenset[str]]]:
+    """Yields (start, end, nodes) for each period in which a group of nodes was certainly cut off from a majority.
+
+    Nothing is yielded if the membership can change, as it can under chaos, because the majority is then unknown.
+    """
     if not log.baseline_end_ns or any(fault.family == MEMBERS.name for fault in log.schedule):
         return
-    cuts = [
-        fault for fault in log.schedule if fault.family == PARTITION.name and fault.kind in SYMMETRIC_PARTITION_KINDS
-    ]
-    for fault in cuts:
-        steps = {step.phase: step for step in log.fault_steps if step.fault == fault.id}
-        shown = steps.get("installed" if log.plan.cluster == "sim" else "bitten")
-        if shown is None or "healed" not in steps:
-            continue
-        edges = steps["installed"].resolved.get("edges", ())
-        nodes = fault.parameters["order"]
-        for side in _sides(nodes, edges):
-            if len(side) * 2 <= len(nodes):
-                yield shown.at, _end(fault, steps["healed"].at), side
-
-
-def _end(fault: Fault, healed: int) -> int:
-    """Before this nobody had begun to heal it."""
-    return min(healed - NANOSECONDS, fault.until) if isinstance(fault.until, int) else healed - NANOSECONDS
-
-
-def _sides(nodes: Iterable[str], cut: Iterable[Edge]) -> Iterator[frozenset[str]]:
-    """The groups of nodes that can still speak with each other, by whatever way."""
-    gone = {(a, b) for a, b in cut}
-    left = set(nodes)
-    while left:
-        side, waiting = set[str](), [min(left)]
-        while waiting:
-            node = waiting.pop()
-            side.add(node)
-            waiting += [each for each in sorted(left - side) if (node, each) not in gone and (each, node) not in gone]
-        left -= side
-        yield frozenset(side)
-
-
-def _durability(log: RunLog, lists: Objects) -> ConsensusProperty:
-    says = "what was acknowledged is never lost"
-    kept, lost = 0, ""
-    for (_, key), operations in lists.items():
-        reads = [each for each in operations if _was_read(each)]
-        last = max(reads, key=lambda each: each.start, default=None)
-        if last is None:
-            continue
-        held = {_plain(each) for each in _elements(last.value)}
-        for each in operations:
-            if each.f == "append" and each.type == "ok" and each.end < last.start:
-                kept += _plain(each.asked) in held
-                if _plain(each.asked) not in held:
-                    lost = lost or f"{each.asked} was acknowledged in {key}, and the last read of it lacks it"
-    down = {fault.id for fault in log.schedule if fault.family in SIMULTANEOUS_OUTAGE_TYPES}
-    hit = [step for step in log.fault_steps if step.phase == "installed" and step.fault in down]
-    everybody = len(log.plan.node_ids)
-    downs = sum(len(step.resolved.get("nodes", ())) == everybody for step in hit) if everybody > 1 else 0
-    through = f", through {format_count(downs, 'moment')} with all nodes down" if downs else ""
-    seen = f"{format_count(kept, 'acknowledged append')} in the last reads{through}"
-    return ConsensusProperty("durability", says, _holds(kept, lost), lost or seen)
-
-
-def _exactly_once(lists: Objects, done: Sequence[AnsweredOperation]) -> ConsensusProperty:
-    says = "a repeated request takes effect once"
-    twice, count = "", 0
-    for (_, key), operations in lists.items():
-        for each in operations:
-            if _was_read(each) and each.value:
-                count += 1
-                elements = _elements(each.value)
-                if not twice and len({_plain(element) for element in elements}) < len(elements):
-                    twice = f"{key} was read with an element twice"
-    again = sum(each.type == "ok" and each.sent > 1 and each.f in UPDATES for each in done)
-    seen = f"{format_count(count, 'read')} of lists without an element twice; {format_count(again, 'update')} sent more than once"
-    return ConsensusProperty("exactly-once", says, _holds(count, twice), twice or seen)
-
-
-def _logs(raft: RaftCheck) -> ConsensusProperty:
-    says = "one leader per term, and logs that agree wherever they have the same entry"
-    broken = _broken(raft, LOGS)
-    seen = f"{format_count(raft.leaders, 'leader')} elected, no two in one term; {format_count(raft.commits, 'commit')} compared"
-    if raft.disks:
-        seen += f"; at the end {format_count(raft.disks, 'disk')} had the same log up to index {raft.committed[0]:,}"
-    told = seen if raft.leaders else "the nodes write no protocol events"
-    return ConsensusProperty("terms-and-logs", says, _holds(raft.leaders, broken), broken or told)
-
-
-def _recovery(log: RunLog) -> ConsensusProperty:
-    says = "a node that was down soon serves again"
-    took = []
+    # A real partition is certain only once probes have confirmed it, whereas a simulated one acts immediately.
+    start_phase = FaultPhase.INSTALLED if log.plan.cluster == "sim" else FaultPhase.TOOK_EFFECT
     for fault in log.schedule:
-        steps = {step.phase: step.at for step in log.fault_steps if step.fault == fault.id}
-        if fault.family in NODE_KILLING_TYPES and {"healed", "heal-shown"} <= steps.keys():
-            took.append((steps["heal-shown"] - steps["healed"]) / NANOSECONDS)
-    if not took:
-        return ConsensusProperty("bounded-recovery", says, None, "no node was down")
-    soon = f", within {max(took):.1f} s" if max(took) else ""  # a simulated node starts in no time
-    return ConsensusProperty("bounded-recovery", says, True, f"after {format_count(len(took), 'outage')}{soon}")
+        if fault.family != PARTITION.name or fault.kind not in SYMMETRIC_PARTITION_KINDS:
+            continue
+        steps = {step.phase: step for step in log.fault_steps if step.fault == fault.id}
+        if start_phase not in steps or FaultPhase.HEALED not in steps:
+            continue
+        nodes = fault.parameters["order"]
+        end_ns = _earliest_heal_start_ns(fault, steps[FaultPhase.HEALED].at)
+        for component in _find_connected_components(nodes, steps[FaultPhase.INSTALLED].resolved.get("edges", ())):
+            if len(component) * 2 <= len(nodes):
+                yield steps[start_phase].at, end_ns, component
 
 
-# --- words and values -----------------------------------------------------------------------------------------------------
+def _earliest_heal_start_ns(fault: Fault, healed_ns: int) -> int:
+    """Returns a time before which the heal cannot have begun. A heal is assumed to take at most one second."""
+    if isinstance(fault.until, int):
+        return min(healed_ns - SECOND, fault.until)
+    return healed_ns - SECOND
 
 
-def _broken(raft: RaftCheck, rules: Collection[str]) -> str:
-    """What the nodes' own events say of the first of these rules that one of them broke."""
-    return next((f"{each.rule}: {each.evidence}" for each in raft.findings if each.rule in rules), "")
+def _find_connected_components(nodes: Iterable[str], blocked_edges: Iterable[Edge]) -> Iterator[frozenset[str]]:
+    """Yields the groups of nodes that can reach each other, directly or not, over links that are open both ways."""
+    blocked = {(source, to) for source, to in blocked_edges}
+    unvisited = set(nodes)
+    while unvisited:
+        component = set[str]()
+        stack = [min(unvisited)]
+        while stack:
+            node = stack.pop()
+            component.add(node)
+            stack += [
+                peer
+                for peer in sorted(unvisited - component)
+                if (node, peer) not in blocked and (peer, node) not in blocked
+            ]
+        unvisited -= component
+        yield frozenset(component)
 
 
-def _holds(count: int, broken: str) -> bool | None:
-    return False if broken else True if count else None
+def _evaluate_durability(log: RunLog, lists: OperationsByObject) -> ConsensusProperty:
+    """Checks that the last read of each list contains all appends that were acknowledged before it."""
+    kept_count = 0
+    violation = None
+    for (_, key), operations in lists.items():
+        reads = [operation for operation in operations if operation.is_successful_read]
+        if not reads:
+            continue
+        last_read = max(reads, key=lambda read: read.start_ns)
+        final_elements = {repr(element) for element in _list_elements(last_read.result)}
+        for append in operations:
+            if append.f != "append" or append.type != "ok" or append.end_ns >= last_read.start_ns:
+                continue
+            if repr(append.argument) in final_elements:
+                kept_count += 1
+            elif violation is None:
+                violation = f"{append.argument} was acknowledged in {key}, and the last read of it lacks it"
+    summary = f"{format_count(kept_count, 'acknowledged append')} in the last reads"
+    if outage_count := _count_total_outages(log):
+        summary += f", through {format_count(outage_count, 'moment')} with all nodes down"
+    return _build_property_result(
+        "durability",
+        "what was acknowledged is never lost",
+        checked_count=kept_count,
+        violation=violation,
+        summary=summary,
+    )
 
 
-def _was_read(each: AnsweredOperation) -> bool:
-    return each.f in {"read", "get"} and each.type == "ok"
+def _count_total_outages(log: RunLog) -> int:
+    """Counts the faults that took down all nodes of a cluster with several nodes at the same time."""
+    node_count = len(log.plan.node_ids)
+    if node_count <= 1:
+        return 0
+    outage_ids = {fault.id for fault in log.schedule if fault.family in SIMULTANEOUS_OUTAGE_TYPES}
+    return sum(
+        len(step.resolved.get("nodes", ())) == node_count
+        for step in log.fault_steps
+        if step.phase == FaultPhase.INSTALLED and step.fault in outage_ids
+    )
 
 
-def _elements(value: Any) -> list[Any]:
-    """Those of a list; a wrong store may answer with anything."""
-    return value if isinstance(value, list) else []
+def _evaluate_exactly_once(lists: OperationsByObject, operations: Sequence[PairedOperation]) -> ConsensusProperty:
+    """Checks that no read of a list contains an element twice."""
+    read_count = 0
+    violation = None
+    for (_, key), list_operations in lists.items():
+        for read in list_operations:
+            if not read.is_successful_read or not read.result:
+                continue
+            read_count += 1
+            elements = _list_elements(read.result)
+            if violation is None and len({repr(element) for element in elements}) < len(elements):
+                violation = f"{key} was read with an element twice"
+    retried_count = sum(update.is_update and update.type == "ok" and update.attempt_count > 1 for update in operations)
+    summary = (
+        f"{format_count(read_count, 'read')} of lists without an element twice;"
+        f" {format_count(retried_count, 'update')} sent more than once"
+    )
+    return _build_property_result(
+        "exactly-once",
+        "a repeated request takes effect once",
+        checked_count=read_count,
+        violation=violation,
+        summary=summary,
+    )
 
 
-def _plain(value: Any) -> str:
-    """Something that can be compared and put into a set."""
-    return repr(value)
+def _evaluate_terms_and_logs(raft: RaftCheck) -> ConsensusProperty:
+    summary = "the nodes write no protocol events"
+    if raft.leaders:
+        summary = (
+            f"{format_count(raft.leaders, 'leader')} elected, no two in one term;"
+            f" {format_count(raft.commits, 'commit')} compared"
+        )
+        if raft.disks:
+            disks = format_count(raft.disks, "disk")
+            summary += f"; at the end {disks} had the same log up to index {raft.committed[0]:,}"
+    return _build_property_result(
+        "terms-and-logs",
+        "one leader per term, and logs that agree wherever they have the same entry",
+        checked_count=raft.leaders,
+        violation=_describe_first_violation(raft, TERM_AND_LOG_RULES),
+        summary=summary,
+    )
+
+
+def _evaluate_bounded_recovery(log: RunLog) -> ConsensusProperty:
+    """Reports how long killed nodes took to serve again after their restart."""
+    name, description = "bounded-recovery", "a node that was down soon serves again"
+    recovery_seconds = []
+    for fault in log.schedule:
+        times_ns = {step.phase: step.at for step in log.fault_steps if step.fault == fault.id}
+        if fault.family in NODE_KILLING_TYPES and {FaultPhase.HEALED, FaultPhase.HEAL_CONFIRMED} <= times_ns.keys():
+            recovery_seconds.append((times_ns[FaultPhase.HEAL_CONFIRMED] - times_ns[FaultPhase.HEALED]) / SECOND)
+    if not recovery_seconds:
+        return ConsensusProperty(name, description, holds=None, evidence="no node was down")
+    evidence = f"after {format_count(len(recovery_seconds), 'outage')}"
+    # The simulator confirms a heal at once, so it has no recovery time to report.
+    if max(recovery_seconds):
+        evidence += f", within {max(recovery_seconds):.1f} s"
+    return ConsensusProperty(name, description, holds=True, evidence=evidence)

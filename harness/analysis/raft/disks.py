@@ -1,79 +1,101 @@
-"""What the disks of our own nodes hold when a run is over: logs that agree, and on most of them all that was committed.
+"""Compares the disks of built-in nodes after a run: the logs must match, and a majority must have all commits.
 
-Events tell what nodes have said; this is what they have. Nothing is changed on the disks.
+The event logs show only what the nodes claim, whereas the disks show what they really stored. This check only reads.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection
 from itertools import combinations
 from pathlib import Path
 
 import msgspec
 
 from splitbrain.harness.analysis.findings import Finding
+from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.util.text import join_with_and
 from splitbrain.raftnode.files import LocalFiles
 from splitbrain.raftnode.log import Log
 from splitbrain.raftnode.storage import DamagedError, ForeignError, read_as_it_is
 
 RaftLogs = list[Log]
-NOTHING_COMMITTED = (0, "")  # is known to be committed
+NOTHING_COMMITTED = (0, "")
 
 
 class DiskComparison(msgspec.Struct, frozen=True):
-    """`checks/disks.json`."""
+    """Holds the content of `checks/disks.json`.
 
-    readable_nodes: tuple[str, ...] = msgspec.field(default=(), name="read")  # nodes whose disks could be read
-    index: int = 0  # up to where most of them hold what was committed
+    Attributes:
+        index: The last committed index, which a majority of the disks must have.
+        messages: One line of text for each finding.
+        read_errors: One line of text for each disk that could not be read.
+    """
+
+    readable_nodes: tuple[str, ...] = msgspec.field(default=(), name="read")
+    index: int = 0
     findings: tuple[Finding, ...] = ()
-    messages: tuple[str, ...] = msgspec.field(default=(), name="broken")  # the same in sentences
-    read_errors: tuple[str, ...] = msgspec.field(default=(), name="unread")  # why others could not
+    messages: tuple[str, ...] = msgspec.field(default=(), name="broken")
+    read_errors: tuple[str, ...] = msgspec.field(default=(), name="unread")
 
 
 def compare_disks(
     nodes_dir: Path, committed: tuple[int, str], excluded_nodes: Collection[str] = ()
-) -> tuple[DiskComparison, list[Log]]:
-    """The disks below `<nodes>/<node>/data`, but those that a fault has damaged; and the logs on them.
+) -> tuple[DiskComparison, RaftLogs]:
+    """Compares the data directories `<nodes_dir>/<node>/data`, and returns the result together with the logs.
 
-    `committed`: index and digest of the last entry that a node has told as committed.
+    `committed` is the index and digest of the last entry that any node has reported as committed. `excluded_nodes` are
+    the nodes whose disks a fault has corrupted on purpose.
     """
-    logs: dict[str, Log] = {}
-    found: list[tuple[str, str]] = []
-    unread = []
-    names = sorted(
+    nodes = sorted(
         path.name for path in nodes_dir.iterdir() if (path / "data").is_dir() and path.name not in excluded_nodes
     )
-    for name in names:
+    logs: dict[str, Log] = {}
+    violations: list[tuple[str, str]] = []
+    read_errors = []
+    for node in nodes:
         try:
-            disk = read_as_it_is(LocalFiles(), str(nodes_dir / name / "data"))
+            disk = read_as_it_is(LocalFiles(), str(nodes_dir / node / "data"))
         except DamagedError as error:
-            found.append(("recovery", f"{name} would not start on what it has left on its disk: {error}"))
+            violations.append(("recovery", f"{node} would not start on the data that it has left on its disk: {error}"))
         except (ForeignError, OSError) as error:
-            unread.append(f"{name}: {error}")
+            read_errors.append(f"{node}: {error}")
         else:
-            logs[name] = Log(disk.entries, disk.base)
-    found += [("log-matching", words) for pair in combinations(logs, 2) if (words := _differ(pair, logs))]
-    holders = [name for name, log in logs.items() if _holds(log, *committed)]
-    if committed[0] and not unread and not excluded_nodes and len(holders) * 2 <= len(names):
-        who = join_with_and(holders) or "none"
-        found.append(("durability", f"index {committed[0]} was committed, and of {len(names)} disks {who} has it"))
-    findings = tuple(Finding("violation", "invariant", rule, evidence=words) for rule, words in found)
-    broken = tuple(f"{rule}: {words}" for rule, words in found)
-    return DiskComparison(tuple(logs), committed[0], findings, broken, tuple(unread)), list(logs.values())
+            logs[node] = Log(disk.entries, disk.base)
+
+    for node, other_node in combinations(logs, 2):
+        index = _find_log_matching_violation(logs[node], logs[other_node])
+        if index is not None:
+            position = f"index {index} of term {logs[node].term_at(index)}"
+            violations.append(
+                ("log-matching", f"the disks of {node} and {other_node} have different logs up to {position}")
+            )
+
+    committed_index, committed_digest = committed
+    holders = [node for node, log in logs.items() if _contains_entry(log, committed_index, committed_digest)]
+    has_all_disks = not read_errors and not excluded_nodes
+    if committed_index and has_all_disks and len(holders) * 2 <= len(nodes):
+        holders_text = join_with_and(holders) or "none"
+        message = f"index {committed_index} was committed, and of {len(nodes)} disks {holders_text} has it"
+        violations.append(("durability", message))
+
+    comparison = DiskComparison(
+        readable_nodes=tuple(logs),
+        index=committed_index,
+        findings=tuple(Finding(Outcome.VIOLATION, Check.INVARIANT, rule, evidence=text) for rule, text in violations),
+        messages=tuple(f"{rule}: {text}" for rule, text in violations),
+        read_errors=tuple(read_errors),
+    )
+    return comparison, list(logs.values())
 
 
-def _differ(pair: tuple[str, str], logs: Mapping[str, Log]) -> str:
-    """Where both have an entry of the same index and term, the logs up to there must be the same (figure 3)."""
-    one, other = (logs[name] for name in pair)
-    for index in range(min(one.last_index, other.last_index), max(one.base, other.base), -1):
-        if one.term_at(index) == other.term_at(index):
-            same = one.digest_at(index) == other.digest_at(index)
-            where = f"index {index} of term {one.term_at(index)}"
-            return "" if same else f"on their disks {join_with_and(pair)} have {where} behind different logs"
-    return ""
+def _find_log_matching_violation(log: Log, other_log: Log) -> int | None:
+    """Returns the last index with the same term in both logs if the logs differ up to it (figure 3), or else None."""
+    for index in range(min(log.last_index, other_log.last_index), max(log.base, other_log.base), -1):
+        if log.term_at(index) == other_log.term_at(index):
+            return None if log.digest_at(index) == other_log.digest_at(index) else index
+    return None
 
 
-def _holds(log: Log, index: int, digest: str) -> bool:
-    """A snapshot stands for what is before its last entry."""
+def _contains_entry(log: Log, index: int, digest: str) -> bool:
+    """Returns whether the log has this entry. An entry that a snapshot has replaced counts as present."""
     return index < log.base or (index <= log.last_index and log.digest_at(index) == digest)

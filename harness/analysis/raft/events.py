@@ -1,6 +1,7 @@
-"""Reads the lines of the nodes' protocol events, and what all of them together know about commits.
+"""Reads the protocol event logs of Raft nodes, and collects all commits that they report.
 
-A node may die in the middle of a line, and a build under test may write other lines: those are skipped.
+Lines that cannot be parsed are skipped, because a node can die in the middle of a line and a build under test can write
+lines of its own.
 """
 
 from __future__ import annotations
@@ -16,14 +17,28 @@ from pathlib import Path
 import msgspec
 
 UNKNOWN = -1
-_OF_GAPS = frozenset({"events-late", "events-whole", "ready"})
+# A node writes "events-late" when its event pipe is almost full, and "events-whole" when it has caught up. Each new
+# process writes "ready".
+BUFFERING_EVENT_KINDS = frozenset({"events-late", "events-whole", "ready"})
+
+EventSource = Path | bytes
+"""An event source is the event log of one node, either as a file or in memory."""
 
 
-class EventLine(msgspec.Struct, rename={"cut_from": "from", "own_term": "in"}, gc=False):
-    """One event; UNKNOWN or "" where it does not say."""
+class EventLine(msgspec.Struct, rename={"time_ns": "t", "cut_from": "from", "own_term": "in"}, gc=False):
+    """Holds one event of `raftnode/events.py`. A field that the event lacks is UNKNOWN or empty.
+
+    Attributes:
+        own_term: For a commit, the node's current term. `term` is then the term of the committed entry.
+        votes: The nodes that voted for a new leader.
+        old: The outgoing voters of a joint configuration.
+        snapshot: The index of the newest snapshot on the disk.
+        stays: Whether the node keeps the entries that follow an installed snapshot.
+        lost: How many events the process has dropped because they could not be written in time.
+    """
 
     kind: str
-    t: int = 0
+    time_ns: int = 0
     term: int = UNKNOWN
     index: int = UNKNOWN
     digest: str = ""
@@ -38,80 +53,88 @@ class EventLine(msgspec.Struct, rename={"cut_from": "from", "own_term": "in"}, g
     candidate: str = ""
     leader: str = ""
     role: str = ""
-    votes: tuple[str, ...] = ()  # of whom
+    votes: tuple[str, ...] = ()
     voters: tuple[str, ...] = ()
     old: tuple[str, ...] = ()
     commit: int = 0
-    snapshot: int = UNKNOWN  # the index of the newest one on the disk
-    stays: bool = False  # the log goes on behind a snapshot that was installed
-    lost: int = 0  # lines of this life that were dropped since nobody took them
-
-
-EventSource = Path | bytes
-"""What a node wrote: in a file, or in memory."""
+    snapshot: int = UNKNOWN
+    stays: bool = False
+    lost: int = 0
 
 
 def read_event_lines(source: EventSource) -> Iterator[EventLine]:
-    """The events of one node, in the order in which it wrote them."""
+    """Yields the events of one node in the order in which it wrote them."""
     decode = msgspec.json.Decoder(EventLine).decode
     with source.open("rb") if isinstance(source, Path) else io.BytesIO(source) as lines:
-        for text in lines:
+        for line in lines:
             try:
-                yield decode(text)
+                yield decode(line)
             except msgspec.DecodeError:
                 continue
 
 
 def merge_events_by_time(sources: Mapping[str, EventSource]) -> Iterator[tuple[int, str, EventLine]]:
-    """(time, node, event) of all nodes, by the clock that they share."""
+    """Yields (time, node, event) for all nodes, ordered by the clock that they share."""
 
-    def told(node: str, source: EventSource) -> Iterator[tuple[int, str, EventLine]]:
-        for line in read_event_lines(source):
-            yield line.t, node, line
+    def read_timed_events(node: str, source: EventSource) -> Iterator[tuple[int, str, EventLine]]:
+        for event in read_event_lines(source):
+            yield event.time_ns, node, event
 
-    return heapq.merge(*(told(node, source) for node, source in sources.items()), key=itemgetter(0))
+    return heapq.merge(*(read_timed_events(node, source) for node, source in sources.items()), key=itemgetter(0))
 
 
-class CommitIndex:
-    """What was committed, by all that all nodes have told, whenever that was."""
+class ReportedCommits:
+    """Collects the commits that any node has reported at any time of the run, in a first pass over the event logs.
+
+    Attributes:
+        first_conflict: The lowest index that was committed with two different digests, and a text that names both
+            nodes and digests. It is None if all commits agree.
+        nodes_with_gaps: The nodes whose event logs may be incomplete.
+    """
 
     def __init__(self, sources: Mapping[str, EventSource]) -> None:
-        self.digests: dict[int, tuple[str, str]] = {}  # index -> digest, and who told it first
-        self.parted: tuple[int, str] | None = None  # the first index at which committed logs differ, and who has what
-        self.gaps: list[str] = []  # nodes of whose lines some may be missing
-        reach: dict[int, int] = {}  # term -> the highest index that a node in this term told as committed
+        self.first_conflict: tuple[int, str] | None = None
+        self.nodes_with_gaps: list[str] = []
+        # Maps each committed index to its digest and to the node whose report was read first.
+        self._reports_by_index: dict[int, tuple[str, str]] = {}
+        highest_commit_by_term: dict[int, int] = {}
         for node, source in sources.items():
-            late = missing = False
-            for line in read_event_lines(source):
-                if line.kind == "committed" and line.digest:
-                    self._committed(node, line)
-                    reach[line.own_term] = max(line.index, reach.get(line.own_term, 0))
-                elif line.kind in _OF_GAPS:
-                    # Killed before all were taken.
-                    missing = missing or line.lost > 0 or (late and line.kind == "ready")
-                    late = line.kind == "events-late"
-            if late or missing:
-                self.gaps.append(node)
-        reach.pop(UNKNOWN, None)  # an older build's
-        self._terms = sorted(reach)
-        self._reach = list(accumulate((reach[term] for term in self._terms), max))
+            is_buffering = has_lost_events = False
+            for event in read_event_lines(source):
+                if event.kind == "committed" and event.digest:
+                    self._record_commit(node, event)
+                    term = event.own_term
+                    highest_commit_by_term[term] = max(event.index, highest_commit_by_term.get(term, 0))
+                elif event.kind in BUFFERING_EVENT_KINDS:
+                    # If a new process starts while the previous one was buffering, the buffered events are lost.
+                    if event.lost > 0 or (is_buffering and event.kind == "ready"):
+                        has_lost_events = True
+                    is_buffering = event.kind == "events-late"
+            if is_buffering or has_lost_events:
+                self.nodes_with_gaps.append(node)
+        # Older builds do not report the term in which they committed, so their commits cannot be assigned to a term.
+        highest_commit_by_term.pop(UNKNOWN, None)
+        self._terms = sorted(highest_commit_by_term)
+        self._highest_commits = list(accumulate((highest_commit_by_term[term] for term in self._terms), max))
 
-    def _committed(self, node: str, line: EventLine) -> None:
-        digest, first = self.digests.setdefault(line.index, (line.digest, node))
-        if digest != line.digest and (self.parted is None or line.index < self.parted[0]):
-            self.parted = line.index, f"{first} ({digest}) and {node} ({line.digest})"
+    def _record_commit(self, node: str, event: EventLine) -> None:
+        digest, first_node = self._reports_by_index.setdefault(event.index, (event.digest, node))
+        if digest != event.digest and (self.first_conflict is None or event.index < self.first_conflict[0]):
+            self.first_conflict = event.index, f"{first_node} ({digest}) and {node} ({event.digest})"
 
-    def committed_by(self, term: int) -> int:
-        """The highest index that was certainly committed in this term or an earlier one."""
-        place = bisect_right(self._terms, term)
-        return self._reach[place - 1] if place else 0
+    def highest_commit_until_term(self, term: int) -> int:
+        """Returns the highest index that was certainly committed in this term or an earlier one."""
+        position = bisect_right(self._terms, term)
+        return self._highest_commits[position - 1] if position else 0
 
-    def last(self) -> tuple[int, str]:
-        """The last entry that is known to be committed: its index and its digest."""
-        index = max(self.digests, default=0)
-        return index, self.digests[index][0] if index else ""
+    def last_committed_entry(self) -> tuple[int, str]:
+        """Returns the index and digest of the last entry that is known to be committed."""
+        index = max(self._reports_by_index, default=0)
+        if not index:
+            return 0, ""
+        return index, self._reports_by_index[index][0]
 
     def is_committed(self, index: int, digest: str) -> bool | None:
-        """Whether this is the committed log up to there; None where nobody has told of this very index."""
-        known = self.digests.get(index)
-        return None if known is None else known[0] == digest
+        """Returns whether the committed log has this digest at `index`, or None if no node reported that very index."""
+        report = self._reports_by_index.get(index)
+        return None if report is None else report[0] == digest

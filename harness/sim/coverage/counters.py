@@ -52,7 +52,7 @@ COVERAGE_PROBES: dict[str, str] = {
     "transfer-done": "a node that was told to start an election is elected",
     "transfer-lost-to-another": "a leader transfers its leadership, but a different node is elected",
     "transfer-given-up": "a leader gives a transfer up, and serves again",
-    "transfer-late": "a node is told to start an election in a term that is over, or by a leader that it does not follow",
+    "transfer-late": "a node is told to start an election in an old term, or by a leader that it does not follow",
     "command-parked": "a command arrives during a transfer of the leadership",
     "earlier-term-on-majority": (
         "a majority has an uncommitted entry of an earlier term, which its leader must not commit (figure 8)"

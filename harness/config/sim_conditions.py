@@ -1,0 +1,104 @@
+"""Draws the conditions of a simulated chaos run: extreme node limits, and networks and disks from fast to slow.
+
+The order of the random draws in this module must not change, because that would change the run of every seed.
+"""
+
+from __future__ import annotations
+
+from random import Random
+
+from msgspec.structs import replace
+
+from splitbrain.harness.sim.env.config import Conditions, DiskConditions, HostConditions, NetworkConditions
+from splitbrain.harness.util.units import MICROSECOND, MILLISECOND
+from splitbrain.raftnode.messages import Limits
+
+# Maps each clock drift bound for lease reads, in parts per million, to its probability. A bound of 0 means no leases.
+LEASE_DRIFT_WEIGHTS = {0: 0.8, 110_000: 0.1, 600_000: 0.1}
+COMPACTION_PROBABILITY = 0.5
+# The mean duration of a late sync is capped. A longer stall must be a fault, so that it ends before the liveness check.
+MAX_MEAN_LATE_SYNC_NS = 200 * MILLISECOND
+# In a cluster with mixed limits, a node either keeps the shared limits or draws its own. A node with its own limits may
+# also be disruptive, which means that it runs without pre-vote and leader stickiness.
+SHARED_LIMITS_PROBABILITY = 0.3
+DISRUPTIVE_NODE_PROBABILITY = 0.2
+
+
+def draw_conditions(rng: Random) -> Conditions:
+    limits = _draw_limits(rng)
+    network = NetworkConditions(
+        floor=rng.choice((50, 150, 1_000)) * MICROSECOND,
+        mean=rng.choice((50, 300, 2_000, 5_000)) * MICROSECOND,
+        late_times=rng.choice((20, 50, 100, 500)),
+        stream=rng.random() < 0.4,
+    )
+    disk = DiskConditions(
+        floor=rng.choice((50, 200)) * MICROSECOND,
+        mean=rng.choice((300, 300, 2_000, 8_000, 20_000)) * MICROSECOND,
+        late=rng.choice((0.0, 0.0, 0.05)),
+        sector=rng.choice((512, 512, 32)),
+    )
+    disk = replace(disk, late_times=min(disk.late_times, MAX_MEAN_LATE_SYNC_NS // disk.mean))
+    if rng.random() < COMPACTION_PROBABILITY:
+        limits = _draw_compaction_limits(rng, limits)
+    host = HostConditions(turn=rng.choice((0, 20, 200)) * MICROSECOND, drift_ppm=rng.choice((200, 200, 50_000)))
+    return Conditions(limits=limits, network=network, disk=disk, host=host)
+
+
+def draw_node_limits(rng: Random, shared: Limits, *, has_membership_changes: bool) -> Limits:
+    """Returns the limits of one node in a cluster with mixed limits.
+
+    No node is disruptive if the membership changes, because a removed node would then disrupt the cluster forever.
+    """
+    limits = _draw_limits(rng)
+    if compacts_in_short_run(shared):
+        limits = _draw_compaction_limits(rng, limits)
+    is_disruptive = rng.random() < DISRUPTIVE_NODE_PROBABILITY and not has_membership_changes
+    limits = replace(
+        limits,
+        pre_vote=shared.pre_vote and not is_disruptive,
+        sticky=shared.sticky and not is_disruptive,
+        lease_drift=0 if is_disruptive else shared.lease_drift,
+        apply_entries=rng.choice((1, 3, shared.apply_entries)),
+    )
+    return shared if rng.random() < SHARED_LIMITS_PROBABILITY else limits
+
+
+def compacts_in_short_run(limits: Limits) -> bool:
+    """Returns whether nodes with these limits take snapshots more often than by default."""
+    return limits.snapshot_entries < Limits().snapshot_entries
+
+
+def _draw_limits(rng: Random) -> Limits:
+    """Draws extreme values for all limits except those of snapshots."""
+    election_timeout_ns = rng.choice((150, 150, 300)) * MILLISECOND
+    is_sticky = rng.random() < 0.6
+    lease_drift = rng.choices(list(LEASE_DRIFT_WEIGHTS), list(LEASE_DRIFT_WEIGHTS.values()))[0]
+    hint_ns = rng.choice((0, 0, 20)) * MILLISECOND
+    return Limits(
+        election_min=election_timeout_ns,
+        election_max=election_timeout_ns + rng.choice((50, 150, 300)) * MILLISECOND,
+        heartbeat=rng.choice((20, 40, 60)) * MILLISECOND,
+        check_quorum=rng.choice((0, 2, 8, 8)) * election_timeout_ns,
+        pre_vote=is_sticky or rng.random() < 0.3,
+        sticky=is_sticky,
+        lease_drift=lease_drift if is_sticky else 0,
+        hint=hint_ns,
+        entries_per_message=rng.choice((1, 2, 3, 8, 256)),
+        bytes_per_message=rng.choice((1, 200, 1024 * 1024)),
+        window=rng.choice((1, 2, 8, 64)),
+        uncommitted_bytes=rng.choice((400, 1024 * 1024)),
+        sessions=rng.choice((1, 2, 3, 100)),
+        request_timeout=rng.choice((200, 400, 2_000)) * MILLISECOND,
+    )
+
+
+def _draw_compaction_limits(rng: Random, limits: Limits) -> Limits:
+    """Returns the limits with snapshot thresholds so low that a short run reaches them many times."""
+    return replace(
+        limits,
+        snapshot_entries=rng.choice((3, 10, 20, 50)),
+        kept_entries=rng.choice((0, 0, 1, 2, 5)),
+        snapshot_part=rng.choice((1, 60, 400)),
+        segment_bytes=rng.choice((1, 300, 2_000)),
+    )
