@@ -1,4 +1,4 @@
-"""A limit of open files that is too low is told before anything starts, and not by clients that cannot connect."""
+"""Tests that a file descriptor limit that is too low is reported before a run starts."""
 
 from __future__ import annotations
 
@@ -8,41 +8,33 @@ from pathlib import Path
 import pytest
 
 from splitbrain.harness.__main__ import run_command_line
-from splitbrain.harness.config import fd_budget
 from splitbrain.harness.config.fd_budget import require_file_descriptors
 from splitbrain.harness.config.plan import Plan
+from tests.support.source_tree import ROOT
 
-ROOT = Path(__file__).resolve().parents[3]
 
-
-@pytest.fixture
-def limit(monkeypatch: pytest.MonkeyPatch) -> list[int]:
-    """What `ulimit -n` says; this process keeps its own."""
-    most = [64]
-    monkeypatch.setattr(fd_budget.resource, "getrlimit", lambda _: (most[0], most[0]))
-    monkeypatch.setattr(fd_budget.resource, "setrlimit", lambda *_: None)
-    return most
+def fake_descriptor_limit(monkeypatch: pytest.MonkeyPatch, limit: int) -> None:
+    """Makes `getrlimit` report this limit, without changing the real limit of the test process."""
+    monkeypatch.setattr(resource, "getrlimit", lambda _: (limit, limit))
+    monkeypatch.setattr(resource, "setrlimit", lambda *_: None)
 
 
 @pytest.mark.parametrize(
-    "words", [["run"], ["campaign", str(ROOT / "campaigns" / "smoke.toml")], ["compare", "current", "current"]]
+    "argv", [["run"], ["campaign", str(ROOT / "campaigns" / "smoke.toml")], ["compare", "current", "current"]]
 )
-def test_with_too_few_files_a_sentence_comes_before_anything_starts(
-    limit: list[int],
-    tmp_path: Path,
-    monkeypatch: pytest.MonkeyPatch,
-    capsys: pytest.CaptureFixture[str],
-    words: list[str],
+def test_command_with_low_descriptor_limit_fails_before_it_creates_files(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], argv: list[str]
 ) -> None:
+    fake_descriptor_limit(monkeypatch, 64)
     monkeypatch.chdir(tmp_path)
-    assert run_command_line(words) == 4
-    said = capsys.readouterr()
-    assert said.err.splitlines()[-1].startswith("splitbrain: a process may have only 64 files and sockets open here")
-    assert (said.out, list(tmp_path.iterdir())) == ("", [])
+    assert run_command_line(argv) == 4
+    output = capsys.readouterr()
+    assert output.err.splitlines()[-1].startswith("splitbrain: a process may have only 64 files and sockets open here")
+    assert (output.out, list(tmp_path.iterdir())) == ("", [])
 
 
-@pytest.mark.parametrize("enough", [1024, resource.RLIM_INFINITY])
-def test_the_usual_limits_are_enough_for_a_run_without_options(limit: list[int], enough: int) -> None:
-    limit[0] = enough
-    for cluster in ("local", "docker"):
-        require_file_descriptors(Plan(cluster=cluster))
+@pytest.mark.parametrize("limit", [1024, resource.RLIM_INFINITY])
+@pytest.mark.parametrize("cluster", ["local", "docker"])
+def test_default_run_fits_common_descriptor_limits(monkeypatch: pytest.MonkeyPatch, cluster: str, limit: int) -> None:
+    fake_descriptor_limit(monkeypatch, limit)
+    require_file_descriptors(Plan(cluster=cluster))

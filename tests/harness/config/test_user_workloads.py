@@ -1,4 +1,4 @@
-"""A workload from a user's file runs, is judged by the model beside it, and can be run again."""
+"""Tests that a workload from a user's file runs, is checked by its own model, and can be loaded again."""
 
 from __future__ import annotations
 
@@ -10,81 +10,83 @@ import pytest
 
 from splitbrain.harness.config.plan import Plan, format_run_command, validate_plan, with_workloads
 from splitbrain.harness.config.user_workloads import register_workload_file
+from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.workloads.catalog import WORKLOADS
 from tests.support.source_tree import ROOT
 
-EXAMPLE = re.search(r"```python\n(.*?)```", (ROOT / "docs" / "workloads.md").read_text(encoding="utf-8"), re.DOTALL)
-"""A workload that hands out tickets, as the page on runs has it."""
+
+def make_ticket_workload_source(name: str, ticket_step: int = 1) -> str:
+    """Returns the example of docs/workloads.md under this name. Its model expects tickets `ticket_step` apart."""
+    page = (ROOT / "docs" / "workloads.md").read_text(encoding="utf-8")
+    example = re.search(r"```python\n(.*?)```", page, re.DOTALL)
+    assert example
+    return example[1].replace('"tickets', f'"{name}').replace("state + 1", f"state + {ticket_step}")
 
 
-def tickets(name: str, step: int = 1) -> str:
-    """The example under another name; its model expects tickets to be so far apart."""
-    assert EXAMPLE
-    return EXAMPLE[1].replace('"tickets', f'"{name}').replace("state + 1", f"state + {step}")
+def capture_load_error(file: Path) -> str:
+    with pytest.raises(UsageError) as raised:
+        with_workloads(Plan(), [str(file)])
+    return str(raised.value)
 
 
 @pytest.fixture(autouse=True)
-def _shipped_alone_afterwards() -> Iterator[None]:
-    shipped = dict(WORKLOADS)
+def _restore_workload_catalog() -> Iterator[None]:
+    original = dict(WORKLOADS)
     yield
     WORKLOADS.clear()
-    WORKLOADS.update(shipped)
+    WORKLOADS.update(original)
 
 
-@pytest.mark.parametrize("step, outcome", [(1, "pass"), (2, "violation")])
-def test_it_is_run_and_judged(step: int, outcome: str, tmp_path: Path) -> None:
-    name = f"tickets_by_{step}"
+@pytest.mark.parametrize("ticket_step, outcome", [(1, Outcome.PASS), (2, Outcome.VIOLATION)])
+def test_user_workload_runs_and_is_checked_by_its_model(ticket_step: int, outcome: Outcome, tmp_path: Path) -> None:
+    name = f"tickets_by_{ticket_step}"
     file = tmp_path / f"{name}.py"
-    file.write_text(tickets(name, step))
+    file.write_text(make_ticket_workload_source(name, ticket_step))
     plan = Plan(cluster="sim", faults=("kill",), rate=50.0, seconds=10.0, seed=1, out=str(tmp_path))
     plan = validate_plan(with_workloads(plan, ["append", str(file)]))
     assert plan.workloads == ("append", name)
     assert f"--workload append,{file} " in format_run_command(plan)
-    record = run_plan(plan, SilentProgress())
-    assert record.outcome == outcome, record.reasons
+    result = run_plan(plan, SilentProgress())
+    assert result.outcome == outcome, result.reasons
+    # Another process would not have the workload in its catalog, and must load it from the plan's files.
     WORKLOADS.pop(name)
-    assert validate_plan(plan) == plan  # as another process reads it
+    assert validate_plan(plan) == plan
 
 
-def test_operations_belong_to_the_workload_that_asks_them_whatever_they_say(tmp_path: Path) -> None:
-    """As where somebody copies the example and renames the workload alone."""
+def test_operations_with_a_wrong_workload_name_belong_to_the_workload_that_generated_them(tmp_path: Path) -> None:
+    """A user may copy the example and rename the workload, but not its operations."""
     file = tmp_path / "vouchers.py"
-    file.write_text(tickets("vouchers").replace('Op("vouchers"', 'Op("tickets"'))
+    file.write_text(make_ticket_workload_source("vouchers").replace('Op("vouchers"', 'Op("tickets"'))
     plan = Plan(cluster="sim", faults=(), rate=50.0, seconds=10.0, seed=1, out=str(tmp_path))
-    record = run_plan(validate_plan(with_workloads(plan, [str(file)])), SilentProgress())
-    assert record.outcome == "pass", record.reasons
+    result = run_plan(validate_plan(with_workloads(plan, [str(file)])), SilentProgress())
+    assert result.outcome == Outcome.PASS, result.reasons
 
 
-def test_what_is_no_workload_is_refused_with_what_is_expected(tmp_path: Path) -> None:
-    def refusal(file: Path) -> str:
-        with pytest.raises(UsageError) as raised:
-            with_workloads(Plan(), [str(file)])
-        return str(raised.value)
-
+def test_invalid_workload_file_is_rejected_with_a_helpful_message_until_it_is_fixed(tmp_path: Path) -> None:
     file = tmp_path / "mine.py"
-    assert refusal(file).startswith(f"there is no file {file}")
+    assert capture_load_error(file).startswith(f"there is no file {file}")
     file.write_text("raise SystemExit")
-    assert "ended the program while it was loaded" in refusal(file)
+    assert "ended the program while it was loaded" in capture_load_error(file)
     file.write_text("x = 1")
-    assert "has no workload: expected NAME = Workload(...)" in refusal(file)
+    assert "has no workload: expected NAME = Workload(...)" in capture_load_error(file)
     file.write_text("1 / 0")
-    assert "cannot be loaded: ZeroDivisionError" in refusal(file)
-    file.write_text(tickets("append"))
-    assert "has a workload 'append', but that name is taken" in refusal(file)
-    file.write_text(tickets("mine").replace('"take", f', '"grab", f'))
-    assert refusal(file) == f"{file}: the workload 'mine' asks 'grab', but its `kinds` are take"
-    file.write_text(tickets("mine"))
+    assert "cannot be loaded: ZeroDivisionError" in capture_load_error(file)
+    file.write_text(make_ticket_workload_source("append"))
+    assert "has a workload 'append', but that name is taken" in capture_load_error(file)
+    file.write_text(make_ticket_workload_source("mine").replace('"take", f', '"grab", f'))
+    assert capture_load_error(file) == f"{file}: the workload 'mine' generates 'grab', but its `kinds` are take"
+    file.write_text(make_ticket_workload_source("mine"))
     assert register_workload_file(str(file)) == ("mine",) == register_workload_file(str(file))
 
 
-def test_a_file_may_have_dataclasses(tmp_path: Path) -> None:
-    """They look for their module by its name."""
+def test_workload_file_can_define_dataclasses(tmp_path: Path) -> None:
+    """The dataclass decorator looks up its class's module in `sys.modules`, so the file must be registered there."""
     file = tmp_path / "with_data.py"
-    seat = (
+    dataclass_source = (
         "from __future__ import annotations\nfrom dataclasses import dataclass\n@dataclass\nclass Seat:\n    row: int\n"
     )
-    file.write_text(seat + tickets("tickets_with_data"))
+    file.write_text(dataclass_source + make_ticket_workload_source("tickets_with_data"))
     assert register_workload_file(str(file)) == ("tickets_with_data",)

@@ -1,4 +1,4 @@
-"""The simulator's result depends on the seed alone: the same trace in any process, in any order, watched or not."""
+"""Tests that a simulated run depends only on its seed, and not on the process, earlier runs or coverage probes."""
 
 from __future__ import annotations
 
@@ -6,36 +6,34 @@ import json
 import os
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
 from tests.support.sampling import some
+from tests.support.source_tree import ROOT
 
-ROOT = Path(__file__).parents[3]
-
-# One process tries the seeds in order; the other backwards, each after others have run in it, and counting what it sees.
-SCRIPT = """
+# With "backwards", the script runs the seeds in reverse order and with coverage probes, so that each run has a
+# different past than it has in the other process.
+SIMULATE_SEEDS_SCRIPT = """
 import json, sys
-import msgspec
-from splitbrain.harness.campaigns.seed_search import try_seed
+from splitbrain.harness.campaigns.seed_search import simulate_seed
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.sim.coverage.counters import Coverage
 
-count, backwards = int(sys.argv[1]), sys.argv[2] == "backwards"
-seeds = range(1, count + 1)
+seed_count, backwards = int(sys.argv[1]), sys.argv[2] == "backwards"
+seeds = range(1, seed_count + 1)
 coverage = Coverage() if backwards else None
-found = {}
+results = {}
 for seed in reversed(seeds) if backwards else seeds:
-    record = try_seed(Plan(cluster="sim", faults=("chaos",), seed=seed), coverage)
-    found[seed] = [record.trace_hash, record.outcome, record.operations]
-print(json.dumps(found))
+    result = simulate_seed(Plan(cluster="sim", faults=("chaos",), seed=seed), coverage)
+    results[seed] = [result.trace_hash, result.outcome, result.operations]
+print(json.dumps(results))
 """
 
 
-def traces(count: int, order: str, hash_seed: str) -> subprocess.Popen[str]:
+def start_simulation_process(seed_count: int, order: str, hash_seed: str) -> subprocess.Popen[str]:
     return subprocess.Popen(
-        [sys.executable, "-c", SCRIPT, str(count), order],
+        [sys.executable, "-c", SIMULATE_SEEDS_SCRIPT, str(seed_count), order],
         cwd=ROOT,
         env={**os.environ, "PYTHONHASHSEED": hash_seed, "PYTHONPATH": str(ROOT)},
         stdout=subprocess.PIPE,
@@ -43,24 +41,26 @@ def traces(count: int, order: str, hash_seed: str) -> subprocess.Popen[str]:
     )
 
 
-def test_the_same_seeds_in_two_processes_have_the_same_traces() -> None:
-    assert_alike(12, ("0", "271828"))
+def assert_processes_agree(seed_count: int, hash_seeds: tuple[str, ...]) -> None:
+    """Runs the seeds in one process for each Python hash seed, with every second process going backwards."""
+    processes = [
+        start_simulation_process(seed_count, "backwards" if index % 2 else "forwards", hash_seed)
+        for index, hash_seed in enumerate(hash_seeds)
+    ]
+    outputs = [process.communicate()[0] for process in processes]
+    assert [process.returncode for process in processes] == [0] * len(hash_seeds)
+    first, *others = (json.loads(output) for output in outputs)
+    assert len(first) == seed_count
+    for other in others:
+        differing_seeds = [seed for seed in first if first[seed] != other[seed]]
+        assert not differing_seeds, [(seed, first[seed], other[seed]) for seed in differing_seeds[:3]]
+
+
+def test_same_seeds_have_the_same_traces_in_two_processes() -> None:
+    assert_processes_agree(12, ("0", "271828"))
 
 
 @pytest.mark.slow
 @pytest.mark.thorough
-def test_many_seeds_under_four_hash_seeds() -> None:
-    assert_alike(some(200), ("0", "1", "31415", "4294967295"))
-
-
-def assert_alike(count: int, hash_seeds: tuple[str, ...]) -> None:
-    """One process for each hash seed, by turns in the order of the seeds and backwards."""
-    orders = ("forwards", "backwards") * len(hash_seeds)
-    processes = [traces(count, order, hash_seed) for order, hash_seed in zip(orders, hash_seeds, strict=False)]
-    told = [process.communicate()[0] for process in processes]
-    assert [process.returncode for process in processes] == [0] * len(hash_seeds)
-    first, *others = (json.loads(text) for text in told)
-    assert len(first) == count
-    for other in others:
-        different = [seed for seed in first if first[seed] != other[seed]]
-        assert not different, [(seed, first[seed], other[seed]) for seed in different[:3]]
+def test_many_seeds_have_the_same_traces_under_four_python_hash_seeds() -> None:
+    assert_processes_agree(some(200), ("0", "1", "31415", "4294967295"))

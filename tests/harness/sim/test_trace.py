@@ -1,18 +1,19 @@
-"""The trace: every record has its cause, it costs the run nothing, and it is small."""
+"""Tests that the causal trace is complete and small, does not change the run, and is saved for failing runs."""
 
 from __future__ import annotations
 
 import gzip
 import json
 from pathlib import Path
+from typing import Any, NoReturn
 
 import msgspec
 import pytest
 
-from splitbrain.harness.analysis.findings import INTERRUPTED_MESSAGE
 from splitbrain.harness.campaigns.seed_search import search_seeds
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.driver.scenario import generate_scenario
+from splitbrain.harness.driver.scenario import Scenario, generate_scenario
+from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.runner import run_result
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.sim.invariants.step_checks import InvariantChecker
@@ -20,65 +21,67 @@ from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.sim.trace import TraceRecorder
 from splitbrain.harness.util.progress import SilentProgress
 
-CHAOS = Plan(cluster="sim", faults=("chaos",))
+
+def make_chaos_scenario(seed: int) -> Scenario:
+    return generate_scenario(Plan(cluster="sim", faults=("chaos",), seed=seed))
 
 
-def test_a_traced_run_goes_the_same_way_and_its_causes_come_before_their_effects() -> None:
-    """Same seed, same trace hash, with tracing on or off; every event has a cause, which precedes it."""
-    for seed in (3, 4, 5):
-        scenario = generate_scenario(msgspec.structs.replace(CHAOS, seed=seed))
-        trace = TraceRecorder(InvariantChecker())
-        traced = simulate(scenario, observer=trace)
-        assert traced.log.trace_hash == simulate(scenario).log.trace_hash
-        assert [record["i"] for record in trace.records] == list(range(len(trace.records)))
-        for record in trace.records:
-            assert all(cause < record["i"] for cause in record.get("c", ()))
-            assert record["k"] in {"up", "down", "durable"} or record.get("c"), record
-        sends = [record for record in trace.records if record["k"] == "send"]
-        arrived = {cause for record in trace.records if record["k"] == "step" for cause in record.get("c", ())}
-        assert sum(record["i"] in arrived for record in sends) > len(sends) // 2
+def record_trace(seed: int) -> tuple[list[dict[str, Any]], str]:
+    """Returns the trace records and the trace hash of a chaos run."""
+    recorder = TraceRecorder(InvariantChecker())
+    run = simulate(make_chaos_scenario(seed), observer=recorder)
+    return recorder.records, run.log.trace_hash
 
 
-def test_a_trace_tells_who_sent_what_and_what_changed() -> None:
-    trace = TraceRecorder(InvariantChecker())
-    simulate(generate_scenario(msgspec.structs.replace(CHAOS, seed=4)), observer=trace)
-    office = next(record for record in trace.records if record.get("d", {}).get("role") == "leader")
-    votes = [trace.records[cause] for cause in office["c"]]
-    assert all(record["k"] in {"send", "step"} for record in votes)
-    granted = [record for record in trace.records if record["k"] == "send" and record["m"][0] == "vote"]
-    assert {record["to"] for record in granted} >= {office["n"]}
+def find_failing_plan(out: Path) -> Plan:
+    plan = Plan(cluster="sim", faults=("chaos",), build="bug:vote-twice", out=str(out))
+    violation = search_seeds(plan, range(1, 50), None, SilentProgress(), processes=2).violation
+    assert violation is not None
+    return msgspec.structs.replace(plan, seed=violation.seed)
 
 
-def test_an_event_takes_at_most_forty_bytes_compressed() -> None:
-    """At most 40 bytes an event compressed, with causes and state changes."""
-    trace = TraceRecorder(InvariantChecker())
-    simulate(generate_scenario(msgspec.structs.replace(CHAOS, seed=5)), observer=trace)
-    lines = b"".join(msgspec.json.encode(record) + b"\n" for record in trace.records)
-    assert len(gzip.compress(lines)) <= 40 * len(trace.records)
+@pytest.mark.parametrize("seed", [3, 4, 5])
+def test_traced_run_has_the_same_hash_and_its_causes_precede_their_effects(seed: int) -> None:
+    records, trace_hash = record_trace(seed)
+    assert trace_hash == simulate(make_chaos_scenario(seed)).log.trace_hash
+    assert [record["i"] for record in records] == list(range(len(records)))
+    for record in records:
+        assert all(cause < record["i"] for cause in record.get("c", ()))
+        assert record["k"] in {"up", "down", "durable"} or record.get("c"), record
+    sends = [record for record in records if record["k"] == "send"]
+    step_causes = {cause for record in records if record["k"] == "step" for cause in record.get("c", ())}
+    assert sum(send["i"] in step_causes for send in sends) > len(sends) // 2
 
 
-def test_a_failing_run_keeps_its_trace(tmp_path: Path) -> None:
-    plan = msgspec.structs.replace(CHAOS, build="bug:vote-twice", out=str(tmp_path))
-    found = search_seeds(plan, range(1, 50), None, SilentProgress(), processes=2).violation
-    assert found is not None
-    record = run_plan(msgspec.structs.replace(plan, seed=found.seed), SilentProgress())
-    lines = gzip.decompress((Path(record.run) / "trace.jsonl.gz").read_bytes()).splitlines()
+def test_trace_shows_the_votes_that_made_a_node_leader() -> None:
+    records, _ = record_trace(4)
+    election = next(record for record in records if record.get("d", {}).get("role") == "leader")
+    assert all(records[cause]["k"] in {"send", "step"} for cause in election["c"])
+    vote_receivers = {record["to"] for record in records if record["k"] == "send" and record["m"][0] == "vote"}
+    assert election["n"] in vote_receivers
+
+
+def test_compressed_trace_takes_at_most_forty_bytes_per_record() -> None:
+    records, _ = record_trace(5)
+    lines = b"".join(msgspec.json.encode(record) + b"\n" for record in records)
+    assert len(gzip.compress(lines)) <= 40 * len(records)
+
+
+def test_failing_run_saves_its_trace(tmp_path: Path) -> None:
+    result = run_plan(find_failing_plan(tmp_path), SilentProgress())
+    lines = gzip.decompress((Path(result.run) / "trace.jsonl.gz").read_bytes()).splitlines()
     assert len(lines) > 10
     assert json.loads(lines[0])["k"] == "up"
 
 
-def test_ctrl_c_while_the_trace_is_written_does_not_hide_a_violation(
+def test_ctrl_c_while_the_trace_is_recorded_does_not_hide_the_violation(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Ctrl-C: 1 if a violation was proved."""
-
-    def interrupted(*_: object, **__: object) -> None:
+    def raise_keyboard_interrupt(*_: object, **__: object) -> NoReturn:
         raise KeyboardInterrupt
 
-    plan = msgspec.structs.replace(CHAOS, build="bug:vote-twice", out=str(tmp_path))
-    found = search_seeds(plan, range(1, 50), None, SilentProgress(), processes=2).violation
-    assert found is not None
-    monkeypatch.setattr(run_result, "simulate", interrupted)
-    record = run_plan(msgspec.structs.replace(plan, seed=found.seed), SilentProgress())
-    assert record.outcome == "violation"
-    assert INTERRUPTED_MESSAGE in record.reasons
+    plan = find_failing_plan(tmp_path)
+    monkeypatch.setattr(run_result, "simulate", raise_keyboard_interrupt)
+    result = run_plan(plan, SilentProgress())
+    assert result.outcome == Outcome.VIOLATION
+    assert Check.INTERRUPTED in [finding.check for finding in result.findings]

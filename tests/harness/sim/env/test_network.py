@@ -1,18 +1,16 @@
-"""Connections between simulated places: what a stream may do, as TCP does, and what only datagrams may.
-
-Each directed link has its own cuts and resets, and may deliver messages of long ago after a heal. Clients are on the network too.
-"""
+"""Tests how simulated streams and datagram links behave under partitions, clogs and connection resets."""
 
 from __future__ import annotations
 
 import pytest
 
-from splitbrain.harness.cluster import NANOSECONDS, Completion
+from splitbrain.harness.cluster import Completion
 from splitbrain.harness.sim.cluster import SimulatedCluster
-from splitbrain.harness.sim.env import fault_context, network
 from splitbrain.harness.sim.env.config import Conditions, NetworkConditions
-from splitbrain.harness.sim.env.network import SimulatedLink
+from splitbrain.harness.sim.env.fault_context import MAX_RECONNECT_DELAY_NS, MIN_RECONNECT_DELAY_NS
+from splitbrain.harness.sim.env.network import CONNECTION_TIMEOUT_NS, SimulatedLink
 from splitbrain.harness.sim.env.scheduler import SimulationScheduler
+from splitbrain.harness.util.units import MILLISECOND, SECOND
 from splitbrain.raftnode import peers
 from tests.support.harness.manual_simulation import (
     advance_time,
@@ -26,110 +24,106 @@ NODES = ("n1", "n2", "n3")
 DATAGRAMS = Conditions(network=NetworkConditions(stream=False))
 
 
-def led(conditions: Conditions | None = None) -> tuple[SimulatedCluster, str, list[SimulatedLink]]:
-    """A cluster, its leader, and the links from it to its followers."""
-    simulated = create_cluster(None, conditions=conditions)
-    (first,) = advance_time(simulated, 2.0)
-    return simulated, first.node, list(simulated.network.peers[first.node].values())
+def create_cluster_with_leader(conditions: Conditions | None = None) -> tuple[SimulatedCluster, str, list[SimulatedLink]]:
+    """Returns a cluster, its leader, and the links from the leader to its followers."""
+    cluster = create_cluster(None, conditions=conditions)
+    (election,) = advance_time(cluster, 2.0)
+    return cluster, election.node, list(cluster.network.peers[election.node].values())
 
 
-def test_a_short_cut_makes_a_stream_wait_and_loses_none_of_it() -> None:
-    simulated, leader, links = led()
-    simulated.inject(make_fault("f1", "partition", "isolate", (leader,)))
-    advance_time(simulated, 0.1)
+def test_stream_buffers_messages_during_a_short_partition_and_stays_connected() -> None:
+    cluster, leader, links = create_cluster_with_leader()
+    cluster.inject(make_fault("f1", "partition", "isolate", (leader,)))
+    advance_time(cluster, 0.1)
     assert all(link.held_messages for link in links)
-    simulated.heal("f1")
+    cluster.heal("f1")
     assert not any(link.held_messages or link.is_disconnected for link in links)
 
 
-def test_datagrams_are_lost_in_a_cut() -> None:
-    simulated, leader, links = led(DATAGRAMS)
-    before = [link.lost_count for link in links]
-    simulated.inject(make_fault("f1", "partition", "isolate", (leader,)))
-    advance_time(simulated, 0.1)
-    assert all(link.lost_count > lost and not link.held_messages for link, lost in zip(links, before, strict=True))
+def test_datagrams_are_lost_during_a_partition() -> None:
+    cluster, leader, links = create_cluster_with_leader(DATAGRAMS)
+    lost_counts_before = [link.lost_count for link in links]
+    cluster.inject(make_fault("f1", "partition", "isolate", (leader,)))
+    advance_time(cluster, 0.1)
+    for link, lost_count_before in zip(links, lost_counts_before, strict=True):
+        assert link.lost_count > lost_count_before
+        assert not link.held_messages
 
 
-def test_a_cut_that_outlasts_the_patience_of_a_connection_breaks_it_and_it_is_dialled_again_after_the_heal() -> None:
-    simulated, leader, links = led()
-    simulated.inject(make_fault("f1", "partition", "isolate", (leader,)))
-    advance_time(simulated, 1.2)
+def test_stream_times_out_during_a_long_partition_and_reconnects_after_the_heal() -> None:
+    cluster, leader, links = create_cluster_with_leader()
+    cluster.inject(make_fault("f1", "partition", "isolate", (leader,)))
+    advance_time(cluster, 1.2)
     assert all(link.is_disconnected and not link.held_messages for link in links)
-    simulated.heal("f1")
+    cluster.heal("f1")
     assert all(link.is_disconnected for link in links)
-    advance_time(simulated, 0.25)
+    advance_time(cluster, 0.25)
     assert not any(link.is_disconnected for link in links)
 
 
 @pytest.mark.parametrize("conditions", [Conditions(), DATAGRAMS])
-def test_what_is_held_is_not_let_go_while_another_fault_cuts_the_link(conditions: Conditions) -> None:
-    simulated, leader, links = led(conditions)
-    simulated.inject(make_fault("f1", "clog", "clog", (leader,), hold=True))
-    advance_time(simulated, 0.1)
-    simulated.inject(make_fault("f2", "partition", "isolate", (leader,)))
-    simulated.heal("f1")
+def test_held_messages_stay_buffered_while_another_fault_blocks_the_link(conditions: Conditions) -> None:
+    cluster, leader, links = create_cluster_with_leader(conditions)
+    cluster.inject(make_fault("f1", "clog", "clog", (leader,), hold=True))
+    advance_time(cluster, 0.1)
+    cluster.inject(make_fault("f2", "partition", "isolate", (leader,)))
+    cluster.heal("f1")
     assert all(link.held_messages for link in links)
-    simulated.heal("f2")
+    cluster.heal("f2")
     assert not any(link.held_messages for link in links)
 
 
-def test_what_a_stream_holds_is_gone_with_its_connection() -> None:
-    simulated, leader, links = led()
-    simulated.inject(make_fault("f1", "clog", "clog", (leader,), hold=True))
-    advance_time(simulated, 0.1)
+def test_connection_reset_discards_the_buffered_messages_of_a_stream() -> None:
+    cluster, leader, links = create_cluster_with_leader()
+    cluster.inject(make_fault("f1", "clog", "clog", (leader,), hold=True))
+    advance_time(cluster, 0.1)
     assert all(link.held_messages for link in links)
-    simulated.inject(make_fault("f2", "reset", "reset", (leader,)))
+    cluster.inject(make_fault("f2", "reset", "reset", (leader,)))
     assert not any(link.held_messages for link in links)
 
 
-def test_after_a_reset_nothing_is_sent_until_the_peer_is_dialled_again() -> None:
-    """As `raftnode/peers.py` does it: the first pause is 20 ms, and longer where nobody answers."""
-    simulated, leader, links = led()
-    simulated.inject(make_fault("f1", "reset", "reset", (leader,)))
-    advance_time(simulated, 0.019)
+def test_stream_reconnects_twenty_milliseconds_after_a_reset() -> None:
+    cluster, leader, links = create_cluster_with_leader()
+    cluster.inject(make_fault("f1", "reset", "reset", (leader,)))
+    advance_time(cluster, 0.019)
     assert all(link.is_disconnected for link in links)
-    advance_time(simulated, 0.002)
+    advance_time(cluster, 0.002)
     assert not any(link.is_disconnected for link in links)
 
 
 @pytest.mark.parametrize(
-    "family, told", [("kill", "broken: connection lost"), ("reset", "broken: connection lost"), ("power", "timeout")]
+    "fault_type, error",
+    [("kill", "broken: connection lost"), ("reset", "broken: connection lost"), ("power", "timeout")],
 )
-def test_a_client_hears_of_a_connection_that_is_closed_and_not_of_a_machine_that_has_lost_its_power(
-    family: str, told: str
-) -> None:
-    """A process that is killed leaves a kernel that closes its connections; without power nobody says anything."""
-    simulated, leader, _ = led()
-    follower = next(node for node in NODES if node != leader)
-    worker = NODES.index(follower)
-    run_operation(simulated, make_request(worker, 1, "write", 1))  # it knows who leads from now on
-    simulated.inject(make_fault("slow", "stall", "stall", NODES, slow_ns=3 * NANOSECONDS // 10))
-    simulated.submit(make_request(worker, 2, "write", 2))
-    advance_time(simulated, 0.05)
-    simulated.inject(make_fault("f1", family, family, (leader,)))
-    end = simulated.now() + 3 * NANOSECONDS
-    done = []
-    while simulated.now() < end and not done:
-        done = [report for report in simulated.poll(end) if isinstance(report, Completion)]
-    first = done[0].attempts[0]
-    assert (first.node, first.error) == (leader, told)
+def test_waiting_client_sees_a_closed_connection_except_after_a_power_cut(fault_type: str, error: str) -> None:
+    cluster, leader, _ = create_cluster_with_leader()
+    worker = next(index for index, node in enumerate(NODES) if node != leader)
+    run_operation(cluster, make_request(worker, 1, "write", 1))  # This write teaches the client which node leads.
+    cluster.inject(make_fault("slow", "stall", "stall", NODES, slow_ns=300 * MILLISECOND))
+    cluster.submit(make_request(worker, 2, "write", 2))
+    advance_time(cluster, 0.05)
+    cluster.inject(make_fault("f1", fault_type, fault_type, (leader,)))
+    end_ns = cluster.now() + 3 * SECOND
+    completions: list[Completion] = []
+    while cluster.now() < end_ns and not completions:
+        completions = [report for report in cluster.poll(end_ns) if isinstance(report, Completion)]
+    first_attempt = completions[0].attempts[0]
+    assert (first_attempt.node, first_attempt.error) == (leader, error)
 
 
-def test_the_pauses_and_the_patience_are_those_of_real_nodes() -> None:
-    assert tuple(round(s * NANOSECONDS) for s in peers.BACKOFF_SECONDS) == (
-        fault_context.FIRST_PAUSE,
-        fault_context.LONGEST_PAUSE,
-    )
-    assert network.UNACKNOWLEDGED == peers.TCP_USER_TIMEOUT_MS * 1_000_000
+def test_reconnect_delays_and_connection_timeout_equal_those_of_real_nodes() -> None:
+    real_delays_ns = tuple(round(seconds * SECOND) for seconds in peers.BACKOFF_SECONDS)
+    assert real_delays_ns == (MIN_RECONNECT_DELAY_NS, MAX_RECONNECT_DELAY_NS)
+    assert CONNECTION_TIMEOUT_NS == peers.TCP_USER_TIMEOUT_MS * MILLISECOND
 
 
-def test_what_is_very_late_on_a_stream_holds_up_the_rest_no_longer_than_a_connection_lasts() -> None:
-    """Found by chaos: one message 20 s late kept a follower from its leader until long after all faults had healed."""
-    late = Conditions(network=NetworkConditions(mean=5_000_000, late=1.0, late_times=100_000))
-    world = SimulationScheduler(1)
-    link = SimulatedLink(world, "n1/n2", late.network)
-    came: list[int] = []
+def test_late_message_delays_a_stream_by_at_most_the_connection_timeout() -> None:
+    """Without this cap, one message that was 20 s late cut a follower off until long after all faults had healed."""
+    conditions = NetworkConditions(mean=5 * MILLISECOND, late=1.0, late_times=100_000)
+    scheduler = SimulationScheduler(1)
+    link = SimulatedLink(scheduler, "n1/n2", conditions)
+    delivered: list[int] = []
     for number in range(3):
-        link.send(lambda what, _: came.append(what), number)
-    world.run_until(network.UNACKNOWLEDGED + 3, [], 10)
-    assert came == [0, 1, 2]
+        link.send(lambda payload, _link: delivered.append(payload), number)
+    scheduler.run_until(CONNECTION_TIMEOUT_NS + 3, [], 10)
+    assert delivered == [0, 1, 2]
