@@ -14,7 +14,8 @@ import msgspec
 from splitbrain.harness.analysis.analyze import RunAnalysis, analyze_run
 from splitbrain.harness.analysis.findings import Failure, Finding, extract_failures
 from splitbrain.harness.analysis.run_log import RunLog, create_run_log
-from splitbrain.harness.driver.loop import LoopState, create_loop, run_loop
+from splitbrain.harness.driver.loop import create_loop, run_loop
+from splitbrain.harness.driver.loop_state import LoopState
 from splitbrain.harness.driver.recorder import MemoryRecording
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.outcome import Check, Outcome

@@ -234,7 +234,8 @@ def _evaluate_validity(objects: OperationsByObject) -> ConsensusProperty:
 def _evaluate_termination(log: RunLog, operations: Sequence[PairedOperation]) -> ConsensusProperty:
     """Checks that every node responds after the last fault. A redirect of a final read counts as a response."""
     name, description = "termination", "once the faults are over, every node answers"
-    if log.plan.cluster == "sim" and log.findings_of_checks(Check.INVARIANT):
+    # A deterministic cluster checks invariants during the run, and stops at the first violation.
+    if log.capabilities.is_deterministic and log.findings_of_checks(Check.INVARIANT):
         return ConsensusProperty(name, description, holds=None, evidence="the run ended when a node broke a rule")
     healed_ns = max((step.at for step in log.fault_steps if step.phase == FaultPhase.HEALED), default=0)
     if not healed_ns or not log.completed:
@@ -305,8 +306,8 @@ def _find_minority_periods(log: RunLog) -> Iterator[tuple[int, int, frozenset[st
     """
     if not log.baseline_end_ns or any(fault.family == MEMBERS.name for fault in log.schedule):
         return
-    # A real partition is certain only once probes have confirmed it, whereas a simulated one acts immediately.
-    start_phase = FaultPhase.INSTALLED if log.plan.cluster == "sim" else FaultPhase.TOOK_EFFECT
+    # Unless the cluster installs faults instantly, a partition is certain only once probes have confirmed it.
+    start_phase = FaultPhase.INSTALLED if log.capabilities.installs_faults_instantly else FaultPhase.TOOK_EFFECT
     for fault in log.schedule:
         if fault.family != PARTITION.name or fault.kind not in SYMMETRIC_PARTITION_KINDS:
             continue

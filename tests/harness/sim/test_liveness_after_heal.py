@@ -11,7 +11,8 @@ from splitbrain.harness.analysis.findings import Failure, extract_failures
 from splitbrain.harness.analysis.run_log import RunLog, create_run_log
 from splitbrain.harness.cluster import OperationAttempt, OperationRequest
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.driver.loop import RECOVERY_PROBE_KEY, create_loop, run_loop
+from splitbrain.harness.driver.loop import create_loop, run_loop
+from splitbrain.harness.driver.loop_state import RECOVERY_PROBE_KEY
 from splitbrain.harness.driver.recorder import MemoryRecording
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.outcome import Check, Outcome

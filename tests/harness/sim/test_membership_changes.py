@@ -14,7 +14,14 @@ from splitbrain.harness.sim.run import simulate
 from tests.support.harness.manual_simulation import advance_time, create_cluster, make_fault
 
 CHAOS_PLANS = [Plan(cluster="sim", faults=("chaos",), seed=seed) for seed in range(1, 60)]
-MEMBERSHIP_PROBES = {"in-joint", "leader-leaves", "leader-removed", "learner-promoted", "change-refused", "fault-members"}
+MEMBERSHIP_PROBES = {
+    "in-joint",
+    "leader-leaves",
+    "leader-removed",
+    "learner-promoted",
+    "change-refused",
+    "fault-members",
+}
 
 
 def has_fault_type(scenario: Scenario, fault_type: str) -> bool:

@@ -14,7 +14,7 @@ from splitbrain.harness.campaigns.seed_search import search_seeds
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario, generate_scenario
 from splitbrain.harness.outcome import Check, Outcome
-from splitbrain.harness.runner import run_result
+from splitbrain.harness.runner import write_results
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.sim.invariants.step_checks import InvariantChecker
 from splitbrain.harness.sim.run import simulate
@@ -81,7 +81,7 @@ def test_ctrl_c_while_the_trace_is_recorded_does_not_hide_the_violation(
         raise KeyboardInterrupt
 
     plan = find_failing_plan(tmp_path)
-    monkeypatch.setattr(run_result, "simulate", raise_keyboard_interrupt)
+    monkeypatch.setattr(write_results, "simulate", raise_keyboard_interrupt)
     result = run_plan(plan, SilentProgress())
     assert result.outcome == Outcome.VIOLATION
     assert Check.INTERRUPTED in [finding.check for finding in result.findings]

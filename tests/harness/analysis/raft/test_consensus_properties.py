@@ -62,7 +62,9 @@ def evaluate_partitioned_run(
         history=history,
         **log_fields,
     )
-    findings = [Finding(Outcome.VIOLATION, Check.INVARIANT, rule, evidence="n1 and n2 differ") for rule in violated_rules]
+    findings = [
+        Finding(Outcome.VIOLATION, Check.INVARIANT, rule, evidence="n1 and n2 differ") for rule in violated_rules
+    ]
     raft = RaftCheck("valid", 1, leaders=2, commits=3, findings=findings)
     results = evaluate_consensus_properties(log, raft, requires_majority=requires_majority)
     return {result.name: result.holds for result in results}

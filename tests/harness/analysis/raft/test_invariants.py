@@ -144,8 +144,10 @@ VIOLATING_CASES: dict[str, tuple[str, NodeEvents]] = {
         (("n3", durable_event(2, "n1")), ("n3", start_event(2, "n1")), ("n3", vote_event(2, "n2", LOG_END))),
     ),
     "a vote for an older log": (
-        "up-to-date-vote: n2 votes for n3 in term 2, whose log ends at index 9 of term 0;"
-        " its own ends at index 2 of term 1",
+        (
+            "up-to-date-vote: n2 votes for n3 in term 2, whose log ends at index 9 of term 0;"
+            " its own ends at index 2 of term 1"
+        ),
         (("n2", vote_event(2, "n3", (9, 0), LOG_END)),),
     ),
     "a leader that truncates its log": (
@@ -158,7 +160,11 @@ VIOLATING_CASES: dict[str, tuple[str, NodeEvents]] = {
     ),
     "a leader with entries that differ from the committed ones": (
         "leader-completeness: n3 leads term 3 with a log that differs from the committed log up to index 2",
-        (("n3", append_event(1, 2, 2, "xx")), ("n3", append_event(3, 3, 2, "yy")), ("n3", election_event(3, 3, 2, "yy"))),
+        (
+            ("n3", append_event(1, 2, 2, "xx")),
+            ("n3", append_event(3, 3, 2, "yy")),
+            ("n3", election_event(3, 3, 2, "yy")),
+        ),
     ),
     "the same entry after different prefixes": (
         "log-matching: n1 and n3 have different logs up to index 2 of term 1",
@@ -204,7 +210,11 @@ VIOLATING_CASES: dict[str, tuple[str, NodeEvents]] = {
     ),
     "a configuration that counts only once it is committed": (
         "configuration-in-force: n1 has had the configuration of index 3 in its log before, and uses it only now",
-        (("n1", configuration_event(0, NODES)), ("n1", append_event(3, 3, 1, "cc")), ("n1", configuration_event(3, NODES[:2], NODES))),
+        (
+            ("n1", configuration_event(0, NODES)),
+            ("n1", append_event(3, 3, 1, "cc")),
+            ("n1", configuration_event(3, NODES[:2], NODES)),
+        ),
     ),
     "a restart in an older term": (
         "promise-kept: n3 starts in term 1; its disk had term 2",
@@ -286,7 +296,10 @@ LEGAL_CASES: dict[str, NodeEvents] = {
         ("n3", start_event(0)),
         ("n3", vote_event(2, "n2", LOG_END)),
     ),
-    "a vote in a later term": (("n2", vote_event(2, "n3", (3, 1), LOG_END)), ("n2", vote_event(3, "n1", LOG_END, LOG_END))),
+    "a vote in a later term": (
+        ("n2", vote_event(2, "n3", (3, 1), LOG_END)),
+        ("n2", vote_event(3, "n1", LOG_END, LOG_END)),
+    ),
     "entries that were not durable are lost in a crash": (
         ("n2", durable_event(1, "n1", 1, "aa")),
         ("n2", start_event(1, "n1", 1, 1, "aa")),
@@ -346,7 +359,10 @@ LEGAL_CASES: dict[str, NodeEvents] = {
         ("n3", durable_event(1, "", 4, "xx")),
         ("n3", start_event(1, "", 2, 1, "bb", snapshot=2)),
     ),
-    "a log is compacted after its snapshot is durable": (("n1", snapshot_event("taken", 2, "bb")), ("n1", compaction_event(2))),
+    "a log is compacted after its snapshot is durable": (
+        ("n1", snapshot_event("taken", 2, "bb")),
+        ("n1", compaction_event(2)),
+    ),
 }
 
 

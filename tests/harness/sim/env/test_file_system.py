@@ -127,7 +127,9 @@ def test_unsynced_truncation_can_vanish_and_leave_old_bytes_inside_a_torn_write(
     contents = contents_after_power_cuts(files)
     assert {old, b"", b"A" * SECTOR + b"b" * SECTOR, b"a" * SECTOR + b"B" * SECTOR} <= contents
     pieces = {b"a", b"b", b"A", b"B", b"\0"}
-    assert all({content[index : index + 1] for index in range(len(content))} <= pieces for content in contents if content)
+    assert all(
+        {content[index : index + 1] for index in range(len(content))} <= pieces for content in contents if content
+    )
 
 
 def test_synced_data_survives_every_power_cut() -> None:
@@ -355,7 +357,9 @@ def test_power_cut_at_any_operation_keeps_all_acknowledged_batches() -> None:
             recovered_counts.setdefault(acknowledged, set()).add(count)
         operation_count += 1
     assert operation_count > 20
-    assert recovered_counts == {count: {count, count + 1} for count in range(len(BATCHES))}, "unsynced batches can go either way"
+    assert recovered_counts == {count: {count, count + 1} for count in range(len(BATCHES))}, (
+        "unsynced batches can go either way"
+    )
 
 
 @settings(max_examples=150, deadline=None)

@@ -24,7 +24,9 @@ NODES = ("n1", "n2", "n3")
 DATAGRAMS = Conditions(network=NetworkConditions(stream=False))
 
 
-def create_cluster_with_leader(conditions: Conditions | None = None) -> tuple[SimulatedCluster, str, list[SimulatedLink]]:
+def create_cluster_with_leader(
+    conditions: Conditions | None = None,
+) -> tuple[SimulatedCluster, str, list[SimulatedLink]]:
     """Returns a cluster, its leader, and the links from the leader to its followers."""
     cluster = create_cluster(None, conditions=conditions)
     (election,) = advance_time(cluster, 2.0)

@@ -87,7 +87,10 @@ def buggy_rules(bug: str) -> Rules:
         ("promise-kept", "acknowledges index", buggy_rules("no-prev-check")),
         ("form", "is committed", buggy_rules("applies-on-append")),
         pytest.param(
-            "match-is-true", "its disk does not have it", buggy_rules("stale-persist-counts"), marks=pytest.mark.thorough
+            "match-is-true",
+            "its disk does not have it",
+            buggy_rules("stale-persist-counts"),
+            marks=pytest.mark.thorough,
         ),
         ("one-vote-a-term", "has voted for", buggy_rules("vote-twice")),
         ("one-vote-a-term", "and now for none", buggy_rules("vote-cleared-by-step-down")),
@@ -120,7 +123,12 @@ def test_buggy_rule_violates_the_matching_invariant(rule: str, message_part: str
 @pytest.mark.parametrize(
     "bug, rule, cause, explanation",
     [
-        ("leader-counts-unsynced-self", "commit-on-quorum", "own-copy", "counts its own copy, which is not on its disk"),
+        (
+            "leader-counts-unsynced-self",
+            "commit-on-quorum",
+            "own-copy",
+            "counts its own copy, which is not on its disk",
+        ),
         ("leader-counts-itself-twice", "commit-on-quorum", "one-too-few", "one copy too few"),
         ("quorum-half", "prevote-quorum", "too-few", "too few for a majority"),
         ("votes-counted-by-message", "prevote-quorum", "repeated-vote", "a vote that comes twice counts once"),
@@ -288,7 +296,9 @@ def test_late_commit_of_an_entry_that_the_new_leader_lacks_violates_leader_compl
     cluster.tick("n2")
     for node in ("n3", "n2"):
         cluster.deliver_all(only_to=[node])
-    with pytest.raises(InvariantViolation, match=r"^leader-completeness: n1 commits index 2 in term 1; n2 leads term 2"):
+    with pytest.raises(
+        InvariantViolation, match=r"^leader-completeness: n1 commits index 2 in term 1; n2 leads term 2"
+    ):
         cluster.deliver(delayed_acknowledgements[-1])
 
 
@@ -355,7 +365,10 @@ def test_unrequested_vote_in_the_first_step_violates_terms_rule(monkeypatch: pyt
 
 @pytest.mark.parametrize(
     "entry_term, message",
-    [(3, "form: n2 has an entry of term 3 in term 1"), (0, "form: n2 has an entry of term 0 at index 2 after one of term 1")],
+    [
+        (3, "form: n2 has an entry of term 3 in term 1"),
+        (0, "form: n2 has an entry of term 0 at index 2 after one of term 1"),
+    ],
 )
 def test_entry_with_a_future_or_falling_term_violates_form(entry_term: int, message: str) -> None:
     cluster = create_checked_cluster(3)
