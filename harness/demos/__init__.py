@@ -1,1 +1,1 @@
-"""Interactive lessons on a simulated cluster: the game and the bank example."""
+"""Provides interactive lessons on a simulated cluster: the game and the bank example."""

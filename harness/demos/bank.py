@@ -1,143 +1,163 @@
-"""The banking problem, step by step in the simulator: two clients withdraw from one account at the same time, at two replicas.
+"""Demonstrates the banking problem in the simulator: two clients withdraw from one account at once, at two replicas.
 
-The account holds 100. A withdraws 70 and B withdraws 50. If each replica checked only its own copy of the balance, both would be paid.
-The steps come from the log of the nodes and from their answers.
+The account holds 100. Client A withdraws 70, and client B withdraws 50. If each replica checked only its own copy of
+the balance, both clients would be paid. The demo derives its explanation from the committed log and the history.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from itertools import count
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 import msgspec
 
 from splitbrain.harness.adapters.return_values import ACCOUNTS, OPENING_BALANCE
 from splitbrain.harness.analysis.consistency import LINEARIZABLE, check_with_step_budget, check_workload_history
-from splitbrain.harness.cluster import NANOSECONDS
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario
-from splitbrain.harness.sim.env.config import MILLISECOND, Conditions, DiskConditions
+from splitbrain.harness.sim.env.config import Conditions, DiskConditions
 from splitbrain.harness.sim.env.host import SimulatedHost, StepObserver
 from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.util.text import join_with_and
+from splitbrain.harness.util.units import MILLISECOND, SECOND
 from splitbrain.raftnode.machine import KEY_VALUE, State, apply
 from splitbrain.raftnode.messages import Entry, Put, Txn
 from splitbrain.raftnode.replica import LEADER
 from splitbrain.workloads.scripted import PlannedOp
 
 BANK_WORKLOAD = "bank"
-BANK_KEY, SHARED_ACCOUNT = "bank0", ACCOUNTS[0]
-WITHDRAWALS = {"A": (ACCOUNTS[1], 70), "B": (ACCOUNTS[2], 50)}  # who -> where the money goes, and how much
-REPLICAS = ("n1", "n2")  # at which they ask
-REQUIRED_LEADER = "n3"  # or one of the two would be faster
-SLOW = Conditions(disk=DiskConditions(floor=50 * MILLISECOND))  # so that both have looked before anything is committed
+BANK_KEY = "bank0"
+SHARED_ACCOUNT = ACCOUNTS[0]
+# This table maps each client to the account that receives its money, and the amount that it withdraws.
+WITHDRAWALS = {"A": (ACCOUNTS[1], 70), "B": (ACCOUNTS[2], 50)}
+# Client A sends its request to the first of these nodes, and client B to the second.
+CLIENT_NODES = ("n1", "n2")
+# The third node has to be the leader, because a client at the leader would be faster than the other client.
+REQUIRED_LEADER = "n3"
+# The disks are slow, so that both replicas have read the balance before either withdrawal is committed.
+SLOW_DISKS = Conditions(disk=DiskConditions(floor=50 * MILLISECOND))
 BUGGY_BANK_BUILD = "bug:bank-check-before-log"
-SESSIONS = 100
+MAX_SESSIONS = 100
 
-Events = list[dict[str, Any]]
+HistoryEvent = dict[str, Any]
 
 
 class BankDemoResult(msgspec.Struct, frozen=True):
-    """The problem on one build of the node."""
+    """The course and result of the two withdrawals on one build of the node."""
 
     build: str
     steps: tuple[str, ...]
     paid: int
-    verdict: str  # valid or invalid: of all answers
+    verdict: str  # The checker's verdict on the whole history is "valid" or "invalid".
 
 
-class CommitLedger(StepObserver):
-    """Keeps what the nodes commit, and who led."""
+class CommitRecorder(StepObserver):
+    """Records the committed log entries and the leader of each term during a simulated run."""
 
     def __init__(self) -> None:
-        self.leaders: dict[int, str] = {}  # by term
+        self.leader_by_term: dict[int, str] = {}
         self.entries: list[Entry] = []
 
-    def on_step(self, *step: Any) -> None:
-        host: SimulatedHost = step[0]
+    def on_step(self, host: SimulatedHost, *_event_and_effects: Any) -> None:
         core = host.core
         if core.role == LEADER:
-            self.leaders.setdefault(core.term, host.id)
+            self.leader_by_term.setdefault(core.term, host.id)
         self.entries += [core.log.entry(index) for index in range(len(self.entries) + 1, core.commit + 1)]
 
 
 def run_bank_demo(build: str) -> BankDemoResult:
-    """Plays it on that build, in the first world with the right leader."""
-    ledger, history = next(
-        (ledger, history)
-        for ledger, history in (_played(build, seed) for seed in count(1))
-        if list(ledger.leaders.values()) == [REQUIRED_LEADER]
-    )
-    ends = sorted((event for event in history if _withdraws(event)), key=lambda event: event["worker"])
-    paid = sum(event["value"]["amount"] for event in ends if event["type"] == "ok")
+    """Simulates the two withdrawals on a build, and explains the result step by step."""
+    recorder, history = _simulate_with_required_leader(build)
+    completions = sorted(filter(_is_withdrawal_completion, history), key=lambda event: event["worker"])
+    paid = sum(event["value"]["amount"] for event in completions if event["type"] == "ok")
     verdict = check_workload_history(BANK_WORKLOAD, history, LINEARIZABLE, check_with_step_budget).verdict
-    return BankDemoResult(build, (*_agreement(ledger), *_answers(ends, history)), paid, verdict)
+    steps = (
+        *_describe_elections_and_requests(recorder),
+        *_describe_withdrawal_entries(recorder.entries),
+        *_describe_responses(completions),
+        *_describe_final_balances(history),
+    )
+    return BankDemoResult(build, steps, paid, verdict)
 
 
 def build_withdrawal_scenario(build: str, seed: int) -> Scenario:
-    """One world in which the two ask at the same time."""
-    asked = []
-    for worker, (pocket, amount) in enumerate(WITHDRAWALS.values()):
-        opens_session = {"from": pocket, "to": pocket, "amount": 0}  # else one of the two would be late
-        withdraws = {"from": SHARED_ACCOUNT, "to": pocket, "amount": amount}
-        for at, order in ((0, opens_session), (NANOSECONDS, withdraws)):
-            asked.append(PlannedOp(at, worker, BANK_WORKLOAD, "transfer", BANK_KEY, order))
+    """Returns a scenario without faults in which both clients request their withdrawals at the same time."""
+    operations = []
+    for worker, (own_account, amount) in enumerate(WITHDRAWALS.values()):
+        # An empty transfer opens each client's session in advance. Otherwise one withdrawal would start later.
+        empty_transfer = {"from": own_account, "to": own_account, "amount": 0}
+        withdrawal = {"from": SHARED_ACCOUNT, "to": own_account, "amount": amount}
+        for at_ns, transfer in ((0, empty_transfer), (SECOND, withdrawal)):
+            operations.append(PlannedOp(at_ns, worker, BANK_WORKLOAD, "transfer", BANK_KEY, transfer))
     plan = Plan(
         cluster="sim", nodes=3, concurrency=3, seconds=2, workloads=(BANK_WORKLOAD,), faults=(), seed=seed, build=build
     )
-    return Scenario(plan, SLOW, (), tuple(asked), black_box=True)
+    return Scenario(plan, SLOW_DISKS, (), tuple(operations), black_box=True)
 
 
-def _played(build: str, seed: int) -> tuple[CommitLedger, Events]:
-    """What was committed and answered in one world."""
-    ledger = CommitLedger()
-    return ledger, simulate(build_withdrawal_scenario(build, seed), observer=ledger).history
+def _simulate_with_required_leader(build: str) -> tuple[CommitRecorder, list[HistoryEvent]]:
+    """Returns the commits and the history of the first seed with which `REQUIRED_LEADER` is the only leader."""
+    seed = 1
+    while True:
+        recorder = CommitRecorder()
+        history = simulate(build_withdrawal_scenario(build, seed), observer=recorder).history
+        if list(recorder.leader_by_term.values()) == [REQUIRED_LEADER]:
+            return recorder, history
+        seed += 1
 
 
-def _withdraws(event: dict[str, Any]) -> bool:
-    """Whether a withdrawal ends with it."""
-    return (event["f"], event["type"] == "invoke") == ("transfer", False) and bool(
-        event["value"]["from"] == SHARED_ACCOUNT
-    )
+def _is_withdrawal_completion(event: HistoryEvent) -> bool:
+    return bool(event["f"] == "transfer" and event["type"] != "invoke" and event["value"]["from"] == SHARED_ACCOUNT)
 
 
-def _agreement(ledger: CommitLedger) -> Iterator[str]:
-    """Who led, and what each entry of the log that is about the account did."""
-    for term, leader in ledger.leaders.items():
+def _describe_elections_and_requests(recorder: CommitRecorder) -> Iterator[str]:
+    for term, leader in recorder.leader_by_term.items():
         yield f"{leader} is elected leader in term {term}"
-    asks = [
-        f"{who} asks {at} for {amount}" for at, (who, (_, amount)) in zip(REPLICAS, WITHDRAWALS.items(), strict=True)
+    requests = [
+        f"{client} asks {node} for {amount}"
+        for node, (client, (_, amount)) in zip(CLIENT_NODES, WITHDRAWALS.items(), strict=True)
     ]
-    yield f"at the same time, {join_with_and(asks)}"
-    state, account = State(), f"{BANK_KEY}/{SHARED_ACCOUNT}"
-    for index, entry in enumerate(ledger.entries, start=1):
-        before = state.data.get(account, OPENING_BALANCE)
-        apply(KEY_VALUE, state, entry, index, SESSIONS)
+    yield f"at the same time, {join_with_and(requests)}"
+
+
+def _describe_withdrawal_entries(entries: Sequence[Entry]) -> Iterator[str]:
+    """Replays the committed log, and describes the effect of each entry that tries to change the shared account."""
+    state, account_key = State(), f"{BANK_KEY}/{SHARED_ACCOUNT}"
+    for index, entry in enumerate(entries, start=1):
+        old_balance = state.data.get(account_key, OPENING_BALANCE)
+        apply(KEY_VALUE, state, entry, index, MAX_SESSIONS)
         if not isinstance(entry.command, Txn):
             continue
-        puts = {each.key: each.value for each in entry.command.then if isinstance(each, Put)}
-        if account not in puts:
+        puts = {write.key: write.value for write in entry.command.then if isinstance(write, Put)}
+        if account_key not in puts:
             continue
-        who = next(who for who, (pocket, _) in WITHDRAWALS.items() if f"{BANK_KEY}/{pocket}" in puts)
-        seen = [
-            OPENING_BALANCE if each.value is None else each.value
-            for each in entry.command.compares
-            if each.key == account
-        ]
-        condition = f"if the account still holds {seen[0]}, " if seen else ""
-        after = state.data.get(account, OPENING_BALANCE)
-        came = "done" if after == puts[account] else f"not done, the account holds {before}"
-        yield f'log entry {index}: "{condition}pay {who} and leave {puts[account]}": {came}'
+        client = next(client for client, (account, _) in WITHDRAWALS.items() if f"{BANK_KEY}/{account}" in puts)
+        request = f"{_describe_balance_condition(entry.command, account_key)}pay {client} and leave {puts[account_key]}"
+        was_applied = state.data.get(account_key, OPENING_BALANCE) == puts[account_key]
+        result = "done" if was_applied else f"not done, the account holds {old_balance}"
+        yield f'log entry {index}: "{request}": {result}'
 
 
-def _answers(ends: Events, history: Events) -> Iterator[str]:
-    """What the two were told, and what the nodes say in the end."""
-    for who, end in zip(WITHDRAWALS, ends, strict=True):
-        if end["type"] == "info":
-            yield f"{who} gets no answer: the outcome is unknown"
+def _describe_balance_condition(transaction: Txn, account_key: str) -> str:
+    """Returns the transaction's condition on the balance as the start of a sentence, or "" if it has none."""
+    for compare in transaction.compares:
+        if compare.key == account_key:
+            expected_balance = OPENING_BALANCE if compare.value is None else compare.value
+            return f"if the account still holds {expected_balance}, "
+    return ""
+
+
+def _describe_responses(completions: Sequence[HistoryEvent]) -> Iterator[str]:
+    for client, completion in zip(WITHDRAWALS, completions, strict=True):
+        if completion["type"] == "info":
+            yield f"{client} gets no answer: the outcome is unknown"
+        elif completion["type"] == "ok":
+            yield f"{client} is paid"
         else:
-            yield f"{who} is paid" if end["type"] == "ok" else f"{who} is refused: {end['error'][0]}"
+            yield f"{client} is refused: {completion['error'][0]}"
+
+
+def _describe_final_balances(history: Sequence[HistoryEvent]) -> Iterator[str]:
     reads = [event for event in history if event["f"] == "read" and event["type"] == "ok"]
     for balance in sorted({event["value"][SHARED_ACCOUNT] for event in reads}):
         nodes = sorted({event["node"] for event in reads if event["value"][SHARED_ACCOUNT] == balance})

@@ -1,5 +1,7 @@
-"""A simulated cluster to play with: the player lets time pass, cuts links, kills nodes, writes and reads, and then checks whether the
-answers are linearizable.
+"""Implements the game behind `splitbrain play`: a simulated cluster that the player controls step by step.
+
+The player advances the time, isolates and kills nodes, writes and reads one register, and finally checks whether the
+history is linearizable.
 """
 
 from __future__ import annotations
@@ -10,166 +12,190 @@ import msgspec
 
 from splitbrain.harness.adapters.builtin.log_dump import format_command
 from splitbrain.harness.analysis.consistency import LINEARIZABLE, check_with_step_budget, check_workload_history
-from splitbrain.harness.cluster import NANOSECONDS, ClusterReport, Completion, Fault, FaultProgress
+from splitbrain.harness.cluster import ClusterReport, Completion, Fault, FaultProgress
 from splitbrain.harness.driver.worker import Worker, build_request, classify_completion
+from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.reports.visualiser_steps import ClusterStateTracker, VisualiserEvent, VisualiserStep
 from splitbrain.harness.sim.cluster import SimulatedCluster
-from splitbrain.harness.sim.env.config import MILLISECOND, Conditions, NetworkConditions
+from splitbrain.harness.sim.env.config import Conditions, NetworkConditions
 from splitbrain.harness.sim.env.host import StepObserver
 from splitbrain.harness.sim.setup import resolve_build
+from splitbrain.harness.util.units import MILLISECOND, NEVER_NS, SECOND
 from splitbrain.raftnode.bugs import BUGS
 from splitbrain.raftnode.build import CURRENT
 from splitbrain.workloads.generator import Op
 
-BUILDS = (CURRENT.name, *(f"bug:{name}" for name in BUGS))
-WORKLOAD, KEY = "register", "X"
-PATIENCE = 3 * NANOSECONDS  # of a client
-ATTEMPT = NANOSECONDS
-CLIENTS = 8  # beside each node: so many questions can be open there at once
-STEP = 10 * MILLISECOND
-SLOW = Conditions(network=NetworkConditions(floor=5 * MILLISECOND))  # so that messages can be seen on their way
-FOREVER = 10**18
+PLAYABLE_BUILDS = (CURRENT.name, *(f"bug:{name}" for name in BUGS))
+WORKLOAD = "register"
+REGISTER_KEY = "X"
+OPERATION_TIMEOUT_NS = 3 * SECOND
+ATTEMPT_TIMEOUT_NS = SECOND
+# Each client has one operation at a time, so this number limits the pending operations at each node.
+CLIENTS_PER_NODE = 8
+POLL_INTERVAL_NS = 10 * MILLISECOND
+# The network is slow enough for the player to see messages in flight.
+SLOW_NETWORK = Conditions(network=NetworkConditions(floor=5 * MILLISECOND))
+# This table maps the page's names for the player's faults to their fault types and kinds.
+FAULT_BY_ACTION = {"cut": ("partition", "isolate"), "kill": ("kill", "kill")}
 
 
-class Asked(msgspec.Struct):
-    """A question of the person, and what came of it."""
+class PlayerOperation(msgspec.Struct):
+    """A read or write that the player has requested, and its result. The page's script reads these fields."""
 
-    node: str  # beside which the client stands
+    node: str  # The operation's client is on this node's side of every partition.
     f: str
     value: Any
-    at: int
-    end: int | None = None
-    type: str = ""  # ok, fail or info
+    at_ns: int = msgspec.field(name="at")
+    end_ns: int | None = msgspec.field(default=None, name="end")
+    type: str = ""  # The type becomes ok, fail or info when the operation completes.
     result: Any = None
     answered_by: str = ""
 
 
 class Game:
-    """One cluster, from its first moment on."""
+    """One simulated cluster, together with the operations and faults that the player has applied to it."""
 
-    def __init__(self, build: str = "current", nodes: int = 5, seed: int = 1) -> None:
-        """Raises ClusterError for a build that there is not."""
+    def __init__(self, build: str = "current", node_count: int = 5, seed: int = 1) -> None:
+        """Creates the cluster. Raises `ClusterError` if the simulator cannot run the build."""
         self.build = build
-        self.ids = tuple(f"n{number + 1}" for number in range(nodes))
-        self.asked: list[Asked] = []
+        self.node_ids = tuple(f"n{number + 1}" for number in range(node_count))
+        self.operations: list[PlayerOperation] = []
+        worker_count = node_count * CLIENTS_PER_NODE
         self._cluster = SimulatedCluster(
-            node_ids=self.ids,
-            workers=nodes * CLIENTS,
+            node_ids=self.node_ids,
+            workers=worker_count,
             seed=seed,
-            conditions=SLOW,
+            conditions=SLOW_NETWORK,
             build=resolve_build(build),
             observer=StepObserver(),
         )
-        self._workers = [Worker(number, nodes * CLIENTS) for number in range(nodes * CLIENTS)]
-        self._open: dict[int, Asked] = {}  # worker -> its question
-        self._labels: dict[int, dict[int, str]] = {}
-        self._stage = ClusterStateTracker(self.ids, self._labels)
-        self._faults: dict[str, str] = {}  # "cut n1" -> the fault's id
-        self._whom: dict[str, str] = {}  # fault -> node
-        self._made = 0  # faults so far
-        self._events: list[dict[str, Any]] = []
+        self._workers = [Worker(number, worker_count) for number in range(worker_count)]
+        self._pending_by_worker: dict[int, PlayerOperation] = {}
+        # The state tracker shares this mapping, which holds the text of each log entry by its index and term.
+        self._entry_labels: dict[int, dict[int, str]] = {}
+        self._state_tracker = ClusterStateTracker(self.node_ids, self._entry_labels)
+        self._active_fault_ids_by_label: dict[str, str] = {}
+        self._faults_by_id: dict[str, Fault] = {}
+        self._history: list[dict[str, Any]] = []
 
     @property
-    def now(self) -> int:
+    def now_ns(self) -> int:
         return self._cluster.now()
 
-    def advance(self, milliseconds: int) -> list[VisualiserStep]:
-        """Lets time pass, and tells what happened meanwhile."""
-        scenes: list[VisualiserStep] = []
-        until = self.now + milliseconds * MILLISECOND
-        while self.now < until:
-            for report in self._cluster.poll(min(until, self.now + STEP)):
-                scenes += self._taken(report)
-        return scenes
+    @property
+    def active_fault_labels(self) -> list[str]:
+        """Returns a label such as "cut n1" or "kill n2" for each active fault."""
+        return sorted(self._active_fault_ids_by_label)
 
-    def ask(self, node: str, f: str, value: Any = None) -> None:
-        """A client of that node writes or reads X. Raises ValueError if all clients there are waiting."""
-        place = self.ids.index(node)
-        free = [each for each in self._workers[place :: len(self.ids)] if each.open_op is None]
-        if not free:
-            raise ValueError(f"all clients at {node} are waiting for an answer")
-        worker = free[0]
-        op = worker.begin_operation(Op(WORKLOAD, f, KEY, value))
-        self._record(op, worker)
-        self._open[worker.number] = asked = Asked(node, f, value, self.now)
-        self.asked.append(asked)
-        self._cluster.submit(build_request(worker, node, PATIENCE, ATTEMPT))
+    def advance_time(self, duration_ms: int) -> list[VisualiserStep]:
+        """Runs the simulation for this long, and returns a visualiser step for each noteworthy event."""
+        steps: list[VisualiserStep] = []
+        until_ns = self.now_ns + duration_ms * MILLISECOND
+        while self.now_ns < until_ns:
+            for report in self._cluster.poll(min(until_ns, self.now_ns + POLL_INTERVAL_NS)):
+                steps += self._process_cluster_report(report)
+        return steps
 
-    def toggle(self, what: str, node: str) -> None:
-        """Cuts a node off or kills it; or, where that has been done, takes it back."""
-        name = f"{what} {node}"
-        if name in self._faults:
-            self._cluster.heal(self._faults.pop(name))
+    def invoke_operation(self, node: str, f: str, value: Any = None) -> None:
+        """Lets one of the node's clients read or write the register. Raises `ValueError` if all of them are busy."""
+        node_workers = self._workers[self.node_ids.index(node) :: len(self.node_ids)]
+        worker = next((worker for worker in node_workers if worker.open_op is None), None)
+        if worker is None:
+            raise ValueError(f"all clients at {node} are waiting for a response")
+        self._append_to_history(worker.begin_operation(Op(WORKLOAD, f, REGISTER_KEY, value)), worker)
+        operation = PlayerOperation(node, f, value, self.now_ns)
+        self._pending_by_worker[worker.number] = operation
+        self.operations.append(operation)
+        self._cluster.submit(build_request(worker, node, OPERATION_TIMEOUT_NS, ATTEMPT_TIMEOUT_NS))
+
+    def toggle_fault(self, action: str, node: str) -> None:
+        """Isolates ("cut") or kills ("kill") a node. If that fault is already active, heals it instead."""
+        label = f"{action} {node}"
+        if label in self._active_fault_ids_by_label:
+            self._cluster.heal(self._active_fault_ids_by_label.pop(label))
             return
-        family, kind = {"cut": ("partition", "isolate"), "kill": ("kill", "kill")}[what]
-        self._made += 1
-        fault = Fault(f"{family}-{self._made}", family, kind, (node,), {"order": list(self.ids)}, self.now, FOREVER)
-        self._faults[name] = fault.id
-        self._whom[fault.id] = node
+        fault_type, kind = FAULT_BY_ACTION[action]
+        fault_id = f"{fault_type}-{len(self._faults_by_id) + 1}"
+        fault = Fault(fault_id, fault_type, kind, (node,), {"order": list(self.node_ids)}, self.now_ns, NEVER_NS)
+        self._active_fault_ids_by_label[label] = fault_id
+        self._faults_by_id[fault_id] = fault
         self._cluster.inject(fault)
 
-    @property
-    def troubles(self) -> list[str]:
-        """What is cut off or killed now: "cut n1"."""
-        return sorted(self._faults)
+    def capture_current_state(self) -> VisualiserStep:
+        """Returns a visualiser step without a caption, which shows all nodes as they are now."""
+        return self._state_tracker.capture_step(VisualiserEvent(self.now_ns, "", "now"), ("", []), 0)
 
-    def scene(self) -> VisualiserStep:
-        """All nodes as they are now."""
-        return self._stage.capture_step(VisualiserEvent(self.now, "", "now"), ("", []), 0)
-
-    def verdict(self) -> tuple[str, str]:
-        """The verdict on the answers, and its explanation."""
-        verdict = check_workload_history(WORKLOAD, self._events, LINEARIZABLE, check_with_step_budget)
+    def check_linearizability(self) -> tuple[str, str]:
+        """Returns the checker's verdict on the history so far, and its explanation."""
+        verdict = check_workload_history(WORKLOAD, self._history, LINEARIZABLE, check_with_step_budget)
         return verdict.verdict, verdict.explanation or verdict.reason
 
-    def _record(self, op: Op, worker: Worker) -> None:
-        about = {"i": len(self._events), "t": self.now, "workload": WORKLOAD, "key": KEY, "op": worker.op_id}
-        self._events.append({**about, "type": op.type, "process": op.process, "f": op.f, "value": op.value})
+    def _append_to_history(self, op: Op, worker: Worker) -> None:
+        event = {
+            "i": len(self._history),
+            "t": self.now_ns,
+            "workload": WORKLOAD,
+            "key": REGISTER_KEY,
+            "op": worker.op_id,
+        }
+        self._history.append({**event, "type": op.type, "process": op.process, "f": op.f, "value": op.value})
 
-    def _taken(self, report: ClusterReport) -> list[VisualiserStep]:
-        """The scenes that a report makes."""
+    def _process_cluster_report(self, report: ClusterReport) -> list[VisualiserStep]:
+        """Updates the game with one report of the cluster, and returns the visualiser steps that it produces."""
         if isinstance(report, Completion):
-            self._completed(report)
+            self._complete_operation(report)
             return []
         if isinstance(report, FaultProgress):
-            told = report.phase in {"installed", "healed"}
-            return self._happened(VisualiserEvent(self.now, "", "fault", self._told(report))) if told else []
+            if report.phase not in {FaultPhase.INSTALLED, FaultPhase.HEALED}:
+                return []
+            return self._visualise_event(
+                VisualiserEvent(self.now_ns, "", "fault", self._build_fault_event_fields(report))
+            )
         if report.kind == "invariant-broken":
-            says = f"Here a rule is broken, and the simulation ends: {report.fields['sentence']}"
-            return self._happened(VisualiserEvent(report.at, report.node, "broken", {"says": says}))
-        self._label()
-        return self._happened(VisualiserEvent(report.at, report.node, report.kind, report.fields))
+            caption = f"An invariant is violated, and the simulation ends: {report.fields['sentence']}"
+            return self._visualise_event(VisualiserEvent(report.at, report.node, "broken", {"says": caption}))
+        self._label_new_log_entries()
+        return self._visualise_event(VisualiserEvent(report.at, report.node, report.kind, report.fields))
 
-    def _happened(self, happening: VisualiserEvent) -> list[VisualiserStep]:
-        said = self._stage.apply_event(happening)
-        return [self._stage.capture_step(happening, said, 0)] if said[0] else []
+    def _visualise_event(self, event: VisualiserEvent) -> list[VisualiserStep]:
+        """Applies the event to the displayed state, and returns a step for it unless the event has no caption."""
+        caption = self._state_tracker.apply_event(event)
+        if not caption[0]:
+            return []
+        return [self._state_tracker.capture_step(event, caption, 0)]
 
-    def _told(self, progress: FaultProgress) -> dict[str, Any]:
-        begins = progress.phase == "installed"
-        kill = progress.fault.startswith("kill")
-        node = self._whom[progress.fault]
-        whom = f"{node} is killed." if kill else f"{node} is cut off from all others."
-        back = f"{node} is started again." if kill else f"{node} is connected to the others again."
-        down = progress.resolved.get("nodes", []) if kill and begins else []
-        cut = [] if kill else progress.resolved.get("edges", [])
-        return {"fault": progress.fault, "begins": begins, "says": whom if begins else back, "down": down, "cut": cut}
+    def _build_fault_event_fields(self, progress: FaultProgress) -> dict[str, Any]:
+        """Returns the fields with which the visualiser shows that a fault has started or was healed."""
+        fault = self._faults_by_id[progress.fault]
+        (node,) = fault.targets
+        is_start = progress.phase == FaultPhase.INSTALLED
+        fields = {"fault": fault.id, "begins": is_start, "down": [], "cut": []}
+        if fault.family == "kill" and is_start:
+            return fields | {"says": f"{node} is killed.", "down": progress.resolved.get("nodes", [])}
+        if fault.family == "kill":
+            return fields | {"says": f"{node} is started again."}
+        caption = f"{node} is cut off from all others." if is_start else f"{node} is connected to the others again."
+        return fields | {"says": caption, "cut": progress.resolved.get("edges", [])}
 
-    def _completed(self, completion: Completion) -> None:
-        worker, asked = self._workers[completion.worker], self._open.pop(completion.worker)
-        assert worker.open_op is not None, "a worker whose question is open has asked"
-        done, _ = classify_completion(worker.open_op, completion)
-        self._record(done, worker)
-        worker.end_operation(done)
-        asked.end, asked.type, asked.result = self.now, done.type, done.value
-        asked.answered_by = completion.attempts[-1].node if completion.attempts else ""
+    def _complete_operation(self, completion: Completion) -> None:
+        worker = self._workers[completion.worker]
+        assert worker.open_op is not None, "a completion belongs to a worker with a pending operation"
+        completed_op, _ = classify_completion(worker.open_op, completion)
+        self._append_to_history(completed_op, worker)
+        worker.end_operation(completed_op)
+        operation = self._pending_by_worker.pop(completion.worker)
+        operation.end_ns = self.now_ns
+        operation.type = completed_op.type
+        operation.result = completed_op.value
+        operation.answered_by = completion.attempts[-1].node if completion.attempts else ""
 
-    def _label(self) -> None:
-        """Keeps what the entries at the ends of the logs say, so that scenes can tell it."""
+    def _label_new_log_entries(self) -> None:
+        """Formats the commands of the entries that the nodes have appended, so that the visualiser can show them."""
         for host in self._cluster.hosts.values():
             log = host.core.log
             for index in range(log.last_index, log.base, -1):
                 entry = log.entry(index)
-                terms = self._labels.setdefault(index, {})
-                if entry.term in terms:
+                labels_by_term = self._entry_labels.setdefault(index, {})
+                if entry.term in labels_by_term:
                     break
-                terms[entry.term] = format_command(entry.command)
+                labels_by_term[entry.term] = format_command(entry.command)

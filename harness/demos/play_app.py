@@ -1,4 +1,4 @@
-"""The page on which a person plays with a simulated cluster: `splitbrain play`."""
+"""Serves the web page of `splitbrain play`, and applies the player's actions to a simulated cluster."""
 
 from __future__ import annotations
 
@@ -13,98 +13,121 @@ from starlette.responses import HTMLResponse, Response
 from starlette.routing import Route
 
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.demos.game import BUILDS, Game
+from splitbrain.harness.demos.game import PLAYABLE_BUILDS, Game
 from splitbrain.harness.reports.templates import render_html_page
 from splitbrain.harness.reports.visualiser_steps import VisualiserStep
 from splitbrain.harness.web.app import LOOPBACK_HOSTS
 
-LONGEST = 2000  # milliseconds of the cluster's time that one request may let pass
-MOST_TABLES = 20
-A_LOOK = 10  # milliseconds, when it is to pass until something happens
+# One request advances the simulated time by at most this much.
+MAX_ADVANCE_MS = 2000
+# The action "next" advances the time in increments of this size until something happens.
+NEXT_EVENT_INCREMENT_MS = 10
+MAX_SESSIONS = 20
 
 
-class Move(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """What the person does."""
+class PlayerAction(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The JSON body of `POST /do`."""
 
-    do: Literal["begin", "advance", "next", "write", "read", "cut", "kill", "judge"]
+    command: Literal["begin", "advance", "next", "write", "read", "cut", "kill", "judge"] = msgspec.field(name="do")
     node: str = ""
     value: int = 0
     milliseconds: int = 0
     build: str = "current"
-    table: str = ""  # each page has one of its own
+    # Each open page chooses its own session id, and so gets its own cluster.
+    session_id: str = msgspec.field(default="", name="table")
 
 
-class Tables:
-    """The games of all pages, and what is told of one after each move."""
+class GameSessions:
+    """Keeps one game for each open page, and applies the players' actions to them."""
 
-    def __init__(self, build: str, nodes: int) -> None:
-        self._nodes = nodes
-        self.game = Game(build, nodes)
-        self._games: dict[str, Game] = {}
+    def __init__(self, build: str, node_count: int) -> None:
+        self._node_count = node_count
+        # A new session starts with the build of the game that was played last.
+        self.latest_game = Game(build, node_count)
+        # The games are ordered from the least to the most recently played.
+        self._games_by_session: dict[str, Game] = {}
 
-    def moved(self, move: Move) -> dict[str, Any]:
-        """Does it. Raises ValueError and ClusterError for what cannot be done."""
-        if move.table not in self._games:
-            self._games[move.table] = Game(self.game.build, self._nodes)
-        self.game = self._games.pop(move.table)
+    def apply_action(self, action: PlayerAction) -> dict[str, Any]:
+        """Applies the action to its session's game, and returns the new state for the page.
+
+        Raises `ValueError` or `ClusterError` if the action is impossible.
+        """
+        game = self._games_by_session.pop(action.session_id, None)
+        self.latest_game = game or Game(self.latest_game.build, self._node_count)
         try:
-            if move.node and move.node not in self.game.ids:
-                raise ValueError(f"there is no node {move.node}")
-            return self._moved(move)
+            if action.node and action.node not in self.latest_game.node_ids:
+                raise ValueError(f"there is no node {action.node}")
+            if action.command == "begin":
+                self.latest_game = Game(action.build, self._node_count)
+            return _apply_action_to_game(self.latest_game, action)
         finally:
-            self._games[move.table] = self.game
-            if len(self._games) > MOST_TABLES:
-                del self._games[next(iter(self._games))]  # that was played at longest ago
+            self._games_by_session[action.session_id] = self.latest_game
+            if len(self._games_by_session) > MAX_SESSIONS:
+                least_recently_played = next(iter(self._games_by_session))
+                del self._games_by_session[least_recently_played]
 
-    def _moved(self, move: Move) -> dict[str, Any]:
-        scenes: list[VisualiserStep] = []
-        verdict: tuple[str, str] | None = None
-        match move.do:
-            case "begin":
-                self.game = Game(move.build, self._nodes)
-            case "advance":
-                scenes = self.game.advance(min(max(move.milliseconds, 0), LONGEST))
-            case "next":
-                looks = (self.game.advance(A_LOOK) for _ in range(LONGEST // A_LOOK))
-                scenes = next(filter(None, looks), [])
-            case "write" | "read":
-                self.game.ask(move.node, move.do, move.value if move.do == "write" else None)
-            case "cut" | "kill":
-                self.game.toggle(move.do, move.node)
-            case "judge":
-                verdict = self.game.verdict()
-        game = self.game
-        return {
-            "build": game.build,
-            "now": game.now,
-            "scene": scenes[-1] if scenes else game.scene(),
-            "told": [{"t": scene.at_ns, "says": scene.text} for scene in scenes],
-            "asked": game.asked,
-            "troubles": game.troubles,
-            "verdict": verdict,
-        }
+
+def _apply_action_to_game(game: Game, action: PlayerAction) -> dict[str, Any]:
+    """Carries out the action, and returns the JSON response that `game.js` displays."""
+    steps: list[VisualiserStep] = []
+    verdict: tuple[str, str] | None = None
+    match action.command:
+        case "advance":
+            steps = game.advance_time(min(max(action.milliseconds, 0), MAX_ADVANCE_MS))
+        case "next":
+            steps = _advance_to_next_event(game)
+        case "write":
+            game.invoke_operation(action.node, "write", action.value)
+        case "read":
+            game.invoke_operation(action.node, "read")
+        case "cut" | "kill":
+            game.toggle_fault(action.command, action.node)
+        case "judge":
+            verdict = game.check_linearizability()
+    return {
+        "build": game.build,
+        "now": game.now_ns,
+        "scene": steps[-1] if steps else game.capture_current_state(),
+        "told": [{"t": step.at_ns, "says": step.text} for step in steps],
+        "asked": game.operations,
+        "troubles": game.active_fault_labels,
+        "verdict": verdict,
+    }
+
+
+def _advance_to_next_event(game: Game) -> list[VisualiserStep]:
+    for _ in range(MAX_ADVANCE_MS // NEXT_EVENT_INCREMENT_MS):
+        if steps := game.advance_time(NEXT_EVENT_INCREMENT_MS):
+            return steps
+    return []
 
 
 def create_play_app(build: str, nodes: int) -> Starlette:
-    """The application. Raises ClusterError for a build that there is not."""
-    game = Tables(build, nodes)
+    """Returns the web application. Raises `ClusterError` if the simulator cannot run the build."""
+    sessions = GameSessions(build, nodes)
 
-    async def page(_: Request) -> Response:
+    async def serve_game_page(_request: Request) -> Response:
         styles, scripts = ["play.css", "game.css"], ["unpack.js", "scene.js", "game.js"]
-        more = {"nodes": game.game.ids, "builds": BUILDS, "build": game.game.build}
-        return HTMLResponse(render_html_page("game.html", "pass", styles, scripts, title="Play with a cluster", **more))
+        game = sessions.latest_game
+        variables = {
+            "title": "Play with a cluster",
+            "nodes": game.node_ids,
+            "builds": PLAYABLE_BUILDS,
+            "build": game.build,
+        }
+        return HTMLResponse(render_html_page("game.html", "pass", styles, scripts, **variables))
 
-    async def do(request: Request) -> Response:
-        # A page of somebody else cannot send this type without being asked first.
+    async def serve_player_action(request: Request) -> Response:
+        # This check prevents cross-site requests: another origin cannot send JSON without a CORS preflight.
         if request.headers.get("content-type") != "application/json":
             return Response("expected application/json\n", 415)
         try:
-            found = game.moved(msgspec.json.decode(await request.body(), type=Move))
+            state = sessions.apply_action(msgspec.json.decode(await request.body(), type=PlayerAction))
         except (msgspec.DecodeError, ValueError, ClusterError) as error:
             return Response(msgspec.json.encode({"error": str(error)}), 400, media_type="application/json")
-        return Response(msgspec.json.encode(found), media_type="application/json")
+        return Response(msgspec.json.encode(state), media_type="application/json")
 
     return Starlette(
-        routes=[Route("/", page), Route("/do", do, methods=["POST"])],
+        routes=[Route("/", serve_game_page), Route("/do", serve_player_action, methods=["POST"])],
         middleware=[Middleware(TrustedHostMiddleware, allowed_hosts=LOOPBACK_HOSTS)],
     )

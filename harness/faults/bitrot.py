@@ -1,10 +1,11 @@
-"""Rot: a bit flips in what a disk held durably, while its machine has no power. The node must notice, and refuse to start.
+"""Flips one bit in a node's durable data while the node is down. The node must detect the damage.
 
-Rot costs a copy, so only one node of a cluster that can do without it may be hit. `harness/sim/env/file_system.py` says why.
+Bit rot destroys one copy of the data, so it may affect only one node, in a cluster that can do without that node.
+`harness/sim/env/file_system.py` explains why.
 
-On real nodes the bit flips in the first half of the largest file, far from writes that may never have finished. The
-node may exit when it notices, even long after the fault, but must not serve wrong data. The bit is restored at the end
-of the fault, so that most stores can serve again. If the node cannot, the run is inconclusive.
+On real nodes, the bit flips in the first half of the largest file, far from writes that may never have finished. The
+node may exit when it notices the damage, even long after the fault, but it must not serve wrong data. Healing the
+fault restores the bit, so that most stores can serve again. If the node still cannot, the run is inconclusive.
 """
 
 from __future__ import annotations
@@ -14,23 +15,24 @@ import errno
 import os
 import time
 from pathlib import Path
-from typing import Any
+from random import Random
 
 import msgspec
 
-from splitbrain.harness.cluster import NANOSECONDS, ClusterError
+from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.context import FaultContext, FaultTargets
-from splitbrain.harness.faults.description_helpers import format_nodes
 from splitbrain.harness.faults.fault_type import (
     FaultTimeRanges,
     FaultType,
     RealImplementation,
+    SampledFault,
     SchedulePolicy,
     SimulatedImplementation,
 )
-from splitbrain.harness.faults.kill import restart
-from splitbrain.harness.faults.lifecycle import FaultLifecycle, await_serving
-from splitbrain.harness.faults.power_cut import dark
+from splitbrain.harness.faults.kill import heal_simulated_kill
+from splitbrain.harness.faults.lifecycle import Evidence, FaultLifecycle, await_serving
+from splitbrain.harness.faults.power_cut import describe_power_loss
 from splitbrain.harness.sim.env.fault_context import (
     SimulatedFault,
     SimulatedFaultContext,
@@ -38,54 +40,17 @@ from splitbrain.harness.sim.env.fault_context import (
     list_corruptible_files,
 )
 from splitbrain.harness.util.errors import HostError
+from splitbrain.harness.util.units import MILLISECOND
 
-LEAST_BYTES = 4096
-CHUNK_BYTES = 1 << 16
-NEIGHBOURS = 32  # bytes on each side of the flipped one, by which a rewritten file is recognized
-PLACE = 0.3  # of the bit, as a share of the file, where a fault does not say it
-START_SECONDS = 15.0  # for a node to notice, or to serve
-LOOK = NANOSECONDS // 20
-
-
-def _live(life: FaultLifecycle, stage: FaultContext, hit: FaultTargets) -> None:
-    """What was flipped is the evidence, and that the node serves its end."""
-    each = stage.nodes[hit.nodes[0]]
-    flipped: Flipped | None = None
-
-    def start_again() -> None:
-        end = time.monotonic() + START_SECONDS
-        while flipped and not each.is_serving and each.runtime.exit_status() is None and time.monotonic() < end:
-            life.sleep_ns(LOOK)  # it may not have come to the damage yet
-        if flipped:
-            flipped.restore()
-            _write_through(stage, each.name)
-            each.claim_unexpected_exit()  # marks the node as down if it has noticed the damage
-        each.forbid_exit(life.fault.id)
-        each.start()
-
-    with life.heal_on_exit(start_again):
-        if not life.poll_for_result(lambda: each.kill_if_running() or None):
-            raise ClusterError("its node was not up until its end")
-        each.await_exit()
-        flipped = Flipped.in_folder(each.folder / "data", life.fault.parameters.get("place", PLACE))
-        if flipped is None:
-            life.report_phase("not-bitten", reason="the node has next to nothing on its disk")
-        else:
-            each.allow_exit(life.fault.id)
-            flipped.flip()
-            _write_through(stage, each.name)
-            life.report_phase("installed", mechanism="SIGKILL, and a bit of its data is another one")
-            life.report_phase("bitten", file=flipped.path.name, byte=flipped.byte)
-            each.start()
-            life.wait_for_heal_request()
-    await_serving(life, [each])
-
-
-def _write_through(context: FaultContext, node: str) -> None:
-    """Makes a change to a node's files durable, so that a later power cut does not undo it."""
-    if context.optional_disks is not None:
-        with contextlib.suppress(HostError):  # syncs cannot be tracked here, so there are no power cuts either
-            context.disks.start_tracking_syncs(node)
+MIN_FILE_BYTES = 4096
+READ_CHUNK_BYTES = 1 << 16
+# This many bytes on each side of the flipped one are compared in order to detect that the store rewrote the file.
+CONTEXT_BYTES = 32
+# The bit flips at this fraction of the file's size, unless the fault's parameter `place` gives another fraction.
+DEFAULT_POSITION = 0.3
+# A restarted node gets this long to either detect the damage or start serving.
+START_TIMEOUT_SECONDS = 15.0
+START_POLL_INTERVAL_NS = 50 * MILLISECOND
 
 
 def size_without_padding(path: Path) -> int:
@@ -101,83 +66,138 @@ def size_without_padding(path: Path) -> int:
                 end = file.seek(start, os.SEEK_HOLE)
                 extents.append((start, end))
         except OSError as error:
-            if error.errno != errno.ENXIO:  # there is no further data
+            # SEEK_DATA fails with ENXIO when there is no more data after the offset.
+            if error.errno != errno.ENXIO:
                 raise
-        os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_RANDOM)  # no read-ahead into the holes
+        # POSIX_FADV_RANDOM turns off read-ahead, which would otherwise read into the holes.
+        os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_RANDOM)
         for start, end in reversed(extents):
-            for offset in reversed(range(start, end, CHUNK_BYTES)):
-                chunk = os.pread(file.fileno(), min(CHUNK_BYTES, end - offset), offset)
+            for offset in reversed(range(start, end, READ_CHUNK_BYTES)):
+                chunk = os.pread(file.fileno(), min(READ_CHUNK_BYTES, end - offset), offset)
                 if chunk != bytes(len(chunk)):
                     return offset + len(chunk.rstrip(b"\0"))
     return 0
 
 
-class Flipped(msgspec.Struct):
-    """One bit of a file that is no longer what it was, or is again."""
+class BitFlip(msgspec.Struct):
+    """Flips one bit of a file, and can restore it later."""
 
     path: Path
-    byte: int
-    damaged: bytes = b""  # the flipped byte and its neighbours
+    offset: int
+    # After the flip, this holds the damaged byte together with the bytes around it.
+    damaged_bytes: bytes = b""
 
     @classmethod
-    def in_folder(cls, folder: Path, place: float) -> Flipped | None:
-        """A byte of the file with the most data, so far (a share of it) from its beginning; None if there is none."""
+    def locate_in_largest_file(cls, folder: Path, position: float) -> BitFlip | None:
+        """Selects the byte at this fraction of the folder's largest file. Returns None if all files are too small."""
         files = [path for path in folder.rglob("*") if path.is_file() and not path.is_symlink()]
         sizes = {path: size_without_padding(path) for path in files}
-        path = max(sizes, key=sizes.__getitem__, default=None)
-        return cls(path, round(sizes[path] * place)) if path and sizes[path] >= LEAST_BYTES else None
+        largest = max(sizes, key=sizes.__getitem__, default=None)
+        if largest is None or sizes[largest] < MIN_FILE_BYTES:
+            return None
+        return cls(largest, round(sizes[largest] * position))
 
-    def flip(self) -> None:
-        self._toggle()
-        self.damaged = self._read_neighbourhood()
+    def flip_bit(self) -> None:
+        self._toggle_lowest_bit()
+        self.damaged_bytes = self._read_surrounding_bytes()
 
-    def restore(self) -> None:
+    def restore_bit(self) -> None:
         """Undoes the flip, unless the store has repaired, rewritten or removed that part of the file."""
         with contextlib.suppress(FileNotFoundError):
-            if self._read_neighbourhood() == self.damaged:
-                self._toggle()
+            if self._read_surrounding_bytes() == self.damaged_bytes:
+                self._toggle_lowest_bit()
 
-    def _toggle(self) -> None:
+    def _toggle_lowest_bit(self) -> None:
         with self.path.open("r+b") as file:
-            original = os.pread(file.fileno(), 1, self.byte)[0]
-            os.pwrite(file.fileno(), bytes([original ^ 1]), self.byte)
+            original = os.pread(file.fileno(), 1, self.offset)[0]
+            os.pwrite(file.fileno(), bytes([original ^ 1]), self.offset)
 
-    def _read_neighbourhood(self) -> bytes:
+    def _read_surrounding_bytes(self) -> bytes:
         with self.path.open("rb") as file:
-            return os.pread(file.fileno(), 2 * NEIGHBOURS + 1, max(0, self.byte - NEIGHBOURS))
+            return os.pread(file.fileno(), 2 * CONTEXT_BYTES + 1, max(0, self.offset - CONTEXT_BYTES))
 
 
-def _rot(scene: SimulatedFaultContext, done: SimulatedFault) -> None:
-    """A bit flips where that is no torn tail.
+def _run_real_bit_rot(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> None:
+    """Kills a node, flips a bit in its data, and restarts it. The evidence is the file and offset of the flip."""
+    node = ctx.nodes[targets.nodes[0]]
+    bit_flip: BitFlip | None = None
 
-    With less than two records, or where another fault has taken the process, there is nothing to rot.
+    def restore_bit_and_start_node() -> None:
+        if bit_flip:
+            # A node that is still starting may not have read the damaged byte yet.
+            deadline = time.monotonic() + START_TIMEOUT_SECONDS
+            while not node.is_serving and node.runtime.exit_status() is None and time.monotonic() < deadline:
+                lifecycle.sleep_ns(START_POLL_INTERVAL_NS)
+            bit_flip.restore_bit()
+            _mark_files_durable(ctx, node.name)
+            # If the node has exited because of the damage, this call marks it as down, so that it is started below.
+            node.claim_unexpected_exit()
+        node.forbid_exit(lifecycle.fault.id)
+        node.start()
+
+    with lifecycle.heal_on_exit(restore_bit_and_start_node):
+        if not lifecycle.poll_until(lambda: bool(node.kill_if_running())):
+            raise ClusterError("its node stayed down until the fault ended")
+        node.await_exit()
+        position = lifecycle.fault.parameters.get("place", DEFAULT_POSITION)
+        bit_flip = BitFlip.locate_in_largest_file(node.folder / "data", position)
+        if bit_flip is None:
+            lifecycle.report_phase(FaultPhase.NO_EFFECT, reason="the node has almost no data on its disk")
+        else:
+            node.allow_exit(lifecycle.fault.id)
+            bit_flip.flip_bit()
+            _mark_files_durable(ctx, node.name)
+            lifecycle.report_phase(FaultPhase.INSTALLED, mechanism="SIGKILL, then a flipped bit in the node's data")
+            lifecycle.report_phase(FaultPhase.TOOK_EFFECT, file=bit_flip.path.name, byte=bit_flip.offset)
+            node.start()
+            lifecycle.wait_for_heal_request()
+    await_serving(lifecycle, [node])
+
+
+def _mark_files_durable(ctx: FaultContext, node: str) -> None:
+    """Makes a change to a node's files durable, so that a later power cut does not undo it."""
+    if ctx.optional_disks is not None:
+        # A `HostError` means that syncs cannot be tracked on this machine, in which case there are no power cuts.
+        with contextlib.suppress(HostError):
+            ctx.disks.start_tracking_syncs(node)
+
+
+def _inject_simulated_bit_rot(ctx: SimulatedFaultContext, active: SimulatedFault) -> None:
+    """Cuts the node's power, and flips a bit at a position where the node cannot mistake it for a torn last write.
+
+    No bit flips if the log has fewer than two records, or if another fault has already killed the node.
     """
-    for node in done.nodes:
-        host = scene.hosts[node]
-        scene.down_reasons.setdefault(node, []).append(done.fault.id)
+    for node in active.nodes:
+        host = ctx.hosts[node]
+        ctx.down_reasons.setdefault(node, []).append(active.fault.id)
         if not host.up:
             continue
-        kill_node(scene, node, power_cut=True)
-        files, draw = host.disk.files, scene.power_cut_rngs[node]
-        places = list_corruptible_files(files)
-        if places:
-            path, size = places[int(draw.random() * len(places))]
+        kill_node(ctx, node, power_cut=True)
+        files, rng = host.disk.files, ctx.power_cut_rngs[node]
+        candidates = list_corruptible_files(files)
+        if candidates:
+            path, size = candidates[int(rng.random() * len(candidates))]
             host.has_bit_rot = True
-            done.saved_state[node] = files.flip_bit(draw, path, 0, size)
+            active.saved_state[node] = files.flip_bit(rng, path, 0, size)
 
 
-def _end(scene: SimulatedFaultContext, done: SimulatedFault) -> dict[str, Any]:
-    restart(scene, done)
-    return {"flipped": [[node, *place] for node, place in done.saved_state.items()]}
+def _heal_simulated_bit_rot(ctx: SimulatedFaultContext, active: SimulatedFault) -> Evidence:
+    heal_simulated_kill(ctx, active)
+    return {"flipped": [[node, *location] for node, location in active.saved_state.items()]}
+
+
+def _sample_bit_rot_variant(target: str, rng: Random, _number: int) -> SampledFault:
+    return SampledFault(None, (target,), {"place": round(rng.uniform(0.1, 0.5), 3)})
 
 
 BIT_ROT = FaultType(
     name="rot",
     description="a bit flips in durable data",
     kills_nodes=True,
-    real=RealImplementation(_live, can_target=lambda node: not node.is_down),
-    simulated=SimulatedImplementation(_rot, _end),
+    real=RealImplementation(_run_real_bit_rot, can_target=lambda node: not node.is_down),
+    simulated=SimulatedImplementation(_inject_simulated_bit_rot, _heal_simulated_bit_rot),
     schedule_policy=SchedulePolicy(
+        # The gap of one day ensures that a run damages only one node.
         FaultTimeRanges(
             duration_seconds=(2.0, 3.0),
             gap_seconds=(86_400, 86_400),
@@ -185,10 +205,10 @@ BIT_ROT = FaultType(
             max_first_delay_share=0.4,
         ),
         variants=("one",),
-        sample_variant=lambda whom, draw, _number: ("", (whom,), {"place": round(draw.uniform(0.1, 0.5), 3)}),
+        sample_variant=_sample_bit_rot_variant,
         opening_variants=("one",),
         leader_variant="one",
     ),
-    sample_for_chaos=lambda _draw, _ids: ("", ("one",), {}),
-    describe_start=lambda _fault, nodes, _resolved: f"{format_nodes(nodes)} {dark(nodes)} and a bit flips on the disk",
+    sample_for_chaos=lambda _rng, _node_ids: SampledFault(None, ("one",), {}),
+    describe_start=lambda _fault, nodes, _resolved: f"{describe_power_loss(nodes)} and a bit flips on the disk",
 )

@@ -1,7 +1,7 @@
-"""All families of faults by name, and what is asked of a fault through its family. A new family is a line here.
+"""Lists all fault types, and looks up their variants, links and labels by name.
 
-What chaos draws at random times (`TIMED`) depends on the order and the number of these families: whoever adds to them, or sorts them
-anew, changes every recorded seed.
+Simulated chaos samples from the fault types in the order of this catalogue. Adding a type that it samples, or changing
+the order, therefore changes the run that every recorded seed produces.
 """
 
 from __future__ import annotations
@@ -40,8 +40,8 @@ from splitbrain.harness.faults.snapshot import SNAPSHOT
 from splitbrain.harness.faults.version_change import VERSION
 
 FAULT_TYPES: dict[str, FaultType] = {
-    family.name: family
-    for family in (
+    fault_type.name: fault_type
+    for fault_type in (
         PARTITION,
         KILL,
         POWER,
@@ -69,99 +69,116 @@ FAULT_TYPES: dict[str, FaultType] = {
         MAINTENANCE,
     )
 }
-SCHEDULABLE_TYPES = tuple(name for name, family in FAULT_TYPES.items() if family.schedule_policy)
-"""Those that can be asked for by name; chaos has more."""
+
+SCHEDULABLE_TYPES = tuple(name for name, fault_type in FAULT_TYPES.items() if fault_type.schedule_policy)
+"""The user can request these fault types by name with `--faults`."""
 
 OPT_IN_VARIANTS = tuple(
-    f"{name}:{card}"
-    for name, family in FAULT_TYPES.items()
-    if family.schedule_policy
-    for card in family.schedule_policy.opt_in_variants
+    f"{name}:{variant}"
+    for name, fault_type in FAULT_TYPES.items()
+    if fault_type.schedule_policy
+    for variant in fault_type.schedule_policy.opt_in_variants
 )
-"""Kinds that not every correct store survives. Chaos includes them only if the user names them."""
+"""Some correct stores do not survive these variants, so chaos includes them only if the user names them."""
 
-NODE_KILLING_TYPES = frozenset(name for name, family in FAULT_TYPES.items() if family.kills_nodes)
-"""Those by which processes end."""
+NODE_KILLING_TYPES = frozenset(name for name, fault_type in FAULT_TYPES.items() if fault_type.kills_nodes)
 
 SIMULTANEOUS_OUTAGE_TYPES = NODE_KILLING_TYPES - {RESTART.name, VERSION.name, CRASH.name}
-"""Those whose nodes are all down at the same time, until the end of the fault."""
+"""A fault of these types keeps all of its target nodes down at the same time, until it is healed."""
 
 LEADERLESS_KIND_NAMES = {"isolate-leader": "isolate", "leaders-apart": "partial", "slow-leader": "slow-one"}
-"""What faults are called if the store has no leaders."""
+"""Reports use these names for the kinds of faults that mention a leader, if the store has no leader."""
 
-SIM_CHAOS_TYPES = tuple(name for name, family in FAULT_TYPES.items() if family.sample_for_chaos)
-"""Those that chaos draws."""
+SIM_CHAOS_TYPES = tuple(name for name, fault_type in FAULT_TYPES.items() if fault_type.sample_for_chaos)
+"""Chaos in the simulator samples faults of these types."""
 
 TIMED_SIM_CHAOS_TYPES = tuple(name for name in SIM_CHAOS_TYPES if name != MEMBERS.name)
-"""Those that any of its runs may have at random times; who changes members does so in runs of its own."""
+"""Any simulated chaos run may have these fault types at random times. Membership changes get separate runs."""
 
 
 def fault_type_of(name: str) -> str:
-    """The family of what a plan asks for: all of it (`kill`), or one card of its deck (`kill:leader`)."""
+    """Returns the fault type of a name in `--faults`, for example `kill` for both `kill` and `kill:leader`."""
     return name.partition(":")[0]
 
 
 def qualify_fault_name(name: str) -> str:
-    """`partition:isolate-leader` for `isolate-leader`, if only one family has such a card; other names as they are."""
-    having = [family for family in SCHEDULABLE_TYPES if name in all_variants_of(family)]
-    return f"{having[0]}:{name}" if len(having) == 1 and name not in SCHEDULABLE_TYPES else name
+    """Expands a variant such as `isolate-leader` to `partition:isolate-leader`, if only one fault type has it.
+
+    Returns any other name unchanged.
+    """
+    owners = [fault_type for fault_type in SCHEDULABLE_TYPES if name in all_variants_of(fault_type)]
+    if len(owners) == 1 and name not in SCHEDULABLE_TYPES:
+        return f"{owners[0]}:{name}"
+    return name
 
 
-def default_variants_of(family: str) -> tuple[str, ...]:
-    """Returns the cards that are drawn for the plain name of a family."""
-    deck = FAULT_TYPES[family].schedule_policy
-    return tuple(dict.fromkeys((*deck.variants, *deck.long_run_variants))) if deck else ()
+def default_variants_of(fault_type: str) -> tuple[str, ...]:
+    """Returns the variants that a schedule uses if the user names only the fault type."""
+    policy = FAULT_TYPES[fault_type].schedule_policy
+    if policy is None:
+        return ()
+    return tuple(dict.fromkeys((*policy.variants, *policy.long_run_variants)))
 
 
-def all_variants_of(family: str) -> tuple[str, ...]:
-    """Returns all cards that can follow the name of a family, also those that are drawn only on request."""
-    deck = FAULT_TYPES[family].schedule_policy
-    return (*default_variants_of(family), *deck.opt_in_variants) if deck else ()
+def all_variants_of(fault_type: str) -> tuple[str, ...]:
+    """Returns all variants that the user can name for a fault type, including the opt-in ones."""
+    policy = FAULT_TYPES[fault_type].schedule_policy
+    if policy is None:
+        return ()
+    return (*default_variants_of(fault_type), *policy.opt_in_variants)
 
 
-def schedule_policy_for(family: str, names: Iterable[str]) -> SchedulePolicy:
-    """The deck of a family, with the cards that these names ask for."""
-    deck = FAULT_TYPES[family].schedule_policy
-    assert deck is not None, f"a schedule has no {family} faults"
-    wanted = [name.partition(":")[2] for name in names if fault_type_of(name) == family]
-    if not wanted or "" in wanted:
-        requested = tuple(card for card in deck.opt_in_variants if card in wanted)
+def schedule_policy_for(fault_type: str, fault_names: Iterable[str]) -> SchedulePolicy:
+    """Returns the schedule policy of a fault type, adjusted to the variants that the names from `--faults` request."""
+    policy = FAULT_TYPES[fault_type].schedule_policy
+    assert policy is not None, f"{fault_type} faults cannot be scheduled"
+    requested = [name.partition(":")[2] for name in fault_names if fault_type_of(name) == fault_type]
+    if not requested or "" in requested:
+        # The plain name of the fault type selects all default variants. Opt-in variants that are named come first.
+        opted_in = tuple(variant for variant in policy.opt_in_variants if variant in requested)
         return msgspec.structs.replace(
-            deck, variants=(*requested, *deck.variants), opening_variants=(*requested, *deck.opening_variants)
+            policy, variants=(*opted_in, *policy.variants), opening_variants=(*opted_in, *policy.opening_variants)
         )
-    on_leader = deck.leader_variant if deck.leader_variant in wanted else wanted[0]
+    leader_variant = policy.leader_variant if policy.leader_variant in requested else requested[0]
     return msgspec.structs.replace(
-        deck, variants=tuple(wanted), opening_variants=(), long_run_variants=(), leader_variant=on_leader
+        policy, variants=tuple(requested), opening_variants=(), long_run_variants=(), leader_variant=leader_variant
     )
 
 
-def any_needs_sync_tracking(families: Collection[str]) -> bool:
-    """Whether any of them needs nodes whose syncs are heard of from their start."""
-    if COMPOUND.name in families:  # some of its moves do, but it is not refused where syncs cannot be tracked
+def any_needs_sync_tracking(fault_types: Collection[str]) -> bool:
+    """Returns whether any of the fault types needs the nodes' fsync calls to be intercepted from their first start."""
+    if COMPOUND.name in fault_types:
+        # Some compound faults use the disks. The type does not declare this, so that the others still run on machines
+        # that cannot intercept fsync.
         return True
-    return any((on_nodes := FAULT_TYPES[family].real) and on_nodes.needs_sync_tracking for family in families)
+    implementations = [FAULT_TYPES[name].real for name in fault_types]
+    return any(real and real.needs_sync_tracking for real in implementations)
 
 
 def resolve_edges(fault: Fault, leader: str, node_ids: Sequence[str], previous_leader: str = "") -> list[Edge]:
-    """The directed links that a fault acts on, sorted; none where it acts on nodes.
+    """Returns the sorted directed links that a fault affects, or an empty list if it is not a network fault.
 
-    `leader` leads now and `before` led before it; where nobody is known, the first of the drawn order stands in.
+    If the leader or the previous leader is unknown (""), the first suitable node in the fault's order is used instead.
     """
-    links = FAULT_TYPES[fault.family].select_edges
     order = [node for node in fault.parameters["order"] if node in node_ids]
-    return sorted(links(fault, leader, order, previous_leader)) if links else []
+    select_edges = FAULT_TYPES[fault.family].select_edges
+    if select_edges is None:
+        return []
+    return sorted(select_edges(fault, leader, order, previous_leader))
 
 
 def describe_fault(fault: Fault, *, has_leader: bool = True, leader_substitute: str | None = None) -> str:
-    """Describes a fault in a few words, for progress lines and for the bands of the report.
+    """Describes a fault in a few words, for progress lines and the report's timeline.
 
-    `led` says whether the store has leaders. `stand_in` is the node that was hit in place of the leader, because
-    the leader was down or the store has none. Until a fault has started, the first node of its order is assumed.
+    `leader_substitute` is the node that was targeted instead of the leader, because the leader was down or the store
+    has none. For a store without a leader, it defaults to the first node in the fault's order.
     """
     if leader_substitute is None and not has_leader:
         leader_substitute = next(iter(fault.parameters.get("order", ())), None)
     if leader_substitute is not None:
         targets = tuple(leader_substitute if target == "leader" else target for target in fault.targets)
         fault = msgspec.structs.replace(fault, kind=LEADERLESS_KIND_NAMES.get(fault.kind, fault.kind), targets=targets)
-    moment = f" at {describe_trigger(fault.at)}" if isinstance(fault.at, Trigger) else ""
-    return f"{FAULT_TYPES[fault.family].format_label(fault)}{moment}"
+    label = FAULT_TYPES[fault.family].format_label(fault)
+    if isinstance(fault.at, Trigger):
+        return f"{label} at {describe_trigger(fault.at)}"
+    return label

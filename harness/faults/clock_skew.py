@@ -1,7 +1,10 @@
-"""Clocks: one runs fast or slow, jumps ahead, stands still, or does all that by turns (`strobe`). No safety depends on clocks, but that of lease reads within their bound.
+"""Skews the clocks of nodes: a clock runs fast or slow, jumps ahead, freezes, or strobes between fast and frozen.
 
-That is about the clock by which a node sets its timers, the monotonic one. Where a fault says so (`wall_ns`), the wall clocks of real nodes
-jump too, forward or back; simulated nodes have none, and our own node never looks at it.
+A correct store's safety does not depend on clocks. The exception is reads under a lease, which assume a bounded drift.
+
+These faults change the monotonic clock, which drives a node's timers. If a fault has the parameter `wall_ns`, the wall
+clock of a real node also jumps forward or back by that much. Simulated nodes have no wall clock, and the built-in
+store never reads it.
 """
 
 from __future__ import annotations
@@ -9,9 +12,10 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing
 from random import Random
-from typing import Any
+from typing import Any, TypeVar
 
-from splitbrain.harness.cluster import NANOSECONDS, ClusterError, Fault
+from splitbrain.harness.cluster import Fault
+from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.context import FaultContext, FaultTargets
 from splitbrain.harness.faults.description_helpers import format_as_ms, format_nodes
 from splitbrain.harness.faults.fault_type import (
@@ -25,7 +29,7 @@ from splitbrain.harness.faults.fault_type import (
     sample_targets,
     shuffled_copy,
 )
-from splitbrain.harness.faults.lifecycle import Evidence, FaultLifecycle, Found, TargetsDownError
+from splitbrain.harness.faults.lifecycle import Evidence, FaultLifecycle, TargetsDownError
 from splitbrain.harness.nodes.cluster_node import ClusterNode
 from splitbrain.harness.process.faketime import (
     CLOCK_MONOTONIC,
@@ -34,205 +38,250 @@ from splitbrain.harness.process.faketime import (
     ProcessClocks,
     live_process_tree,
 )
-from splitbrain.harness.sim.env.config import MILLISECOND
 from splitbrain.harness.sim.env.fault_context import SimulatedFault, SimulatedFaultContext
 from splitbrain.harness.sim.env.host import reschedule_timer
+from splitbrain.harness.util.units import MILLISECOND, SECOND
 
-CLOCKS = ("rate", "jump", "freeze")  # that chaos draws
+SKEW_KINDS = ("rate", "jump", "freeze")
 STROBE = "strobe"
-PERIOD = 100 * MILLISECOND  # of a strobe: so long fast, and so long at a stand
-WHOM = ("leader", "one", "minority")
-DAY = 86_400
-TRIES = 100
-LOOK = 50 * MILLISECOND
+# A strobing clock runs fast for this long, and is then frozen for this long.
+STROBE_PERIOD_NS = 100 * MILLISECOND
+CLOCK_TARGETS = ("leader", "one", "minority")
+# A clock whose rate is changed by this many parts per million does not advance at all.
+FROZEN_RATE_PPM = -1_000_000
+DAY_SECONDS = 86_400
+# A process's clock functions cannot be patched while one of its threads is inside them, so the patch is retried.
+MAX_PATCH_RETRIES = 100
+# An active fault checks this often whether a target node has restarted, and so has correct clocks again.
+RESTART_POLL_INTERVAL_NS = 50 * MILLISECOND
+
+Result = TypeVar("Result")
 
 
-def _wrong(draw: Random, kind: str, rates: tuple[int, ...], jumps_ms: tuple[int, ...]) -> dict[str, int]:
-    """How wrong a clock is."""
-    if kind == "jump":
-        return {"jump_ns": draw.choice(jumps_ms) * MILLISECOND}
-    return {"rate_ppm": draw.choice(rates) if kind == "rate" else -1_000_000}
+def apply_to_node_clocks(node: ClusterNode, operation: Callable[[ProcessClocks], Result]) -> dict[int, Result]:
+    """Calls `operation` on the clocks of each of the node's processes, while the node is suspended.
 
-
-def _at_random(draw: Random, ids: tuple[str, ...]) -> SampledFault:
-    kind, order = draw.choice(CLOCKS), shuffled_copy(draw, ids)
-    wrong = _wrong(draw, kind, (-500_000, -50_000, 50_000, 1_000_000), (30, 100, 300, 1_000, 10_000))
-    return kind, sample_targets(draw), {"order": order, **wrong}
-
-
-def _card(card: str, draw: Random, _number: int) -> SampledFault:
-    kind, _, whom = card.partition("-")
-    wall = draw.choice((-DAY, -60, 0, 60, DAY)) * NANOSECONDS
-    strobe = {"rate_ppm": 1_000_000, "period_ns": PERIOD}
-    wrong = strobe if kind == STROBE else _wrong(draw, kind, (-500_000, 250_000, 1_000_000), (100, 300, 1_000))
-    return kind, (whom,), {"wall_ns": wall, **wrong}
-
-
-def _begins(fault: Fault, nodes: Sequence[str], _resolved: Mapping[str, Any]) -> str:
-    whose = f"the clock of {format_nodes(nodes)}"
-    if fault.kind == STROBE:
-        return f"{whose} alternates between running fast and standing still"
-    if jump := fault.parameters.get("jump_ns"):
-        return f"{whose} jumps {format_as_ms(abs(jump))} {'ahead' if jump > 0 else 'back'}"
-    rate = 1 + fault.parameters.get("rate_ppm", 0) / 1_000_000
-    return f"{whose} runs {rate:g} times as fast" if rate else f"{whose} stands still"
-
-
-def _refusal(stage: FaultContext) -> str:
-    """Tries it on a node, without a change."""
-    each = next(iter(stage.nodes.values()))
-    each_clock(each, lambda clocks: clocks.skew_clock(CLOCK_MONOTONIC))
-    return ""
-
-
-def each_clock(node: ClusterNode, act: Callable[[ProcessClocks], Found]) -> dict[int, Found]:
-    """Does something to the clocks of each process of a node, which is stopped meanwhile; process -> what came of it.
-
-    Raises `HostError`.
+    Returns the results by process id, or an empty mapping if the node is not serving. Raises `HostError`.
     """
-    done: dict[int, Found] = {}
-    for last in range(TRIES, -1, -1):
-        with node.suspend_temporarily() as serves:
+    results: dict[int, Result] = {}
+    for retries_left in range(MAX_PATCH_RETRIES, -1, -1):
+        with node.suspend_temporarily() as is_serving:
+            if not is_serving:
+                break
             try:
-                for pid in live_process_tree(node.pid) if serves else ():
-                    if pid not in done:
+                for pid in live_process_tree(node.pid):
+                    if pid not in results:
                         with closing(ProcessClocks(pid)) as clocks:
-                            done[pid] = act(clocks)
+                            results[pid] = operation(clocks)
             except ClockBusyError:
-                if not last:
+                if not retries_left:
                     raise
             else:
                 break
-    return done
+    return results
 
 
-def _live(life: FaultLifecycle, stage: FaultContext, hit: FaultTargets) -> None:
-    """What the clocks of its processes show, by what stands in their memory, is the evidence for both the fault and its end."""
-    targets = [stage.nodes[node] for node in hit.nodes]
-    parameters = life.fault.parameters
-    bent: dict[int, ClusterNode] = {}  # process -> its node
-    way = 1  # of a strobe: ahead or back
+def _check_clocks_can_be_skewed(ctx: FaultContext) -> None:
+    """Applies a skew of zero to one node, which raises `HostError` if this machine cannot patch its clocks."""
+    node = next(iter(ctx.nodes.values()))
+    apply_to_node_clocks(node, lambda clocks: clocks.skew_clock(CLOCK_MONOTONIC))
 
-    def change(clocks: ProcessClocks) -> None:
-        clocks.skew_clock(CLOCK_MONOTONIC, way * parameters.get("rate_ppm", 0), parameters.get("jump_ns", 0))
-        clocks.skew_clock(CLOCK_REALTIME, 0, way * parameters.get("wall_ns", 0))
 
-    def turn() -> None:
-        nonlocal way
-        way = -way
-        for each in {node.name: node for pid, node in bent.items() if node.is_serving and node.pid == pid}.values():
-            each_clock(each, change)
+class _RealClockSkew:
+    """Applies one clock fault to the processes of real nodes, and reads the resulting offsets from their memory."""
 
-    def bend() -> bool | None:
-        """A node that has started anew has true clocks: they are bent, too."""
-        for each in targets:
-            if each.is_serving and each.pid not in bent:
-                bent.update(dict.fromkeys(each_clock(each, change), each))
-        return True if bent else None
+    def __init__(self, lifecycle: FaultLifecycle, nodes: Sequence[ClusterNode]) -> None:
+        self.node_by_skewed_pid: dict[int, ClusterNode] = {}
+        self._lifecycle = lifecycle
+        self._nodes = nodes
+        # A strobe alternates between the directions 1 and -1. Every other kind keeps the direction 1.
+        self._direction = 1
 
-    def mend() -> None:
+    def skew_new_processes(self) -> bool:
+        """Skews each node that is not skewed yet or has restarted. Returns whether any process has been skewed."""
+        for node in self._nodes:
+            if node.is_serving and node.pid not in self.node_by_skewed_pid:
+                self.node_by_skewed_pid.update(dict.fromkeys(apply_to_node_clocks(node, self._skew_process), node))
+        return bool(self.node_by_skewed_pid)
+
+    def reverse_strobe(self) -> None:
+        self._direction = -self._direction
+        for node in self._running_skewed_nodes():
+            apply_to_node_clocks(node, self._skew_process)
+
+    def reset_all_clocks(self) -> None:
+        """Corrects the clocks in two passes, because a monotonic clock must never go back.
+
+        The first pass freezes a clock that is ahead. The second pass follows when the true time has caught up.
+        """
         for _ in range(2):
-            mended = [each_clock(each, ProcessClocks.reset_clocks) for each in dict.fromkeys(bent.values())]
-            life.sleep_ns(max((late for of_node in mended for late in of_node.values()), default=0))
+            freeze_durations_ns: list[int] = []
+            for node in dict.fromkeys(self.node_by_skewed_pid.values()):
+                freeze_durations_ns += apply_to_node_clocks(node, ProcessClocks.reset_clocks).values()
+            self._lifecycle.sleep_ns(max(freeze_durations_ns, default=0))
 
-    def ahead() -> Evidence:
-        """In milliseconds, of those nodes whose processes are still there."""
-        shown = {}
-        for pid, node in bent.items():
-            if pid == node.pid and node.is_serving:
-                shown[node.name] = round(_each_ahead(node) / MILLISECOND, 3)
-        return shown
+    def read_offsets_ms(self) -> Evidence:
+        """Returns how far each node's monotonic clock is ahead, for the nodes whose skewed process still runs."""
+        return {
+            node.name: round(_read_monotonic_offset_ns(node) / MILLISECOND, 3) for node in self._running_skewed_nodes()
+        }
 
-    def wrong() -> Evidence | None:
-        bend()
-        shown = ahead()
-        return {"ahead_ms": shown} if shown and all(shown.values()) else None
+    def probe_all_skewed(self) -> Evidence | None:
+        self.skew_new_processes()
+        offsets_ms = self.read_offsets_ms()
+        if not offsets_ms or not all(offsets_ms.values()):
+            return None
+        return {"ahead_ms": offsets_ms}
 
-    with life.heal_on_exit(mend):
-        if not life.poll_for_result(bend):
-            raise TargetsDownError
-        life.report_phase(
-            "installed",
-            mechanism="the clock functions in the memory of its processes are replaced",
-            pids=sorted(bent),
-            wall_clock_ahead_seconds=parameters.get("wall_ns", 0) / NANOSECONDS,
+    def probe_all_reset(self) -> Evidence | None:
+        if any(self.read_offsets_ms().values()):
+            return None
+        return {"ahead_ms": 0}
+
+    def _running_skewed_nodes(self) -> list[ClusterNode]:
+        return [node for pid, node in self.node_by_skewed_pid.items() if node.pid == pid and node.is_serving]
+
+    def _skew_process(self, clocks: ProcessClocks) -> None:
+        parameters = self._lifecycle.fault.parameters
+        clocks.skew_clock(
+            CLOCK_MONOTONIC, self._direction * parameters.get("rate_ppm", 0), parameters.get("jump_ns", 0)
         )
-        if life.await_effect(wrong):
-            while not life.wait_for_heal_request(parameters.get("period_ns", LOOK) / NANOSECONDS):
-                if life.fault.kind == STROBE:
-                    turn()
-                bend()
-    life.await_recovery(lambda: None if any(ahead().values()) else {"ahead_ms": 0}, ahead)
+        clocks.skew_clock(CLOCK_REALTIME, 0, self._direction * parameters.get("wall_ns", 0))
 
 
-def _each_ahead(node: ClusterNode) -> int:
-    """How far the clock of a node's first process is ahead of the true one, or behind; ns."""
-    found = each_clock(node, lambda clocks: clocks.offset_ns(CLOCK_MONOTONIC))
-    return next(iter(found.values()), 0)
+def _read_monotonic_offset_ns(node: ClusterNode) -> int:
+    """Returns how far the monotonic clock of the node's main process is ahead of the true one. It may be negative."""
+    offsets_ns = apply_to_node_clocks(node, lambda clocks: clocks.offset_ns(CLOCK_MONOTONIC))
+    return next(iter(offsets_ns.values()), 0)
 
 
-def _bend(scene: SimulatedFaultContext, done: SimulatedFault) -> None:
-    parameters = done.fault.parameters
-    for node in done.nodes:
-        host = scene.hosts[node]
-        rate, jump = parameters.get("rate_ppm"), parameters.get("jump_ns", 0)
-        if jump or rate not in {None, host.clock.rate_ppm}:
-            done.saved_state[node] = (host.clock.skew_ns(), host.iteration_count)
-        host.clock.add_skew(rate, jump)
+def _run_real_clock_skew(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> None:
+    """Skews the clocks until the fault is healed. The offsets in the processes' memory are the evidence."""
+    parameters = lifecycle.fault.parameters
+    skew = _RealClockSkew(lifecycle, [ctx.nodes[name] for name in targets.nodes])
+    with lifecycle.heal_on_exit(skew.reset_all_clocks):
+        if not lifecycle.poll_until(skew.skew_new_processes):
+            raise TargetsDownError
+        lifecycle.report_phase(
+            FaultPhase.INSTALLED,
+            mechanism="the clock functions in the memory of its processes are replaced",
+            pids=sorted(skew.node_by_skewed_pid),
+            wall_clock_ahead_seconds=parameters.get("wall_ns", 0) / SECOND,
+        )
+        if lifecycle.await_effect(skew.probe_all_skewed):
+            while not lifecycle.wait_for_heal_request(parameters.get("period_ns", RESTART_POLL_INTERVAL_NS) / SECOND):
+                if lifecycle.fault.kind == STROBE:
+                    skew.reverse_strobe()
+                skew.skew_new_processes()
+    lifecycle.await_recovery(skew.probe_all_reset, skew.read_offsets_ms)
+
+
+def _inject_simulated_clock_skew(ctx: SimulatedFaultContext, active: SimulatedFault) -> None:
+    parameters = active.fault.parameters
+    rate_ppm, jump_ns = parameters.get("rate_ppm"), parameters.get("jump_ns", 0)
+    for node in active.nodes:
+        host = ctx.hosts[node]
+        if jump_ns or rate_ppm not in {None, host.clock.rate_ppm}:
+            active.saved_state[node] = (host.clock.skew_ns(), host.iteration_count)
+        host.clock.add_skew(rate_ppm, jump_ns)
         reschedule_timer(host)
-    if done.fault.kind == STROBE:
-        done.saved_state[STROBE] = parameters["rate_ppm"]
-        scene.scheduler.call_at(scene.scheduler.now_ns + parameters["period_ns"], _turn, scene, done)
+    if active.fault.kind == STROBE:
+        active.saved_state[STROBE] = parameters["rate_ppm"]
+        ctx.scheduler.call_at(ctx.scheduler.now_ns + parameters["period_ns"], _reverse_simulated_strobe, ctx, active)
 
 
-def _turn(scene: SimulatedFaultContext, done: SimulatedFault) -> None:
-    """A strobe goes the other way from now on."""
-    if done.is_healed:
+def _reverse_simulated_strobe(ctx: SimulatedFaultContext, active: SimulatedFault) -> None:
+    """Switches strobing clocks between fast and frozen, and schedules the next switch."""
+    if active.is_healed:
         return
-    before = done.saved_state[STROBE]
-    done.saved_state[STROBE] = -before
-    for node in done.nodes:
-        host = scene.hosts[node]
-        host.clock.remove_skew(before)
-        host.clock.add_skew(-before)
+    old_rate_ppm = active.saved_state[STROBE]
+    active.saved_state[STROBE] = -old_rate_ppm
+    for node in active.nodes:
+        host = ctx.hosts[node]
+        host.clock.remove_skew(old_rate_ppm)
+        host.clock.add_skew(-old_rate_ppm)
         reschedule_timer(host)
-    scene.scheduler.call_at(scene.scheduler.now_ns + done.fault.parameters["period_ns"], _turn, scene, done)
+    period_ns = active.fault.parameters["period_ns"]
+    ctx.scheduler.call_at(ctx.scheduler.now_ns + period_ns, _reverse_simulated_strobe, ctx, active)
 
 
-def _unbend(scene: SimulatedFaultContext, done: SimulatedFault) -> dict[str, Any]:
-    """Evidence: how far (ns) the clocks of processes that were there have come from what they would have shown."""
-    moved, done.is_healed = {}, True
-    rate = done.saved_state.get(STROBE, done.fault.parameters.get("rate_ppm"))
-    for node in done.nodes:
-        host = scene.hosts[node]
-        if node in done.saved_state:
-            ahead, turns = done.saved_state[node]
-            if host.up or host.iteration_count > turns:
-                moved[node] = host.clock.skew_ns() - ahead
-        host.clock.remove_skew(rate)
+def _heal_simulated_clock_skew(ctx: SimulatedFaultContext, active: SimulatedFault) -> Evidence:
+    """Removes the skew. The evidence is how far the clock has drifted on each node that ran during the fault."""
+    active.is_healed = True
+    rate_ppm = active.saved_state.get(STROBE, active.fault.parameters.get("rate_ppm"))
+    drift_ns_by_node = {}
+    for node in active.nodes:
+        host = ctx.hosts[node]
+        if node in active.saved_state:
+            skew_before_ns, iterations_before = active.saved_state[node]
+            has_run = host.up or host.iteration_count > iterations_before
+            if has_run and (drift_ns := host.clock.skew_ns() - skew_before_ns):
+                drift_ns_by_node[node] = drift_ns
+        host.clock.remove_skew(rate_ppm)
         reschedule_timer(host)
-    return {"moved_ns": {node: far for node, far in moved.items() if far}}
+    return {"moved_ns": drift_ns_by_node}
+
+
+def _sample_skew_parameters(
+    rng: Random, kind: str, rates_ppm: tuple[int, ...], jumps_ms: tuple[int, ...]
+) -> dict[str, int]:
+    if kind == "jump":
+        return {"jump_ns": rng.choice(jumps_ms) * MILLISECOND}
+    if kind == "rate":
+        return {"rate_ppm": rng.choice(rates_ppm)}
+    return {"rate_ppm": FROZEN_RATE_PPM}
+
+
+def _sample_clock_skew_for_chaos(rng: Random, node_ids: tuple[str, ...]) -> SampledFault:
+    kind = rng.choice(SKEW_KINDS)
+    order = shuffled_copy(rng, node_ids)
+    skew = _sample_skew_parameters(rng, kind, (-500_000, -50_000, 50_000, 1_000_000), (30, 100, 300, 1_000, 10_000))
+    return SampledFault(kind, sample_targets(rng), {"order": order, **skew})
+
+
+def _sample_clock_skew_variant(variant: str, rng: Random, _number: int) -> SampledFault:
+    kind, _, target = variant.partition("-")
+    wall_jump_ns = rng.choice((-DAY_SECONDS, -60, 0, 60, DAY_SECONDS)) * SECOND
+    if kind == STROBE:
+        skew = {"rate_ppm": 1_000_000, "period_ns": STROBE_PERIOD_NS}
+    else:
+        skew = _sample_skew_parameters(rng, kind, (-500_000, 250_000, 1_000_000), (100, 300, 1_000))
+    return SampledFault(kind, (target,), {"wall_ns": wall_jump_ns, **skew})
+
+
+def _describe_clock_skew(fault: Fault, nodes: Sequence[str], _resolved: Mapping[str, Any]) -> str:
+    clock = f"the clock of {format_nodes(nodes)}"
+    if fault.kind == STROBE:
+        return f"{clock} alternates between running fast and standing still"
+    if jump_ns := fault.parameters.get("jump_ns"):
+        direction = "ahead" if jump_ns > 0 else "back"
+        return f"{clock} jumps {format_as_ms(abs(jump_ns))} {direction}"
+    speed = 1 + fault.parameters.get("rate_ppm", 0) / 1_000_000
+    if speed == 0:
+        return f"{clock} stands still"
+    return f"{clock} runs {speed:g} times as fast"
 
 
 CLOCK = FaultType(
     name="clock",
     description="a clock runs fast or slow, jumps, stops, or alternates between running fast and standing still",
-    real=RealImplementation(_live, _refusal),
-    simulated=SimulatedImplementation(_bend, _unbend),
+    real=RealImplementation(_run_real_clock_skew, unsupported_reason=_check_clocks_can_be_skewed),
+    simulated=SimulatedImplementation(_inject_simulated_clock_skew, _heal_simulated_clock_skew),
     schedule_policy=SchedulePolicy(
         FaultTimeRanges(
             duration_seconds=(0.8, 1.6), gap_seconds=(1.2, 2.4), first_delay_seconds=5.0, max_first_delay_share=0.4
         ),
-        variants=tuple(f"{kind}-{whom}" for kind in CLOCKS for whom in WHOM),
-        long_run_variants=tuple(f"{STROBE}-{whom}" for whom in WHOM),
-        sample_variant=_card,
+        variants=tuple(f"{kind}-{target}" for kind in SKEW_KINDS for target in CLOCK_TARGETS),
+        long_run_variants=tuple(f"{STROBE}-{target}" for target in CLOCK_TARGETS),
+        sample_variant=_sample_clock_skew_variant,
         opening_variants=("rate-leader", "jump-one"),
         leader_variant="rate-leader",
     ),
-    sample_for_chaos=_at_random,
+    sample_for_chaos=_sample_clock_skew_for_chaos,
     parameters=(
-        NumberParameter("jump_ns", 0, DAY * NANOSECONDS, kind="jump"),  # the clock of timers is a monotonic one
-        NumberParameter("period_ns", MILLISECOND, DAY * NANOSECONDS, kind=STROBE),
+        # A jump cannot be negative, because a monotonic clock never goes back.
+        NumberParameter("jump_ns", 0, DAY_SECONDS * SECOND, kind="jump"),
+        NumberParameter("period_ns", MILLISECOND, DAY_SECONDS * SECOND, kind=STROBE),
     ),
-    describe_start=_begins,
+    describe_start=_describe_clock_skew,
 )

@@ -1,83 +1,106 @@
-"""Clogs: all that nodes say and hear is held back, and then arrives at once: messages of the past, which find stale promises best."""
+"""Clogs the links of some nodes: holds back all of their traffic, and then delivers it at once.
+
+FoundationDB's simulator has the same fault. The outdated messages expose nodes that trust stale votes and leases.
+"""
 
 from __future__ import annotations
 
-from contextlib import suppress
+from collections.abc import Sequence
 from functools import partial
 
+from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.context import FaultContext, FaultTargets
 from splitbrain.harness.faults.description_helpers import format_nodes
 from splitbrain.harness.faults.fault_type import (
     FaultTimeRanges,
     FaultType,
     RealImplementation,
+    SampledFault,
     SchedulePolicy,
     SimulatedImplementation,
     format_kind_and_targets,
     sample_targets,
 )
 from splitbrain.harness.faults.lifecycle import Evidence, FaultLifecycle
-from splitbrain.harness.faults.packet_impairment import edges, harm
-from splitbrain.harness.faults.partition import cut, heal, refusal
-from splitbrain.harness.net.interface import LossyNetwork
+from splitbrain.harness.faults.packet_impairment import add_impairment_or_roll_back
+from splitbrain.harness.faults.partition import (
+    EXTERNAL_PARTITION_METHODS,
+    heal_simulated_partition,
+    inject_simulated_partition,
+    partition_unsupported_reason,
+    select_probeable_pairs,
+)
+from splitbrain.harness.faults.targets import select_edges_of_targets
+from splitbrain.harness.net.interface import AddressPair, LossyNetwork, Network
 from splitbrain.harness.util.errors import HostError
 from splitbrain.harness.util.text import join_with_and
 
-HELD = {"held": 1.0}
+HOLD_ALL_PACKETS = {"held": 1.0}
 
 
-def _live(life: FaultLifecycle, stage: FaultContext, hit: FaultTargets) -> None:
-    """No probe arrives until the end. Where no packets can be held, the links are cut; relays hold what a cut keeps from passing."""
-    cuts = stage.partitions
-    network, pairs = cuts.network, cuts.edges_to_address_pairs(hit.edges)
-    probed = [pair for pair in pairs if pair in cuts.probeable_pairs]
-    mechanism, end, is_cut = network.mechanism, partial(cuts.heal_partition, pairs), True
-    if isinstance(network, LossyNetwork):
-        with suppress(HostError):
-            harm(network, pairs, HELD)
-            mechanism, end, is_cut = (
-                "packets wait until the end",
-                partial(network.remove_impairment, pairs, HELD),
-                False,
-            )
-    if is_cut:
-        cuts.install_partition(pairs)
+def _try_to_hold_packets(network: Network, pairs: Sequence[AddressPair]) -> bool:
+    """Holds back the packets of these pairs, and returns whether this network can do that."""
+    if not isinstance(network, LossyNetwork):
+        return False
+    try:
+        add_impairment_or_roll_back(network, pairs, HOLD_ALL_PACKETS)
+    except HostError:
+        return False
+    return True
 
-    def silent() -> Evidence | None:
-        passing = network.probe_reachability(probed if is_cut else cuts.filter_unpartitioned(probed))
-        return {"probes_held": len(passing)} if passing and not any(passing.values()) else None
 
-    def passes() -> Evidence | None:
-        passing = network.probe_reachability(cuts.filter_unpartitioned(probed))
-        return {"probes_passed": len(passing)} if passing and all(passing.values()) else None
+def _run_real_clog(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> None:
+    """Holds back the traffic until the fault is healed. The evidence is that no probe arrives meanwhile."""
+    partitions = ctx.partitions
+    network, pairs = partitions.network, partitions.edges_to_address_pairs(targets.edges)
+    probed_pairs = select_probeable_pairs(partitions, pairs)
+    holds_packets = _try_to_hold_packets(network, pairs)
+    if holds_packets:
+        mechanism = "packets are held back until the fault is healed"
+        unclog = partial(network.remove_impairment, pairs, HOLD_ALL_PACKETS)
+    else:
+        # A partition is a good substitute, because the TCP proxy buffers the blocked data and delivers it at the heal.
+        partitions.install_partition(pairs)
+        mechanism = network.mechanism
+        unclog = partial(partitions.heal_partition, pairs)
 
-    with life.heal_on_exit(end):
-        life.report_phase("installed", mechanism=mechanism, pairs=len(pairs))
-        life.await_effect_and_heal_request(silent)
-    life.await_recovery(passes)
+    def probe_links_clogged() -> Evidence | None:
+        # A probe that another fault's partition blocks would not prove that packets are being held.
+        testable_pairs = partitions.filter_unpartitioned(probed_pairs) if holds_packets else probed_pairs
+        reachable = network.probe_reachability(testable_pairs)
+        if not reachable or any(reachable.values()):
+            return None
+        return {"probes_held": len(reachable)}
+
+    def probe_links_open() -> Evidence | None:
+        reachable = network.probe_reachability(partitions.filter_unpartitioned(probed_pairs))
+        if not reachable or not all(reachable.values()):
+            return None
+        return {"probes_passed": len(reachable)}
+
+    with lifecycle.heal_on_exit(unclog):
+        lifecycle.report_phase(FaultPhase.INSTALLED, mechanism=mechanism, pairs=len(pairs))
+        lifecycle.await_effect_and_heal_request(probe_links_clogged)
+    lifecycle.await_recovery(probe_links_open)
 
 
 CLOG = FaultType(
     name="clog",
     description="messages are held back, then delivered all at once",
     real=RealImplementation(
-        _live,
-        lambda stage: refusal(stage) or stage.partitions.check_partition_support(),
-        external_methods=frozenset({"cut", "heal", "hears"}),
+        _run_real_clog, unsupported_reason=partition_unsupported_reason, external_methods=EXTERNAL_PARTITION_METHODS
     ),
     schedule_policy=SchedulePolicy(
         FaultTimeRanges(
             duration_seconds=(0.8, 2.0), gap_seconds=(1.2, 2.4), first_delay_seconds=6.0, max_first_delay_share=0.4
         ),
         variants=("leader", "one", "minority"),
-        sample_variant=lambda whom, _draw, _number: ("", (whom,), {"hold": True}),
+        sample_variant=lambda target, _rng, _number: SampledFault(None, (target,), {"hold": True}),
     ),
-    simulated=SimulatedImplementation(cut, heal),
-    sample_for_chaos=lambda draw, _ids: ("", sample_targets(draw), {"hold": True}),
-    select_edges=edges,
+    simulated=SimulatedImplementation(inject_simulated_partition, heal_simulated_partition),
+    sample_for_chaos=lambda rng, _node_ids: SampledFault(None, sample_targets(rng), {"hold": True}),
+    select_edges=select_edges_of_targets,
     format_label=format_kind_and_targets,
-    describe_start=lambda _fault, nodes, _resolved: (
-        f"what {format_nodes(nodes)} and the others send each other is held"
-    ),
-    describe_end=lambda _fault, nodes, _resolved: f"what {join_with_and(nodes)} and the others sent arrives",
+    describe_start=lambda _fault, nodes, _resolved: f"messages to and from {format_nodes(nodes)} are held back",
+    describe_end=lambda _fault, nodes, _resolved: f"the held messages to and from {join_with_and(nodes)} arrive",
 )

@@ -1,24 +1,24 @@
-"""Says how many nodes a fault needs, so that a correct store survives it and a run can meet its requirements."""
+"""Says how many nodes a fault needs, so that a correct store survives it and a run can meet its pass criteria."""
 
 from __future__ import annotations
 
 from splitbrain.harness.faults.catalog import FAULT_TYPES
 
-# These faults rely on a majority that works without the nodes that they hit.
-NEED_SPARE_NODE = frozenset({"partition", "rot", "members", "replace", "point", "compound"})
-FOLLOWER_KINDS = frozenset({"follower", "followers"})
+# These fault types rely on a majority that keeps working without the target nodes.
+TYPES_NEEDING_SPARE_NODE = frozenset({"partition", "rot", "members", "replace", "point", "compound"})
+FOLLOWER_VARIANTS = frozenset({"follower", "followers"})
 
 
 def min_nodes_for_fault(name: str) -> int:
-    """Returns the smallest cluster for a family such as "kill", or for one of its kinds such as "kill:followers"."""
-    family, _, kind = name.partition(":")
-    if family in NEED_SPARE_NODE:
+    """Returns the smallest cluster size for a fault type such as `kill`, or a variant such as `kill:followers`."""
+    fault_type, _, variant = name.partition(":")
+    if fault_type in TYPES_NEEDING_SPARE_NODE:
         return 3
-    if FAULT_TYPES[family].single_node_unsupported_reason or kind in FOLLOWER_KINDS:
+    if FAULT_TYPES[fault_type].single_node_unsupported_reason or variant in FOLLOWER_VARIANTS:
         return 2
     return 1
 
 
 def fault_fits_cluster(name: str, node_count: int) -> bool:
-    """Returns whether a cluster of this size can have a family of faults, or one of its kinds."""
+    """Returns whether a cluster of this size can have the named fault type or variant."""
     return node_count >= min_nodes_for_fault(name)

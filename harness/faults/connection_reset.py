@@ -1,91 +1,104 @@
-"""Resets: connections break and lose the messages in flight; both ends hear of it and dial again."""
+"""Resets the TCP connections of some nodes. Messages in flight are lost, and both ends have to reconnect."""
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
+from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.context import FaultContext, FaultTargets
 from splitbrain.harness.faults.description_helpers import format_nodes
 from splitbrain.harness.faults.fault_type import (
     FaultTimeRanges,
     FaultType,
     RealImplementation,
+    SampledFault,
     SchedulePolicy,
     SimulatedImplementation,
     format_kind_and_targets,
     sample_targets,
 )
 from splitbrain.harness.faults.lifecycle import Evidence, FaultLifecycle
-from splitbrain.harness.faults.packet_impairment import edges, lossy
-from splitbrain.harness.faults.partition import refusal
+from splitbrain.harness.faults.packet_impairment import require_lossy_network
+from splitbrain.harness.faults.partition import network_unsupported_reason
+from splitbrain.harness.faults.targets import select_edges_of_targets
 from splitbrain.harness.net.interface import LossyNetwork
 from splitbrain.harness.sim.env.fault_context import SimulatedFault, SimulatedFaultContext, break_peer_connection
 from splitbrain.harness.util.errors import HostError
 
 
-def _refusal(stage: FaultContext) -> str:
-    if no := refusal(stage):
-        return no
-    network = stage.partitions.network
+def _reset_unsupported_reason(ctx: FaultContext) -> str | None:
+    """Resets the connections of one link, which raises `HostError` if the kernel cannot do that."""
+    if reason := network_unsupported_reason(ctx):
+        return reason
+    network = ctx.partitions.network
     if not isinstance(network, LossyNetwork):
         return f"connections cannot be broken here ({network.mechanism})"
-    network.reset_connections(
-        sorted(stage.partitions.probeable_pairs)[:1]
-    )  # raises `HostError` where the kernel cannot
-    return ""
+    network.reset_connections(sorted(ctx.partitions.probeable_pairs)[:1])
+    return None
 
 
-def _live(life: FaultLifecycle, stage: FaultContext, hit: FaultTargets) -> None:
-    """The kernel says how many connections there were to break; afterwards the nodes accept new ones."""
-    network, pairs = lossy(stage), stage.partitions.edges_to_address_pairs(hit.edges)
+def _run_real_reset(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> None:
+    """Resets the connections once. The evidence is the number of connections that the kernel has closed."""
+    network, pairs = require_lossy_network(ctx), ctx.partitions.edges_to_address_pairs(targets.edges)
 
-    def broken() -> Evidence | None:
+    def try_to_reset_connections() -> Evidence | None:
         try:
             count = network.reset_connections(pairs)
-        except HostError:  # one of the nodes has just ended
+        except HostError:
+            # The reset fails if one of the nodes has just exited, so it is simply tried again.
             return None
         return {"connections": count} if count else None
 
-    life.report_phase("installed", mechanism="connections are reset at both ends", pairs=len(pairs))
-    life.await_effect_and_heal_request(broken)
-
-    def listening() -> Evidence | None:
-        serving = [node for node in hit.nodes if stage.nodes[node].is_serving]
-        return {"listening": serving} if serving and all(map(stage.accepts_connections, serving)) else None
-
-    def others_listening() -> Evidence | None:
-        """Those that were hit may be down for a reason of their own."""
-        if any(stage.nodes[node].is_serving for node in hit.nodes):
+    def probe_nodes_listening(names: Iterable[str]) -> Evidence | None:
+        serving = [name for name in names if ctx.nodes[name].is_serving]
+        if not serving or not all(map(ctx.accepts_connections, serving)):
             return None
-        serving = [name for name, node in stage.nodes.items() if node.is_serving]
-        return {"listening": serving} if serving and all(map(stage.accepts_connections, serving)) else None
+        return {"listening": serving}
 
-    life.await_recovery(listening, at_last=others_listening)
+    def probe_other_nodes_if_targets_down() -> Evidence | None:
+        """Lets the other nodes confirm the recovery if all target nodes are down for an unrelated reason."""
+        if any(ctx.nodes[name].is_serving for name in targets.nodes):
+            return None
+        return probe_nodes_listening(ctx.nodes)
+
+    lifecycle.report_phase(FaultPhase.INSTALLED, mechanism="connections are reset at both ends", pairs=len(pairs))
+    lifecycle.await_effect_and_heal_request(try_to_reset_connections)
+    lifecycle.await_recovery(
+        lambda: probe_nodes_listening(targets.nodes), fallback_probe=probe_other_nodes_if_targets_down
+    )
 
 
-def _reset(scene: SimulatedFaultContext, done: SimulatedFault) -> None:
-    for a, b in done.edges:
-        for link in scene.network.links_between(a, b):
+def _inject_simulated_reset(ctx: SimulatedFaultContext, active: SimulatedFault) -> None:
+    """Resets the connections of nodes and clients, and records each one that was open in `saved_state`."""
+    for source, target in active.edges:
+        for link in ctx.network.links_between(source, target):
             link.reset_connection()
-        if scene.hosts[a].up and scene.hosts[b].up and not scene.network.peers[a][b].is_disconnected:
-            done.saved_state[f"{a}/{b}"] = True
-        break_peer_connection(scene, a, b)
-        for client in scene.clients:
-            if client.break_connection(a, b, scene.hosts[b]):
-                done.saved_state[f"client/{a}/{b}"] = True
+        if ctx.hosts[source].up and ctx.hosts[target].up and not ctx.network.peers[source][target].is_disconnected:
+            active.saved_state[f"{source}/{target}"] = True
+        break_peer_connection(ctx, source, target)
+        for client in ctx.clients:
+            if client.break_connection(source, target, ctx.hosts[target]):
+                active.saved_state[f"client/{source}/{target}"] = True
+
+
+def _count_simulated_resets(_ctx: SimulatedFaultContext, active: SimulatedFault) -> Evidence:
+    """Returns the evidence. There is nothing to heal, because nodes and clients reconnect by themselves."""
+    return {"connections": len(active.saved_state)}
 
 
 RESET = FaultType(
     name="reset",
     description="connections break and lose the messages in flight",
-    real=RealImplementation(_live, _refusal),
+    real=RealImplementation(_run_real_reset, unsupported_reason=_reset_unsupported_reason),
     schedule_policy=SchedulePolicy(
         FaultTimeRanges(
             duration_seconds=(0.3, 0.8), gap_seconds=(0.8, 1.6), first_delay_seconds=4.0, max_first_delay_share=0.35
         ),
         variants=("leader", "one", "all"),
     ),
-    simulated=SimulatedImplementation(_reset, lambda _scene, done: {"connections": len(done.saved_state)}),
-    sample_for_chaos=lambda draw, _ids: ("", sample_targets(draw), {}),
-    select_edges=edges,
+    simulated=SimulatedImplementation(_inject_simulated_reset, _count_simulated_resets),
+    sample_for_chaos=lambda rng, _node_ids: SampledFault(None, sample_targets(rng), {}),
+    select_edges=select_edges_of_targets,
     format_label=format_kind_and_targets,
     describe_start=lambda _fault, nodes, _resolved: f"the connections of {format_nodes(nodes)} break",
 )

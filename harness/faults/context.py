@@ -1,4 +1,4 @@
-"""A cluster of real nodes as faults see it. Not here: faults."""
+"""Gives faults access to a cluster of real nodes: its processes, network, disks and administrative API."""
 
 from __future__ import annotations
 
@@ -16,59 +16,64 @@ from splitbrain.harness.net.partitions import PartitionTracker
 from splitbrain.harness.nodes.cluster_node import ClusterNode, NodeProgram
 from splitbrain.harness.util.waiters import Waiters
 
-CONNECT_SECONDS = 0.2
+CONNECT_TIMEOUT_SECONDS = 0.2
 
 
 class FaultContext(msgspec.Struct, frozen=True):
-    """Where a fault is done."""
+    """The parts of a real cluster that faults act on and observe."""
 
     nodes: dict[str, ClusterNode]
-    port: int  # where nodes listen for their clients
-    optional_partitions: PartitionTracker | None  # None: nobody here may touch the network
-    no_network_reason: str  # why not
-    optional_disks: Disks | None  # None: nobody here hears of what nodes sync
-    no_disks_reason: str  # why not
+    # Each node listens for its clients on this port.
+    port: int
+    # The partition tracker is None if Splitbrain cannot control this cluster's network. The next field says why.
+    optional_partitions: PartitionTracker | None
+    no_network_reason: str | None
+    # The disks are None if the nodes' fsync calls cannot be intercepted. The next field says why.
+    optional_disks: Disks | None
+    no_disks_reason: str | None
     admin: ClusterOperator
-    on_unexpected_exit: Callable[[ClusterNode], None]  # hears of a node that turns out to have ended by itself
-    get_program: Callable[
-        [str, str], NodeProgram
-    ]  # (node, which one of `harness/nodes/cluster_node.py`) -> what it can be started from
-    acknowledged_updates: Callable[[], int] = lambda: 0  # how many updates have been acknowledged
-    is_under_load: Callable[[], bool] = lambda: True  # False once the clients have stopped sending updates
+    # A fault calls this function when it discovers that a node has exited by itself.
+    on_unexpected_exit: Callable[[ClusterNode], None]
+    # This function takes a node's name and a program variant, such as `OTHER_BUILD`, and returns what to start.
+    get_program: Callable[[str, str], NodeProgram]
+    # This function returns how many updates the store has acknowledged to clients so far.
+    acknowledged_updates: Callable[[], int] = lambda: 0
+    # This function returns False once the clients have stopped sending updates.
+    is_under_load: Callable[[], bool] = lambda: True
     crash_coverage: CrashCoverage = msgspec.field(default_factory=CrashCoverage)
-    failover_seconds: list[float] = msgspec.field(default_factory=list)  # as compound faults have measured them
-    waiters: Waiters = msgspec.field(default_factory=Waiters)  # notified of acknowledged updates and serving nodes
+    # Compound faults append the duration of each failover that they observe.
+    failover_seconds: list[float] = msgspec.field(default_factory=list)
+    # The waiters are notified whenever an update is acknowledged or a node starts to serve.
+    waiters: Waiters = msgspec.field(default_factory=Waiters)
 
     @property
     def partitions(self) -> PartitionTracker:
-        """For faults of links, which are refused where there is none."""
+        """Returns the partition tracker. Network faults can rely on it, because they never start without one."""
         assert self.optional_partitions is not None
         return self.optional_partitions
 
     @property
     def disks(self) -> Disks:
-        """For faults of disks, which are refused where nobody hears of syncs."""
+        """Returns the disks. Disk faults can rely on them, because they never start unless fsync is intercepted."""
         assert self.optional_disks is not None
         return self.optional_disks
 
     def accepts_connections(self, node: str) -> bool:
-        """Whether somebody accepts connections at a node's port; the kernel does so for a process that is stopped, too."""
+        """Returns whether the node's port accepts connections. The kernel accepts them even for a stopped process."""
         address = self.nodes[node].address
-        if self.optional_partitions:  # from beside the node: no fault ever cuts its clients off from it
-            return (
-                self.optional_partitions.network.can_connect(
-                    self.optional_partitions.client_addresses[node], address, self.port
-                )
-                is True
-            )
-        return is_port_open(address if ":" in address else f"{address}:{self.port}", CONNECT_SECONDS)
+        if partitions := self.optional_partitions:
+            # The probe uses the address of the node's own clients, which no fault separates from the node.
+            return partitions.network.can_connect(partitions.client_addresses[node], address, self.port) is True
+        if ":" not in address:
+            address = f"{address}:{self.port}"
+        return is_port_open(address, CONNECT_TIMEOUT_SECONDS)
 
     def find_kill_survivors(self, killed: Iterable[ClusterNode]) -> list[str]:
-        """Those killed nodes at whose port somebody still accepts connections, though nobody has started them again."""
-        return [each.name for each in killed if each.call_while_down(partial(self.accepts_connections, each.name))]
+        """Returns the killed nodes whose port still accepts connections, although they have not been restarted."""
+        return [node.name for node in killed if node.call_while_down(partial(self.accepts_connections, node.name))]
 
     def update_serving_nodes(self) -> None:
-        """Notes which nodes that were started accept connections by now."""
+        """Marks each newly started node as serving once its port accepts connections."""
         for name, node in self.nodes.items():
             if not node.is_down and not node.is_serving:
                 pid = node.pid
@@ -78,7 +83,7 @@ class FaultContext(msgspec.Struct, frozen=True):
 
 
 class FaultTargets(msgspec.Struct, frozen=True):
-    """Whom a fault hits, now that it is known who leads."""
+    """The nodes and links that a fault affects, after targets such as `leader` have been resolved."""
 
-    nodes: tuple[str, ...]  # the leader last
+    nodes: tuple[str, ...]  # If the leader is among the target nodes, it comes last.
     edges: tuple[Edge, ...] = ()

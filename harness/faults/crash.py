@@ -1,17 +1,18 @@
-"""Crash points: a node crashes exactly before or after one of its file system calls, without any help from the store.
+"""Crashes a node exactly before or after one of its file system calls, without any help from the store.
 
-The kind of a fault says what happens at the point:
+Such a call is a crash point. The kind of the fault says what happens there:
 
 - `kill`: the node is killed.
-- `power`: the node is killed and loses what it has not synced.
-- `stall`: the call, and the node's other crash points, hang for longer than an election timeout.
+- `power`: the node is killed and loses its unsynced writes.
+- `stall`: the call, and the node's other crash points, block for longer than an election timeout.
 - `error`: the call fails. The node may exit, and then restarts as after a power cut.
 
-The phase and the point are chosen when the fault starts (`harness/disk/crash_coverage.py`), and then become
-parameters of the fault, so that a replay crashes the node at the same point. `crash_phases.py` brings the node into
-the phase, and afterwards makes the cluster depend on it. `crash_series.py` sets the traps.
+When the fault starts, it chooses a phase of the node, such as catching up, and a crash point in that phase (see
+`harness/disk/crash_coverage.py`). These choices become parameters of the fault, so that a replay crashes the node at
+the same point. `crash_phases.py` brings the node into the phase, and afterwards makes the cluster depend on that node.
+`crash_series.py` arms the traps that stop the node at the point.
 
-Simulated nodes make no system calls. There the node dies in the middle of a step, as with `kill`.
+Simulated nodes make no system calls, so there the node dies in the middle of a step, as with the fault type `kill`.
 """
 
 from __future__ import annotations
@@ -29,11 +30,12 @@ from splitbrain.harness.disk.crash_coverage import (
     NodePhase,
     call_kind_of_point,
 )
+from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.context import FaultContext, FaultTargets
 from splitbrain.harness.faults.crash_parameters import validate_crash_parameters
-from splitbrain.harness.faults.crash_phases import CrashScript, possible_phases
-from splitbrain.harness.faults.crash_series import CRASH_METHODS, CrashSeries
-from splitbrain.harness.faults.describe_crash import crashes_from_parameters, crashes_to_parameters, label_crashes
+from splitbrain.harness.faults.crash_phases import CrashScript, list_possible_phases
+from splitbrain.harness.faults.crash_series import CRASH_METHODS, TRAP_MECHANISM, CrashSeries
+from splitbrain.harness.faults.describe_crash import crashes_from_parameters, crashes_to_parameters, format_crash_label
 from splitbrain.harness.faults.description_helpers import format_nodes
 from splitbrain.harness.faults.fault_type import (
     FaultTimeRanges,
@@ -43,127 +45,147 @@ from splitbrain.harness.faults.fault_type import (
     SchedulePolicy,
     SimulatedImplementation,
 )
-from splitbrain.harness.faults.kill import KILL, kill, restart
+from splitbrain.harness.faults.kill import KILL, heal_simulated_kill, inject_simulated_kill
 from splitbrain.harness.faults.lifecycle import FaultLifecycle, await_serving
-from splitbrain.harness.faults.power_cut import MOST_SEEDS, mark_durable, refusal
+from splitbrain.harness.faults.power_cut import check_node_files_readable, mark_all_data_durable, sample_survival_seed
 
-RELATED_FAMILIES = {"kill": {"kill"}, "power": {"power"}, "stall": {"stall"}, "error": {"disk", "power"}}
-MINORITY = "minority"  # the card for kills that never take a majority down
-NO_POINT = "the node made no file system call in its data folder that was due to be tried"
+# Each kind of crash uses the mechanisms of these fault types, and so is excluded together with them.
+REQUIRED_TYPES_BY_KIND = {"kill": {"kill"}, "power": {"power"}, "stall": {"stall"}, "error": {"disk", "power"}}
+# A variant that is listed several times is scheduled that many times as often.
+WEIGHTED_CRASH_VARIANTS = ("kill",) * 9 + ("power",) * 4 + ("error", "stall")
+# This variant has only kills that never take a majority of the nodes down.
+MINORITY_VARIANT = "minority"
+NO_CRASH_POINT = "the node made no file system call in its data folder that was due to be tried"
 
-MAX_CRASHES = 4  # of one fault
-WRITE_SHARES = {"kill": 0.1, "error": 0.5}  # of the faults of a kind, whose points are plain writes
+MAX_CRASHES_PER_FAULT = 4
+# For each kind, this share of the faults uses plain writes as crash points.
+WRITE_POINT_SHARE_BY_KIND = {"kill": 0.1, "error": 0.5}
 
 
-def _live(life: FaultLifecycle, context: FaultContext, hit: FaultTargets) -> None:
+def _run_real_crash(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> None:
     """Runs one fault from its preparation to the recovery. It ends when that is done, not at its planned time."""
-    validate_crash_parameters(life.fault)
-    if life.fault.parameters.get("phase") == NodePhase.FIRST_START:
-        _report_first_start(life, context, hit)
+    fault = lifecycle.fault
+    validate_crash_parameters(fault)
+    if fault.parameters.get("phase") == NodePhase.FIRST_START:
+        _report_first_start_crash(lifecycle, ctx, targets)
         return
-    choice = _choose(life, context)
+    choice = _choose_phase_and_points(lifecycle, ctx)
     if choice is None:
-        life.report_phase("not-reached", reason=f"no node can be in the phase {life.fault.parameters['phase']} now")
+        reason = f"no node can be in the phase {fault.parameters['phase']} now"
+        lifecycle.report_phase(FaultPhase.NOT_REACHED, reason=reason)
         return
-    script = CrashScript(life, context, choice.phase, preferred=hit.nodes[0])
-    # More crashes of a store that an earlier one has broken would only hide the cause.
-    if not script.await_health():
-        life.report_phase("not-reached", reason="a node was down, or the cluster did not acknowledge updates")
+    script = CrashScript(lifecycle, ctx, choice.phase, preferred=targets.nodes[0])
+    # If an earlier crash has broken the store, more crashes would only hide the cause.
+    if not script.await_healthy_cluster():
+        reason = "a node was down, or the cluster did not acknowledge updates"
+        lifecycle.report_phase(FaultPhase.NOT_REACHED, reason=reason)
         return
-    series = CrashSeries(life, context, script)
-    victim, disks = script.victim, context.disks
-    life.resolved["nodes"] = [victim.name]
-    # The steps that lead into the phase may break the node before any point, and a replay has to repeat them.
-    life.resolved["parameters"] = {"phase": choice.phase.value}
-    if "point" not in life.fault.parameters:
-        life.resolved["parameters"]["crashes"] = 0  # until there is one; otherwise a replay would choose a point
-    has_side_effects = choice.phase in {*RESTART_PHASES, NodePhase.MAINTENANCE} or _traps_writes(life.fault)
+    series = CrashSeries(lifecycle, ctx, script)
+    victim = script.victim
+    lifecycle.resolved["nodes"] = [victim.name]
+    # The steps that lead into the phase may break the node before any crash point, so a replay has to repeat them.
+    lifecycle.resolved["parameters"] = {"phase": choice.phase.value}
+    if "point" not in fault.parameters:
+        # The count stays 0 unless the node crashes. Without it, a replay would choose a crash point of its own.
+        lifecycle.resolved["parameters"]["crashes"] = 0
+    has_side_effects = choice.phase in {*RESTART_PHASES, NodePhase.MAINTENANCE} or _uses_write_points(fault)
 
-    with life.heal_on_exit(partial(_restore, life, context, script)):
-        _prepare(life, context, script)
-        if series.crash_in_phase(choice):
-            series.recover()
-            disks.cancel_power_cut(victim.name)
-            _expose_damage(life, script, series)
+    with lifecycle.heal_on_exit(partial(_disarm_traps_and_start_nodes, lifecycle, ctx, script)):
+        _prepare_victim(lifecycle, ctx, script)
+        if series.run_first_crash(choice):
+            series.run_recovery_crashes()
+            ctx.disks.cancel_power_cut(victim.name)
+            _expose_damage_on_victim(lifecycle, script, series)
         elif has_side_effects:
-            _report_without_crash(life, script)
-        if _traps_writes(life.fault) and (not series.crashes or life.fault.kind == "stall"):
-            disks.intercept_writes(victim.name, enabled=False)
-            script.restart_victim()  # a process cannot remove its filter, which slows down every write
+            _report_effect_without_crash(lifecycle, script)
+        if _uses_write_points(fault) and (not series.crashes or fault.kind == "stall"):
+            # The seccomp filter slows down every write, and only a restart can remove it from a process.
+            ctx.disks.intercept_writes(victim.name, enabled=False)
+            script.restart_victim()
     if series.crashes or has_side_effects:
-        await_serving(life, script.touched_nodes)
+        await_serving(lifecycle, script.affected_nodes)
     else:
-        life.report_phase("not-reached", reason=NO_POINT)
+        lifecycle.report_phase(FaultPhase.NOT_REACHED, reason=NO_CRASH_POINT)
 
 
-def _restore(life: FaultLifecycle, context: FaultContext, script: CrashScript) -> None:
-    victim, disks = script.victim, context.disks
-    with ExitStack() as steps:  # they run in reverse order, even if one of them fails
-        steps.callback(victim.forbid_exit, life.fault.id)
-        steps.callback(script.restore)
-        steps.callback(disks.intercept_writes, victim.name, enabled=False)
-        steps.callback(disks.cancel_power_cut, victim.name)
-        steps.callback(disks.disarm_trap, victim.name)
+def _disarm_traps_and_start_nodes(lifecycle: FaultLifecycle, ctx: FaultContext, script: CrashScript) -> None:
+    victim, disks = script.victim, ctx.disks
+    # The exit stack runs these callbacks in reverse order, and runs all of them even if one fails.
+    with ExitStack() as cleanup:
+        cleanup.callback(victim.forbid_exit, lifecycle.fault.id)
+        cleanup.callback(script.start_all_killed_nodes)
+        cleanup.callback(disks.intercept_writes, victim.name, enabled=False)
+        cleanup.callback(disks.cancel_power_cut, victim.name)
+        cleanup.callback(disks.disarm_trap, victim.name)
 
 
-def _report_without_crash(life: FaultLifecycle, script: CrashScript) -> None:
-    """Reports a fault that met no point, but has restarted the victim or run its maintenance. A replay needs it too."""
+def _report_effect_without_crash(lifecycle: FaultLifecycle, script: CrashScript) -> None:
+    """Reports a fault that reached no crash point, but has restarted the victim or run its maintenance.
+
+    The fault counts as having taken effect, because a replay has to repeat these actions too.
+    """
     if script.phase not in RESTART_PHASES:
-        life.report_phase("installed", mechanism="a trap on the node's file system calls")
+        lifecycle.report_phase(FaultPhase.INSTALLED, mechanism=TRAP_MECHANISM)
     action = "maintained" if script.phase is NodePhase.MAINTENANCE else "restarted"
-    life.report_phase("bitten", **{action: script.victim.name}, note=NO_POINT, completed=False)
+    lifecycle.report_phase(FaultPhase.TOOK_EFFECT, **{action: script.victim.name}, note=NO_CRASH_POINT, completed=False)
 
 
-def _report_first_start(life: FaultLifecycle, context: FaultContext, hit: FaultTargets) -> None:
-    """Reports the crash that has happened while the cluster was opened (`harness/clusters/first_start_crash.py`)."""
-    point = life.fault.parameters.get("point")
-    crashed_at = [visit.fired_at for visit in context.crash_coverage.attempts if visit.phase is NodePhase.FIRST_START]
+def _report_first_start_crash(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> None:
+    """Reports the crash that `harness/clusters/first_start_crash.py` has caused while the cluster was starting."""
+    point = lifecycle.fault.parameters.get("point")
+    attempts = ctx.crash_coverage.attempts
+    crashed_at = [attempt.fired_at for attempt in attempts if attempt.phase is NodePhase.FIRST_START]
     if point is None or point not in crashed_at:
-        life.report_phase("not-reached", reason=NO_POINT)
+        lifecycle.report_phase(FaultPhase.NOT_REACHED, reason=NO_CRASH_POINT)
         return
-    life.resolved["parameters"] = crashes_to_parameters(crashes_from_parameters(life.fault.parameters))
-    life.report_phase("bitten", point=point, note="before the load began")
-    await_serving(life, [context.nodes[node] for node in hit.nodes])
+    lifecycle.resolved["parameters"] = crashes_to_parameters(crashes_from_parameters(lifecycle.fault.parameters))
+    lifecycle.report_phase(FaultPhase.TOOK_EFFECT, point=point, note="before the load began")
+    await_serving(lifecycle, [ctx.nodes[node] for node in targets.nodes])
 
 
-def _choose(life: FaultLifecycle, context: FaultContext) -> CrashChoice | None:
-    """Returns what the fault's parameters name, or else what has been tried least."""
-    parameters, methods = life.fault.parameters, list(CRASH_METHODS[life.fault.kind])
-    has_leader, spares_majority = bool(life.resolved["leader"]), bool(parameters.get("spares_majority"))
-    phases = possible_phases(context, has_leader=has_leader, spares_majority=spares_majority)
+def _choose_phase_and_points(lifecycle: FaultLifecycle, ctx: FaultContext) -> CrashChoice | None:
+    """Returns the phase and point that the fault's parameters name, or else those that have been tried least.
+
+    Returns None if the named phase is impossible in this cluster.
+    """
+    fault = lifecycle.fault
+    parameters = fault.parameters
+    has_leader, spares_majority = bool(lifecycle.resolved["leader"]), bool(parameters.get("spares_majority"))
+    phases = list_possible_phases(ctx, has_leader=has_leader, spares_majority=spares_majority)
     if "phase" in parameters:
         phases = [phase for phase in phases if phase == parameters["phase"]]
-    elif _traps_writes(life.fault) and len(context.nodes) > 1:
-        phases = [
-            phase for phase in phases if phase is not NodePhase.LEADER
-        ]  # the restart for the filter would depose it
+    elif _uses_write_points(fault) and len(ctx.nodes) > 1:
+        # Intercepting writes requires a restart of the node, after which a leader would no longer lead.
+        phases = [phase for phase in phases if phase is not NodePhase.LEADER]
     if not phases:
         return None
-    if "method" in parameters:
-        methods = [parameters["method"]]
+    methods = [parameters["method"]] if "method" in parameters else list(CRASH_METHODS[fault.kind])
     if "point" in parameters:
         return CrashChoice(phases[0], {parameters["point"]: methods[0]})
-    return context.crash_coverage.choose_next_crash(phases, methods, writes=_traps_writes(life.fault))
+    return ctx.crash_coverage.choose_next_crash(phases, methods, writes=_uses_write_points(fault))
 
 
-def _traps_writes(fault: Fault) -> bool:
+def _uses_write_points(fault: Fault) -> bool:
     return bool(fault.parameters.get("writes")) or call_kind_of_point(str(fault.parameters.get("point"))) == WRITE_CALL
 
 
-def _prepare(life: FaultLifecycle, context: FaultContext, script: CrashScript) -> None:
-    traps_writes = _traps_writes(life.fault)
-    context.disks.intercept_writes(script.victim.name, enabled=traps_writes)
+def _prepare_victim(lifecycle: FaultLifecycle, ctx: FaultContext, script: CrashScript) -> None:
+    """Brings the victim into the state from which its first crash is attempted."""
+    uses_write_points = _uses_write_points(lifecycle.fault)
+    ctx.disks.intercept_writes(script.victim.name, enabled=uses_write_points)
     if script.phase in RESTART_PHASES:
-        script.prepare_start()
-        life.report_phase("installed", mechanism="SIGKILL, then a trap on the file system calls of the next start")
-    elif traps_writes:
-        script.restart_victim()  # only a new process can get the filter for writes
+        script.prepare_restart_phase()
+        mechanism = "SIGKILL, then a trap on the file system calls of the next start"
+        lifecycle.report_phase(FaultPhase.INSTALLED, mechanism=mechanism)
+    elif uses_write_points:
+        # Only a new process can get the seccomp filter that intercepts writes.
+        script.restart_victim()
 
 
-def _expose_damage(life: FaultLifecycle, script: CrashScript, series: CrashSeries) -> None:
-    """Makes the victim use its files after the recovery. Some damage shows only at the next start."""
-    parameters, in_maintenance = life.fault.parameters, script.phase is NodePhase.MAINTENANCE
-    script.restore()
+def _expose_damage_on_victim(lifecycle: FaultLifecycle, script: CrashScript, series: CrashSeries) -> None:
+    """Makes the victim use its files after the recovery, because some damage shows only at the next start."""
+    parameters, in_maintenance = lifecycle.fault.parameters, script.phase is NodePhase.MAINTENANCE
+    script.start_all_killed_nodes()
     if in_maintenance and script.is_worth_continuing():
         series.repeat_maintenance()
     if (in_maintenance or parameters.get("restart_again")) and script.is_worth_continuing():
@@ -172,47 +194,58 @@ def _expose_damage(life: FaultLifecycle, script: CrashScript, series: CrashSerie
         script.promote_victim()
 
 
-def _draw(card: str, rng: Random, _number: int) -> SampledFault:
-    kind = "kill" if card == MINORITY else card
+def _sample_crash_variant(variant: str, rng: Random, _number: int) -> SampledFault:
+    kind = "kill" if variant == MINORITY_VARIANT else variant
     parameters = {
-        "survives": rng.choice((0, rng.randrange(1, MOST_SEEDS))),
+        "survives": sample_survival_seed(rng),
         "promote": rng.random() < 0.5,
-        "effects": rng.randint(1, 4),  # for the simulator
-        "crashes": rng.randint(1, MAX_CRASHES),
+        "effects": rng.randint(1, 4),  # Only the simulator reads the parameter `effects`.
+        "crashes": rng.randint(1, MAX_CRASHES_PER_FAULT),
         "restart_again": rng.random() < 0.5,
-        "writes": rng.random() < WRITE_SHARES.get(kind, 0.0),
+        "writes": rng.random() < WRITE_POINT_SHARE_BY_KIND.get(kind, 0.0),
     }
-    if card == MINORITY:
+    if variant == MINORITY_VARIANT:
         parameters |= {"spares_majority": True, "promote": False}
-    return kind, ("one",), parameters
+    return SampledFault(kind, ("one",), parameters)
 
 
-def possible_crash_kinds(families: Collection[str]) -> list[str]:
-    """Returns the kinds of crashes for a store that is not meant to survive these fault families, as `crash:KIND`."""
-    if CRASH.name in families or KILL.name in families:  # every kind kills nodes to bring them into a phase
+def possible_crash_kinds(excluded_types: Collection[str]) -> list[str]:
+    """Returns the weighted list of `crash:KIND` names that do not need any of the excluded fault types."""
+    if CRASH.name in excluded_types or KILL.name in excluded_types:
+        # Every kind of crash kills nodes in order to bring them into a phase.
         return []
-    return [f"{CRASH.name}:{kind}" for kind in CARDS if RELATED_FAMILIES[kind].isdisjoint(families)]
+    return [
+        f"{CRASH.name}:{kind}"
+        for kind in WEIGHTED_CRASH_VARIANTS
+        if REQUIRED_TYPES_BY_KIND[kind].isdisjoint(excluded_types)
+    ]
 
-
-CARDS = ("kill",) * 9 + ("power",) * 4 + ("error", "stall")
 
 CRASH = FaultType(
     name="crash",
-    description="a node crashes, stalls or gets an error at one of its file system calls; the least tried points come first",
+    description=(
+        "a node crashes, stalls or gets an error at one of its file system calls; the least tried points come first"
+    ),
     kills_nodes=True,
     sequential=True,
     exclusive=True,
-    real=RealImplementation(_live, refusal, mark_durable, needs_sync_tracking=True, can_target=lambda node: node.is_up),
-    simulated=SimulatedImplementation(kill, restart),
+    real=RealImplementation(
+        _run_real_crash,
+        unsupported_reason=check_node_files_readable,
+        before_load=mark_all_data_durable,
+        needs_sync_tracking=True,
+        can_target=lambda node: node.is_up,
+    ),
+    simulated=SimulatedImplementation(inject_simulated_kill, heal_simulated_kill),
     schedule_policy=SchedulePolicy(
         FaultTimeRanges(duration_seconds=(0.6, 1.0), gap_seconds=(0.1, 0.2)),
-        CARDS,
-        _draw,
+        variants=WEIGHTED_CRASH_VARIANTS,
+        sample_variant=_sample_crash_variant,
         opening_variants=("power", "kill"),
         leader_variant="kill",
-        opt_in_variants=(MINORITY,),
+        opt_in_variants=(MINORITY_VARIANT,),
     ),
     valid_kinds=tuple(CRASH_METHODS),
-    format_label=lambda fault: label_crashes(fault.parameters) or f"crash point ({fault.kind})",
+    format_label=lambda fault: format_crash_label(fault.parameters) or f"crash point ({fault.kind})",
     describe_start=lambda _fault, nodes, _resolved: f"{format_nodes(nodes)} crashes in the middle of its work",
 )

@@ -1,10 +1,10 @@
-"""Brings a node into a phase of its life before a crash, and makes the cluster depend on that node afterwards.
+"""Brings a node into a phase such as catching up before a crash, and makes the cluster depend on it afterwards.
 
-Damage to one node stays invisible as long as the others can serve without it. So after the crash the node has to
-complete a majority, or to become the leader.
+Damage to one node stays invisible as long as the other nodes can serve without it. So after the crash, that node has
+to complete a majority or to become the leader.
 
-Every step only kills, starts or pauses nodes, which a correct store must survive in any order. Every wait is bounded,
-because a damaged store may never get there.
+Every step only kills, starts or pauses nodes, which a correct store must survive in any order. Every wait has a
+timeout, because a damaged store may never reach the awaited state.
 """
 
 from __future__ import annotations
@@ -15,28 +15,37 @@ from collections.abc import Callable, Sequence
 
 from splitbrain.harness.disk.crash_coverage import NodePhase
 from splitbrain.harness.faults.context import FaultContext
-from splitbrain.harness.faults.kill import await_killed, kill_nodes
+from splitbrain.harness.faults.kill import await_exit_of_killed_nodes, kill_nodes_in_script
 from splitbrain.harness.faults.lifecycle import FaultLifecycle
 from splitbrain.harness.nodes.cluster_node import ClusterNode
 from splitbrain.harness.util.threads import map_in_threads
 
-POLL_SECONDS = 0.02
+POLL_INTERVAL_SECONDS = 0.02
+# The cluster counts as serving once it has acknowledged this many more updates.
 FEW_UPDATES = 5
-UPDATES_AS_LEADER = 25  # for clients to see the state of a promoted node
+# A promoted node acknowledges this many updates, so that clients get to see its state.
+UPDATES_AS_LEADER = 25
+# A store with a low snapshot threshold takes a snapshot within this many updates.
 MANY_UPDATES = 150
-LAG_SECONDS = 4.0  # the longest wait for many updates
-HEALTH_SECONDS = 2.0  # for a node that the supervisor is restarting
-STABLE_SECONDS = 3.0  # since a node has last exited: one in a crash loop may listen for a moment at each start
-RECOVERY_SECONDS = 10.0  # the longest wait for a start or an election
+MANY_UPDATES_TIMEOUT_SECONDS = 4.0
+# Before a crash, a node that the cluster's supervisor is restarting gets this long to come back.
+HEALTH_TIMEOUT_SECONDS = 2.0
+# A node counts as healthy only this long after its last exit, because a node in a crash loop may listen briefly after
+# each start.
+MIN_STABLE_SECONDS = 3.0
+# A script waits at most this long for a node to start or for an election to finish.
+STEP_TIMEOUT_SECONDS = 10.0
 
 
-def possible_phases(context: FaultContext, *, has_leader: bool, spares_majority: bool) -> list[NodePhase]:
+def list_possible_phases(ctx: FaultContext, *, has_leader: bool, spares_majority: bool) -> list[NodePhase]:
     """Returns the phases into which a node of a running cluster can be brought."""
-    node_count = len(context.nodes)
+    node_count = len(ctx.nodes)
     phases = [NodePhase.LEADER if has_leader else NodePhase.SERVING]
     if node_count >= 3:
-        phases += [NodePhase.CATCH_UP] if spares_majority else [NodePhase.CATCH_UP, NodePhase.QUORUM]
-    if context.admin.maintenance_actions:
+        phases.append(NodePhase.CATCH_UP)
+        if not spares_majority:
+            phases.append(NodePhase.QUORUM)
+    if ctx.admin.maintenance_actions:
         phases.append(NodePhase.MAINTENANCE)
     if has_leader and node_count >= 2:
         phases.append(NodePhase.FOLLOWER)
@@ -44,159 +53,177 @@ def possible_phases(context: FaultContext, *, has_leader: bool, spares_majority:
 
 
 class CrashScript:
-    """The steps around one crash. Methods block, and raise `Abandoned` if the cluster is closed meanwhile."""
+    """Kills, starts and pauses nodes around one crash. The node that crashes is called the victim.
 
-    def __init__(self, life: FaultLifecycle, context: FaultContext, phase: NodePhase, preferred: str) -> None:
-        """`preferred` is the node that crashes, unless the phase requires another role."""
+    Methods block, and raise `FaultAbandonedError` if the cluster shuts down meanwhile.
+    """
+
+    def __init__(self, lifecycle: FaultLifecycle, ctx: FaultContext, phase: NodePhase, preferred: str) -> None:
+        """Selects the node `preferred` as the victim, unless the phase requires a node with another role."""
         self.phase = phase
-        self._life, self._context = life, context
-        self._killed: dict[str, ClusterNode] = {}  # at any time
-        self._held_down: set[str] = set()  # killed and not started again yet
-        self._has_stalled = False  # whether the cluster has failed to acknowledge updates in time
-        leader = life.resolved["leader"]
-        names = list(dict.fromkeys([preferred, *life.fault.parameters["order"]]))
-        # The leader comes last, so that it is neither the victim nor absent unless the phase is about it.
+        self._lifecycle, self._ctx = lifecycle, ctx
+        self._ever_killed: dict[str, ClusterNode] = {}
+        self._awaiting_start: set[str] = set()
+        # This flag is set once the cluster has failed to acknowledge updates in time.
+        self._has_cluster_stalled = False
+        leader = lifecycle.resolved["leader"]
+        names = list(dict.fromkeys([preferred, *lifecycle.fault.parameters["order"]]))
+        # In the phase `leader`, the leader comes first and becomes the victim. Otherwise the leader comes last, so that
+        # it is neither the victim nor among the nodes that are kept down.
         names.sort(key=lambda name: (name == leader) != (phase is NodePhase.LEADER))
-        self.victim, *self._others = (context.nodes[name] for name in names)
-        self._minority = len(self._others) // 2
+        self.victim, *self._others = (ctx.nodes[name] for name in names)
+        self._minority_size = len(self._others) // 2
 
     @property
-    def touched_nodes(self) -> list[ClusterNode]:
-        return list({self.victim.name: self.victim, **self._killed}.values())
+    def affected_nodes(self) -> list[ClusterNode]:
+        """Returns the victim and all other nodes that this script has killed."""
+        return list({self.victim.name: self.victim, **self._ever_killed}.values())
 
-    def await_health(self) -> bool:
+    def await_healthy_cluster(self) -> bool:
         """Returns whether all nodes are up, and the cluster still acknowledges updates if it ever has."""
-        nodes = self._context.nodes.values()
-        if not self.wait_until(lambda: all(map(self._is_stable, nodes)), HEALTH_SECONDS + STABLE_SECONDS):
+        nodes = self._ctx.nodes.values()
+        timeout_seconds = HEALTH_TIMEOUT_SECONDS + MIN_STABLE_SECONDS
+        if not self.wait_until(lambda: all(map(self._is_node_stable, nodes)), timeout_seconds):
             return False
-        return not self._context.acknowledged_updates() or self.await_updates(1)
+        return not self._ctx.acknowledged_updates() or self.await_updates(1)
 
-    def prepare_start(self) -> None:
-        """Kills the victim, and puts the other nodes into the state in which it is to start again."""
-        self.kill([self.victim])
-        if not self._minority:
+    def prepare_restart_phase(self) -> None:
+        """Kills the victim, and puts the other nodes into the state that the victim is to find when it restarts."""
+        self.kill_nodes([self.victim])
+        if not self._minority_size:
             return
         if self.phase is NodePhase.CATCH_UP:
             self.await_many_updates()
-            if not self._life.fault.parameters.get("spares_majority"):
+            if not self._lifecycle.fault.parameters.get("spares_majority"):
                 # Leaders keep recent entries in memory. Only after a restart do they have to send a snapshot instead.
-                self.kill(self._others)
-                self.start(self._others)
+                self.kill_nodes(self._others)
+                self.start_nodes(self._others)
             return
         self.await_updates()
         if self.phase is NodePhase.QUORUM:
-            self.kill(self._others[: self._minority])
+            self.kill_nodes(self._others[: self._minority_size])
 
     def start_victim(
         self, unless: Callable[[], bool] = lambda: False, on_listening: Callable[[], None] = lambda: None
     ) -> None:
-        """Starts the victim, and waits until it listens and the cluster serves, or until the victim has exited."""
+        """Starts the victim, and waits until it listens and the cluster serves.
+
+        The wait ends early if the victim exits or `unless` returns True.
+        """
         victim = self.victim
-        self.start([victim])
-        self.wait_until(lambda: unless() or victim.is_serving or victim.is_down, RECOVERY_SECONDS)
+        self.start_nodes([victim])
+        self.wait_until(lambda: unless() or victim.is_serving or victim.is_down, STEP_TIMEOUT_SECONDS)
         on_listening()
         self.await_updates(unless=lambda: unless() or victim.is_down)
 
     def restart_victim(self) -> None:
-        self.kill([self.victim])
+        self.kill_nodes([self.victim])
         self.start_victim()
 
     def swap_majority(self) -> None:
-        """Replaces the nodes that were up during a crash in the phase `quorum` with those that were down.
+        """Kills the nodes that were up during a crash in the phase `quorum`, and starts those that were down.
 
-        These have missed what the victim has acknowledged since, so that only the victim knows of it.
+        The started nodes have missed the latest updates, so only the victim can contribute them to the new majority.
         """
-        self.kill(self._others[-self._minority :])
-        self.start([self.victim, *self._others[: self._minority]])
+        self.kill_nodes(self._others[-self._minority_size :])
+        self.start_nodes([self.victim, *self._others[: self._minority_size]])
 
     def promote_victim(self) -> None:
         """Makes the victim the leader, because in many stores clients see only the leader's state.
 
-        A minority misses a few updates, and the leader is paused. Of the remaining nodes, only the victim is up to date.
+        One minority misses a few updates, and then another one, which includes the leader, is paused. Of the nodes that
+        can still vote, only the victim is up to date.
         """
-        if not self._minority or not self._life.resolved["leader"] or not self.is_worth_continuing():
+        if not self._minority_size or not self._lifecycle.resolved["leader"] or not self.is_worth_continuing():
             return
-        leader = self._current_leader()
+        leader = self._find_leader()
         if leader in {None, self.victim.name}:
             return
         others = sorted(self._others, key=lambda node: node.name == leader)
-        lagging = others[: self._minority]
-        self.kill(lagging)
+        lagging = others[: self._minority_size]
+        self.kill_nodes(lagging)
         self.await_updates()
-        paused = [node for node in others[-self._minority :] if node.pause()]
-        self._life.report_step("paused", paused)
+        paused = [node for node in others[-self._minority_size :] if node.pause()]
+        self._lifecycle.report_step("paused", paused)
         try:
-            self.start(lagging)
-            self.wait_until(lambda: self._current_leader() is not None or self.victim.is_down, RECOVERY_SECONDS)
+            self.start_nodes(lagging)
+            self.wait_until(lambda: self._find_leader() is not None or self.victim.is_down, STEP_TIMEOUT_SECONDS)
         finally:
             for node in paused:
                 node.resume()
-            self._life.report_step("resumed", paused)
+            self._lifecycle.report_step("resumed", paused)
         self.await_updates(UPDATES_AS_LEADER)
 
     def is_worth_continuing(self) -> bool:
         """Returns False once the victim has exited by itself, the cluster has stalled, or the clients have stopped."""
-        has_exited = self.victim.is_down and self.victim.name not in self._held_down
-        return not has_exited and not self._has_stalled and self._context.is_under_load()
+        has_exited = self.victim.is_down and self.victim.name not in self._awaiting_start
+        return not has_exited and not self._has_cluster_stalled and self._ctx.is_under_load()
 
-    def restore(self) -> None:
-        """Starts all nodes that this script has killed."""
-        self.start(list(self._killed.values()))
+    def start_all_killed_nodes(self) -> None:
+        self.start_nodes(list(self._ever_killed.values()))
 
-    def kill(self, nodes: Sequence[ClusterNode]) -> None:
-        killed = kill_nodes(self._life, nodes)
+    def kill_nodes(self, nodes: Sequence[ClusterNode]) -> None:
+        killed = kill_nodes_in_script(self._lifecycle, nodes)
         for node in killed:
-            self._killed[node.name] = node
-            self._held_down.add(node.name)
-        await_killed(self._context, killed)
+            self._ever_killed[node.name] = node
+            self._awaiting_start.add(node.name)
+        await_exit_of_killed_nodes(self._ctx, killed)
 
-    def start(self, nodes: Sequence[ClusterNode]) -> None:
-        down = [node for node in nodes if node.name in self._held_down]
-        self._held_down -= {node.name for node in down}
-        map_in_threads(ClusterNode.start, down)
-        self._life.report_step("started", down)
+    def start_nodes(self, nodes: Sequence[ClusterNode]) -> None:
+        """Starts those of the nodes that this script has killed and not yet restarted."""
+        down_nodes = [node for node in nodes if node.name in self._awaiting_start]
+        self._awaiting_start -= {node.name for node in down_nodes}
+        map_in_threads(ClusterNode.start, down_nodes)
+        self._lifecycle.report_step("started", down_nodes)
 
     def await_updates(self, count: int = FEW_UPDATES, unless: Callable[[], bool] = lambda: False) -> bool:
-        """Waits until the cluster has shown that it serves. Returns False if it has not in time."""
-        has_served = self._await_acknowledged(count, RECOVERY_SECONDS * self._life.time_scale, unless)
-        self._has_stalled |= not has_served
+        """Waits until the cluster has acknowledged `count` more updates. Returns False if the wait times out."""
+        has_served = self._await_acknowledgements(count, STEP_TIMEOUT_SECONDS * self._lifecycle.time_scale, unless)
+        self._has_cluster_stalled |= not has_served
         return has_served
 
     def await_many_updates(self, unless: Callable[[], bool] = lambda: False) -> None:
         """Waits for as many updates as a store with a low threshold needs to take a snapshot."""
-        self._await_acknowledged(MANY_UPDATES, LAG_SECONDS, unless)
+        self._await_acknowledgements(MANY_UPDATES, MANY_UPDATES_TIMEOUT_SECONDS, unless)
 
-    def _await_acknowledged(self, count: int, seconds: float, unless: Callable[[], bool]) -> bool:
-        context = self._context
-        wanted = context.acknowledged_updates() + count
+    def _await_acknowledgements(self, count: int, timeout_seconds: float, unless: Callable[[], bool]) -> bool:
+        ctx = self._ctx
+        required_total = ctx.acknowledged_updates() + count
         return self.wait_until(
-            lambda: context.acknowledged_updates() >= wanted or not context.is_under_load() or unless(),
-            seconds,
+            lambda: ctx.acknowledged_updates() >= required_total or not ctx.is_under_load() or unless(),
+            timeout_seconds,
             scaled=False,
         )
 
-    def wait_until(self, condition: Callable[[], bool], seconds: float, *, scaled: bool = True) -> bool:
-        """Polls until the condition holds, and returns whether it does.
+    def wait_until(self, condition: Callable[[], bool], timeout_seconds: float, *, scaled: bool = True) -> bool:
+        """Polls until the condition holds, and returns False if the timeout expires first.
 
-        Waits that depend on the store's timeouts are `scaled` by its tempo.
+        With `scaled`, the timeout is multiplied by the store's time scale, which suits waits for the store's timers.
         """
-        deadline = time.monotonic() + seconds * (self._life.time_scale if scaled else 1.0)
+        if scaled:
+            timeout_seconds *= self._lifecycle.time_scale
+        deadline = time.monotonic() + timeout_seconds
         while not condition():
             if time.monotonic() >= deadline:
                 return False
-            self._life.wait_for_heal_request(0)  # raises if the fault was abandoned
-            time.sleep(POLL_SECONDS)
+            self._lifecycle.raise_if_abandoned()
+            time.sleep(POLL_INTERVAL_SECONDS)
         return True
 
-    def call_until(self, function: Callable[[], object], condition: Callable[[], bool]) -> None:
+    def sleep(self, seconds: float, *, scaled: bool = True) -> None:
+        """Sleeps in short intervals, so that the script notices when the cluster shuts down."""
+        self.wait_until(lambda: False, seconds, scaled=scaled)
+
+    def run_in_thread_until(self, function: Callable[[], object], condition: Callable[[], bool]) -> None:
         """Calls a function in another thread, and waits until it returns or the condition holds."""
-        call = threading.Thread(target=function, name=f"call-{self._life.fault.id}", daemon=True)
-        call.start()
-        self.wait_until(lambda: condition() or not call.is_alive(), RECOVERY_SECONDS)
+        thread = threading.Thread(target=function, name=f"call-{self._lifecycle.fault.id}", daemon=True)
+        thread.start()
+        self.wait_until(lambda: condition() or not thread.is_alive(), STEP_TIMEOUT_SECONDS)
 
-    def _is_stable(self, node: ClusterNode) -> bool:
-        return node.is_serving and time.monotonic() - node.unexpected_exit_at >= STABLE_SECONDS * self._life.time_scale
+    def _is_node_stable(self, node: ClusterNode) -> bool:
+        seconds_since_exit = time.monotonic() - node.unexpected_exit_at
+        return node.is_serving and seconds_since_exit >= MIN_STABLE_SECONDS * self._lifecycle.time_scale
 
-    def _current_leader(self) -> str | None:
-        leader = self._context.admin.find_leader()
+    def _find_leader(self) -> str | None:
+        leader = self._ctx.admin.find_leader()
         return leader[0] if leader else None

@@ -1,4 +1,4 @@
-"""Sets the traps of one crash fault: the first in the chosen phase, and further ones during the recovery.
+"""Arms the traps of one crash fault: the first in the chosen phase, and further ones during the node's recovery.
 
 Bringing a node into a phase takes seconds, but another crash while it recovers costs only one more start.
 """
@@ -15,10 +15,11 @@ from splitbrain.harness.disk.crash_coverage import (
     choose_any_point,
 )
 from splitbrain.harness.disk.interface import TrapMode, TrapSpec, TrapState
+from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.context import FaultContext
-from splitbrain.harness.faults.crash_phases import LAG_SECONDS, RECOVERY_SECONDS, CrashScript
+from splitbrain.harness.faults.crash_phases import MANY_UPDATES_TIMEOUT_SECONDS, STEP_TIMEOUT_SECONDS, CrashScript
 from splitbrain.harness.faults.describe_crash import Crash, crashes_from_parameters, crashes_to_parameters
-from splitbrain.harness.faults.kill import KILLED
+from splitbrain.harness.faults.kill import SIGKILL_EXIT_STATUS
 from splitbrain.harness.faults.lifecycle import Evidence, FaultLifecycle
 
 CRASH_METHODS = {
@@ -27,77 +28,99 @@ CRASH_METHODS = {
     "stall": {"stall before": TrapMode.BEFORE},
     "error": {"error in": TrapMode.FAIL},
 }
-"""For each kind of fault, the ways to apply it at a point."""
+"""This table lists, for each kind of crash fault, the methods of applying it at a crash point, and their trap modes."""
 
-# The disk stands still for this long before the kill, while the network works. A node that acknowledges an update
-# before it is on disk gets the time to do so.
-FREEZE_SECONDS = 0.3
-SYSCALL_TIMEOUT_SECONDS = 2.0  # the longest wait for the call after which a node is killed
-STALL_SECONDS = 2.0
-ERROR_SECONDS = 0.5  # for a node that ignores the error to act on it
-LATE_SECONDS = 1.0  # the wait for any point, after no wanted one has come
-BACKGROUND_SECONDS = 0.5  # for maintenance that continues after its action has returned
-# A node has caught up when it keeps repeating its calls, as it does when it appends to its log, or when it reaches no
-# new point for a long time. Polls are counted instead of calls, because a starting node makes bursts of calls.
-BUSY_POLLS = 15
-STEADY_SECONDS = {NodePhase.CATCH_UP: 1.0}  # a leader may take its time before it sends a snapshot
-QUIET_SECONDS = 2.0
-FIRST_POINT_SECONDS = 5.0  # some stores listen long before they touch a file
+TRAP_MECHANISM = "a trap on the node's file system calls"
+
+# Before a kill, the node's disk is blocked for this long while its network still works. A node that acknowledges
+# updates before they are on disk thereby gets the time to do so.
+DISK_FREEZE_SECONDS = 0.3
+# A node that is to be killed after a system call gets at most this long to finish the call.
+SYSCALL_TIMEOUT_SECONDS = 2.0
+STALL_DURATION_SECONDS = 2.0
+# After a system call has failed, a node that ignores the error gets this long to act on its wrong assumption.
+ERROR_REACTION_SECONDS = 0.5
+# If none of the chosen crash points was reached, the fault waits this long for any other one.
+ANY_POINT_TIMEOUT_SECONDS = 1.0
+# Maintenance may continue in the background after the adapter's action has returned, so the trap stays armed this long.
+BACKGROUND_MAINTENANCE_SECONDS = 0.5
+
+# A restarted node counts as caught up in two cases. In the first, the node keeps repeating system calls that it has
+# made before, as it does when it appends to its log. The polls that see such repeats are counted instead of the calls,
+# because a starting node makes its calls in bursts.
+STEADY_STATE_POLL_COUNT = 15
+# A leader may take some time before it sends a snapshot, so a node that is catching up must be steady for this long.
+MIN_STEADY_SECONDS_BY_PHASE = {NodePhase.CATCH_UP: 1.0}
+# In the second case, the restarted node reaches no new crash point for this long.
+QUIET_PERIOD_SECONDS = 2.0
+# The wait for the first crash point is longer, because some stores listen long before they touch a file.
+FIRST_POINT_TIMEOUT_SECONDS = 5.0
 
 
 def build_crash_trap(choice: CrashChoice, kind: str, startup: frozenset[str] = frozenset()) -> TrapSpec:
+    """Returns a trap for the chosen crash points, which ignores the `startup` points until the node listens."""
     modes = {point: CRASH_METHODS[kind][method] for point, method in choice.methods.items()}
     return TrapSpec(None, choice.avoid, modes=modes, startup=startup)
 
 
-def pinned_choice(crash: Crash) -> CrashChoice:
-    return CrashChoice(crash.phase, {crash.point: crash.method})
+def _observe_without_crashing(phase: NodePhase) -> CrashChoice:
+    """Returns a choice without any crash point. Its trap never fires, and only records the points that it sees."""
+    return CrashChoice(phase, {})
 
 
 class CrashSeries:
-    """Crashes the victim of a script, and records each attempt in the coverage."""
+    """Crashes the victim of a `CrashScript` one or more times, and records each attempt in the crash coverage.
 
-    def __init__(self, life: FaultLifecycle, context: FaultContext, script: CrashScript) -> None:
+    A fault whose parameters name a crash point, as in a replay, is called pinned.
+    """
+
+    def __init__(self, lifecycle: FaultLifecycle, ctx: FaultContext, script: CrashScript) -> None:
         self.crashes: list[Crash] = []
-        self._life, self._context, self._script = life, context, script
-        self._victim, self._disks = script.victim, context.disks
-        self._kind, self._parameters = life.fault.kind, life.fault.parameters
+        self._lifecycle, self._ctx, self._script = lifecycle, ctx, script
+        self._victim, self._disks = script.victim, ctx.disks
+        self._kind, self._parameters = lifecycle.fault.kind, lifecycle.fault.parameters
+        self._is_pinned = "point" in self._parameters
         self._methods = list(CRASH_METHODS[self._kind])
-        self._action: str | None = None  # the maintenance action that was called last
-        self._startup: frozenset[str] = frozenset()  # of the latest trap
+        self._last_maintenance_action: str | None = None
+        # The latest trap ignores these points until the victim listens.
+        self._startup_points: frozenset[str] = frozenset()
 
-    def crash_in_phase(self, choice: CrashChoice) -> bool:
-        """Makes the first crash, and returns whether the victim reached a point. In a start phase, it is down now."""
-        phase, is_pinned = choice.phase, "point" in self._parameters
-        if not is_pinned and self._parameters.get("crashes") == 0:
-            self._watch(CrashChoice(phase, {}))
+    def run_first_crash(self, choice: CrashChoice) -> bool:
+        """Crashes the victim in the chosen phase, and returns whether it reached a crash point.
+
+        In a restart phase, the victim must be down when this method is called.
+        """
+        phase = choice.phase
+        if not self._is_pinned and self._parameters.get("crashes") == 0:
+            self._run_phase_under_trap(_observe_without_crashing(phase))
             return False
         if self._kind in {"power", "error"}:
             self._disks.prepare_power_cut(self._victim.name)
         if self._kind == "error":
-            self._victim.allow_exit(self._life.fault.id)
-        point, seen = self._watch(CrashChoice(phase, {}) if self._parameters.get("late") else choice)
-        missed = choice.wanted if point is None else ()
-        late = point is None and self._script.is_worth_continuing()
-        if late:
-            # The phase is prepared, and a crash just after its work is a test as well.
-            choice = choice if is_pinned else choose_any_point(phase, self._methods)
-            self._disks.arm_trap(self._victim.name, build_crash_trap(choice, self._kind))
-            self._script.wait_until(self._has_fired, LAG_SECONDS if is_pinned else LATE_SECONDS, scaled=False)
-            point = self._disks.close_trap(self._victim.name)
+            self._victim.allow_exit(self._lifecycle.fault.id)
+        first_choice = _observe_without_crashing(phase) if self._parameters.get("late") else choice
+        point, passed_points = self._run_phase_under_trap(first_choice)
+        missed_points = choice.wanted if point is None else ()
+        is_late = point is None and self._script.is_worth_continuing()
+        if is_late:
+            # The phase has already been prepared at some cost, and a crash just after its work is a useful test too.
+            if not self._is_pinned:
+                choice = choose_any_point(phase, self._methods)
+            point = self._await_late_crash_point(choice)
+        coverage = self._ctx.crash_coverage
         if point is None:
-            self._withdraw_excuse()
-            self._context.crash_coverage.add_attempt(CrashAttempt(phase, self._methods[0], None, seen, missed))
+            self._withdraw_error_excuse()
+            coverage.add_attempt(CrashAttempt(phase, self._methods[0], None, passed_points, missed_points))
             return False
-        crash = Crash(phase, str(choice.method_at(point)), point, late, point in self._startup, self._action)
-        self._context.crash_coverage.add_attempt(CrashAttempt(phase, crash.method, point, seen, missed, late))
+        method, was_listening = str(choice.method_at(point)), point in self._startup_points
+        coverage.add_attempt(CrashAttempt(phase, method, point, passed_points, missed_points, is_late))
         if phase not in RESTART_PHASES:
-            self._life.report_phase("installed", mechanism="a trap on the node's file system calls")
-        self._apply(crash)
+            self._lifecycle.report_phase(FaultPhase.INSTALLED, mechanism=TRAP_MECHANISM)
+        self._apply_and_report_crash(Crash(phase, method, point, is_late, was_listening, self._last_maintenance_action))
         return True
 
-    def recover(self) -> None:
-        """Starts the victim after its first crash, and crashes it again as often as the fault asks for."""
+    def run_recovery_crashes(self) -> None:
+        """Restarts the victim after its first crash, and crashes it again as often as the fault requests."""
         script = self._script
         if self._kind == "stall":
             script.await_updates()
@@ -105,139 +128,164 @@ class CrashSeries:
         is_still_behind = script.phase is NodePhase.CATCH_UP and not self.crashes[0].late
         phase = script.phase if is_still_behind or script.phase is NodePhase.QUORUM else NodePhase.RESTART
         while True:
-            choice = self._next_choice(phase)
-            point, seen = self._watch(choice, swap=phase is NodePhase.QUORUM)
+            choice = self._choose_next_recovery_crash(phase)
+            point, passed_points = self._run_phase_under_trap(choice, swap_majority=phase is NodePhase.QUORUM)
             method = choice.method_at(point) if point else None
-            # An earlier start may have completed the catching up, so its points are not missed.
-            missed = choice.wanted if point is None and phase is NodePhase.RESTART else ()
-            self._context.crash_coverage.add_attempt(
-                CrashAttempt(phase, method or self._methods[0], point, seen, missed, follow_up=True)
+            # Only the points of a plain restart count as missed. An earlier start may have completed a catch-up.
+            missed_points = choice.wanted if point is None and phase is NodePhase.RESTART else ()
+            attempt = CrashAttempt(
+                phase, method or self._methods[0], point, passed_points, missed_points, follow_up=True
             )
+            self._ctx.crash_coverage.add_attempt(attempt)
             if point is None or method is None:
                 return
-            self._apply(Crash(phase, method, point, listening=point in self._startup))
+            self._apply_and_report_crash(Crash(phase, method, point, listening=point in self._startup_points))
 
     def repeat_maintenance(self) -> None:
-        """Runs the maintenance again, which may now meet the files that the interrupted attempt has left."""
-        _, seen = self._watch(CrashChoice(NodePhase.MAINTENANCE, {}))
-        self._context.crash_coverage.add_attempt(
-            CrashAttempt(NodePhase.MAINTENANCE, self._methods[0], None, seen, follow_up=True)
-        )
+        """Runs the maintenance again, so that it encounters the files that the interrupted attempt has left behind."""
+        _, passed_points = self._run_phase_under_trap(_observe_without_crashing(NodePhase.MAINTENANCE))
+        attempt = CrashAttempt(NodePhase.MAINTENANCE, self._methods[0], None, passed_points, follow_up=True)
+        self._ctx.crash_coverage.add_attempt(attempt)
 
-    def _next_choice(self, phase: NodePhase) -> CrashChoice:
-        """Returns where to crash during the next start. A choice without points only records them."""
-        done = len(self.crashes)
-        # Another start beside the old leader would repair the damage that the phase `quorum` is meant to show.
+    def _await_late_crash_point(self, choice: CrashChoice) -> str | None:
+        """Arms a trap after the work of the phase is done, and returns the point at which it fires, if any."""
+        self._disks.arm_trap(self._victim.name, build_crash_trap(choice, self._kind))
+        timeout_seconds = MANY_UPDATES_TIMEOUT_SECONDS if self._is_pinned else ANY_POINT_TIMEOUT_SECONDS
+        self._script.wait_until(self._has_trap_fired, timeout_seconds, scaled=False)
+        return self._disks.close_trap(self._victim.name)
+
+    def _choose_next_recovery_crash(self, phase: NodePhase) -> CrashChoice:
+        """Returns where to crash the victim during its next start."""
+        crash_count = len(self.crashes)
+        # Another start beside the old leader would repair the damage that the phase `quorum` is meant to expose.
         if phase is NodePhase.QUORUM or self._kind == "error" or not self._script.is_worth_continuing():
-            return CrashChoice(phase, {})
-        if "point" in self._parameters:
-            pinned = crashes_from_parameters(self._parameters)
-            return pinned_choice(pinned[done]) if done < len(pinned) else CrashChoice(phase, {})
-        if done < self._parameters.get("crashes", 1):
-            return self._context.crash_coverage.choose_next_crash([phase], self._methods)
-        return CrashChoice(phase, {})
+            return _observe_without_crashing(phase)
+        if self._is_pinned:
+            pinned_crashes = crashes_from_parameters(self._parameters)
+            if crash_count < len(pinned_crashes):
+                crash = pinned_crashes[crash_count]
+                return CrashChoice(crash.phase, {crash.point: crash.method})
+        elif crash_count < self._parameters.get("crashes", 1):
+            return self._ctx.crash_coverage.choose_next_crash([phase], self._methods)
+        return _observe_without_crashing(phase)
 
-    def _watch(self, choice: CrashChoice, *, swap: bool = False) -> tuple[str | None, tuple[str, ...]]:
-        """Lets the victim do the work of a phase under a trap. Returns where the trap fired, and all points passed."""
+    def _run_phase_under_trap(
+        self, choice: CrashChoice, *, swap_majority: bool = False
+    ) -> tuple[str | None, tuple[str, ...]]:
+        """Lets the victim do the work of a phase. Returns the point where the trap fired, and all points passed."""
         node, script = self._victim.name, self._script
-        self._startup = self._startup_points(choice.phase)
-        self._disks.arm_trap(node, build_crash_trap(choice, self._kind, self._startup))
+        self._startup_points = self._list_startup_points(choice.phase)
+        self._disks.arm_trap(node, build_crash_trap(choice, self._kind, self._startup_points))
         if choice.phase in RESTART_PHASES:
-            if swap:
+            if swap_majority:
                 script.swap_majority()
-            script.start_victim(unless=self._has_fired, on_listening=partial(self._disks.end_startup, node))
-            if len(self._context.nodes) > 1:
-                self._await_catching_up(choice.phase)
+            script.start_victim(unless=self._has_trap_fired, on_listening=partial(self._disks.end_startup, node))
+            if len(self._ctx.nodes) > 1:
+                self._await_victim_caught_up(choice.phase)
         elif choice.phase is NodePhase.MAINTENANCE:
-            self._run_maintenance()
+            self._run_maintenance_until_trapped()
         else:
-            script.await_many_updates(unless=self._has_fired)
+            script.await_many_updates(unless=self._has_trap_fired)
         return self._disks.close_trap(node), self._disks.trap_state(node).seen
 
-    def _startup_points(self, phase: NodePhase) -> frozenset[str]:
-        """Returns the points that count only once the victim listens.
+    def _list_startup_points(self, phase: NodePhase) -> frozenset[str]:
+        """Returns the crash points that count only once the victim listens.
 
         A node may rewrite its log when it starts, and again when it installs a snapshot. Only the second call belongs
-        to the catching up, but a trap would always fire at the first.
+        to the catch-up, but a trap would always fire at the first.
         """
         if phase is not NodePhase.CATCH_UP:
             return frozenset()
-        if "point" in self._parameters:
+        if self._is_pinned:
             upcoming = crashes_from_parameters(self._parameters)[len(self.crashes) :]
             return frozenset(crash.point for crash in upcoming[:1] if crash.listening)
-        return self._context.crash_coverage.typical_points(NodePhase.RESTART)
+        return self._ctx.crash_coverage.typical_points(NodePhase.RESTART)
 
-    def _await_catching_up(self, phase: NodePhase) -> None:
-        previous, busy_polls, new_point_at = TrapState(None, ()), 0, self._life.now_seconds()
+    def _await_victim_caught_up(self, phase: NodePhase) -> None:
+        """Waits until the victim's system calls suggest that it has caught up, or until it is trapped or exits."""
+        previous_state = TrapState(None, ())
+        polls_with_repeats = 0
+        last_new_point_seconds = self._lifecycle.now_seconds()
 
-        def is_done() -> bool:
-            nonlocal previous, busy_polls, new_point_at
+        def has_caught_up_or_stopped() -> bool:
+            nonlocal previous_state, polls_with_repeats, last_new_point_seconds
             state = self._disks.trap_state(self._victim.name)
-            if len(state.seen) > len(previous.seen):
-                busy_polls, new_point_at = 0, self._life.now_seconds()
-            elif state.repeats > previous.repeats:
-                busy_polls += 1
-            previous = state
-            seconds = self._life.now_seconds() - new_point_at
-            is_steady = busy_polls >= BUSY_POLLS and seconds >= STEADY_SECONDS.get(phase, 0.0)
-            is_quiet = seconds >= (QUIET_SECONDS if state.seen else FIRST_POINT_SECONDS) * min(
-                self._life.time_scale, 2.0
+            if len(state.seen) > len(previous_state.seen):
+                polls_with_repeats = 0
+                last_new_point_seconds = self._lifecycle.now_seconds()
+            elif state.repeats > previous_state.repeats:
+                polls_with_repeats += 1
+            previous_state = state
+            seconds_without_new_point = self._lifecycle.now_seconds() - last_new_point_seconds
+            min_steady_seconds = MIN_STEADY_SECONDS_BY_PHASE.get(phase, 0.0)
+            is_steady = (
+                polls_with_repeats >= STEADY_STATE_POLL_COUNT and seconds_without_new_point >= min_steady_seconds
             )
+            quiet_seconds = QUIET_PERIOD_SECONDS if state.seen else FIRST_POINT_TIMEOUT_SECONDS
+            is_quiet = seconds_without_new_point >= quiet_seconds * min(self._lifecycle.time_scale, 2.0)
             return state.fired_at is not None or self._victim.is_down or is_steady or is_quiet
 
-        self._script.wait_until(is_done, RECOVERY_SECONDS)
+        self._script.wait_until(has_caught_up_or_stopped, STEP_TIMEOUT_SECONDS)
 
-    def _run_maintenance(self) -> None:
-        """Calls the maintenance actions in their order, until the trap fires."""
-        operator = self._context.admin
-        for action in operator.maintenance_actions:
-            self._action = action
-            # The action does not return while the trap holds the node.
-            self._script.call_until(
-                partial(operator.run_maintenance_action, self._victim.name, action), self._has_fired
-            )
-            if self._has_fired():
+    def _run_maintenance_until_trapped(self) -> None:
+        """Calls the adapter's maintenance actions in their order, until the trap fires."""
+        admin = self._ctx.admin
+        for action in admin.maintenance_actions:
+            self._last_maintenance_action = action
+            # The action needs a thread of its own, because it does not return while the trap blocks the node.
+            run_action = partial(admin.run_maintenance_action, self._victim.name, action)
+            self._script.run_in_thread_until(run_action, self._has_trap_fired)
+            if self._has_trap_fired():
                 return
-        self._script.wait_until(self._has_fired, BACKGROUND_SECONDS, scaled=False)
+        self._script.wait_until(self._has_trap_fired, BACKGROUND_MAINTENANCE_SECONDS, scaled=False)
 
-    def _has_fired(self) -> bool:
+    def _has_trap_fired(self) -> bool:
         return self._disks.trap_state(self._victim.name).fired_at is not None
 
-    def _withdraw_excuse(self) -> None:
-        """Lets an exit and logged errors count again, because the error that would have excused them never came."""
+    def _withdraw_error_excuse(self) -> None:
+        """Makes the victim's exit and logged errors count again, because the I/O error was never injected."""
+        if self._kind != "error":
+            return
         victim = self._victim
-        if self._kind == "error":
-            victim.forbid_exit(self._life.fault.id)
-            victim.output.withdraw_excuse(self._life.fault.id)
-            if victim.is_down and victim.runtime.exit_status() != KILLED:
-                self._context.on_unexpected_exit(victim)
+        victim.forbid_exit(self._lifecycle.fault.id)
+        victim.output.withdraw_excuse(self._lifecycle.fault.id)
+        if victim.is_down and victim.runtime.exit_status() != SIGKILL_EXIT_STATUS:
+            self._ctx.on_unexpected_exit(victim)
 
-    def _apply(self, crash: Crash) -> None:
-        """Applies the fault to the victim, which waits at the point."""
+    def _apply_and_report_crash(self, crash: Crash) -> None:
+        """Applies the fault to the victim, which is blocked at the crash point, and records the crash for replays."""
         self.crashes.append(crash)
-        self._life.resolved["parameters"] = {**crashes_to_parameters(self.crashes), "crashes": len(self.crashes)}
-        self._life.report_phase("bitten", point=crash.point, **self._strike(CRASH_METHODS[self._kind][crash.method]))
-
-    def _strike(self, mode: TrapMode) -> Evidence:
-        script, victim = self._script, self._victim
+        self._lifecycle.resolved["parameters"] = {**crashes_to_parameters(self.crashes), "crashes": len(self.crashes)}
+        evidence: Evidence = {}
         if self._kind == "stall":
-            script.wait_until(lambda: False, STALL_SECONDS)
-            self._disks.release_trap(victim.name)
-            return {}
+            self._script.sleep(STALL_DURATION_SECONDS)
+            self._disks.release_trap(self._victim.name)
+        else:
+            self._kill_trapped_victim(CRASH_METHODS[self._kind][crash.method])
+            if self._kind != "kill":
+                evidence["lost"] = self._drop_unsynced_writes()
+        self._lifecycle.report_phase(FaultPhase.TOOK_EFFECT, point=crash.point, **evidence)
+
+    def _kill_trapped_victim(self, mode: TrapMode) -> None:
+        script, victim = self._script, self._victim
         if mode is TrapMode.AFTER:
             script.wait_until(
                 lambda: self._disks.trap_state(victim.name).has_stopped, SYSCALL_TIMEOUT_SECONDS, scaled=False
             )
         elif mode is TrapMode.FAIL:
-            script.wait_until(lambda: victim.is_down, ERROR_SECONDS, scaled=False)
+            script.wait_until(lambda: victim.is_down, ERROR_REACTION_SECONDS, scaled=False)
         elif victim.is_serving:
-            script.wait_until(lambda: False, FREEZE_SECONDS, scaled=False)
-        script.kill([victim])
-        victim.forbid_exit(self._life.fault.id)  # the error does not excuse a crash during the recovery
+            script.sleep(DISK_FREEZE_SECONDS, scaled=False)
+        script.kill_nodes([victim])
+        # An injected I/O error excuses the exit of this process, but not an exit during the recovery.
+        victim.forbid_exit(self._lifecycle.fault.id)
         self._disks.intercept_writes(victim.name, enabled=False)
-        if self._kind == "kill":
-            return {}
+
+    def _drop_unsynced_writes(self) -> Evidence | None:
+        """Applies a power cut to the files of the killed victim, and returns what it has lost."""
+        victim = self._victim
         lost = victim.call_while_down(partial(self._disks.cut_power, victim.name, self._parameters.get("survives", 0)))
         if self._kind == "power":
-            self._disks.prepare_power_cut(victim.name)  # for a further cut during the recovery
-        return {"lost": lost}
+            # Each power cut has to be prepared separately, and another one may follow during the recovery.
+            self._disks.prepare_power_cut(victim.name)
+        return lost

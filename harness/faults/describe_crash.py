@@ -1,4 +1,4 @@
-"""Reads the crashes of a fault from its parameters, and puts them into the words that verdicts and reports use."""
+"""Converts between crashes and the parameters of a crash fault, and describes crashes for verdicts and reports."""
 
 from __future__ import annotations
 
@@ -11,17 +11,20 @@ from splitbrain.harness.disk.crash_coverage import NodePhase, fault_kind_of_meth
 
 
 class Crash(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A crash that has happened, with all that a replay needs to repeat it."""
+    """A crash that has happened, with everything that a replay needs to repeat it."""
 
     phase: NodePhase
     method: str
     point: str
-    late: bool = False  # the trap was armed only after the node had finished the work of the phase
-    listening: bool = False  # the trap let the point pass until the node listened
-    action: str | None = None  # the maintenance action that was running
+    # A late crash's trap was armed only after the node had finished the work of the phase.
+    late: bool = False
+    # If this flag is set, the trap ignored the crash point until the node was listening.
+    listening: bool = False
+    # For a crash during maintenance, this names the adapter's action that was running.
+    action: str | None = None
 
 
-CALL_WORDS = {
+CALL_DESCRIPTIONS = {
     "sync": "syncing",
     "create": "creating",
     "rename": "renaming a file to",
@@ -30,8 +33,8 @@ CALL_WORDS = {
     "allocate": "allocating space for",
     "write": "writing to",
 }
-KIND_WORDS = {"kill": "was killed", "power": "lost power", "stall": "was stalled", "error": "got an I/O error"}
-PHASE_WORDS = {
+KIND_DESCRIPTIONS = {"kill": "was killed", "power": "lost power", "stall": "was stalled", "error": "got an I/O error"}
+PHASE_DESCRIPTIONS = {
     NodePhase.FIRST_START: "while it was starting for the first time",
     NodePhase.LEADER: "while it was the leader",
     NodePhase.FOLLOWER: "while it was a follower",
@@ -47,7 +50,7 @@ FIRST_START_ADVICE = (
 
 
 def crashes_from_parameters(parameters: Mapping[str, Any]) -> list[Crash]:
-    """Returns the crashes that a fault's parameters name, in order; none if the fault has not chosen its point yet."""
+    """Returns the crashes that a fault's parameters name, in order. The list is empty until a point is chosen."""
     try:
         return msgspec.convert([dict(parameters), *parameters.get("again", ())], list[Crash])
     except (msgspec.ValidationError, TypeError):
@@ -56,35 +59,35 @@ def crashes_from_parameters(parameters: Mapping[str, Any]) -> list[Crash]:
 
 def crashes_to_parameters(crashes: Sequence[Crash]) -> dict[str, Any]:
     """Returns the parameters with which a fault repeats these crashes."""
-    first, *again = msgspec.to_builtins(list(crashes))
-    return {**first, "again": again}
+    first, *further = msgspec.to_builtins(list(crashes))
+    return {**first, "again": further}
 
 
 def describe_crashes(node: str, parameters: Mapping[str, Any]) -> str | None:
     """Returns a clause such as "n2 was killed before creating `snap/*.snap` while it was catching up".
 
-    Returns None if the fault with these parameters has not met a crash point.
+    Returns None if the fault with these parameters has not reached a crash point.
     """
     crashes = crashes_from_parameters(parameters)
     if not crashes:
         return None
-    first, *again = crashes
-    verb = KIND_WORDS.get(fault_kind_of_method(first.method), "crashed")
-    places = [_describe_place(first), *(f"and again {_describe_place(crash)}" for crash in again)]
-    return f"{node} {verb} {', '.join(places)}"
+    verb = KIND_DESCRIPTIONS.get(fault_kind_of_method(crashes[0].method), "crashed")
+    return f"{node} {verb} {', and again '.join(map(_describe_crash_location, crashes))}"
 
 
-def label_crashes(parameters: Mapping[str, Any]) -> str | None:
+def format_crash_label(parameters: Mapping[str, Any]) -> str | None:
     """Returns a label for progress lines and the timeline, such as "kill before `create snap/*.snap` (catch-up)"."""
     labels = [f"{crash.method} `{crash.point}` ({crash.phase})" for crash in crashes_from_parameters(parameters)]
     return ", then ".join(labels) or None
 
 
-def _describe_place(crash: Crash) -> str:
+def _describe_crash_location(crash: Crash) -> str:
     call, _, path = crash.point.partition(" ")
-    moment = crash.method.rpartition(" ")[2]
+    preposition = crash.method.rpartition(" ")[2]
+    if preposition == "in":
+        preposition = "when"
     file = "its data folder" if path == "." else f"`{path}`"
-    action = f" (`{crash.action}`)" if crash.action else ""
-    return (
-        f"{'when' if moment == 'in' else moment} {CALL_WORDS.get(call, call)} {file} {PHASE_WORDS[crash.phase]}{action}"
-    )
+    description = f"{preposition} {CALL_DESCRIPTIONS.get(call, call)} {file} {PHASE_DESCRIPTIONS[crash.phase]}"
+    if crash.action:
+        description += f" (`{crash.action}`)"
+    return description

@@ -1,38 +1,43 @@
-"""How faults are told: the parts of sentences that several families share."""
+"""Formats the parts of messages that several fault types share, such as node lists, durations and triggers."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 
-from splitbrain.harness.cluster import NANOSECONDS, Fault, Trigger
+from splitbrain.harness.cluster import Fault, Trigger
 from splitbrain.harness.util.text import join_with_and
+from splitbrain.harness.util.units import SECOND
 
 
 def format_nodes(nodes: Sequence[str]) -> str:
+    """Returns a list such as "n1, n2 and n3", or "nobody" if there are no nodes."""
     return join_with_and(nodes) or "nobody"
 
 
 def is_or_are(nodes: Sequence[str]) -> str:
+    """Returns the form of "to be" that agrees with the number of nodes."""
     return "is" if len(nodes) == 1 else "are"
 
 
-def format_as_ms(nanoseconds: int) -> str:
-    return f"{nanoseconds / NANOSECONDS * 1000:g} ms"
+def format_as_ms(duration_ns: int) -> str:
+    return f"{duration_ns / SECOND * 1000:g} ms"
 
 
-def after_effects(fault: Fault) -> str:
-    """When a process dies that is to die during a step; "" for one that dies at once."""
+def describe_mid_step_crash(fault: Fault) -> str:
+    """Returns a clause that says how far into a Raft step a simulated node crashes, or "" if it crashes at once."""
     effects = fault.parameters.get("effects", 0)
-    return f", after {effects - 1} more effects of its core" if effects else ""
+    if not effects:
+        return ""
+    return f", after {effects - 1} more effects of its core"
 
 
 def describe_trigger(trigger: Trigger) -> str:
-    """A trigger in a few words: `leader-elected 2 of n3 + 3 ms`."""
-    words = [trigger.on]
+    """Returns a short text such as "leader-elected 2 of n3 + 3 ms"."""
+    parts = [trigger.on]
     if trigger.nth > 1:
-        words.append(str(trigger.nth))
+        parts.append(str(trigger.nth))
     if trigger.node:
-        words.append(f"of {trigger.node}")
+        parts.append(f"of {trigger.node}")
     if trigger.after:
-        words.append(f"+ {format_as_ms(trigger.after)}")
-    return " ".join(words)
+        parts.append(f"+ {format_as_ms(trigger.after)}")
+    return " ".join(parts)

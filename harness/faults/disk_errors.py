@@ -1,17 +1,21 @@
-"""Disks that fail: one is full, or its next sync fails. A node must stop then, since it cannot keep its promises any more.
+"""Makes a node's disk run full or fail an fsync. A correct node then stops, since it cannot make updates durable.
 
-On real nodes every sync fails until the end of the fault, a full disk's for want of room: so it is on file systems that look for room
-only when they write. A node may stop by itself. At the end it is ended if it did not, and loses what it could not sync: the kernel keeps
-that no longer than it must. Then it starts again, as an operator would have it.
+On real nodes, every sync fails until the fault is healed. A full disk fails them with ENOSPC, as file systems with
+delayed allocation do. The node may exit by itself. The heal kills the node if it still runs, and removes its unsynced
+writes, because the kernel need not keep pages whose writeback failed. Then the node is restarted, as an operator would
+do it.
 """
 
 from __future__ import annotations
 
 import errno
+from collections.abc import Mapping, Sequence
+from random import Random
 from typing import Any
 
-from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.cluster import Fault
 from splitbrain.harness.disk.interface import SyncFault
+from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.context import FaultContext, FaultTargets
 from splitbrain.harness.faults.description_helpers import format_nodes
 from splitbrain.harness.faults.fault_type import (
@@ -19,6 +23,7 @@ from splitbrain.harness.faults.fault_type import (
     FaultType,
     NumberParameter,
     RealImplementation,
+    SampledFault,
     SchedulePolicy,
     SimulatedImplementation,
 )
@@ -29,107 +34,126 @@ from splitbrain.harness.faults.lifecycle import (
     TargetsDownError,
     await_serving,
 )
-from splitbrain.harness.faults.power_cut import mark_durable, refusal
+from splitbrain.harness.faults.power_cut import check_node_files_readable, mark_all_data_durable
 from splitbrain.harness.sim.env.fault_context import SimulatedFault, SimulatedFaultContext, launch_node
 
-DISKS = ("full", "failing-sync")
-WHOM = ("leader", "one")
-ERRORS = {"full": errno.ENOSPC, "failing-sync": errno.EIO}
+ERRNO_BY_KIND = {"full": errno.ENOSPC, "failing-sync": errno.EIO}
+DISK_ERROR_KINDS = tuple(ERRNO_BY_KIND)
+DISK_ERROR_TARGETS = ("leader", "one")
 
 
-def _live(life: FaultLifecycle, stage: FaultContext, hit: FaultTargets) -> None:
-    """Failed syncs show the fault, and another process that accepts connections its end."""
-    disks, manner = stage.disks, SyncFault(error=ERRORS[life.fault.kind])
-    targets = [stage.nodes[node] for node in hit.nodes]
-    before: dict[str, int] = {}  # node -> syncs that had failed; of those that are hit
+def _run_real_disk_error(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> None:
+    """Fails all syncs of the target nodes until the fault is healed. The count of failed syncs is the evidence."""
+    disks, sync_fault = ctx.disks, SyncFault(error=ERRNO_BY_KIND[lifecycle.fault.kind])
+    nodes = [ctx.nodes[name] for name in targets.nodes]
+    # This mapping has an entry for each node whose syncs have been made to fail.
+    failed_syncs_before: dict[str, int] = {}
 
-    def refuse() -> bool | None:
-        for each in targets:
-            with each.suspend_temporarily() as serves:
-                if serves and each.name not in before:
-                    before[each.name] = disks.sync_counts(each.name).failed
-                    each.allow_exit(life.fault.id)
-                    disks.start_tracking_syncs(each.name)
-                    disks.add_sync_fault(each.name, manner)
-        return True if len(before) == len(targets) else None
+    def make_syncs_fail() -> bool:
+        for node in nodes:
+            with node.suspend_temporarily() as is_serving:
+                if is_serving and node.name not in failed_syncs_before:
+                    failed_syncs_before[node.name] = disks.sync_counts(node.name).failed
+                    node.allow_exit(lifecycle.fault.id)
+                    disks.start_tracking_syncs(node.name)
+                    disks.add_sync_fault(node.name, sync_fault)
+        return len(failed_syncs_before) == len(nodes)
 
-    def replace() -> None:
-        for each in targets:
-            if each.name in before:
-                with each.kill_then_restart():
-                    disks.remove_sync_fault(each.name, manner)
-                    disks.cut_power(each.name, 0)
-                    each.forbid_exit(life.fault.id)
+    def repair_disks_and_restart_nodes() -> None:
+        for node in nodes:
+            if node.name in failed_syncs_before:
+                with node.kill_then_restart():
+                    disks.remove_sync_fault(node.name, sync_fault)
+                    disks.cut_power(node.name, 0)
+                    node.forbid_exit(lifecycle.fault.id)
 
-    def failing() -> Evidence | None:
-        failed = {node: disks.sync_counts(node).failed - count for node, count in before.items()}
-        return {"failed_syncs": failed} if all(failed.values()) else None
+    def probe_syncs_failed() -> Evidence | None:
+        new_failures = {name: disks.sync_counts(name).failed - count for name, count in failed_syncs_before.items()}
+        if not all(new_failures.values()):
+            return None
+        return {"failed_syncs": new_failures}
 
-    with life.heal_on_exit(replace):
-        if not life.poll_for_result(refuse) and not before:
+    with lifecycle.heal_on_exit(repair_disks_and_restart_nodes):
+        if not lifecycle.poll_until(make_syncs_fail) and not failed_syncs_before:
             raise TargetsDownError
-        life.report_phase("installed", mechanism="syncs are answered with an error", nodes=sorted(before))
-        life.await_effect_and_heal_request(failing, reason=NO_FSYNC_CALLED)
-    await_serving(life, [each for each in targets if each.name in before])
+        lifecycle.report_phase(
+            FaultPhase.INSTALLED, mechanism="syncs return an error", nodes=sorted(failed_syncs_before)
+        )
+        lifecycle.await_effect_and_heal_request(probe_syncs_failed, reason=NO_FSYNC_CALLED)
+    await_serving(lifecycle, [node for node in nodes if node.name in failed_syncs_before])
 
 
-def _refuse(scene: SimulatedFaultContext, done: SimulatedFault) -> None:
-    for node in done.nodes:
-        files = scene.hosts[node].disk.files
-        scene.down_reasons.setdefault(node, [])
-        scene.disk_fault_kinds.setdefault(node, []).append(done.fault.kind)
-        done.saved_state[node] = _refusals(scene, done, node)
-        if done.fault.kind == "full":
-            room = done.fault.parameters["room"]
-            files.free_bytes = room if files.free_bytes is None else min(room, files.free_bytes)
+def _inject_simulated_disk_error(ctx: SimulatedFaultContext, active: SimulatedFault) -> None:
+    for node in active.nodes:
+        files = ctx.hosts[node].disk.files
+        ctx.down_reasons.setdefault(node, [])
+        ctx.disk_fault_kinds.setdefault(node, []).append(active.fault.kind)
+        active.saved_state[node] = _count_disk_errors(ctx, active, node)
+        if active.fault.kind == "full":
+            free_bytes = active.fault.parameters["room"]
+            files.free_bytes = free_bytes if files.free_bytes is None else min(free_bytes, files.free_bytes)
         else:
             files.next_sync_fails = True
 
 
-def _refusals(scene: SimulatedFaultContext, done: SimulatedFault, node: str) -> int:
-    files = scene.hosts[node].disk.files
-    return files.failed_writes if done.fault.kind == "full" else files.failed_syncs
+def _count_disk_errors(ctx: SimulatedFaultContext, active: SimulatedFault, node: str) -> int:
+    """Returns how many errors of the fault's kind the node's simulated disk has returned so far."""
+    files = ctx.hosts[node].disk.files
+    return files.failed_writes if active.fault.kind == "full" else files.failed_syncs
 
 
-def _accept(scene: SimulatedFaultContext, done: SimulatedFault) -> dict[str, Any]:
-    """The disk works again, if it has no other fault; a node that has stopped is started anew."""
-    for node in done.nodes:
-        host, left = scene.hosts[node], scene.disk_fault_kinds[node]
-        left.remove(done.fault.kind)
-        if "full" not in left:
+def _heal_simulated_disk_error(ctx: SimulatedFaultContext, active: SimulatedFault) -> Evidence:
+    """Repairs each disk unless it has another fault of the same kind, and restarts the nodes that have stopped."""
+    for node in active.nodes:
+        host, remaining_kinds = ctx.hosts[node], ctx.disk_fault_kinds[node]
+        remaining_kinds.remove(active.fault.kind)
+        if "full" not in remaining_kinds:
             host.disk.files.free_bytes = None
-        if "failing-sync" not in left:
+        if "failing-sync" not in remaining_kinds:
             host.disk.files.next_sync_fails = False
-        if not host.up and not scene.down_reasons[node]:
-            launch_node(scene, node)
-    return {"refused": [node for node, before in done.saved_state.items() if _refusals(scene, done, node) > before]}
+        if not host.up and not ctx.down_reasons[node]:
+            launch_node(ctx, node)
+    counts_before = active.saved_state
+    return {"refused": [node for node in counts_before if _count_disk_errors(ctx, active, node) > counts_before[node]]}
+
+
+def _sample_disk_error_variant(kind: str, rng: Random, number: int) -> SampledFault:
+    target = "leader" if number == 1 else rng.choice(DISK_ERROR_TARGETS)
+    return SampledFault(kind, (target,), {"room": 0})
+
+
+def _sample_disk_error_for_chaos(rng: Random, _node_ids: tuple[str, ...]) -> SampledFault:
+    kind, target = rng.choice(DISK_ERROR_KINDS), rng.choice(DISK_ERROR_TARGETS)
+    return SampledFault(kind, (target,), {"room": rng.choice((0, 20, 300))})
+
+
+def _describe_disk_error(fault: Fault, nodes: Sequence[str], _resolved: Mapping[str, Any]) -> str:
+    if fault.kind == "full":
+        return f"the disk of {format_nodes(nodes)} is full"
+    return f"the next sync of {format_nodes(nodes)} fails"
 
 
 DISK = FaultType(
     name="disk",
     description="a disk is full, or its next sync fails",
     real=RealImplementation(
-        _live, refusal, mark_durable, needs_sync_tracking=True, can_target=lambda node: node.is_serving
+        _run_real_disk_error,
+        unsupported_reason=check_node_files_readable,
+        before_load=mark_all_data_durable,
+        needs_sync_tracking=True,
+        can_target=lambda node: node.is_serving,
     ),
-    simulated=SimulatedImplementation(_refuse, _accept),
+    simulated=SimulatedImplementation(_inject_simulated_disk_error, _heal_simulated_disk_error),
     schedule_policy=SchedulePolicy(
         FaultTimeRanges(
             duration_seconds=(0.8, 1.6), gap_seconds=(1.5, 3.0), first_delay_seconds=5.0, max_first_delay_share=0.4
         ),
-        variants=DISKS,
-        sample_variant=lambda kind, draw, number: (
-            kind,
-            ("leader" if number == 1 else draw.choice(WHOM),),
-            {"room": 0},
-        ),
+        variants=DISK_ERROR_KINDS,
+        sample_variant=_sample_disk_error_variant,
         opening_variants=("full",),
         leader_variant="full",
     ),
-    sample_for_chaos=lambda draw, _ids: (draw.choice(DISKS), (draw.choice(WHOM),), {"room": draw.choice((0, 20, 300))}),
+    sample_for_chaos=_sample_disk_error_for_chaos,
     parameters=(NumberParameter("room", 0, 2**62, kind="full"),),
-    describe_start=lambda fault, nodes, _resolved: (
-        f"the disk of {format_nodes(nodes)} is full"
-        if fault.kind == "full"
-        else f"the next sync of {format_nodes(nodes)} fails"
-    ),
+    describe_start=_describe_disk_error,
 )

@@ -1,15 +1,17 @@
-"""Points: a node crashes, stalls or fails at a named point of its own work, where a fault by the clock seldom comes.
+"""Makes a node crash, stall or fail at a named failpoint in its own code, which a timed fault would rarely hit.
 
-A store needs a way to be told (`arm` of its adapter). What the points mean stands in `raftnode/bodies.py`; any store that writes a log has
-such ones. A node that has ended there starts again at the end of the fault.
+The store must have failpoints, and its adapter must implement `arm_failpoint`. `raftnode/bodies.py` defines what each
+failpoint means, and any store that writes a log has equivalent points. A node that has exited at a failpoint is
+restarted when the fault is healed.
 """
 
 from __future__ import annotations
 
+import itertools
 from random import Random
-from typing import Any
 
 from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.context import FaultContext, FaultTargets
 from splitbrain.harness.faults.description_helpers import format_nodes
 from splitbrain.harness.faults.fault_type import (
@@ -28,115 +30,137 @@ from splitbrain.harness.sim.env.fault_context import SimulatedFault, SimulatedFa
 from splitbrain.harness.sim.env.host import SimulatedFailpoint
 
 BEFORE_VOTE = "before-vote"
-OF_SNAPSHOTS = ("in-snapshot", "after-snapshot")
-FAILPOINTS = ("after-sync", "before-write", BEFORE_VOTE, *OF_SNAPSHOTS)
+SNAPSHOT_FAILPOINTS = ("in-snapshot", "after-snapshot")
+FAILPOINTS = ("after-sync", "before-write", BEFORE_VOTE, *SNAPSHOT_FAILPOINTS)
+# The values of this mapping are the verbs that reports use for the actions.
 FAILPOINT_ACTIONS = {"crash": "crashes", "stall": "stalls", "fail": "fails"}
-OFTEN = 40  # an ordinary write comes many times a second: it need not be the next one
-LOOKS = 20  # between two attempts to bring an election or a snapshot about
-METHODS = frozenset({"arm", "sprung", "hand_over", "take_snapshot"})
-WORDS = {
+FAILPOINT_DESCRIPTIONS = {
     "after-sync": "after a write is on its disk, before others know",
     "before-write": "before a write reaches its disk",
     BEFORE_VOTE: "before its vote reaches its disk",
     "in-snapshot": "in the middle of a snapshot",
     "after-snapshot": "after a snapshot, before its log is shortened",
 }
+FAILPOINT_METHODS = frozenset({"arm_failpoint", "fired_failpoints", "transfer_leadership", "take_snapshot"})
+# A node writes many times a second, so a failpoint on writes fires at a random one of this many next writes.
+MAX_WRITES_BEFORE_FIRING = 40
+# Votes and snapshots are rare, so the fault requests an election or a snapshot once in this many polls.
+POLLS_PER_REQUEST = 20
 
 
-def _card(kind: str, draw: Random, _number: int) -> SampledFault:
-    act, nth = draw.choice(("crash", "crash", "crash", "stall", "fail")), draw.randint(1, OFTEN)
-    seldom = kind == BEFORE_VOTE or kind in OF_SNAPSHOTS
-    return kind, ("one" if kind == BEFORE_VOTE else "leader",), {"act": act, "nth": 1 if seldom else nth}
-
-
-def _refusal(stage: FaultContext) -> str:
+def _failpoint_unsupported_reason(ctx: FaultContext) -> str | None:
     def reports_failpoints(leader: str) -> bool:
-        return stage.admin.fetch_fired_failpoints(leader) is not None
+        return ctx.admin.fetch_fired_failpoints(leader) is not None
 
-    return stage.admin.find_unsupported_reason("point", METHODS, reports_failpoints, "sprung must return a list")
-
-
-def _live(life: FaultLifecycle, stage: FaultContext, hit: FaultTargets) -> None:
-    """Its exit, or the node's own word, shows the fault; that it serves, the end."""
-    each, operator, point = stage.nodes[hit.nodes[0]], stage.admin, life.fault.kind
-    act, nth = life.fault.parameters["act"], life.fault.parameters["nth"]
-    looks = sprung = 0  # `sprung`: how often it had in this life, before
-    stalled = False
-
-    def arm() -> bool | None:
-        nonlocal sprung
-        each.allow_exit(life.fault.id)
-        if each.is_serving:
-            sprung = list(operator.fetch_fired_failpoints(each.name) or ()).count(point)
-        return True if each.is_serving and operator.arm_failpoint(each.name, point, act, nth) else None
-
-    def disarm() -> None:
-        """A stall leaves nothing behind; an order that waits would."""
-        if not stalled:
-            with each.kill_then_restart():
-                each.forbid_exit(life.fault.id)
-        each.forbid_exit(life.fault.id)
-
-    def springs() -> Evidence | None:
-        nonlocal looks, stalled
-        if (code := each.runtime.exit_status()) is not None:
-            return {"exit_status": code}
-        if looks % LOOKS == 0 and point == BEFORE_VOTE and (leader := operator.find_leader()):
-            operator.transfer_leadership(leader[0], "")
-        elif looks % LOOKS == 0 and point in OF_SNAPSHOTS:
-            operator.take_snapshot(each.name)
-        looks += 1
-        stalled = act == "stall" and list(operator.fetch_fired_failpoints(each.name) or ()).count(point) > sprung
-        return {"sprung": point} if stalled else None
-
-    with life.heal_on_exit(disarm):
-        if not life.poll_for_result(arm):
-            raise ClusterError("its node was not up until its end")
-        life.report_phase("installed", mechanism="the node's own points", point=point, act=act, nth=nth)
-        life.await_effect_and_heal_request(springs)
-    await_serving(life, [each])
+    contract = "fired_failpoints must return a list"
+    return ctx.admin.find_unsupported_reason("point", FAILPOINT_METHODS, reports_failpoints, contract)
 
 
-def _arm(scene: SimulatedFaultContext, done: SimulatedFault) -> None:
-    (node,), parameters = done.nodes[:1], done.fault.parameters
-    host = scene.hosts[node]
-    scene.down_reasons.setdefault(node, [])
-    done.saved_state["trap"] = host.failpoint = SimulatedFailpoint(
-        done.fault.kind, parameters["nth"], parameters["act"]
-    )
-    scene.pending_crashes[node] = done
-    if done.fault.kind in OF_SNAPSHOTS and host.up:
+def _run_real_failpoint(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> None:
+    """Arms a failpoint and waits until it fires. The evidence is the node's exit, or its own report of a stall."""
+    node, admin, failpoint = ctx.nodes[targets.nodes[0]], ctx.admin, lifecycle.fault.kind
+    action, nth = lifecycle.fault.parameters["act"], lifecycle.fault.parameters["nth"]
+    poll_numbers = itertools.count()
+    # An earlier fault may already have stalled the same process at this failpoint.
+    firings_before = 0
+    has_stalled = False
+
+    def count_firings() -> int:
+        return list(admin.fetch_fired_failpoints(node.name) or ()).count(failpoint)
+
+    def try_to_arm_failpoint() -> bool:
+        nonlocal firings_before
+        node.allow_exit(lifecycle.fault.id)
+        if node.is_serving:
+            firings_before = count_firings()
+        return node.is_serving and admin.arm_failpoint(node.name, failpoint, action, nth)
+
+    def probe_failpoint_fired() -> Evidence | None:
+        nonlocal has_stalled
+        if (exit_status := node.runtime.exit_status()) is not None:
+            return {"exit_status": exit_status}
+        if next(poll_numbers) % POLLS_PER_REQUEST == 0:
+            _provoke_rare_failpoint(ctx, node.name, failpoint)
+        has_stalled = action == "stall" and count_firings() > firings_before
+        return {"sprung": failpoint} if has_stalled else None
+
+    def disarm_failpoint() -> None:
+        # Only a restart clears a failpoint that has not fired. A stall that has fired leaves nothing to clear.
+        if not has_stalled:
+            with node.kill_then_restart():
+                node.forbid_exit(lifecycle.fault.id)
+        node.forbid_exit(lifecycle.fault.id)
+
+    with lifecycle.heal_on_exit(disarm_failpoint):
+        if not lifecycle.poll_until(try_to_arm_failpoint):
+            raise ClusterError("its node stayed down until the fault ended")
+        mechanism = "a failpoint in the node"
+        lifecycle.report_phase(FaultPhase.INSTALLED, mechanism=mechanism, point=failpoint, act=action, nth=nth)
+        lifecycle.await_effect_and_heal_request(probe_failpoint_fired)
+    await_serving(lifecycle, [node])
+
+
+def _provoke_rare_failpoint(ctx: FaultContext, node: str, failpoint: str) -> None:
+    """Requests the election or the snapshot without which the node would not reach the failpoint."""
+    if failpoint == BEFORE_VOTE and (leader := ctx.admin.find_leader()):
+        ctx.admin.transfer_leadership(leader[0], "")
+    elif failpoint in SNAPSHOT_FAILPOINTS:
+        ctx.admin.take_snapshot(node)
+
+
+def _arm_simulated_failpoint(ctx: SimulatedFaultContext, active: SimulatedFault) -> None:
+    node, fault = active.nodes[0], active.fault
+    host = ctx.hosts[node]
+    ctx.down_reasons.setdefault(node, [])
+    host.failpoint = SimulatedFailpoint(fault.kind, fault.parameters["nth"], fault.parameters["act"])
+    active.saved_state["failpoint"] = host.failpoint
+    ctx.pending_crashes[node] = active
+    if fault.kind in SNAPSHOT_FAILPOINTS and host.up:
         request_snapshot(host)
-    elif done.fault.kind == BEFORE_VOTE:
-        for each in scene.hosts.values():
-            if is_leader(each):
-                request_leadership_transfer(scene, each, "", lambda _: None)
+    elif fault.kind == BEFORE_VOTE:
+        for candidate in ctx.hosts.values():
+            if is_leader(candidate):
+                request_leadership_transfer(ctx, candidate, "", lambda _response: None)
 
 
-def _disarm(scene: SimulatedFaultContext, done: SimulatedFault) -> dict[str, Any]:
-    node = done.nodes[0]
-    host, trap = scene.hosts[node], done.saved_state["trap"]
-    if scene.pending_crashes.get(node) is done:
-        del scene.pending_crashes[node]
-    if host.failpoint is trap:
+def _disarm_simulated_failpoint(ctx: SimulatedFaultContext, active: SimulatedFault) -> Evidence:
+    node = active.nodes[0]
+    host, failpoint = ctx.hosts[node], active.saved_state["failpoint"]
+    if ctx.pending_crashes.get(node) is active:
+        del ctx.pending_crashes[node]
+    if host.failpoint is failpoint:
         host.failpoint = None
-    if not host.up and not scene.down_reasons[node] and node not in scene.starting_since_ns:
-        launch_node(scene, node)
-    return {"sprung": trap.has_fired}
+    if not host.up and not ctx.down_reasons[node] and node not in ctx.starting_since_ns:
+        launch_node(ctx, node)
+    return {"sprung": failpoint.has_fired}
+
+
+def _sample_failpoint_variant(failpoint: str, rng: Random, _number: int) -> SampledFault:
+    action = rng.choice(("crash", "crash", "crash", "stall", "fail"))
+    nth = rng.randint(1, MAX_WRITES_BEFORE_FIRING)
+    if failpoint == BEFORE_VOTE or failpoint in SNAPSHOT_FAILPOINTS:
+        nth = 1
+    target = "one" if failpoint == BEFORE_VOTE else "leader"
+    return SampledFault(failpoint, (target,), {"act": action, "nth": nth})
 
 
 FAILPOINT = FaultType(
     name="point",
     description="a node crashes, stalls or fails at a named point of its own work",
     kills_nodes=True,
-    real=RealImplementation(_live, _refusal, adapter_methods=METHODS, external_methods=METHODS),
-    simulated=SimulatedImplementation(_arm, _disarm),
+    real=RealImplementation(
+        _run_real_failpoint,
+        unsupported_reason=_failpoint_unsupported_reason,
+        adapter_methods=FAILPOINT_METHODS,
+        external_methods=FAILPOINT_METHODS,
+    ),
+    simulated=SimulatedImplementation(_arm_simulated_failpoint, _disarm_simulated_failpoint),
     schedule_policy=SchedulePolicy(
         FaultTimeRanges(
             duration_seconds=(1.0, 2.0), gap_seconds=(1.5, 2.5), first_delay_seconds=5.0, max_first_delay_share=0.4
         ),
         variants=FAILPOINTS,
-        sample_variant=_card,
+        sample_variant=_sample_failpoint_variant,
         opening_variants=("after-sync",),
         leader_variant="after-sync",
     ),
@@ -144,6 +168,6 @@ FAILPOINT = FaultType(
     parameters=(ChoiceParameter("act", tuple(FAILPOINT_ACTIONS)), NumberParameter("nth", 1, 1_000)),
     format_label=lambda fault: f"{fault.parameters['act']} {fault.kind}",
     describe_start=lambda fault, nodes, _resolved: (
-        f"{format_nodes(nodes)} {FAILPOINT_ACTIONS[fault.parameters['act']]} {WORDS[fault.kind]}"
+        f"{format_nodes(nodes)} {FAILPOINT_ACTIONS[fault.parameters['act']]} {FAILPOINT_DESCRIPTIONS[fault.kind]}"
     ),
 )

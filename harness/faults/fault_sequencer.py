@@ -1,8 +1,9 @@
-"""One fault of a family after the other, even if a busy machine takes longer for them than their schedule says. Pure.
+"""Keeps the faults of one type from overlapping when a busy machine takes longer than the schedule expects.
 
-A killed node may need ten seconds to restart where others take one. Kills by the clock would then keep the cluster down for
-good, and the run would show nothing. So the next fault waits until the last one of its family has recovered, and all later ones shift by
-the same time; those for which no time is left are not reached. In simulated time nothing ever waits.
+A killed node usually restarts within a second, but may need ten. If kills followed the clock alone, they would then
+keep the cluster down for good, and the run would test nothing. So a fault of a sequential type waits until the cluster
+has recovered from the previous one, and all later faults of that type shift by the same time. Faults for which no time
+is left are reported as not reached. In the simulator, no fault ever has to wait. This module is pure.
 """
 
 from __future__ import annotations
@@ -14,49 +15,57 @@ from splitbrain.harness.faults.catalog import FAULT_TYPES
 
 
 class FaultSequencer:
-    """How late each family is, and who waits for whom. Faults that start or end at events are not kept waiting."""
+    """Tracks how far each fault type is behind its schedule. Faults that start or end at a trigger never wait."""
 
     def __init__(self) -> None:
-        self.late: Counter[str] = Counter()  # family -> nanoseconds
-        self._open: dict[str, Fault] = {}  # family -> the fault that is not over
-        self._waiting: dict[str, list[Fault]] = {}
+        self.delay_ns_by_type: Counter[str] = Counter()
+        self._unfinished_by_type: dict[str, Fault] = {}
+        self._waiting_by_type: dict[str, list[Fault]] = {}
 
-    def due(self, fault: Fault, now: int) -> int | None:
-        """When a fault of the schedule starts whose time has come; None: once the one before it is over, as `progressed` tells."""
+    def start_time_or_enqueue(self, fault: Fault, now_ns: int) -> int | None:
+        """Returns the start time of a timed fault, including the delay of its type.
+
+        If that time has come but the previous fault of the type is unfinished, queues the fault and returns None.
+        `record_progress` returns the queued fault once the previous one has finished.
+        """
         assert isinstance(fault.at, int)
-        at = fault.at + self.late[fault.family]
-        before = self._open.get(fault.family)
-        if at <= now and before is not None and isinstance(before.until, int) and before.until < fault.at:
-            self._waiting.setdefault(fault.family, []).append(fault)
+        start_ns = fault.at + self.delay_ns_by_type[fault.family]
+        previous = self._unfinished_by_type.get(fault.family)
+        was_planned_after_previous = (
+            previous is not None and isinstance(previous.until, int) and previous.until < fault.at
+        )
+        if start_ns <= now_ns and was_planned_after_previous:
+            self._waiting_by_type.setdefault(fault.family, []).append(fault)
             return None
-        return at
+        return start_ns
 
-    def postpone(self, duration_ns: int) -> None:
+    def postpone_all_types(self, duration_ns: int) -> None:
         """Shifts all faults that have not started yet."""
-        for family in FAULT_TYPES:
-            self.late[family] += duration_ns
+        for fault_type in FAULT_TYPES:
+            self.delay_ns_by_type[fault_type] += duration_ns
 
-    def started(self, fault: Fault) -> None:
+    def record_fault_start(self, fault: Fault) -> None:
         if FAULT_TYPES[fault.family].sequential:
-            self._open[fault.family] = fault
+            self._unfinished_by_type[fault.family] = fault
 
-    def prolonged(self, fault: Fault) -> None:
-        """It lasts longer than planned: whatever its family, the next one waits for its end."""
-        self._open[fault.family] = fault
+    def record_prolonged_fault(self, fault: Fault) -> None:
+        """Makes the next fault of the same type wait for this one, even if the type is not sequential."""
+        self._unfinished_by_type[fault.family] = fault
 
-    def progressed(self, step: FaultProgress) -> list[Fault]:
-        """A step of a fault; returns those that have waited for it and are to be asked for again."""
-        over = next((fault for fault in self._open.values() if fault.id == step.fault), None)
-        if over is None or step.phase not in FINAL_PHASES:
+    def record_progress(self, progress: FaultProgress) -> list[Fault]:
+        """Records a fault's new phase. If the fault has finished, returns the faults that were waiting for it."""
+        fault = next((fault for fault in self._unfinished_by_type.values() if fault.id == progress.fault), None)
+        if fault is None or progress.phase not in FINAL_PHASES:
             return []
-        del self._open[over.family]
-        waiting = self._waiting.pop(over.family, [])
-        if waiting and isinstance(over.until, int):
-            self.late[over.family] = max(self.late[over.family], step.at - over.until)
+        del self._unfinished_by_type[fault.family]
+        waiting = self._waiting_by_type.pop(fault.family, [])
+        if waiting and isinstance(fault.until, int):
+            overrun_ns = progress.at - fault.until
+            self.delay_ns_by_type[fault.family] = max(self.delay_ns_by_type[fault.family], overrun_ns)
         return waiting
 
-    def take_waiting(self) -> list[Fault]:
-        """Removes and returns the faults that still wait."""
-        faults = [fault for waiting in self._waiting.values() for fault in waiting]
-        self._waiting.clear()
+    def pop_waiting_faults(self) -> list[Fault]:
+        """Removes and returns all faults that are still waiting."""
+        faults = [fault for waiting in self._waiting_by_type.values() for fault in waiting]
+        self._waiting_by_type.clear()
         return faults

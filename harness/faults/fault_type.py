@@ -1,39 +1,55 @@
-"""What a family of faults is: a record of how it is drawn, how it is described, and how it is done to real and to simulated nodes.
+"""Defines `FaultType`, the record that says how a type of fault is scheduled, described, injected and healed.
 
-Each family has a file of its own beside this one, which says what it does, and a line in `catalog.py`.
+Each fault type fills in this record in its own module, and has an entry in `catalog.py`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from random import Random
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 
 from splitbrain.harness.cluster import Edge, Fault
 from splitbrain.harness.faults.context import FaultContext, FaultTargets
-from splitbrain.harness.faults.lifecycle import FaultLifecycle
+from splitbrain.harness.faults.lifecycle import Evidence, FaultLifecycle
 from splitbrain.harness.nodes.cluster_node import ClusterNode
 from splitbrain.harness.sim.env.fault_context import SimulatedFault, SimulatedFaultContext
 
-SampledFault = tuple[str, tuple[str, ...], dict[str, Any]]
-"""What is drawn of a fault: its kind ("": its family has only one), its targets and its parameters."""
+EdgeSelector = Callable[[Fault, str, Sequence[str], str], list[Edge]]
+"""Returns the directed links that a fault affects.
 
-Links = Callable[[Fault, str, Sequence[str], str], list[Edge]]
-"""(fault, who leads, all nodes in the fault's order, who led before) -> the directed links that it acts on."""
+The arguments are the fault, the current leader, all nodes in the fault's random order, and the previous leader.
+"""
 
-Sentence = Callable[[Fault, Sequence[str], Mapping[str, Any]], str]
-"""(fault, the nodes that it hit, what its targets were resolved to) -> what happens, for a story; "": nothing to say."""
+FaultDescriber = Callable[[Fault, Sequence[str], Mapping[str, Any]], str | None]
+"""Returns a clause for the summary of a failure, such as "n1 is paused", or None if there is nothing to mention.
 
-StandIn = Callable[[Fault], tuple[Fault | None, str]]
-"""What processes and containers do in its place, and what is different then ("": nothing); or None, and why."""
+The arguments are the fault, its target nodes, and the `resolved` field of its progress report.
+"""
+
+RealFaultTranslator = Callable[[Fault], tuple[Fault | None, str | None]]
+"""Translates a simulated fault for a cluster of processes or containers.
+
+Returns the equivalent fault and a message about how it differs, which is None if it does not. If real nodes have no
+equivalent, returns None and the reason.
+"""
+
+
+class SampledFault(NamedTuple):
+    """The randomly chosen parts of a fault."""
+
+    kind: str | None  # The kind is None if the fault type has only one, which is then named after the type.
+    targets: tuple[str, ...]
+    parameters: dict[str, Any]
 
 
 class FaultTimeRanges(msgspec.Struct, frozen=True):
-    """How long the faults of one family last and how far apart they are, in seconds: (least, most).
+    """The (minimum, maximum) ranges from which a schedule samples the duration of faults and the gaps between them.
 
-    The first comes after `lead` seconds, or after `share` of the time of faults where that is less.
+    The first fault of the type starts after `first_delay_seconds`. In a short run, that delay is limited to
+    `max_first_delay_share` of the fault period.
     """
 
     duration_seconds: tuple[float, float]
@@ -42,30 +58,44 @@ class FaultTimeRanges(msgspec.Struct, frozen=True):
     max_first_delay_share: float = 0.0
 
 
+def _use_variant_as_target(variant: str, _rng: Random, _number: int) -> SampledFault:
+    return SampledFault(None, (variant,), {})
+
+
 class SchedulePolicy(msgspec.Struct, frozen=True):
-    """How a schedule draws a family: card by card from a shuffled deck, so that a short run still sees most kinds."""
+    """Says how a schedule generates the faults of one type.
+
+    A variant is the part after the colon in a name such as `kill:leader`. A schedule samples variants without
+    replacement, so that even a short run includes most of them.
+    """
 
     timing: FaultTimeRanges
     variants: tuple[str, ...]
-    # (card, draw, number of the fault in its family, from 1) -> what is drawn of it.
-    sample_variant: Callable[[str, Random, int], SampledFault] = lambda card, _draw, _number: ("", (card,), {})
-    opening_variants: tuple[str, ...] = ("leader",)  # what every run, however short, should see first
-    leader_variant: str = "leader"  # the card that acts on the leader
-    long_run_variants: tuple[str, ...] = ()  # cards that only longer runs get to see
-    opt_in_variants: tuple[str, ...] = ()  # cards that not every correct store survives; they are drawn only if named
+    # This function receives a variant, a random generator, and the number of the fault within its type, starting at 1.
+    sample_variant: Callable[[str, Random, int], SampledFault] = _use_variant_as_target
+    # Every schedule starts with these variants, so that even the shortest run includes them.
+    opening_variants: tuple[str, ...] = ("leader",)
+    # This variant is used when a run needs a fault that affects the leader.
+    leader_variant: str = "leader"
+    # A schedule adds these variants only after it has used all of `variants` once.
+    long_run_variants: tuple[str, ...] = ()
+    # Some correct stores do not survive these variants, so they are used only if the user names them.
+    opt_in_variants: tuple[str, ...] = ()
 
     def build_fault(
-        self, family: str, number: int, card: str, order: tuple[str, ...], draw: Random, at: int, until: int
+        self, fault_type: str, number: int, variant: str, order: tuple[str, ...], rng: Random, at_ns: int, until_ns: int
     ) -> Fault:
-        """The fault that a card stands for. `order`: all nodes in a drawn order."""
-        kind, targets, parameters = self.sample_variant(card, draw, number)
-        if len(order) == 1 and targets == ("followers",):  # a single node has none, so the fault would hit nobody
+        """Samples a fault of the given variant. `order` lists all nodes in random order."""
+        kind, targets, parameters = self.sample_variant(variant, rng, number)
+        if len(order) == 1 and targets == ("followers",):
+            # A single node has no followers, so the fault would otherwise affect no node at all.
             targets = ("one",)
-        return Fault(f"{family}-{number}", family, kind or family, targets, {"order": order, **parameters}, at, until)
+        fault_id = f"{fault_type}-{number}"
+        return Fault(fault_id, fault_type, kind or fault_type, targets, {"order": order, **parameters}, at_ns, until_ns)
 
 
 class NumberParameter(msgspec.Struct, frozen=True):
-    """A parameter that a fault must have, or only one of that kind: a number from `least` to `most`."""
+    """A required numeric parameter of a fault. If `kind` is set, only faults of that kind require it."""
 
     name: str
     minimum: float
@@ -74,7 +104,7 @@ class NumberParameter(msgspec.Struct, frozen=True):
 
 
 class ChoiceParameter(msgspec.Struct, frozen=True):
-    """The same, where only some words mean anything."""
+    """A required parameter with a fixed set of values. If `kind` is set, only faults of that kind require it."""
 
     name: str
     allowed_values: tuple[str, ...]
@@ -82,78 +112,103 @@ class ChoiceParameter(msgspec.Struct, frozen=True):
 
 
 class RealImplementation(msgspec.Struct, frozen=True):
-    """How a fault is done to processes and containers: evidence never comes from the code that made the fault."""
+    """Says how a fault is injected into processes and containers.
 
-    # From its start to its end; raises what machines raise, or `Abandoned`.
+    Evidence that the fault took effect must come from an independent observation, such as a probe or an exit status,
+    and never from the code that injected the fault.
+    """
+
+    # This function injects the fault, heals it, and waits for the recovery. It may raise infrastructure errors and
+    # `FaultAbandonedError`.
     run: Callable[[FaultLifecycle, FaultContext, FaultTargets], None]
-    # Why it cannot be done here, found by trying; "": it can.
-    unsupported_reason: Callable[[FaultContext], str] = lambda _stage: ""
-    before_load: Callable[[FaultContext], None] | None = None  # called once, just before the first operation
-    needs_sync_tracking: bool = False  # whether it acts on what nodes sync
-    can_target: Callable[[ClusterNode], bool] | None = None  # which nodes there are to be hit; None: all
-    adapter_methods: frozenset[str] = frozenset()  # that it takes of a store's adapter
-    external_methods: frozenset[str] = frozenset({"no adapter can"})  # the same where nodes run elsewhere
+    # This function tries the fault's mechanism. It returns why this cluster cannot have the fault, or None if it can.
+    unsupported_reason: Callable[[FaultContext], str | None] = lambda _ctx: None
+    # This hook is called once, just before the first client operation.
+    before_load: Callable[[FaultContext], None] | None = None
+    # The fault type works only if the nodes' fsync calls are intercepted.
+    needs_sync_tracking: bool = False
+    # This predicate selects the nodes that can be targets when the fault starts. None allows all nodes.
+    can_target: Callable[[ClusterNode], bool] | None = None
+    # The store's adapter must implement these methods for local and Docker clusters.
+    adapter_methods: frozenset[str] = frozenset()
+    # The adapter must implement these methods for external clusters. None means that these cannot have the fault.
+    external_methods: frozenset[str] | None = None
 
 
 class SimulatedImplementation(msgspec.Struct, frozen=True):
-    """How a fault is done to simulated nodes, and undone; `undo` returns what was seen of it, nothing if it did nothing."""
+    """Says how a fault is injected into simulated nodes, and how it is healed.
+
+    `heal` returns the evidence. The fault took effect if at least one of its values is truthy.
+    """
 
     inject: Callable[[SimulatedFaultContext, SimulatedFault], None]
-    heal: Callable[[SimulatedFaultContext, SimulatedFault], dict[str, Any]]
+    heal: Callable[[SimulatedFaultContext, SimulatedFault], Evidence]
 
 
 class FaultType(msgspec.Struct, frozen=True, kw_only=True):
-    """A family of faults. `harness/faults/schedule.py` has what several families have to do with each other."""
+    """A type of fault, such as `partition` or `kill`. `schedule.py` coordinates faults of different types."""
 
     name: str
-    description: str  # what happens, for `splitbrain list faults`
+    # `splitbrain list faults` prints this description.
+    description: str
     simulated: SimulatedImplementation
-    real: RealImplementation | None = None  # None: real clusters have no such faults
-    schedule_policy: SchedulePolicy | None = None  # None: a schedule has none of it, only chaos
-    # What chaos draws of one fault, given all nodes. An `order` that is not among its parameters is drawn afterwards.
-    # None: chaos has none of the family by itself.
+    # The real implementation is None if only the simulator has this fault type.
+    real: RealImplementation | None = None
+    # The schedule policy is None if the fault type cannot be requested with `--faults`.
+    schedule_policy: SchedulePolicy | None = None
+    # Simulated chaos calls this function with all node ids to sample one fault, and adds the parameter `order` if the
+    # result lacks it. If the function is None, simulated chaos does not sample this fault type.
     sample_for_chaos: Callable[[Random, tuple[str, ...]], SampledFault] | None = None
-    select_edges: Links | None = None  # None: it acts on nodes
-    targets_nodes: bool = True  # whether it acts on nodes, or on all that they say and hear; False: on chosen links
+    # The edge selector is None for fault types that do not affect the network.
+    select_edges: EdgeSelector | None = None
+    # This is True if the fault affects nodes or all of their traffic, and False if it affects selected links.
+    targets_nodes: bool = True
     parameters: tuple[NumberParameter | ChoiceParameter, ...] = ()
-    valid_kinds: tuple[str, ...] = ()  # the kinds that there are, where another one would mean nothing
-    kills_nodes: bool = False  # whether the processes of its nodes end by it
-    needs_other_nodes: bool = False  # whether it needs other nodes
-    sequential: bool = False  # whether a cluster has to get over one before the next begins
-    # Whether it runs alone on real nodes. Such a fault is a script that takes nodes down and waits for the others, so
-    # it ends when the script is done, and not at its planned time.
+    # If this tuple is not empty, a scenario with any other kind of this fault type is rejected.
+    valid_kinds: tuple[str, ...] = ()
+    kills_nodes: bool = False
+    # The fault type makes no sense in a cluster of one node.
+    needs_other_nodes: bool = False
+    # The cluster must recover from one fault of this type before the next one starts.
+    sequential: bool = False
+    # An exclusive fault runs alone on real nodes. It is a script that takes nodes down and waits for the others, so it
+    # ends when the script is done, and not at its planned time.
     exclusive: bool = False
-    to_real_fault: StandIn = lambda fault: (fault, "")  # where a run of the simulator is to be made on real nodes
-    format_label: Callable[[Fault], str] = lambda fault: (
-        fault.kind
-    )  # for progress lines and for the bands of the report
-    describe_start: Sentence = lambda _fault, _nodes, _resolved: ""
-    describe_end: Sentence = lambda _fault, _nodes, _resolved: ""
+    # This function is used when a simulated failure is exported to real nodes.
+    to_real_fault: RealFaultTranslator = lambda fault: (fault, None)
+    # The label appears in progress lines and in the report's timeline.
+    format_label: Callable[[Fault], str] = lambda fault: fault.kind
+    describe_start: FaultDescriber = lambda _fault, _nodes, _resolved: None
+    describe_end: FaultDescriber = lambda _fault, _nodes, _resolved: None
 
     @property
-    def single_node_unsupported_reason(self) -> str:
-        """Why a cluster of one node cannot have it; "": it can."""
-        lacks = "links" if self.select_edges else "other nodes" if self.needs_other_nodes else ""
-        return lacks and f"a cluster of one node has no {lacks}"
+    def single_node_unsupported_reason(self) -> str | None:
+        """Returns why a cluster of one node cannot have this fault type, or None if it can."""
+        if self.select_edges:
+            return "a cluster of one node has no links"
+        if self.needs_other_nodes:
+            return "a cluster of one node has no other nodes"
+        return None
 
 
-def shuffled_copy(draw: Random, ids: Sequence[str]) -> tuple[str, ...]:
-    """The nodes in a drawn order, which decides who is chosen where a fault names none."""
-    order = list(ids)
-    draw.shuffle(order)
+def shuffled_copy(rng: Random, names: Sequence[str]) -> tuple[str, ...]:
+    """Returns the names in random order. A fault's order of nodes decides which nodes a target such as `one` means."""
+    order = list(names)
+    rng.shuffle(order)
     return tuple(order)
 
 
-def sample_targets(draw: Random) -> tuple[str, ...]:
-    """Whom a fault of chaos hits: mostly the leader."""
-    return (draw.choice(("leader", "leader", "one", "minority", "followers")),)
+def sample_targets(rng: Random) -> tuple[str, ...]:
+    """Samples the targets of a fault for simulated chaos. The leader is twice as likely as any other target."""
+    return (rng.choice(("leader", "leader", "one", "minority", "followers")),)
 
 
 def without_parameters(fault: Fault, *names: str) -> Fault:
-    """The same fault without some parameters."""
+    """Returns a copy of the fault that lacks the named parameters."""
     parameters = {name: value for name, value in fault.parameters.items() if name not in names}
     return msgspec.structs.replace(fault, parameters=parameters)
 
 
 def format_kind_and_targets(fault: Fault) -> str:
+    """Returns a label such as "kill leader"."""
     return f"{fault.kind} {', '.join(fault.targets)}"

@@ -1,22 +1,27 @@
-"""Kills: processes end by SIGKILL, and start again on the same disk after a while.
+"""Kills nodes with SIGKILL, and later restarts them on the same disk.
 
-They hit `one` node, the `leader`, the `followers` (the leader stays leader without a majority), a `minority`, a `majority`, or `all`. Several
-nodes die one after the other within a few tens of milliseconds, the leader last, as racks lose their power. What was written and not
-synced survives a kill. In the simulator a process can also die in the midst of a step (`effects`).
+The variants target `one` node, the `leader`, the `followers` (which leaves the leader without a majority), a
+`minority`, a `majority`, or `all` nodes. Several nodes die one after the other within a few tens of milliseconds, with
+the leader last, as they would when a rack loses power. Data that was written but not synced survives a kill.
+
+In the simulator, a process can also die in the middle of a Raft step. The parameter `effects` says at which of the
+step's effects it dies.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
-from typing import Any
+from random import Random
 
-from splitbrain.harness.cluster import NANOSECONDS, ClusterError, Fault
+from splitbrain.harness.cluster import Fault
+from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.context import FaultContext, FaultTargets
-from splitbrain.harness.faults.description_helpers import after_effects, format_nodes, is_or_are
+from splitbrain.harness.faults.description_helpers import describe_mid_step_crash, format_nodes, is_or_are
 from splitbrain.harness.faults.fault_type import (
     FaultTimeRanges,
     FaultType,
     RealImplementation,
+    SampledFault,
     SchedulePolicy,
     SimulatedImplementation,
     format_kind_and_targets,
@@ -24,7 +29,6 @@ from splitbrain.harness.faults.fault_type import (
 )
 from splitbrain.harness.faults.lifecycle import Evidence, FaultLifecycle, TargetsDownError
 from splitbrain.harness.nodes.cluster_node import ClusterNode
-from splitbrain.harness.sim.env.config import MILLISECOND
 from splitbrain.harness.sim.env.fault_context import (
     SimulatedFault,
     SimulatedFaultContext,
@@ -34,174 +38,206 @@ from splitbrain.harness.sim.env.fault_context import (
 )
 from splitbrain.harness.util.text import join_with_and
 from splitbrain.harness.util.threads import map_in_threads
+from splitbrain.harness.util.units import MILLISECOND, SECOND
 
-KILLS = ("leader", "all", "followers", "one", "majority", "leader", "minority")
-STAGGER = (0.0, 0.04)  # seconds
-OUTSIDE = "the store runs in processes that the adapter's command did not start"
-KILLED = -9  # the exit status of a process that signal 9 ended
-
-
-def _stand_in(fault: Fault) -> tuple[Fault | None, str]:
-    """Which effect of a step was the last cannot be chosen in a real process."""
-    if fault.parameters.get("effects"):
-        return without_parameters(fault, "effects"), "kill during a step happens between two steps"
-    return fault, ""
+KILL_VARIANTS = ("leader", "all", "followers", "one", "majority", "leader", "minority")
+# The nodes of one fault are killed this far (minimum, maximum) apart.
+STAGGER_SECONDS = (0.0, 0.04)
+UNMANAGED_PROCESSES = "the store runs in processes that the adapter's command did not start"
+SIGKILL_EXIT_STATUS = -9
 
 
-def end_for_a_while(
-    life: FaultLifecycle,
-    stage: FaultContext,
-    whom: FaultTargets,
+def kill_and_restart_nodes(
+    lifecycle: FaultLifecycle,
+    ctx: FaultContext,
+    targets: FaultTargets,
     mechanism: str = "SIGKILL",
-    meanwhile: Callable[[Collection[str]], Evidence] = lambda _nodes: {},
+    while_down: Callable[[Collection[str]], Evidence] = lambda _nodes: {},
 ) -> None:
-    """Nodes are killed, and start again at the end of the fault. `meanwhile` does something to those that have ended.
+    """Kills the target nodes, and restarts them when the fault is healed.
 
-    Exit statuses and silent ports show the kill, and another process that accepts connections its end.
+    `while_down` is called with the nodes that have exited, and returns additional evidence. Exit statuses and closed
+    ports show that the kill took effect. New processes that accept connections show the recovery.
     """
-    targets = [stage.nodes[node] for node in whom.nodes]
-    hit: dict[str, int] = {}  # node -> process
+    nodes = [ctx.nodes[name] for name in targets.nodes]
+    killed_pids: dict[str, int] = {}
 
-    def start_again() -> None:  # at once: a busy engine takes seconds for each
-        map_in_threads(ClusterNode.start, [each for each in targets if each.name in hit])
+    def restart_killed_nodes() -> None:
+        # The nodes start in parallel, because a busy Docker daemon takes seconds for each container.
+        map_in_threads(ClusterNode.start, [node for node in nodes if node.name in killed_pids])
 
-    with life.heal_on_exit(start_again):
-        excused = _strike(life, targets, hit)
-        life.report_phase("installed", mechanism=mechanism, pids=dict(hit))
-        codes = {each.name: each.await_exit() for each in targets if each.name in hit}
-        alive = stage.find_kill_survivors([each for each in targets if codes.get(each.name) is not None])
-        done = meanwhile([node for node, code in codes.items() if code is not None and node not in alive])
-        spared = sorted(each.name for each in targets if each.name not in hit)
+    with lifecycle.heal_on_exit(restart_killed_nodes):
+        excused = _kill_once_running(lifecycle, nodes, killed_pids)
+        lifecycle.report_phase(FaultPhase.INSTALLED, mechanism=mechanism, pids=dict(killed_pids))
+        statuses = {node.name: node.await_exit() for node in nodes if node.name in killed_pids}
+        survivors = ctx.find_kill_survivors([node for node in nodes if statuses.get(node.name) is not None])
+        evidence = while_down(
+            [name for name, status in statuses.items() if status is not None and name not in survivors]
+        )
+        were_down = sorted(node.name for node in nodes if node.name not in killed_pids)
         # A node may exit on its own just before the signal arrives. That is a crash unless another fault excuses it.
-        exited = {node for node, code in codes.items() if code not in {KILLED, None}}
-        crashed = exited - excused
-        if not spared and not alive and not crashed and None not in codes.values():
-            statuses = {node: _wait_status(code) for node, code in codes.items()}
-            life.report_phase("bitten", wait_status=statuses, pids=dict(hit), **done)
+        crashed = {name for name, status in statuses.items() if status not in {SIGKILL_EXIT_STATUS, None}} - excused
+        if not were_down and not survivors and not crashed and None not in statuses.values():
+            descriptions = {name: _describe_exit_status(status) for name, status in statuses.items()}
+            lifecycle.report_phase(FaultPhase.TOOK_EFFECT, wait_status=descriptions, pids=dict(killed_pids), **evidence)
         else:
-            why = {"reason": f"{join_with_and(alive)} still accepted connections: {OUTSIDE}"} if alive else {}
-            life.report_phase("not-bitten", exit_status=codes, were_down=spared, **why)
-            for each in targets:
-                if each.name in crashed:
-                    stage.on_unexpected_exit(each)
-        life.wait_for_heal_request()
-    after = {each.name: each.pid for each in targets if each.name in hit}
-    listening: dict[str, int] = {}  # node -> process, once it has listened: the next kill may take it again
-
-    def up_again() -> Evidence | None:
-        for each in targets:
-            if each.name in hit and each.is_serving and each.pid != hit[each.name]:
-                listening.setdefault(each.name, each.pid)
-        return {"pids_before": hit, "pids_answering": listening} if len(listening) == len(after) else None
-
-    life.await_recovery(
-        up_again, lambda: {"pids_before": hit, "pids_after": after, "pids_answering": listening}, pids=after
-    )
+            evidence = {"exit_status": statuses, "were_down": were_down}
+            if survivors:
+                evidence["reason"] = f"{join_with_and(survivors)} still accepted connections: {UNMANAGED_PROCESSES}"
+            lifecycle.report_phase(FaultPhase.NO_EFFECT, **evidence)
+            for node in nodes:
+                if node.name in crashed:
+                    ctx.on_unexpected_exit(node)
+        lifecycle.wait_for_heal_request()
+    _await_new_processes(lifecycle, [node for node in nodes if node.name in killed_pids], killed_pids)
 
 
-def _wait_status(code: int | None) -> str:
-    return "killed by signal 9" if code == KILLED else f"exited with status {code} just before the signal"
+def _kill_once_running(
+    lifecycle: FaultLifecycle, nodes: Sequence[ClusterNode], killed_pids: dict[str, int]
+) -> set[str]:
+    """Kills the nodes that are running, waits for the others to start, and kills them too. Fills in `killed_pids`.
 
+    A node that another kill keeps down already has an exit status, which says nothing about this kill.
 
-def kill_nodes(life: FaultLifecycle, nodes: Sequence[ClusterNode]) -> list[ClusterNode]:
-    """Kills nodes as a step of a script, and returns those that the script has to start again."""
-    # A node that has exited by itself belongs to the supervisor, unless a fault allowed the exit.
-    killed = [node for node in nodes if node.kill_if_running() or node.may_exit]
-    for node in killed:
-        node.mark_down()
-    life.report_step("killed", killed)
-    return killed
-
-
-def await_killed(context: FaultContext, killed: Sequence[ClusterNode]) -> None:
-    """Waits until the nodes have exited, and reports those that crashed just before the signal."""
-    for node in killed:
-        if node.await_exit() not in {KILLED, None} and not node.may_exit:
-            context.on_unexpected_exit(node)
-
-
-def _strike(life: FaultLifecycle, targets: Sequence[ClusterNode], hit: dict[str, int]) -> set[str]:
-    """Kills the targets that are running, and waits for the others to start so that they can be killed too.
-
-    A node that another kill holds down already has an exit status, which says nothing about this kill.
-    Returns the nodes that another fault allowed to exit at the moment of their kill; that fault may end at any time.
-    Raises `ClusterError` if no node could be killed, or `Abandoned`.
+    Returns the nodes that another fault allowed to exit at the moment of their kill. They have to be recorded now,
+    because that fault may end at any time. Raises `TargetsDownError` if no node could be killed.
     """
     excused: set[str] = set()
 
-    def strike() -> bool | None:
-        for each in targets:
-            could_exit = each.may_exit
-            if each.name in hit or not (pid := each.kill_if_running()):
+    def kill_running_nodes() -> bool:
+        for node in nodes:
+            was_allowed_to_exit = node.may_exit
+            if node.name in killed_pids or not (pid := node.kill_if_running()):
                 continue
-            hit[each.name] = pid
-            if could_exit or each.may_exit:
-                excused.add(each.name)
-            if len(hit) < len(targets):
-                life.sleep_ns(life.fault.parameters.get("stagger_ns", 0))
-        return True if len(hit) == len(targets) else None
+            killed_pids[node.name] = pid
+            if was_allowed_to_exit or node.may_exit:
+                excused.add(node.name)
+            if len(killed_pids) < len(nodes):
+                lifecycle.sleep_ns(lifecycle.fault.parameters.get("stagger_ns", 0))
+        return len(killed_pids) == len(nodes)
 
-    if not life.poll_for_result(strike) and not hit:
-        life.report_phase("not-bitten", were_down=sorted(each.name for each in targets))
+    if not lifecycle.poll_until(kill_running_nodes) and not killed_pids:
+        lifecycle.report_phase(FaultPhase.NO_EFFECT, were_down=sorted(node.name for node in nodes))
         raise TargetsDownError
-    life.resolved["nodes"] = [each.name for each in targets if each.name in hit]
+    lifecycle.resolved["nodes"] = [node.name for node in nodes if node.name in killed_pids]
     return excused
 
 
-def kill(scene: SimulatedFaultContext, done: SimulatedFault) -> None:
-    """The process is gone: at once, or in the midst of what it does next (`effects`: after so many effects of its core)."""
-    stagger = done.fault.parameters.get("stagger_ns", 0)
-    for place, node in enumerate(done.nodes):
-        scene.down_reasons.setdefault(node, []).append(done.fault.id)
-        if place and stagger:
-            scene.scheduler.call_at(scene.scheduler.now_ns + place * stagger, _kill_later, scene, (done, node))
+def _describe_exit_status(status: int | None) -> str:
+    if status == SIGKILL_EXIT_STATUS:
+        return "killed by signal 9"
+    return f"exited with status {status} just before the signal"
+
+
+def _await_new_processes(lifecycle: FaultLifecycle, killed: Sequence[ClusterNode], old_pids: dict[str, int]) -> None:
+    """Reports that the kill was healed, and waits until a new process of each killed node has accepted connections."""
+    new_pids = {node.name: node.pid for node in killed}
+    # A node counts as recovered once it has served, because the next kill may take it down before the others are up.
+    serving_pids: dict[str, int] = {}
+
+    def probe_all_restarted() -> Evidence | None:
+        for node in killed:
+            if node.is_serving and node.pid != old_pids[node.name]:
+                serving_pids.setdefault(node.name, node.pid)
+        if len(serving_pids) != len(new_pids):
+            return None
+        return {"pids_before": old_pids, "pids_answering": serving_pids}
+
+    def describe_restart_timeout() -> Evidence:
+        return {"pids_before": old_pids, "pids_after": new_pids, "pids_answering": serving_pids}
+
+    lifecycle.await_recovery(probe_all_restarted, describe_restart_timeout, pids=new_pids)
+
+
+def kill_nodes_in_script(lifecycle: FaultLifecycle, nodes: Sequence[ClusterNode]) -> list[ClusterNode]:
+    """Kills nodes as one step of a scripted fault, and returns those that the script has to restart."""
+    # The cluster's supervisor restarts a node that has exited by itself, unless a fault allowed the exit.
+    killed = [node for node in nodes if node.kill_if_running() or node.may_exit]
+    for node in killed:
+        node.mark_down()
+    lifecycle.report_step("killed", killed)
+    return killed
+
+
+def await_exit_of_killed_nodes(ctx: FaultContext, killed: Sequence[ClusterNode]) -> None:
+    """Waits until the nodes have exited, and reports those that crashed just before the signal."""
+    for node in killed:
+        if node.await_exit() not in {SIGKILL_EXIT_STATUS, None} and not node.may_exit:
+            ctx.on_unexpected_exit(node)
+
+
+def inject_simulated_kill(ctx: SimulatedFaultContext, active: SimulatedFault) -> None:
+    """Kills the target nodes, `stagger_ns` apart. If the fault's type is `power`, they also lose unsynced data."""
+    stagger_ns = active.fault.parameters.get("stagger_ns", 0)
+    for index, node in enumerate(active.nodes):
+        ctx.down_reasons.setdefault(node, []).append(active.fault.id)
+        if index and stagger_ns:
+            ctx.scheduler.call_at(ctx.scheduler.now_ns + index * stagger_ns, _kill_unless_healed, ctx, (active, node))
         else:
-            _kill(scene, done, node)
+            _kill_now_or_mid_step(ctx, active, node)
 
 
-def _kill_later(scene: SimulatedFaultContext, what: tuple[SimulatedFault, str]) -> None:
-    done, node = what
-    if done.fault.id in scene.down_reasons[node]:
-        _kill(scene, done, node)
+def _kill_unless_healed(ctx: SimulatedFaultContext, fault_and_node: tuple[SimulatedFault, str]) -> None:
+    active, node = fault_and_node
+    if active.fault.id in ctx.down_reasons[node]:
+        _kill_now_or_mid_step(ctx, active, node)
 
 
-def _kill(scene: SimulatedFaultContext, done: SimulatedFault, node: str) -> None:
-    host = scene.hosts[node]
-    effects = done.fault.parameters.get("effects", 0)
+def _kill_now_or_mid_step(ctx: SimulatedFaultContext, active: SimulatedFault, node: str) -> None:
+    """Kills a simulated node at once or, if the fault has the parameter `effects`, during one of its next steps."""
+    host = ctx.hosts[node]
+    effects = active.fault.parameters.get("effects", 0)
     if host.up and effects:
-        if (
-            host.effects_until_crash < 0 or effects <= host.effects_until_crash
-        ):  # of two fuses the shorter one burns down
-            host.effects_until_crash, scene.pending_crashes[node] = effects - 1, done
+        # If another fault is already counting down to a crash of this node, the earlier crash wins.
+        if host.effects_until_crash < 0 or effects <= host.effects_until_crash:
+            host.effects_until_crash = effects - 1
+            ctx.pending_crashes[node] = active
     elif host.up:
-        _end(scene, done, node)
-    elif scene.starting_since_ns.pop(node, None) is not None:
-        kill_starting_node(scene, node, power_cut=done.fault.family == "power")
+        _kill_and_record_node(ctx, active, node)
+    elif ctx.starting_since_ns.pop(node, None) is not None:
+        kill_starting_node(ctx, node, power_cut=active.fault.family == "power")
 
 
-def kill_after_last_effect(scene: SimulatedFaultContext, node: str) -> None:
-    """The fuse at a node has burnt down."""
-    _end(scene, scene.pending_crashes.pop(node), node)
+def kill_after_last_effect(ctx: SimulatedFaultContext, node: str) -> None:
+    """Kills a simulated node that has performed all the effects that a pending mid-step crash allowed it."""
+    _kill_and_record_node(ctx, ctx.pending_crashes.pop(node), node)
 
 
-def _end(scene: SimulatedFaultContext, done: SimulatedFault, node: str) -> None:
-    done.saved_state[node] = scene.hosts[node].start_count
-    kill_node(scene, node, power_cut=done.fault.family == "power")
+def _kill_and_record_node(ctx: SimulatedFaultContext, active: SimulatedFault, node: str) -> None:
+    active.saved_state[node] = ctx.hosts[node].start_count
+    kill_node(ctx, node, power_cut=active.fault.family == "power")
 
 
-def restart(scene: SimulatedFaultContext, done: SimulatedFault) -> dict[str, Any]:
-    """Starts the nodes again that no other fault holds down."""
-    for node in done.nodes:
-        reasons = scene.down_reasons[node]
-        if done.fault.id in reasons:
-            reasons.remove(done.fault.id)
-        host = scene.hosts[node]
-        if scene.pending_crashes.get(node) is done:
-            del scene.pending_crashes[node]
+def heal_simulated_kill(ctx: SimulatedFaultContext, active: SimulatedFault) -> Evidence:
+    """Cancels the fault's pending crashes, and restarts the target nodes that no other fault keeps down."""
+    for node in active.nodes:
+        down_reasons = ctx.down_reasons[node]
+        if active.fault.id in down_reasons:
+            down_reasons.remove(active.fault.id)
+        host = ctx.hosts[node]
+        if ctx.pending_crashes.get(node) is active:
+            del ctx.pending_crashes[node]
             host.effects_until_crash = -1
-        if not host.up and not reasons:
-            launch_node(scene, node)
-    return {"killed": list(done.saved_state)}
+        if not host.up and not down_reasons:
+            launch_node(ctx, node)
+    return {"killed": list(active.saved_state)}
+
+
+def _sample_kill_variant(target: str, rng: Random, _number: int) -> SampledFault:
+    return SampledFault(None, (target,), {"stagger_ns": round(rng.uniform(*STAGGER_SECONDS) * SECOND)})
+
+
+def _sample_kill_for_chaos(rng: Random, _node_ids: tuple[str, ...]) -> SampledFault:
+    target = rng.choice(("leader", "leader", "one", "minority", "majority", "all", "followers"))
+    parameters = {"stagger_ns": round(rng.uniform(0, 40) * MILLISECOND), "effects": rng.choice((0, 0, 1, 2, 4))}
+    return SampledFault(None, (target,), parameters)
+
+
+def _translate_kill_for_real_nodes(fault: Fault) -> tuple[Fault | None, str | None]:
+    """Drops the parameter `effects`, because a real process cannot be killed at a chosen effect of a step."""
+    if fault.parameters.get("effects"):
+        return without_parameters(fault, "effects"), "kill during a step happens between two steps"
+    return fault, None
 
 
 KILL = FaultType(
@@ -209,30 +245,22 @@ KILL = FaultType(
     description="kill -9, then a restart from disk",
     kills_nodes=True,
     real=RealImplementation(
-        end_for_a_while, can_target=lambda node: not node.is_down, external_methods=frozenset({"kill", "start"})
+        kill_and_restart_nodes, can_target=lambda node: not node.is_down, external_methods=frozenset({"kill", "start"})
     ),
-    simulated=SimulatedImplementation(kill, restart),
+    simulated=SimulatedImplementation(inject_simulated_kill, heal_simulated_kill),
     schedule_policy=SchedulePolicy(
         FaultTimeRanges(
             duration_seconds=(0.4, 0.9), gap_seconds=(1.2, 2.4), first_delay_seconds=5.0, max_first_delay_share=0.4
         ),
-        variants=KILLS,
+        variants=KILL_VARIANTS,
         opening_variants=("followers", "leader", "all"),
-        sample_variant=lambda whom, draw, _number: (
-            "",
-            (whom,),
-            {"stagger_ns": round(draw.uniform(*STAGGER) * NANOSECONDS)},
-        ),
+        sample_variant=_sample_kill_variant,
     ),
-    sample_for_chaos=lambda draw, _ids: (
-        "",
-        (draw.choice(("leader", "leader", "one", "minority", "majority", "all", "followers")),),
-        {"stagger_ns": round(draw.uniform(0, 40) * MILLISECOND), "effects": draw.choice((0, 0, 1, 2, 4))},
-    ),
+    sample_for_chaos=_sample_kill_for_chaos,
     sequential=True,
-    to_real_fault=_stand_in,
+    to_real_fault=_translate_kill_for_real_nodes,
     format_label=format_kind_and_targets,
     describe_start=lambda fault, nodes, _resolved: (
-        f"{format_nodes(nodes)} {is_or_are(nodes)} killed{after_effects(fault)}"
+        f"{format_nodes(nodes)} {is_or_are(nodes)} killed{describe_mid_step_crash(fault)}"
     ),
 )

@@ -1,16 +1,21 @@
-"""Transfers: an operator asks the leader to hand the leadership over."""
+"""Asks the leader to transfer its leadership to another node, as an operator would."""
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
+from random import Random
 from typing import Any
 
 from splitbrain.harness.adapters.cluster_operator import OPERATOR_TIMEOUT_SECONDS
+from splitbrain.harness.cluster import Fault
+from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.context import FaultContext, FaultTargets
 from splitbrain.harness.faults.description_helpers import format_nodes, is_or_are
 from splitbrain.harness.faults.fault_type import (
     FaultTimeRanges,
     FaultType,
     RealImplementation,
+    SampledFault,
     SchedulePolicy,
     SimulatedImplementation,
 )
@@ -18,84 +23,112 @@ from splitbrain.harness.faults.lifecycle import Evidence, FaultLifecycle
 from splitbrain.harness.sim.env.admin import is_leader, request_leadership_transfer
 from splitbrain.harness.sim.env.fault_context import SimulatedFault, SimulatedFaultContext
 
-METHODS = frozenset({"hand_over"})
-NOT_MOVED = "hand_over must return the name of the new leader, and `leads` must then be true for another node"
+TRANSFER_METHODS = frozenset({"transfer_leadership"})
+TRANSFER_CONTRACT = (
+    "transfer_leadership must return the name of the new leader, and `is_leader` must then be true for another node"
+)
+
+LeaderAndTerm = tuple[str, int]
 
 
-def _refusal(stage: FaultContext) -> str:
-    def keeps_leadership(leader: str) -> bool:
-        return stage.admin.transfer_leadership(leader, leader) == leader
+def _transfer_unsupported_reason(ctx: FaultContext) -> str | None:
+    def accepts_transfer_to_itself(leader: str) -> bool:
+        return ctx.admin.transfer_leadership(leader, leader) == leader
 
-    contract = "if the heir is the leader itself, hand_over must change nothing and return the leader's name"
-    return stage.admin.find_unsupported_reason("transfer", METHODS, keeps_leadership, contract)
+    contract = (
+        "if the transferee is the leader itself, transfer_leadership must change nothing and return the leader's name"
+    )
+    return ctx.admin.find_unsupported_reason("transfer", TRANSFER_METHODS, accepts_transfer_to_itself, contract)
 
 
-def _live(life: FaultLifecycle, stage: FaultContext, _hit: FaultTargets) -> None:
-    """Transfers the leadership once. The evidence is that another node leads, in a later term if the store has terms."""
-    operator = stage.admin
-    asked: tuple[str, int] | None = None  # the leader that has accepted the request, and its term
+def _run_real_transfer(lifecycle: FaultLifecycle, ctx: FaultContext, _targets: FaultTargets) -> None:
+    """Transfers the leadership once. The evidence is that another node leads, in a later term if there are terms."""
+    admin = ctx.admin
+    # This is the leader that has accepted the request for a transfer.
+    old_leader: LeaderAndTerm | None = None
 
-    def moved() -> Evidence | None:
-        nonlocal asked
-        leader = operator.find_leader()
-        if leader is not None and (asked is None or not _has_replaced(leader, asked)):
-            heir = operator.transfer_leadership(leader[0], life.fault.parameters.get("heir", ""))
-            if heir not in {"", leader[0]}:
-                asked, leader = leader, operator.find_leader()
-        if asked is None or leader is None or not _has_replaced(leader, asked):
+    def request_and_confirm_transfer() -> Evidence | None:
+        nonlocal old_leader
+        leader = admin.find_leader()
+        if leader is not None and (old_leader is None or not _is_successor(leader, old_leader)):
+            transferee = admin.transfer_leadership(leader[0], lifecycle.fault.parameters.get("heir", ""))
+            if transferee not in {"", leader[0]}:
+                old_leader = leader
+                leader = admin.find_leader()
+        if old_leader is None or leader is None or not _is_successor(leader, old_leader):
             return None
-        return {"before": _office(asked), "after": _office(leader)}
+        return {"before": _leader_to_evidence(old_leader), "after": _leader_to_evidence(leader)}
 
-    life.report_phase("installed", mechanism="asked of the leader")
-    life.await_effect_and_heal_request(moved, OPERATOR_TIMEOUT_SECONDS, reason=NOT_MOVED)
+    def probe_cluster_has_leader() -> Evidence | None:
+        leader = admin.find_leader()
+        return _leader_to_evidence(leader) if leader else None
 
-    def led() -> Evidence | None:
-        leader = operator.find_leader()
-        return _office(leader) if leader else None
-
-    life.await_recovery(led)
-
-
-def _has_replaced(leader: tuple[str, int], earlier: tuple[str, int]) -> bool:
-    has_no_terms = leader[1] == earlier[1] == 1  # `leads` returns True
-    return leader[0] != earlier[0] and (has_no_terms or leader[1] > earlier[1])
+    lifecycle.report_phase(FaultPhase.INSTALLED, mechanism="a request to the leader")
+    lifecycle.await_effect_and_heal_request(
+        request_and_confirm_transfer, OPERATOR_TIMEOUT_SECONDS, reason=TRANSFER_CONTRACT
+    )
+    lifecycle.await_recovery(probe_cluster_has_leader)
 
 
-def _office(leader: tuple[str, int]) -> Evidence:
-    return {"leader": leader[0], "term": leader[1]}
+def _is_successor(leader: LeaderAndTerm, old_leader: LeaderAndTerm) -> bool:
+    (node, term), (old_node, old_term) = leader, old_leader
+    # The adapter of a store without terms returns True from `is_leader`, which counts as term 1.
+    store_has_no_terms = term == old_term == 1
+    return node != old_node and (store_has_no_terms or term > old_term)
 
 
-def _hand_over(scene: SimulatedFaultContext, done: SimulatedFault) -> None:
-    """An operator asks these nodes to hand their office over: only a leader will try (`heir`: to whom; "": it chooses)."""
+def _leader_to_evidence(leader: LeaderAndTerm) -> Evidence:
+    node, term = leader
+    return {"leader": node, "term": term}
 
-    def heard(answer: dict[str, Any]) -> None:
-        done.saved_state["leads now"] = answer["leader"]
 
-    for node in done.nodes:
-        host = scene.hosts[node]
+def _request_simulated_transfer(ctx: SimulatedFaultContext, active: SimulatedFault) -> None:
+    """Sends a transfer request to each target node, and collects the evidence in `saved_state`.
+
+    Only a leader acts on the request. The parameter `heir` names the transferee, and "" lets the leader choose one.
+    """
+
+    def record_new_leader(response: dict[str, Any]) -> None:
+        active.saved_state["leads now"] = response["leader"]
+
+    for node in active.nodes:
+        host = ctx.hosts[node]
         if host.up:
-            asked = is_leader(host) and len(scene.hosts) > 1
-            request_leadership_transfer(scene, host, done.fault.parameters.get("heir", ""), heard)
-            if asked:
-                done.saved_state[node] = "asked"
+            can_transfer = is_leader(host) and len(ctx.hosts) > 1
+            request_leadership_transfer(ctx, host, active.fault.parameters.get("heir", ""), record_new_leader)
+            if can_transfer:
+                active.saved_state[node] = "asked"
+
+
+def _sample_transfer_for_chaos(rng: Random, node_ids: tuple[str, ...]) -> SampledFault:
+    return SampledFault(None, ("leader",), {"heir": rng.choice(("", *node_ids))})
+
+
+def _describe_transfer(fault: Fault, nodes: Sequence[str], _resolved: Mapping[str, Any]) -> str:
+    description = f"{format_nodes(nodes)} {is_or_are(nodes)} asked to transfer the leadership"
+    if transferee := fault.parameters.get("heir"):
+        return f"{description} to {transferee}"
+    return description
 
 
 TRANSFER = FaultType(
     name="transfer",
     description="the leader is asked to hand over the leadership",
-    real=RealImplementation(_live, _refusal, adapter_methods=METHODS, external_methods=METHODS),
-    simulated=SimulatedImplementation(_hand_over, lambda _scene, done: dict(done.saved_state)),
+    real=RealImplementation(
+        _run_real_transfer,
+        unsupported_reason=_transfer_unsupported_reason,
+        adapter_methods=TRANSFER_METHODS,
+        external_methods=TRANSFER_METHODS,
+    ),
+    simulated=SimulatedImplementation(_request_simulated_transfer, lambda _ctx, active: dict(active.saved_state)),
     schedule_policy=SchedulePolicy(
         FaultTimeRanges(
             duration_seconds=(0.3, 0.8), gap_seconds=(2.0, 4.0), first_delay_seconds=6.0, max_first_delay_share=0.4
         ),
         variants=("leader",),
     ),
-    sample_for_chaos=lambda draw, ids: ("", ("leader",), {"heir": draw.choice(("", *ids))}),
+    sample_for_chaos=_sample_transfer_for_chaos,
     needs_other_nodes=True,
     sequential=True,
-    describe_start=lambda fault, nodes, _resolved: (
-        f"{format_nodes(nodes)} {is_or_are(nodes)} asked to hand the leadership over"
-        + (f" to {heir}" if (heir := fault.parameters.get("heir")) else "")
-    ),
+    describe_start=_describe_transfer,
 )

@@ -1,6 +1,7 @@
-"""The life of a fault: how it reports, how long it is watched for taking effect and recovering, and what happens when a step fails.
+"""Tracks one fault on real nodes through its phases: installed, took effect, healed, and recovery confirmed.
 
-Not here: what a partition, a kill or a pause does (the files beside this one).
+The fault types use `FaultLifecycle` to report these phases, to poll for evidence, and to make sure that a fault is
+healed even if one of its steps fails.
 """
 
 from __future__ import annotations
@@ -11,29 +12,35 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, TypeVar
 
-from splitbrain.harness.cluster import NANOSECONDS, ClusterError, Fault
+from splitbrain.harness.cluster import ClusterError, Fault
+from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.nodes.cluster_node import ClusterNode
+from splitbrain.harness.util.units import SECOND
 
-POLL_INTERVAL_SECONDS = 0.05  # between two looks at whether a fault bites, or has healed
-RECOVERY_TIMEOUT_SECONDS = (
-    18.0  # for a heal to show: a restarted node takes about a second, and ten on a machine that is busy
-)
-EFFECT_GRACE_SECONDS = (
-    10.0  # how much longer a fault lasts that could not bite before its end: others held its nodes down
-)
+POLL_INTERVAL_SECONDS = 0.05
+# A restarted node needs about a second to recover, but up to ten seconds on a busy machine.
+RECOVERY_TIMEOUT_SECONDS = 18.0
+# A fault that has had no effect by its planned end stays active for up to this long, because other faults may have
+# kept its target nodes down.
+EFFECT_GRACE_SECONDS = 10.0
 
 ALL_TARGETS_DOWN = "all of its nodes were down until its end"
 NO_FSYNC_CALLED = "the store called no fsync meanwhile; writes to files opened with O_DSYNC cannot be held back"
 
 Evidence = dict[str, Any]
-Found = TypeVar("Found")
+"""The observations that accompany a phase in `faults.jsonl`. Each fault type chooses its own keys."""
 
-FaultProgressCallback = Callable[[str, str, dict[str, Any], Evidence], None]
-"""Told (fault id, phase, resolved, evidence), from whichever thread it happens in."""
+EvidenceProbe = Callable[[], Evidence | None]
+"""Inspects the cluster once, and returns None if there is no evidence yet."""
+
+FaultProgressCallback = Callable[[str, FaultPhase, dict[str, Any], Evidence], None]
+"""Receives a fault's id, its new phase, its resolved targets, and the evidence. Any thread may call it."""
+
+Result = TypeVar("Result")
 
 
 class FaultAbandonedError(Exception):
-    """The cluster is being closed: what a fault acts on is removed, and nobody listens any more."""
+    """The cluster is shutting down, so the fault must stop at once, without healing or reporting anything."""
 
 
 class TargetsDownError(ClusterError):
@@ -44,72 +51,89 @@ class TargetsDownError(ClusterError):
 
 
 class FaultLifecycle:
-    """One fault from its start to its end."""
+    """The state of one running fault. Methods that wait raise `FaultAbandonedError` if the cluster shuts down."""
 
-    def __init__(self, fault: Fault, tell: FaultProgressCallback, *, leader: str, time_scale: float = 1.0) -> None:
+    def __init__(
+        self, fault: Fault, on_progress: FaultProgressCallback, *, leader: str, time_scale: float = 1.0
+    ) -> None:
         self.fault = fault
         self.time_scale = time_scale
+        # Each report includes this mapping, which says what the fault's symbolic targets were resolved to.
         self.resolved: dict[str, Any] = {"leader": leader}
-        self._ended = threading.Event()
-        self._abandoned = False
-        self._tell = tell
-        self._trouble_is = "failed"  # the phase that an exception means now
+        self._heal_requested = threading.Event()
+        self._is_abandoned = False
+        self._on_progress = on_progress
+        self._phase_on_error = FaultPhase.FAILED
 
     def request_heal(self, *, abandon: bool = False) -> None:
-        """Asks the fault to heal; or, if it is abandoned, to stop where it is."""
-        self._abandoned = abandon
-        self._ended.set()
+        """Asks the fault to heal. With `abandon`, the fault stops without healing."""
+        self._is_abandoned = abandon
+        self._heal_requested.set()
 
     @property
     def is_heal_requested(self) -> bool:
-        """Whether the fault was asked to heal."""
-        return self._ended.is_set()
+        return self._heal_requested.is_set()
 
-    def report_phase(self, phase: str, **evidence: Any) -> None:
-        """A step of this fault."""
-        self._tell(self.fault.id, phase, self.resolved, evidence)
+    def report_phase(self, phase: FaultPhase, **evidence: Any) -> None:
+        self._on_progress(self.fault.id, phase, self.resolved, evidence)
 
     def report_step(self, action: str, nodes: Sequence[ClusterNode]) -> None:
         """Reports that a script has killed, started, paused or resumed nodes. The timeline shows their outages."""
         if nodes:
-            self.report_phase("step", action=action, nodes=[node.name for node in nodes])
+            self.report_phase(FaultPhase.STEP, action=action, nodes=[node.name for node in nodes])
 
-    def wait_for_heal_request(self, seconds: float | None = None) -> bool:
-        """Whether the fault was asked to heal; waits for it, at most so long. Raises `Abandoned`."""
-        # Scripts check hundreds of times a second, and `wait(0)` costs as much as a real wait.
-        ended = self._ended.is_set() if seconds == 0 else self._ended.wait(seconds)
-        if self._abandoned:
+    def wait_for_heal_request(self, timeout_seconds: float | None = None) -> bool:
+        """Waits until the fault is asked to heal or the timeout expires, and returns whether it was asked."""
+        if timeout_seconds == 0:
+            # Scripts check hundreds of times a second, and `Event.wait(0)` costs as much as a real wait.
+            is_requested = self._heal_requested.is_set()
+        else:
+            is_requested = self._heal_requested.wait(timeout_seconds)
+        if self._is_abandoned:
             raise FaultAbandonedError
-        return ended
+        return is_requested
 
-    def poll_for_result(self, act: Callable[[], Found | None], hold_seconds: float | None = None) -> Found | None:
-        """Acts until that comes to something, and returns it; None if it did not in time. Raises `Abandoned`.
+    def raise_if_abandoned(self) -> None:
+        self.wait_for_heal_request(0)
 
-        A fault that is asked to end before it could act may hold on for some seconds more (`HOLD_SECONDS`): what it acts on
-        may be held down by a fault of another family.
+    def poll_for_result(
+        self, attempt: Callable[[], Result | None], grace_seconds: float | None = None
+    ) -> Result | None:
+        """Calls `attempt` until it returns something other than None, and returns that result.
+
+        Returns None if there is still no result `grace_seconds` after the fault was asked to heal. The grace period,
+        `EFFECT_GRACE_SECONDS` by default, is needed because another fault may be keeping the target nodes down.
         """
-        end = 0.0
-        while (found := act()) is None:
+        if grace_seconds is None:
+            grace_seconds = EFFECT_GRACE_SECONDS
+        deadline: float | None = None
+        while (result := attempt()) is None:
             if self.wait_for_heal_request(POLL_INTERVAL_SECONDS):
-                end = end or time.monotonic() + (EFFECT_GRACE_SECONDS if hold_seconds is None else hold_seconds)
-                if time.monotonic() >= end:
+                if deadline is None:
+                    deadline = time.monotonic() + grace_seconds
+                if time.monotonic() >= deadline:
                     return None
                 time.sleep(POLL_INTERVAL_SECONDS)
-        return found
+        return result
 
-    def await_effect(
-        self, bites: Callable[[], Evidence | None], hold_seconds: float | None = None, **vain: str
-    ) -> bool:
-        """Looks until the fault bites, as `tries` does, and says whether it did; if not, with `vain`. Raises `Abandoned`."""
-        evidence = self.poll_for_result(bites, hold_seconds)
-        self.report_phase("not-bitten" if evidence is None else "bitten", **(vain if evidence is None else evidence))
-        return evidence is not None
+    def poll_until(self, condition: Callable[[], bool], grace_seconds: float | None = None) -> bool:
+        """Polls until `condition` holds. Returns False if the fault and its grace period end first."""
+        return self.poll_for_result(lambda: condition() or None, grace_seconds) is not None
+
+    def await_effect(self, probe: EvidenceProbe, grace_seconds: float | None = None, **evidence_if_none: str) -> bool:
+        """Polls `probe` for evidence that the fault took effect, reports the result, and returns whether it did."""
+        evidence = self.poll_for_result(probe, grace_seconds)
+        if evidence is None:
+            self.report_phase(FaultPhase.NO_EFFECT, **evidence_if_none)
+            return False
+        self.report_phase(FaultPhase.TOOK_EFFECT, **evidence)
+        return True
 
     def await_effect_and_heal_request(
-        self, bites: Callable[[], Evidence | None], hold_seconds: float | None = None, **vain: str
+        self, probe: EvidenceProbe, grace_seconds: float | None = None, **evidence_if_none: str
     ) -> None:
-        """The same, and then waits for the end of a fault that bites."""
-        if self.await_effect(bites, hold_seconds, **vain):
+        """Waits until the fault takes effect, and then keeps the fault active until it is asked to heal."""
+        if self.await_effect(probe, grace_seconds, **evidence_if_none):
             self.wait_for_heal_request()
 
     @staticmethod
@@ -117,86 +141,99 @@ class FaultLifecycle:
         return time.monotonic()
 
     @staticmethod
-    def sleep_ns(nanoseconds: int) -> None:
-        """Lets time pass between two parts of an act."""
-        time.sleep(nanoseconds / NANOSECONDS)
+    def sleep_ns(duration_ns: int) -> None:
+        time.sleep(duration_ns / SECOND)
 
     @staticmethod
-    def measure_duration_ms(act: Callable[[], object]) -> float:
-        """Does something, and says how many milliseconds it took."""
-        began = time.monotonic()
-        act()
-        return round((time.monotonic() - began) * 1000, 3)
+    def measure_duration_ms(function: Callable[[], object]) -> float:
+        """Calls the function, and returns how long it took."""
+        start_seconds = time.monotonic()
+        function()
+        return round((time.monotonic() - start_seconds) * 1000, 3)
 
     @contextlib.contextmanager
     def heal_on_exit(self, heal: Callable[[], object]) -> Iterator[None]:
-        """Heals at the end, however it comes: also where something failed. Only what is abandoned stays as it is."""
+        """Calls `heal` when the block ends, even after an error. Only an abandoned fault is left unhealed."""
         try:
             yield
         except FaultAbandonedError:
             raise
         except BaseException as error:
-            self._trouble_is = "heal-failed"
+            self._phase_on_error = FaultPhase.HEAL_FAILED
             try:
                 heal()
-            except Exception as second:
-                second.add_note(f"it was to be healed because of: {error}")
+            except Exception as heal_error:
+                heal_error.add_note(f"the fault was being healed because of: {error}")
                 raise
-            self._trouble_is = "failed"
+            self._phase_on_error = FaultPhase.FAILED
             raise
-        self._trouble_is = "heal-failed"
+        self._phase_on_error = FaultPhase.HEAL_FAILED
         heal()
-        self._trouble_is = "heal-not-shown"
+        self._phase_on_error = FaultPhase.HEAL_UNCONFIRMED
 
     def run_and_report_errors(
         self,
-        act: Callable[[], None],
-        trouble: tuple[type[Exception], ...],
-        words_of: Callable[[Exception], str],
-        broken: Callable[[BaseException], None],
+        run_fault: Callable[[], None],
+        infrastructure_errors: tuple[type[Exception], ...],
+        format_error: Callable[[Exception], str],
+        on_internal_error: Callable[[BaseException], None],
     ) -> None:
-        """The fault from its start to its end: what `trouble` names is told; `broken` hears of mistakes of our own."""
+        """Runs the fault, and reports an infrastructure error as the fault's last phase.
+
+        Any other exception is a bug in Splitbrain, and is passed to `on_internal_error`.
+        """
         try:
-            act()
+            run_fault()
         except FaultAbandonedError:
             return
-        except trouble as error:
-            reason = "; ".join([words_of(error), *getattr(error, "__notes__", ())])
-            details = {"targets_down": True} if isinstance(error, TargetsDownError) else {}
-            self.report_phase(self._trouble_is, reason=reason, **details)
-        except BaseException as error:  # noqa: BLE001 - handed on to the run loop, which raises it
-            broken(error)
+        except infrastructure_errors as error:
+            evidence: Evidence = {"reason": "; ".join([format_error(error), *getattr(error, "__notes__", ())])}
+            if isinstance(error, TargetsDownError):
+                evidence["targets_down"] = True
+            self.report_phase(self._phase_on_error, **evidence)
+        except BaseException as error:  # noqa: BLE001 - the main loop raises the error again in its own thread
+            on_internal_error(error)
 
     def await_recovery(
         self,
-        shown: Callable[[], Evidence | None],
-        missing: Callable[[], Evidence] = dict,
-        at_last: Callable[[], Evidence | None] = lambda: None,
-        **healed: Any,
+        probe: EvidenceProbe,
+        describe_timeout: Callable[[], Evidence] = dict,
+        fallback_probe: EvidenceProbe = lambda: None,
+        **heal_evidence: Any,
     ) -> None:
-        """The fault is undone. Looks until that shows, but not for ever: `at_last` may be content with less. Raises `Abandoned`."""
-        self.report_phase("healed", **healed)
-        patience = RECOVERY_TIMEOUT_SECONDS * self.time_scale
-        end = time.monotonic() + patience
-        while (evidence := shown()) is None:
-            if time.monotonic() > end:
-                if (evidence := at_last()) is not None:
+        """Reports that the fault was healed, and polls `probe` for evidence that the cluster has recovered.
+
+        When the timeout expires, `fallback_probe` may accept weaker evidence. If it does not, the heal is reported as
+        unconfirmed, with the details that `describe_timeout` returns.
+        """
+        self.report_phase(FaultPhase.HEALED, **heal_evidence)
+        timeout_seconds = RECOVERY_TIMEOUT_SECONDS * self.time_scale
+        deadline = time.monotonic() + timeout_seconds
+        while (evidence := probe()) is None:
+            if time.monotonic() > deadline:
+                if (evidence := fallback_probe()) is not None:
                     break
-                self.report_phase("heal-not-shown", waited_seconds=patience, **missing())
+                self.report_phase(FaultPhase.HEAL_UNCONFIRMED, waited_seconds=timeout_seconds, **describe_timeout())
                 return
             time.sleep(POLL_INTERVAL_SECONDS)
-            self.wait_for_heal_request(0)
-        self.report_phase("heal-shown", **evidence)
+            self.raise_if_abandoned()
+        self.report_phase(FaultPhase.HEAL_CONFIRMED, **evidence)
 
 
-def await_serving(life: FaultLifecycle, nodes: Sequence[ClusterNode], **healed: Any) -> None:
-    """The fault is undone. Looks until each of them has accepted connections again: the next fault may take it away once more."""
-    served: dict[str, bool] = {}
+def await_serving(lifecycle: FaultLifecycle, nodes: Sequence[ClusterNode], **heal_evidence: Any) -> None:
+    """Reports that the fault was healed, and waits until each of the nodes has accepted connections again.
 
-    def all_served() -> Evidence | None:
-        served.update({each.name: True for each in nodes if each.is_serving})
-        return {"answering": sorted(served)} if len(served) == len(nodes) else None
+    The nodes need not be up at the same time, because the next fault may already have taken one of them down.
+    """
+    recovered: set[str] = set()
 
-    life.await_recovery(
-        all_served, lambda: {"silent": [each.name for each in nodes if each.name not in served]}, **healed
-    )
+    def probe_all_recovered() -> Evidence | None:
+        recovered.update(node.name for node in nodes if node.is_serving)
+        if len(recovered) != len(nodes):
+            return None
+        return {"answering": sorted(recovered)}
+
+    def describe_unrecovered_nodes() -> Evidence:
+        return {"silent": [node.name for node in nodes if node.name not in recovered]}
+
+    lifecycle.await_recovery(probe_all_recovered, describe_unrecovered_nodes, **heal_evidence)

@@ -1,36 +1,41 @@
-"""A control: a disk says that its syncs are done, and forgets at the next power cut. No protocol of this kind survives that.
+"""Makes a simulated disk acknowledge syncs without performing them, so that the next power cut loses synced data.
 
-It is never drawn by itself; `--strategy lying-disk` asks for it. A run with it must end in a violation, which shows that one would be seen.
+No consensus protocol survives this fault, and only `--strategy lying-disk` uses it. It serves as a positive control:
+such a run must end in a violation, which proves that the checks can detect one.
 """
 
 from __future__ import annotations
 
-from typing import Any
-
 from splitbrain.harness.faults.fault_type import FaultType, SimulatedImplementation
-from splitbrain.harness.faults.slow_fsync import syncs_since
+from splitbrain.harness.faults.lifecycle import Evidence
+from splitbrain.harness.faults.slow_fsync import count_syncs_during_fault
 from splitbrain.harness.sim.env.fault_context import SimulatedFault, SimulatedFaultContext
 
-NAME = "lie"
+FAULT_NAME = "lie"
 
 
-def _lie(scene: SimulatedFaultContext, done: SimulatedFault) -> None:
-    for node in done.nodes:
-        done.saved_state[node] = scene.hosts[node].disk.sync_count
-        scene.disk_fault_kinds.setdefault(node, []).append(NAME)
-        scene.hosts[node].disk.files.ignores_syncs = True
+def _inject_simulated_lying_fsync(ctx: SimulatedFaultContext, active: SimulatedFault) -> None:
+    for node in active.nodes:
+        disk = ctx.hosts[node].disk
+        active.saved_state[node] = disk.sync_count
+        ctx.disk_fault_kinds.setdefault(node, []).append(FAULT_NAME)
+        disk.files.ignores_syncs = True
 
 
-def _lie_no_more(scene: SimulatedFaultContext, done: SimulatedFault) -> dict[str, Any]:
-    for node in done.nodes:
-        scene.disk_fault_kinds[node].remove(NAME)
-        scene.hosts[node].disk.files.ignores_syncs = NAME in scene.disk_fault_kinds[node]
-    return {"syncs": syncs_since(scene, done)}
+def _heal_simulated_lying_fsync(ctx: SimulatedFaultContext, active: SimulatedFault) -> Evidence:
+    for node in active.nodes:
+        ctx.disk_fault_kinds[node].remove(FAULT_NAME)
+        # The disk keeps ignoring syncs if another fault of this type is still active on it.
+        ctx.hosts[node].disk.files.ignores_syncs = FAULT_NAME in ctx.disk_fault_kinds[node]
+    return {"syncs": count_syncs_during_fault(ctx, active)}
 
 
 LYING_FSYNC = FaultType(
-    name=NAME,
-    description="a disk reports syncs that it never did, which no store survives; only `--strategy lying-disk` has it, as a control",
-    simulated=SimulatedImplementation(_lie, _lie_no_more),
+    name=FAULT_NAME,
+    description=(
+        "a disk reports syncs that it never did, which no store survives; only `--strategy lying-disk` has it, as a"
+        " control"
+    ),
+    simulated=SimulatedImplementation(_inject_simulated_lying_fsync, _heal_simulated_lying_fsync),
     to_real_fault=lambda _fault: (None, "sim only"),
 )

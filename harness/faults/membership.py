@@ -1,12 +1,14 @@
-"""Members: nodes leave the cluster and rejoin; chaos also changes which nodes are voters and learners.
+"""Changes the cluster's membership: nodes are removed, and added again when the fault is healed.
 
-- `shrink`: they leave one after the other until one is left, and come back in the same way.
-- `hasty`: two changes are asked for at once, of a leader that was just elected. It has to refuse what it cannot do yet.
+- `remove` takes the target nodes out of the cluster in one change.
+- `shrink` removes nodes one at a time until one is left, and adds them back in the same way.
+- `hasty` sends two changes at once to a newly elected leader, which has to reject any change that it cannot make yet.
+- `set` chooses new voters and learners at random. Only simulated chaos generates it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial
 from random import Random
@@ -20,6 +22,7 @@ from splitbrain.harness.adapters.cluster_operator import (
     ClusterOperator,
 )
 from splitbrain.harness.cluster import Fault
+from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.context import FaultContext, FaultTargets
 from splitbrain.harness.faults.description_helpers import format_nodes, is_or_are
 from splitbrain.harness.faults.fault_type import (
@@ -40,178 +43,201 @@ from splitbrain.harness.sim.env.admin import (
     request_membership_change,
     schedule_membership_restore,
 )
-from splitbrain.harness.sim.env.config import MILLISECOND
 from splitbrain.harness.sim.env.fault_context import SimulatedFault, SimulatedFaultContext
 from splitbrain.harness.sim.env.host import SimulatedHost
 from splitbrain.harness.util.text import join_with_and
 from splitbrain.harness.util.threads import map_in_threads
+from splitbrain.harness.util.units import MILLISECOND
 
-LEAVING = ("leader", "one", "minority")
+REMOVAL_TARGETS = ("leader", "one", "minority")
 SHRINK, HASTY = "shrink", "hasty"
-SOON = 3 * MILLISECOND  # from a change to the next one, which comes before the first is over
+# A `hasty` fault sends its second change this long after the first, so that the first is still in progress.
+SECOND_CHANGE_DELAY_NS = 3 * MILLISECOND
 MEMBERSHIP_METHODS = frozenset({"cluster_members", "change_members"})
-NOT_CHANGED = "after change_members, cluster_members must return the new members as settled, with a higher index"
+MEMBERSHIP_CONTRACT = (
+    "after change_members, cluster_members must return the new members as settled, with a higher index"
+)
+# Every configuration index is higher than this one, so a matching configuration of any age is accepted.
+ANY_CONFIGURATION_INDEX = -1
 
 
-def _card(card: str, _draw: Random, _number: int) -> SampledFault:
-    if card == SHRINK:
-        return card, ("followers",), {}
-    return (card, ("one",), {"times": 2}) if card == HASTY else ("remove", (card,), {})
-
-
-def _at_random(draw: Random, ids: tuple[str, ...]) -> SampledFault:
-    """Who is to vote, drawn anew; or somebody is to go, the leader more often than others."""
-    kind = draw.choice(("set", "set", "remove"))
-    parameters: dict[str, Any] = {"order": shuffled_copy(draw, ids), "times": draw.choice((1, 1, 2))}
-    if kind == "set":
-        chosen, voters = shuffled_copy(draw, ids), draw.randint(1, len(ids))
-        parameters |= {"voters": chosen[:voters], "learners": chosen[voters : voters + draw.randint(0, 2)]}
-    return kind, (draw.choice(("leader", "leader", "one")),), parameters
-
-
-def _begins(fault: Fault, nodes: Sequence[str], _resolved: Mapping[str, Any]) -> str:
-    if fault.kind == "set":
-        voters, learners = (sorted(fault.parameters.get(each, ())) for each in ("voters", "learners"))
-        beside = f", with {join_with_and(learners)} as learners" if learners else ""
-        return f"an operator wants the voters {join_with_and(voters)}{beside}"
-    how = {SHRINK: ", one after the other", HASTY: ", and at once another change"}.get(fault.kind, "")
-    return f"{format_nodes(nodes)} {is_or_are(nodes)} asked to leave the cluster{how}"
-
-
-def refusal(stage: FaultContext) -> str:
+def membership_unsupported_reason(ctx: FaultContext) -> str | None:
     def reports_members(_leader: str) -> bool:
-        return stage.admin.fetch_membership() is not None
+        return ctx.admin.fetch_membership() is not None
 
-    return stage.admin.find_unsupported_reason(
-        "members", MEMBERSHIP_METHODS, reports_members, "cluster_members must return `Members`"
-    )
-
-
-def _live(life: FaultLifecycle, stage: FaultContext, hit: FaultTargets) -> None:
-    """These nodes leave by another configuration, which is committed, and everybody is in it again at the end."""
-    operator, parameters = stage.admin, life.fault.parameters
-    voters = tuple(parameters.get("voters", [node for node in operator.nodes if node not in hit.nodes]))
-    learners = tuple(parameters.get("learners", ()))
-    with in_turn(life, operator):
-        before = operator.fetch_membership()
-        index = before.index if before else 0
-
-        def changed() -> Evidence | None:
-            return operator.reconcile_membership(voters, learners, index)
-
-        def by_one(count: int) -> None:
-            """So many nodes of those that leave are out, in the end."""
-            left = [node for node in operator.nodes if node not in hit.nodes[:count]]
-            life.poll_for_result(lambda: operator.reconcile_membership(left, (), -1), 0)
-
-        life.report_phase(
-            "installed",
-            mechanism="another configuration, asked of the leader",
-            voters=sorted(voters),
-            configured_before=index,
-        )
-        if life.fault.kind == HASTY:
-            _ask_for_two(operator, voters)
-        for count in range(1, len(hit.nodes)) if life.fault.kind == SHRINK else ():
-            by_one(count)
-        life.await_effect_and_heal_request(changed, OPERATOR_TIMEOUT_SECONDS, reason=NOT_CHANGED)
-        for count in range(len(hit.nodes) - 1, 0, -1) if life.fault.kind == SHRINK else ():
-            by_one(count)
-
-
-def _ask_for_two(operator: ClusterOperator, voters: Sequence[str]) -> None:
-    """Two changes at nearly the same time, of the next leader: as soon as it is known, and once more."""
-    present = operator.fetch_membership()
-    if present is None:
-        return
-    heir = operator.transfer_leadership(present.leader, "") or present.leader
-    present = msgspec.structs.replace(present, leader=heir)
-    fewer = [node for node in voters if node != next(each for each in voters if each != heir)]
-
-    def change(wish: tuple[int, Sequence[str]]) -> None:
-        FaultLifecycle.sleep_ns(wish[0])
-        operator.request_membership_change(present, wish[1], ())
-
-    for _ in range(2):
-        map_in_threads(change, [(0, voters), (SOON, fewer)])
+    contract = "cluster_members must return `Members`"
+    return ctx.admin.find_unsupported_reason("members", MEMBERSHIP_METHODS, reports_members, contract)
 
 
 @contextmanager
-def in_turn(life: FaultLifecycle, operator: ClusterOperator) -> Iterator[None]:
-    """Waits until nobody else changes the members, and brings all nodes back at the end. Raises `Abandoned`."""
-    all_home = partial(operator.reconcile_membership, operator.nodes, (), -1)
-    while not operator.membership_lock.acquire(timeout=OPERATOR_POLL_SECONDS):
-        life.wait_for_heal_request(0)
+def exclusive_membership_change(lifecycle: FaultLifecycle, admin: ClusterOperator) -> Iterator[None]:
+    """Waits until no other fault is changing the membership, and makes all nodes voters again after the block."""
+    restore_all_voters = partial(admin.reconcile_membership, admin.nodes, (), ANY_CONFIGURATION_INDEX)
+    while not admin.membership_lock.acquire(timeout=OPERATOR_POLL_SECONDS):
+        lifecycle.raise_if_abandoned()
     try:
-        with life.heal_on_exit(all_home):
+        with lifecycle.heal_on_exit(restore_all_voters):
             yield
-        life.await_recovery(all_home, lambda: {"membership": operator.fetch_membership()})
+        lifecycle.await_recovery(restore_all_voters, lambda: {"membership": admin.fetch_membership()})
     finally:
-        operator.membership_lock.release()
+        admin.membership_lock.release()
 
 
-def _change(scene: SimulatedFaultContext, done: SimulatedFault) -> None:
-    """Asks every leader there is, in its own eyes, for a cluster of these voters and learners."""
-    parameters = done.fault.parameters
-    scene.membership_change_count += 1
-    done.saved_state["configured"] = latest_configuration_index(scene)
-    if done.fault.kind == SHRINK:
-        _shrink(scene, (done, 1))
+def _run_real_membership_change(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> None:
+    """Changes the membership until the fault is healed. The evidence is a newer committed configuration."""
+    admin, fault = ctx.admin, lifecycle.fault
+    voters = tuple(fault.parameters.get("voters", [node for node in admin.nodes if node not in targets.nodes]))
+    learners = tuple(fault.parameters.get("learners", ()))
+
+    def change_one_node_at_a_time(removed_counts: Iterable[int]) -> None:
+        for removed_count in removed_counts:
+            remaining = [node for node in admin.nodes if node not in targets.nodes[:removed_count]]
+            lifecycle.poll_for_result(partial(admin.reconcile_membership, remaining, (), ANY_CONFIGURATION_INDEX), 0)
+
+    with exclusive_membership_change(lifecycle, admin):
+        old_membership = admin.fetch_membership()
+        old_index = old_membership.index if old_membership else 0
+        lifecycle.report_phase(
+            FaultPhase.INSTALLED,
+            mechanism="a request to the leader for a new configuration",
+            voters=sorted(voters),
+            configured_before=old_index,
+        )
+        if fault.kind == HASTY:
+            _request_overlapping_changes(admin, voters)
+        if fault.kind == SHRINK:
+            change_one_node_at_a_time(range(1, len(targets.nodes)))
+        lifecycle.await_effect_and_heal_request(
+            partial(admin.reconcile_membership, voters, learners, old_index),
+            OPERATOR_TIMEOUT_SECONDS,
+            reason=MEMBERSHIP_CONTRACT,
+        )
+        if fault.kind == SHRINK:
+            change_one_node_at_a_time(range(len(targets.nodes) - 1, 0, -1))
+
+
+def _request_overlapping_changes(admin: ClusterOperator, voters: Sequence[str]) -> None:
+    """Transfers the leadership, and at once sends the new leader two overlapping changes, twice in a row."""
+    membership = admin.fetch_membership()
+    if membership is None:
         return
-    for host in scene.hosts.values():
+    new_leader = admin.transfer_leadership(membership.leader, "") or membership.leader
+    membership = msgspec.structs.replace(membership, leader=new_leader)
+    fewer_voters = [node for node in voters if node != next(voter for voter in voters if voter != new_leader)]
+
+    def request_change_after_delay(delay_and_voters: tuple[int, Sequence[str]]) -> None:
+        delay_ns, new_voters = delay_and_voters
+        FaultLifecycle.sleep_ns(delay_ns)
+        admin.request_membership_change(membership, new_voters, ())
+
+    for _ in range(2):
+        map_in_threads(request_change_after_delay, [(0, voters), (SECOND_CHANGE_DELAY_NS, fewer_voters)])
+
+
+def _inject_simulated_membership_change(ctx: SimulatedFaultContext, active: SimulatedFault) -> None:
+    """Sends the new membership to every node that considers itself the leader."""
+    parameters = active.fault.parameters
+    ctx.membership_change_count += 1
+    active.saved_state["index_before"] = latest_configuration_index(ctx)
+    if active.fault.kind == SHRINK:
+        _remove_next_simulated_node(ctx, (active, 1))
+        return
+    for host in ctx.hosts.values():
         for _ in range(parameters.get("times", 1)):
-            if is_leader(host):  # it may have died of what it was asked first
-                request_membership_change(scene, host, _voters(host, done), parameters.get("learners", ()))
+            # The role is checked before each request, because the previous request may have crashed the node.
+            if is_leader(host):
+                request_membership_change(ctx, host, _select_new_voters(host, active), parameters.get("learners", ()))
 
 
-def _shrink(scene: SimulatedFaultContext, what: tuple[SimulatedFault, int]) -> None:
-    """One more node is to leave."""
-    done, count = what
-    if done.is_healed or count > len(done.nodes):
+def _remove_next_simulated_node(ctx: SimulatedFaultContext, fault_and_count: tuple[SimulatedFault, int]) -> None:
+    """Requests a membership without the first `count` target nodes, and schedules the removal of the next one."""
+    active, count = fault_and_count
+    if active.is_healed or count > len(active.nodes):
         return
-    for host in scene.hosts.values():
+    for host in ctx.hosts.values():
         if is_leader(host):
-            request_membership_change(scene, host, [node for node in scene.hosts if node not in done.nodes[:count]])
-    scene.scheduler.call_at(scene.scheduler.now_ns + ADMIN_RETRY_INTERVAL_NS, _shrink, scene, (done, count + 1))
+            request_membership_change(ctx, host, [node for node in ctx.hosts if node not in active.nodes[:count]])
+    next_ns = ctx.scheduler.now_ns + ADMIN_RETRY_INTERVAL_NS
+    ctx.scheduler.call_at(next_ns, _remove_next_simulated_node, ctx, (active, count + 1))
 
 
-def _voters(host: SimulatedHost, done: SimulatedFault) -> list[str]:
-    """Whom a fault wants to vote: those that it names, or all that vote now but its targets."""
-    parameters = done.fault.parameters
+def _select_new_voters(leader: SimulatedHost, active: SimulatedFault) -> list[str]:
+    """Returns the voters that the fault names, or else the leader's current voters without the target nodes."""
+    parameters = active.fault.parameters
     if "voters" in parameters:
         return list(parameters["voters"])
-    return [voter for voter in host.core.configuration.voters if voter not in done.nodes]
+    return [voter for voter in leader.core.configuration.voters if voter not in active.nodes]
 
 
-def _changed(scene: SimulatedFaultContext, done: SimulatedFault) -> dict[str, Any]:
-    """It was shown to act where some node goes by a newer configuration now."""
-    done.is_healed = True
-    schedule_membership_restore(scene)
-    return {"configurations": max(0, latest_configuration_index(scene) - done.saved_state["configured"])}
+def _heal_simulated_membership_change(ctx: SimulatedFaultContext, active: SimulatedFault) -> Evidence:
+    """Starts to restore the full membership. The fault took effect if any node has a newer configuration."""
+    active.is_healed = True
+    schedule_membership_restore(ctx)
+    return {"configurations": max(0, latest_configuration_index(ctx) - active.saved_state["index_before"])}
+
+
+def _sample_membership_variant(variant: str, _rng: Random, _number: int) -> SampledFault:
+    if variant == SHRINK:
+        return SampledFault(SHRINK, ("followers",), {})
+    if variant == HASTY:
+        return SampledFault(HASTY, ("one",), {"times": 2})
+    return SampledFault("remove", (variant,), {})
+
+
+def _sample_membership_change_for_chaos(rng: Random, node_ids: tuple[str, ...]) -> SampledFault:
+    """Samples either a new set of voters and learners, or the removal of one node, which is usually the leader."""
+    kind = rng.choice(("set", "set", "remove"))
+    parameters: dict[str, Any] = {"order": shuffled_copy(rng, node_ids), "times": rng.choice((1, 1, 2))}
+    if kind == "set":
+        candidates = shuffled_copy(rng, node_ids)
+        voter_count = rng.randint(1, len(node_ids))
+        learner_count = rng.randint(0, 2)
+        parameters["voters"] = candidates[:voter_count]
+        parameters["learners"] = candidates[voter_count : voter_count + learner_count]
+    return SampledFault(kind, (rng.choice(("leader", "leader", "one")),), parameters)
+
+
+def _format_membership_label(fault: Fault) -> str:
+    if fault.kind == "remove":
+        return format_kind_and_targets(fault)
+    if fault.kind == "set":
+        return "set members"
+    return fault.kind
+
+
+def _describe_membership_change(fault: Fault, nodes: Sequence[str], _resolved: Mapping[str, Any]) -> str:
+    if fault.kind == "set":
+        description = f"an operator wants the voters {join_with_and(sorted(fault.parameters.get('voters', ())))}"
+        if learners := fault.parameters.get("learners"):
+            description += f", with {join_with_and(sorted(learners))} as learners"
+        return description
+    suffix = {SHRINK: ", one after the other", HASTY: ", and a second change follows at once"}.get(fault.kind, "")
+    return f"{format_nodes(nodes)} {is_or_are(nodes)} asked to leave the cluster{suffix}"
 
 
 MEMBERS = FaultType(
     name="members",
-    description="nodes are removed from the cluster and added again; chaos also changes which nodes are voters and learners",
-    real=RealImplementation(_live, refusal, adapter_methods=MEMBERSHIP_METHODS, external_methods=MEMBERSHIP_METHODS),
-    simulated=SimulatedImplementation(_change, _changed),
+    description=(
+        "nodes are removed from the cluster and added again; chaos also changes which nodes are voters and learners"
+    ),
+    real=RealImplementation(
+        _run_real_membership_change,
+        unsupported_reason=membership_unsupported_reason,
+        adapter_methods=MEMBERSHIP_METHODS,
+        external_methods=MEMBERSHIP_METHODS,
+    ),
+    simulated=SimulatedImplementation(_inject_simulated_membership_change, _heal_simulated_membership_change),
     schedule_policy=SchedulePolicy(
         FaultTimeRanges(
             duration_seconds=(1.0, 2.0), gap_seconds=(1.2, 2.4), first_delay_seconds=4.5, max_first_delay_share=0.35
         ),
-        variants=LEAVING,
-        sample_variant=_card,
+        variants=REMOVAL_TARGETS,
+        sample_variant=_sample_membership_variant,
         long_run_variants=(SHRINK, HASTY),
     ),
-    sample_for_chaos=_at_random,
+    sample_for_chaos=_sample_membership_change_for_chaos,
     needs_other_nodes=True,
     sequential=True,
-    format_label=lambda fault: (
-        format_kind_and_targets(fault)
-        if fault.kind == "remove"
-        else "set members"
-        if fault.kind == "set"
-        else fault.kind
-    ),
-    describe_start=_begins,
+    format_label=_format_membership_label,
+    describe_start=_describe_membership_change,
 )

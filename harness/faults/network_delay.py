@@ -1,12 +1,16 @@
-"""Delays: everything sent over links takes longer, by a fixed time and a jitter, in order and without loss, as over TCP on a bad connection.
+"""Delays all traffic on some links by a fixed time plus jitter, without loss or reordering, like TCP on a slow path.
 
-They slow the links to and from the leader (`slow-leader`) or another node (`slow-one`), or all links (`slow-all`).
+The kinds delay the links to and from the leader (`slow-leader`) or another node (`slow-one`), or all links
+(`slow-all`).
 """
 
 from __future__ import annotations
 
 import statistics
+from collections.abc import Sequence
+from random import Random
 
+from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.context import FaultContext, FaultTargets
 from splitbrain.harness.faults.fault_type import (
     FaultTimeRanges,
@@ -18,99 +22,155 @@ from splitbrain.harness.faults.fault_type import (
     SimulatedImplementation,
 )
 from splitbrain.harness.faults.lifecycle import Evidence, FaultLifecycle
-from splitbrain.harness.faults.packet_impairment import damage_of, edges, mend, spoil
-from splitbrain.harness.faults.partition import refusal
+from splitbrain.harness.faults.packet_impairment import (
+    heal_simulated_impairment,
+    impairment_from_fault,
+    inject_simulated_impairment,
+)
+from splitbrain.harness.faults.partition import network_unsupported_reason, select_probeable_pairs
+from splitbrain.harness.faults.targets import select_edges_of_targets
 from splitbrain.harness.net.interface import AddressPair
-from splitbrain.harness.net.partitions import PROBE_TIMEOUT_SECONDS
+from splitbrain.harness.net.partitions import PROBE_TIMEOUT_SECONDS, PartitionTracker
 
-DELAYS = ("slow-leader", "slow-one", "slow-all")
-DELAY_MS, JITTER_MS = (60, 120), (0, 40)  # together less than an election timeout
-DELAYING = "the network holds back what is said over these links"
-PROBES_BEFORE = 3  # the quickest counts: this machine may be busy, but a link that is not slow is quick once
+DELAY_KINDS = ("slow-leader", "slow-one", "slow-all")
+# The largest delay plus the largest jitter is less than an election timeout.
+DELAY_RANGE_MS = (60, 120)
+JITTER_RANGE_MS = (0, 40)
+# A link's baseline latency is the lowest of this many probes, because a busy machine can slow down any single probe.
+BASELINE_PROBE_COUNT = 3
+
+LatenciesMs = dict[AddressPair, float]
 
 
-def _drawn(kind: str, delay: int, jitter: int) -> SampledFault:
-    return kind, (kind.removeprefix("slow-"),), {"delay_ms": delay, "jitter_ms": jitter}
+class _DelayProber:
+    """Measures the latency of some links before, during and after a delay fault."""
 
+    def __init__(
+        self, partitions: PartitionTracker, pairs: Sequence[AddressPair], delay_ms: float, jitter_ms: float
+    ) -> None:
+        self._partitions = partitions
+        self._probed_pairs = select_probeable_pairs(partitions, pairs)
+        self._delay_ms = delay_ms
+        self._timeout_seconds = PROBE_TIMEOUT_SECONDS + (delay_ms + jitter_ms) / 1000
+        self._lowest_before_ms: LatenciesMs = {}
+        self._lowest_after_ms: LatenciesMs = {}
 
-def _live(life: FaultLifecycle, stage: FaultContext, hit: FaultTargets) -> None:
-    """Probes take so much longer than before; at the end they are as quick again."""
-    cuts = stage.partitions
-    asked, jitter = float(life.fault.parameters["delay_ms"]), float(life.fault.parameters["jitter_ms"])
-    pairs = cuts.edges_to_address_pairs(hit.edges)
-    probed = [pair for pair in pairs if pair in cuts.probeable_pairs]
-    patience = PROBE_TIMEOUT_SECONDS + (asked + jitter) / 1000
-    before: dict[AddressPair, float] = {}
+    def measure_baseline(self) -> None:
+        for _ in range(BASELINE_PROBE_COUNT):
+            self._update_lowest_latencies(self._lowest_before_ms)
 
-    def measure() -> dict[AddressPair, float]:
-        return cuts.network.probe_latencies_ms(cuts.filter_unpartitioned(probed), patience)
+    def probe_links_delayed(self) -> Evidence | None:
+        """Returns evidence if every probe takes at least as long as the delay.
 
-    for _ in range(PROBES_BEFORE):
-        _keep_quickest(before, measure())
-
-    def slower() -> Evidence | None:
-        during = measure()
-        # A link that was slow before, for instance held by another fault, counts too: the heal shows that it was not slow by itself.
-        if not during or min(during.values()) < asked:
+        A link that was already slow, for example because of another fault, counts too. The probes after the heal then
+        show that the link is not slow by itself.
+        """
+        latencies_ms = self._measure_latencies()
+        if not latencies_ms or min(latencies_ms.values()) < self._delay_ms:
             return None
         return {
-            "probes": len(during),
-            "median_ms_before": round(statistics.median(before.values()), 3) if before else None,
-            "median_ms_during": round(statistics.median(during.values()), 3),
-            "least_ms_during": min(during.values()),
+            "probes": len(latencies_ms),
+            "median_ms_before": _median_latency_ms(self._lowest_before_ms),
+            "median_ms_during": _median_latency_ms(latencies_ms),
+            "least_ms_during": min(latencies_ms.values()),
         }
 
-    damage = damage_of(life.fault)
-    cuts.network.add_impairment(pairs, damage)
-    with life.heal_on_exit(lambda: cuts.network.remove_impairment(pairs, damage)):
-        life.report_phase("installed", mechanism=DELAYING, edges=len(hit.edges), delay_ms=asked, jitter_ms=jitter)
-        life.await_effect_and_heal_request(slower)
-    after: dict[AddressPair, float] = {}
-
-    def still_slow() -> list[AddressPair]:
-        return sorted(pair for pair in cuts.filter_unpartitioned(probed) if after.get(pair, asked) >= asked)
-
-    def quick_again() -> Evidence | None:
-        _keep_quickest(after, measure())
-        return told() if after and not still_slow() else None
-
-    def told() -> Evidence:
-        return {"probes": len(after), "median_ms_after": round(statistics.median(after.values()), 3)}
-
-    def but_for_ends_down() -> Evidence | None:
-        left_out = still_slow()
-        if all(pair in left_out for pair in after) or any(pair in after for pair in left_out):
+    def probe_links_fast_again(self) -> Evidence | None:
+        self._update_lowest_latencies(self._lowest_after_ms)
+        if not self._lowest_after_ms or self._list_unconfirmed_pairs():
             return None
-        return {**told(), "left_out_with_an_end_down": left_out}
+        return self._build_recovery_evidence()
 
-    life.await_recovery(quick_again, lambda: {"still_slow": still_slow()}, but_for_ends_down)
+    def describe_slow_links(self) -> Evidence:
+        return {"still_slow": self._list_unconfirmed_pairs()}
+
+    def accept_if_only_down_endpoints_remain(self) -> Evidence | None:
+        """Confirms the heal if all measured links are fast. The other links have an endpoint that is down."""
+        unconfirmed = self._list_unconfirmed_pairs()
+        if not self._lowest_after_ms or any(pair in self._lowest_after_ms for pair in unconfirmed):
+            return None
+        return {**self._build_recovery_evidence(), "left_out_with_an_end_down": unconfirmed}
+
+    def _list_unconfirmed_pairs(self) -> list[AddressPair]:
+        """Returns the unpartitioned pairs that no probe has crossed faster than the delay since the heal."""
+        pairs = self._partitions.filter_unpartitioned(self._probed_pairs)
+        return sorted(pair for pair in pairs if self._lowest_after_ms.get(pair, self._delay_ms) >= self._delay_ms)
+
+    def _build_recovery_evidence(self) -> Evidence:
+        return {"probes": len(self._lowest_after_ms), "median_ms_after": _median_latency_ms(self._lowest_after_ms)}
+
+    def _measure_latencies(self) -> LatenciesMs:
+        pairs = self._partitions.filter_unpartitioned(self._probed_pairs)
+        return self._partitions.network.probe_latencies_ms(pairs, self._timeout_seconds)
+
+    def _update_lowest_latencies(self, lowest_ms: LatenciesMs) -> None:
+        for pair, latency_ms in self._measure_latencies().items():
+            lowest_ms[pair] = min(latency_ms, lowest_ms.get(pair, latency_ms))
 
 
-def _keep_quickest(known: dict[AddressPair, float], measured: dict[AddressPair, float]) -> None:
-    for pair, ms in measured.items():
-        known[pair] = min(ms, known.get(pair, ms))
+def _median_latency_ms(latencies_ms: LatenciesMs) -> float | None:
+    if not latencies_ms:
+        return None
+    return round(statistics.median(latencies_ms.values()), 3)
+
+
+def _run_real_delay(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> None:
+    """Delays the links until the fault is healed. The latencies of probes are the evidence."""
+    fault, network = lifecycle.fault, ctx.partitions.network
+    delay_ms, jitter_ms = float(fault.parameters["delay_ms"]), float(fault.parameters["jitter_ms"])
+    pairs = ctx.partitions.edges_to_address_pairs(targets.edges)
+    prober = _DelayProber(ctx.partitions, pairs, delay_ms, jitter_ms)
+    prober.measure_baseline()
+    impairment = impairment_from_fault(fault)
+    network.add_impairment(pairs, impairment)
+    with lifecycle.heal_on_exit(lambda: network.remove_impairment(pairs, impairment)):
+        lifecycle.report_phase(
+            FaultPhase.INSTALLED,
+            mechanism="the network delays the traffic on these links",
+            edges=len(targets.edges),
+            delay_ms=delay_ms,
+            jitter_ms=jitter_ms,
+        )
+        lifecycle.await_effect_and_heal_request(prober.probe_links_delayed)
+    lifecycle.await_recovery(
+        prober.probe_links_fast_again, prober.describe_slow_links, prober.accept_if_only_down_endpoints_remain
+    )
+
+
+def _delay_unsupported_reason(ctx: FaultContext) -> str | None:
+    return network_unsupported_reason(ctx) or ctx.partitions.check_delay_support()
+
+
+def _build_sampled_delay(kind: str, delay_ms: int, jitter_ms: int) -> SampledFault:
+    return SampledFault(kind, (kind.removeprefix("slow-"),), {"delay_ms": delay_ms, "jitter_ms": jitter_ms})
+
+
+def _sample_delay_variant(kind: str, rng: Random, _number: int) -> SampledFault:
+    return _build_sampled_delay(kind, rng.randint(*DELAY_RANGE_MS), rng.randint(*JITTER_RANGE_MS))
+
+
+def _sample_delay_for_chaos(rng: Random, _node_ids: tuple[str, ...]) -> SampledFault:
+    return _build_sampled_delay(rng.choice(DELAY_KINDS), rng.choice((5, 60, 200)), rng.choice((0, 40, 200)))
 
 
 DELAY = FaultType(
     name="delay",
     description="slows links, without loss or reordering",
-    real=RealImplementation(_live, lambda stage: refusal(stage) or stage.partitions.check_delay_support()),
-    simulated=SimulatedImplementation(spoil, mend),
+    real=RealImplementation(_run_real_delay, unsupported_reason=_delay_unsupported_reason),
+    simulated=SimulatedImplementation(inject_simulated_impairment, heal_simulated_impairment),
     schedule_policy=SchedulePolicy(
         FaultTimeRanges(
             duration_seconds=(1.6, 3.0), gap_seconds=(1.2, 2.4), first_delay_seconds=7.0, max_first_delay_share=0.5
         ),
-        variants=DELAYS,
+        variants=DELAY_KINDS,
         opening_variants=("slow-leader",),
-        sample_variant=lambda kind, draw, _number: _drawn(kind, draw.randint(*DELAY_MS), draw.randint(*JITTER_MS)),
+        sample_variant=_sample_delay_variant,
         leader_variant="slow-leader",
     ),
-    sample_for_chaos=lambda draw, _ids: _drawn(
-        draw.choice(DELAYS), draw.choice((5, 60, 200)), draw.choice((0, 40, 200))
-    ),
-    select_edges=edges,
+    sample_for_chaos=_sample_delay_for_chaos,
+    select_edges=select_edges_of_targets,
     targets_nodes=False,
-    valid_kinds=DELAYS,
+    valid_kinds=DELAY_KINDS,
     parameters=(NumberParameter("delay_ms", 0, 60_000), NumberParameter("jitter_ms", 0, 60_000)),
     format_label=lambda fault: f"{fault.kind} ({fault.parameters['delay_ms']} ms)",
     describe_start=lambda fault, _nodes, resolved: (

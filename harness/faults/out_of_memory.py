@@ -1,23 +1,27 @@
-"""Memory: a node gets no more of it, so each allocation that needs some fails; soon the kernel would kill its largest process.
+"""Makes a node run out of memory: its allocations fail, and then its largest process is killed, as by the OOM killer.
 
-A node may end before that by itself. Whoever has ended is started again at the end of the fault.
+The node may exit by itself before that. A node that has exited is restarted when the fault is healed.
 """
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
 from functools import partial
+from typing import Any
 
-from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.cluster import Fault
+from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.context import FaultContext, FaultTargets
 from splitbrain.harness.faults.description_helpers import format_nodes
 from splitbrain.harness.faults.fault_type import (
     FaultTimeRanges,
     FaultType,
     RealImplementation,
+    SampledFault,
     SchedulePolicy,
     SimulatedImplementation,
 )
-from splitbrain.harness.faults.kill import kill, restart
+from splitbrain.harness.faults.kill import heal_simulated_kill, inject_simulated_kill
 from splitbrain.harness.faults.lifecycle import Evidence, FaultLifecycle, TargetsDownError, await_serving
 from splitbrain.harness.nodes.cluster_node import EXIT_TIMEOUT_SECONDS, ClusterNode
 from splitbrain.harness.process.memory_limits import (
@@ -27,17 +31,19 @@ from splitbrain.harness.process.memory_limits import (
     swap_memory_limits,
 )
 
-STARVES_SECONDS = 0.5  # until the kernel would kill
+# Allocations fail for this long before the node's largest process is killed.
+OOM_KILL_DELAY_SECONDS = 0.5
 
 
-def _refusal(stage: FaultContext) -> str:
-    """Tries it on each node, without a change."""
-    for each in stage.nodes.values():
-        if each.is_serving and not each.runtime.is_pid_visible:
-            return f"the process of {each.name} is out of this machine's sight"
-        if each.is_serving:
-            swap_memory_limits(each.pid, swap_memory_limits(each.pid))
-    return ""
+def _memory_fault_unsupported_reason(ctx: FaultContext) -> str | None:
+    """Sets each node's memory limits to their current values, which raises `HostError` if that is not permitted."""
+    for node in ctx.nodes.values():
+        if not node.is_serving:
+            continue
+        if not node.runtime.is_pid_visible:
+            return f"the process of {node.name} is not visible from this machine"
+        swap_memory_limits(node.pid, swap_memory_limits(node.pid))
+    return None
 
 
 def restart_if_exited(node: ClusterNode, fault_id: str) -> None:
@@ -48,69 +54,82 @@ def restart_if_exited(node: ClusterNode, fault_id: str) -> None:
     node.start()
 
 
-def _live(life: FaultLifecycle, stage: FaultContext, hit: FaultTargets) -> None:
-    """Exit statuses show the fault, and that the nodes may have more memory again and serve its end."""
-    targets = [stage.nodes[node] for node in hit.nodes]
-    before: dict[int, MemoryLimits] = {}  # process -> what it might have
-    killed: dict[str, int] = {}
+def _run_real_out_of_memory(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> None:
+    """Limits the nodes' memory and kills their largest processes. Exit statuses and killed pids are the evidence."""
+    nodes = [ctx.nodes[name] for name in targets.nodes]
+    original_limits_by_pid: dict[int, MemoryLimits] = {}
+    killed_pids: dict[str, int] = {}
 
-    def starve() -> bool | None:
-        for each in targets:
-            each.allow_exit(life.fault.id)
-            for pid in each.runtime.process_ids() if each.is_serving else ():
-                if pid not in before and address_space_bytes(pid):
-                    before[pid] = swap_memory_limits(pid)
-                    swap_memory_limits(pid, (address_space_bytes(pid), before[pid][1]))
-        return True if all(before.keys() & each.runtime.process_ids() for each in targets) else None
+    def limit_memory_to_current_size() -> bool:
+        for node in nodes:
+            node.allow_exit(lifecycle.fault.id)
+            if not node.is_serving:
+                continue
+            for pid in node.runtime.process_ids():
+                if pid not in original_limits_by_pid and address_space_bytes(pid):
+                    original_limits_by_pid[pid] = swap_memory_limits(pid)
+                    hard_limit = original_limits_by_pid[pid][1]
+                    swap_memory_limits(pid, (address_space_bytes(pid), hard_limit))
+        return all(original_limits_by_pid.keys() & node.runtime.process_ids() for node in nodes)
 
-    def settled(each: ClusterNode) -> bool | None:
-        """Whether the node has ended after a kill, or serves again: many stores start their processes again themselves."""
-        gone = killed.get(each.name) not in each.runtime.process_ids()
-        return (
-            True if gone and (each.runtime.exit_status() is not None or stage.accepts_connections(each.name)) else None
-        )
+    def kill_largest_processes() -> Evidence | None:
+        for node in nodes:
+            if node.name not in killed_pids and node.runtime.exit_status() is None:
+                killed_pids[node.name] = kill_largest_process(sorted(node.runtime.process_ids()))
+        statuses = {node.name: node.runtime.exit_status() for node in nodes}
+        if not all(killed_pids.values()) and None in statuses.values():
+            return None
+        return {"exit_status": statuses, "killed": killed_pids}
 
-    def feed() -> None:
-        for each in targets:
-            # Those that were started meanwhile have inherited what was left.
-            for pid in each.runtime.process_ids() if before else ():
-                if address_space_bytes(pid):
-                    swap_memory_limits(pid, before.get(pid, next(iter(before.values()))))
-            life.poll_for_result(partial(settled, each), EXIT_TIMEOUT_SECONDS)
-            restart_if_exited(each, life.fault.id)
+    def has_exited_or_recovered(node: ClusterNode) -> bool:
+        # A node need not exit when one of its processes is killed, because many stores restart their own workers.
+        if killed_pids.get(node.name) in node.runtime.process_ids():
+            return False
+        return node.runtime.exit_status() is not None or ctx.accepts_connections(node.name)
 
-    def dies() -> Evidence | None:
-        for each in targets:
-            if each.name not in killed and each.runtime.exit_status() is None:
-                killed[each.name] = kill_largest_process(sorted(each.runtime.process_ids()))
-        ended = {each.name: each.runtime.exit_status() for each in targets}
-        return {"exit_status": ended, "killed": killed} if all(killed.values()) or None not in ended.values() else None
+    def restore_limits_and_restart_nodes() -> None:
+        for node in nodes:
+            _restore_memory_limits(node, original_limits_by_pid)
+            lifecycle.poll_until(partial(has_exited_or_recovered, node), EXIT_TIMEOUT_SECONDS)
+            restart_if_exited(node, lifecycle.fault.id)
 
-    with life.heal_on_exit(feed):
-        if not life.poll_for_result(starve) and not before:
+    with lifecycle.heal_on_exit(restore_limits_and_restart_nodes):
+        if not lifecycle.poll_until(limit_memory_to_current_size) and not original_limits_by_pid:
             raise TargetsDownError
-        life.report_phase(
-            "installed", mechanism="no more memory than it has (prlimit), then SIGKILL to the largest process"
-        )
-        life.wait_for_heal_request(STARVES_SECONDS)
-        life.await_effect_and_heal_request(dies)
-    await_serving(life, targets)
+        mechanism = "prlimit caps the memory at its current size, then SIGKILL ends the largest process"
+        lifecycle.report_phase(FaultPhase.INSTALLED, mechanism=mechanism)
+        lifecycle.wait_for_heal_request(OOM_KILL_DELAY_SECONDS)
+        lifecycle.await_effect_and_heal_request(kill_largest_processes)
+    await_serving(lifecycle, nodes)
+
+
+def _restore_memory_limits(node: ClusterNode, original_limits_by_pid: Mapping[int, MemoryLimits]) -> None:
+    if not original_limits_by_pid:
+        return
+    # A process that started during the fault has inherited the lowered limit, so it gets another process's original.
+    default_limits = next(iter(original_limits_by_pid.values()))
+    for pid in node.runtime.process_ids():
+        if address_space_bytes(pid):
+            swap_memory_limits(pid, original_limits_by_pid.get(pid, default_limits))
+
+
+def _describe_out_of_memory(_fault: Fault, nodes: Sequence[str], _resolved: Mapping[str, Any]) -> str:
+    verb = "runs" if len(nodes) == 1 else "run"
+    return f"{format_nodes(nodes)} {verb} out of memory"
 
 
 MEMORY = FaultType(
     name="memory",
     description="a node gets no more memory, and then the kernel kills its largest process",
     kills_nodes=True,
-    real=RealImplementation(_live, _refusal),
-    simulated=SimulatedImplementation(kill, restart),
+    real=RealImplementation(_run_real_out_of_memory, unsupported_reason=_memory_fault_unsupported_reason),
+    simulated=SimulatedImplementation(inject_simulated_kill, heal_simulated_kill),
     schedule_policy=SchedulePolicy(
         FaultTimeRanges(
             duration_seconds=(1.0, 2.5), gap_seconds=(1.5, 2.5), first_delay_seconds=5.0, max_first_delay_share=0.4
         ),
         variants=("leader", "one", "minority"),
-        sample_variant=lambda whom, draw, _number: ("", (whom,), {"effects": draw.randint(1, 4)}),
+        sample_variant=lambda target, rng, _number: SampledFault(None, (target,), {"effects": rng.randint(1, 4)}),
     ),
-    describe_start=lambda _fault, nodes, _resolved: (
-        f"{format_nodes(nodes)} {'gets' if len(nodes) == 1 else 'get'} no more memory"
-    ),
+    describe_start=_describe_out_of_memory,
 )

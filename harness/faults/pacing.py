@@ -1,25 +1,31 @@
 """Decides when the nemesis waits so that a cluster can recover.
 
-A schedule is drawn before the run, for a store that replaces its leader within a second or two. A slower store, or
-one with few nodes under many fault families, would be hit again before it has recovered and stay down for the whole
-run. Nothing can go wrong in a store that serves nobody, so such a run tests nothing. Therefore no new fault starts
-while the cluster has been available for too small a share of the time, or has served too few updates. Faults that are
-active still end as planned.
+A schedule is generated before the run, for a store that replaces its leader within a second or two. A slower store, or
+one with few nodes under many fault types, would get the next fault before it has recovered, and would stay down for
+the whole run. Nothing can go wrong in a store that serves no client, so such a run tests nothing. Therefore no new
+fault starts while the cluster has been available for too small a share of the time, or has served too few updates.
+Faults that are active still end as planned.
 
 This module is pure. Times are nanoseconds from the start of the run.
 """
 
 from __future__ import annotations
 
-from splitbrain.harness.cluster import NANOSECONDS
+from splitbrain.harness.util.units import SECOND
 
-MIN_AVAILABLE_SHARE = 1 / 3  # of the time
-MIN_THROUGHPUT_SHARE = 0.2  # of the throughput before the faults; twice what a pass requires
-GRACE_NS = 4 * NANOSECONDS  # the first outage may last this long, so that the opening faults can overlap
-USUAL_OUTAGE_NS = 2 * NANOSECONDS  # what schedules are drawn for
-RESERVE_OUTAGES = 3  # overlapping faults can cause several elections in a row
-MIN_GAP_NS = NANOSECONDS // 4
-GAP_INTERVALS = 5  # at low rates, a gap is an outage only if it is this many times the usual one
+MIN_AVAILABLE_TIME_SHARE = 1 / 3
+# This share of the fault-free throughput is twice what the pass criteria require.
+MIN_THROUGHPUT_SHARE = 0.2
+# The first outage may last this long without delaying any fault, so that the opening faults can overlap.
+INITIAL_GRACE_NS = 4 * SECOND
+# Schedules assume that an outage lasts about this long.
+EXPECTED_OUTAGE_NS = 2 * SECOND
+# The pacer keeps a reserve for several outages, because overlapping faults can cause several elections in a row.
+RESERVE_OUTAGE_COUNT = 3
+# A gap between two updates counts as an outage only if it is longer than `MIN_OUTAGE_NS`, and also this many times
+# longer than the usual gap. The second condition matters at low request rates.
+OUTAGE_GAP_FACTOR = 5
+MIN_OUTAGE_NS = SECOND // 4
 
 
 class FaultPacer:
@@ -33,13 +39,13 @@ class FaultPacer:
         self._longest_outage_ns = 0
 
     def record_update(self, now_ns: int, faults_start_ns: int) -> None:
-        """Records an acknowledged update. Those before the faults show how often updates usually come."""
+        """Records an acknowledged update. The updates before the first fault establish the baseline rate."""
         if now_ns <= faults_start_ns:
             self._baseline_updates += 1
         else:
             gap_ns = now_ns - self._last_update_ns
             usual_gap_ns = faults_start_ns // max(1, self._baseline_updates)
-            available_ns = min(gap_ns, max(MIN_GAP_NS, GAP_INTERVALS * usual_gap_ns))
+            available_ns = min(gap_ns, max(MIN_OUTAGE_NS, OUTAGE_GAP_FACTOR * usual_gap_ns))
             self._updates_under_faults += 1
             self._available_ns += available_ns
             self._longest_outage_ns = max(self._longest_outage_ns, gap_ns - available_ns)
@@ -48,12 +54,14 @@ class FaultPacer:
     def needs_recovery(self, now_ns: int, faults_start_ns: int, faults_end_ns: int, time_scale: float) -> bool:
         """Returns whether the cluster must serve for a while before the next fault starts."""
         if not self._baseline_updates:
-            return False  # the workload has no updates, so there is nothing to measure by
-        elapsed_ns = now_ns - faults_start_ns - GRACE_NS * time_scale
-        if self._available_ns < MIN_AVAILABLE_SHARE * elapsed_ns:
+            # Availability is measured by updates, so it is unknown for a workload that has none.
+            return False
+        grace_ns = INITIAL_GRACE_NS * time_scale
+        elapsed_ns = now_ns - faults_start_ns - grace_ns
+        if self._available_ns < MIN_AVAILABLE_TIME_SHARE * elapsed_ns:
             return True
         # A store with long outages needs a reserve, because the run may end before it can make up for the next one.
-        reserve_ns = RESERVE_OUTAGES * max(0.0, self._longest_outage_ns - USUAL_OUTAGE_NS * time_scale)
-        horizon_ns = min(elapsed_ns + reserve_ns, faults_end_ns - faults_start_ns - GRACE_NS * time_scale)
+        reserve_ns = RESERVE_OUTAGE_COUNT * max(0.0, self._longest_outage_ns - EXPECTED_OUTAGE_NS * time_scale)
+        horizon_ns = min(elapsed_ns + reserve_ns, faults_end_ns - faults_start_ns - grace_ns)
         fault_free_updates = self._baseline_updates * horizon_ns / faults_start_ns
         return self._updates_under_faults < MIN_THROUGHPUT_SHARE * fault_free_updates

@@ -1,14 +1,14 @@
-"""Bad packets: some are lost, doubled, late, damaged or too many for the link, for any protocol.
+"""Impairs single packets of any protocol: loses, duplicates, reorders or corrupts them, or limits the bandwidth.
 
-| kind | what happens | what a program sees of it over TCP |
+| kind | what happens | effect on a TCP connection |
 |---|---|---|
-| `loss`, `burst-loss` | packets are lost, each by itself or several one after the other | delays: the kernel sends again |
-| `duplicate`, `reorder` | packets arrive twice, or behind later ones | little, but for the time that it costs |
-| `corrupt` | a byte is wrong; the checksum tells, so that the packet counts as lost | delays |
-| `bandwidth` | so many bytes a second fit through | delays, and timeouts where much is said |
-| `packets` | chaos in the simulator: several of these at once | |
+| `loss`, `burst-loss` | packets are lost, singly or in bursts | delays, because the kernel retransmits |
+| `duplicate`, `reorder` | packets arrive twice, or after later ones | only the time that this costs |
+| `corrupt` | a byte changes, so the checksum fails and the packet is dropped | delays |
+| `bandwidth` | a link carries a limited number of bytes per second | delays, and timeouts under heavy traffic |
+| `packets` | simulated chaos combines several of these | |
 
-In the simulator a link can also be one of datagrams. There messages of the node itself are lost, doubled and late.
+A simulated link can also model datagrams. On such a link, the node's own messages are lost, duplicated and reordered.
 """
 
 from __future__ import annotations
@@ -21,7 +21,8 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.cluster import Edge, Fault
+from splitbrain.harness.cluster import Fault
+from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.context import FaultContext, FaultTargets
 from splitbrain.harness.faults.fault_type import (
     FaultTimeRanges,
@@ -33,103 +34,90 @@ from splitbrain.harness.faults.fault_type import (
     SimulatedImplementation,
 )
 from splitbrain.harness.faults.lifecycle import Evidence, FaultLifecycle
-from splitbrain.harness.faults.partition import refusal
-from splitbrain.harness.faults.targets import edges_touching, resolve_targets
+from splitbrain.harness.faults.partition import network_unsupported_reason, select_probeable_pairs
+from splitbrain.harness.faults.targets import select_edges_of_targets
 from splitbrain.harness.net.interface import (
     PROBE_BURST_INTERVAL_SECONDS,
     AddressPair,
+    Impairment,
     LossyNetwork,
     Network,
     ProbeArrival,
 )
-from splitbrain.harness.sim.env.config import MILLISECOND
 from splitbrain.harness.sim.env.fault_context import SimulatedFault, SimulatedFaultContext
 from splitbrain.harness.sim.env.network import SimulatedLink
 from splitbrain.harness.util.errors import HostError
+from splitbrain.harness.util.units import MILLISECOND
 
-RATES = {"loss": "lost", "double": "doubled", "late": "late"}  # those that a simulated link has
-MORE = ("burst", "corrupt", "rate")  # and what else a fault may say
-KINDS = ("loss", "burst-loss", "duplicate", "reorder", "corrupt", "bandwidth")
-VOLLEY = 40  # probes over each link
-VOLLEY_SECONDS = 0.6
-PROBE_BYTES = 250  # with its headers
-BUSY = 0.02  # the share of probes that may be lost to a busy machine
-TRIAL = {"loss": 1.0}
-TRIAL_PROBES = 10
-TRIAL_SECONDS = 0.05  # every run waits this long; a probe that is not lost arrives within a millisecond
-MESSAGE_BYTES = 300  # of a node, on the mean: in the simulator a link of little bandwidth takes so much longer for each
+# These parameters are probabilities per packet. The values of this mapping are the words that reports use for them.
+PROBABILITY_PARAMETERS = {"loss": "lost", "double": "doubled", "late": "late"}
+OPTIONAL_PARAMETERS = ("burst", "corrupt", "rate")
+IMPAIRMENT_KINDS = ("loss", "burst-loss", "duplicate", "reorder", "corrupt", "bandwidth")
 
+PROBES_PER_BURST = 40
+BURST_TIMEOUT_SECONDS = 0.6
+# The size of a probe includes its headers.
+PROBE_BYTES = 250
+# A busy machine may lose this share of the probes on a healthy link.
+TOLERATED_LOSS_SHARE = 0.02
 
-def edges(fault: Fault, leader: str, order: Sequence[str], _before: str) -> list[Edge]:
-    """All that the nodes that are hit say and hear."""
-    return edges_touching(resolve_targets(fault, leader, order) if fault.targets else order, order)
+TOTAL_LOSS = {"loss": 1.0}
+SUPPORT_CHECK_PROBE_COUNT = 10
+# Every run waits this long during the support check. A probe that is not lost arrives within a millisecond.
+SUPPORT_CHECK_TIMEOUT_SECONDS = 0.05
 
-
-def _card(kind: str, draw: Random, number: int) -> SampledFault:
-    whom = "leader" if number == 1 else draw.choice(("leader", "one", "all"))
-    drawn: dict[str, dict[str, float]] = {
-        "loss": {"loss": draw.uniform(0.05, 0.3)},
-        "burst-loss": {"loss": draw.uniform(0.05, 0.2), "burst": draw.randint(3, 10)},
-        "duplicate": {"double": draw.uniform(0.1, 0.5)},
-        "reorder": {"late": draw.uniform(0.05, 0.3)},
-        "corrupt": {"corrupt": draw.uniform(0.02, 0.1)},
-        "bandwidth": {"rate": draw.choice((30_000, 60_000))},  # probes alone would need twice as much
-    }
-    rates = {rate: round(value, 3) for rate, value in drawn[kind].items()}
-    return kind, (whom,), {**dict.fromkeys(RATES, 0.0), **rates}
+# The simulator models a bandwidth limit as the delay that a message of this average size would have.
+MEAN_MESSAGE_BYTES = 300
 
 
-def _begins(fault: Fault, _nodes: Sequence[str], _resolved: Mapping[str, Any]) -> str:
-    words = {**RATES, "corrupt": "damaged"}
-    found = [f"{word} ({fault.parameters[name]:.1%})" for name, word in words.items() if fault.parameters.get(name)]
-    found += [f"slow ({fault.parameters['rate']:,} bytes per second)"] if fault.parameters.get("rate") else []
-    return f"messages are {', '.join(found) or 'as they were'}"
-
-
-def lossy(stage: FaultContext) -> LossyNetwork:
-    """The network, where single packets can be touched."""
-    network = stage.partitions.network
+def require_lossy_network(ctx: FaultContext) -> LossyNetwork:
+    """Returns the network, which must be one that can act on single packets and connections."""
+    network = ctx.partitions.network
     assert isinstance(network, LossyNetwork)
     return network
 
 
-def no_packets(stage: FaultContext) -> str:
-    """Why single packets cannot be touched, found by losing all those of one link for a moment; "" if they can."""
-    if no := refusal(stage):
-        return no
-    network = stage.partitions.network
+def _impairment_unsupported_reason(ctx: FaultContext) -> str | None:
+    """Drops all packets of one link for a moment, and returns why that does not work, or None if it does."""
+    if reason := network_unsupported_reason(ctx):
+        return reason
+    network = ctx.partitions.network
     if not isinstance(network, LossyNetwork):
         return f"single packets cannot be changed here ({network.mechanism})"
-    pair = next(iter(sorted(stage.partitions.probeable_pairs)), None)
+    pair = min(ctx.partitions.probeable_pairs, default=None)
     if pair is None:
         return "no probe passes between any two nodes"
-    network.add_impairment([pair], TRIAL)
+    network.add_impairment([pair], TOTAL_LOSS)
     try:
-        came = network.send_probe_burst([pair], TRIAL_PROBES, TRIAL_SECONDS).get(pair)
+        arrivals = network.send_probe_burst([pair], SUPPORT_CHECK_PROBE_COUNT, SUPPORT_CHECK_TIMEOUT_SECONDS).get(pair)
     finally:
-        network.remove_impairment([pair], TRIAL)
-    return f"{len(came)} packets came over a link that loses all of them" if came else ""
+        network.remove_impairment([pair], TOTAL_LOSS)
+    if arrivals:
+        return f"{len(arrivals)} packets crossed a link that should have dropped all of them"
+    return None
 
 
-def harm(network: Network, pairs: Sequence[AddressPair], damage: dict[str, float]) -> None:
-    """Spoils links; where that is refused, nothing stays spoilt. Raises `HostError`."""
+def add_impairment_or_roll_back(network: Network, pairs: Sequence[AddressPair], impairment: Impairment) -> None:
+    """Impairs the links. If that fails, removes the impairment again and raises `HostError`."""
     try:
-        network.add_impairment(pairs, damage)
+        network.add_impairment(pairs, impairment)
     except HostError:
-        with suppress(HostError):  # only the answer may have been late: nothing else would ever end it
-            network.remove_impairment(pairs, damage)
+        # The impairment may be in place although the daemon's response timed out, and nothing else would remove it.
+        with suppress(HostError):
+            network.remove_impairment(pairs, impairment)
         raise
 
 
-def damage_of(fault: Fault) -> dict[str, float]:
-    """What the fault does to packets, by the names that the network knows."""
-    found = {name: float(fault.parameters.get(name, 0.0)) for name in (*RATES, *MORE)}
-    found |= {name: fault.parameters.get(f"{name}_ms", 0) / 1000 for name in ("delay", "jitter")}
-    return {name: value for name, value in found.items() if value}
+def impairment_from_fault(fault: Fault) -> Impairment:
+    """Converts a fault's parameters to the impairment that the network daemon applies. Zero values are left out."""
+    parameters = fault.parameters
+    impairment = {name: float(parameters.get(name, 0.0)) for name in (*PROBABILITY_PARAMETERS, *OPTIONAL_PARAMETERS)}
+    impairment |= {name: parameters.get(f"{name}_ms", 0) / 1000 for name in ("delay", "jitter")}
+    return {name: value for name, value in impairment.items() if value}
 
 
 class ProbeCounts(msgspec.Struct):
-    """What volleys of probes have shown of the links, all together."""
+    """The combined results of the probe bursts on several links."""
 
     probes: int = 0
     lost: int = 0
@@ -137,123 +125,187 @@ class ProbeCounts(msgspec.Struct):
     overtaken: int = 0
     slowest_ms: float = 0.0
 
-    def add(self, came: Sequence[ProbeArrival]) -> None:
-        numbers = [number for number, _ in came]
-        self.probes += VOLLEY
-        self.lost += VOLLEY - len(set(numbers))
+    def add_burst(self, arrivals: Sequence[ProbeArrival]) -> None:
+        numbers = [number for number, _ in arrivals]
+        self.probes += PROBES_PER_BURST
+        self.lost += PROBES_PER_BURST - len(set(numbers))
         self.doubled += len(numbers) - len(set(numbers))
         self.overtaken += sum(later < earlier for earlier, later in pairwise(numbers))
-        self.slowest_ms = max([self.slowest_ms, *(ms for _, ms in came)])
+        self.slowest_ms = max([self.slowest_ms, *(latency_ms for _, latency_ms in arrivals)])
+
+    def confirms_impairment(self, impairment: Impairment) -> bool:
+        """Returns whether the probes show one part of the impairment.
+
+        Losses, duplicates and reorderings must occur at a quarter of the requested rate or more. A bandwidth limit must
+        cause at least half of the expected queueing delay.
+        """
+        observed_and_requested = (
+            (self.lost, impairment.get("loss", 0.0) + impairment.get("corrupt", 0.0)),
+            (self.doubled, impairment.get("double", 0.0)),
+            (self.overtaken, impairment.get("late", 0.0)),
+        )
+        if any(share and count >= max(1, share * self.probes / 4) for count, share in observed_and_requested):
+            return True
+        bytes_per_second = impairment.get("rate")
+        if not bytes_per_second:
+            return False
+        transfer_seconds = PROBES_PER_BURST * PROBE_BYTES / bytes_per_second
+        queueing_seconds = transfer_seconds - PROBES_PER_BURST * PROBE_BURST_INTERVAL_SECONDS
+        return queueing_seconds > 0 and self.slowest_ms >= queueing_seconds * 1000 / 2
+
+    def is_within_noise(self) -> bool:
+        """Returns whether the probes fared no worse than they may on a healthy link of a busy machine."""
+        return self.lost <= self.probes * TOLERATED_LOSS_SHARE and not self.doubled and not self.overtaken
 
 
-def _live(life: FaultLifecycle, stage: FaultContext, hit: FaultTargets) -> None:
-    """Volleys of probes show what the links do to packets, and at the end that they do nothing any more."""
-    cuts, network, damage = stage.partitions, lossy(stage), damage_of(life.fault)
-    pairs = cuts.edges_to_address_pairs(hit.edges)
-    probed = [pair for pair in pairs if pair in cuts.probeable_pairs]
-
-    silent: list[AddressPair] = []  # at the last look, though both ends exist
-
-    def volley() -> ProbeCounts | None:
-        """Without links that were cut meanwhile."""
-        asked = cuts.filter_unpartitioned(probed)
-        arrivals = network.send_probe_burst(asked, VOLLEY, VOLLEY_SECONDS)
-        still, seen = cuts.filter_unpartitioned(asked), ProbeCounts()
-        for pair, came in arrivals.items():
-            if came and pair in still:
-                seen.add(came)
-        silent[:] = [pair for pair, came in arrivals.items() if not came and pair in still]
-        return seen if seen.probes else None
-
-    def bites() -> Evidence | None:
-        seen = volley()
-        return msgspec.to_builtins(seen) if seen and _shows(seen, damage) else None
-
-    def clean() -> Evidence | None:
-        seen = volley()
-        return msgspec.to_builtins(seen) if seen and not silent and not _is_bad(seen) else None
-
-    harm(network, pairs, damage)
-    with life.heal_on_exit(lambda: network.remove_impairment(pairs, damage)):
-        life.report_phase("installed", mechanism="packets take a detour, where this is done to them", damage=damage)
-        life.await_effect_and_heal_request(bites)
-    life.await_recovery(clean)
+def _send_probe_bursts(ctx: FaultContext, pairs: Sequence[AddressPair]) -> tuple[ProbeCounts, list[AddressPair]]:
+    """Probes the pairs that no partition blocks. Returns the counts, and the pairs on which every probe was lost."""
+    unblocked = ctx.partitions.filter_unpartitioned(pairs)
+    arrivals_by_pair = require_lossy_network(ctx).send_probe_burst(unblocked, PROBES_PER_BURST, BURST_TIMEOUT_SECONDS)
+    # Another fault may have partitioned some pairs during the burst, which would make their results meaningless.
+    still_unblocked = ctx.partitions.filter_unpartitioned(unblocked)
+    counts, dead_pairs = ProbeCounts(), []
+    for pair, arrivals in arrivals_by_pair.items():
+        if pair not in still_unblocked:
+            continue
+        if arrivals:
+            counts.add_burst(arrivals)
+        else:
+            dead_pairs.append(pair)
+    return counts, dead_pairs
 
 
-def _shows(seen: ProbeCounts, damage: Mapping[str, float]) -> bool:
-    """Whether one of the things that were to happen did, at no less than a quarter of the rate that was asked for."""
-    rate = damage.get("rate", 0.0)
-    queue = VOLLEY * PROBE_BYTES / rate - VOLLEY * PROBE_BURST_INTERVAL_SECONDS if rate else 0.0
-    counted = (
-        (seen.lost, damage.get("loss", 0.0) + damage.get("corrupt", 0.0)),
-        (seen.doubled, damage.get("double", 0.0)),
-        (seen.overtaken, damage.get("late", 0.0)),
+def _run_real_impairment(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> None:
+    """Impairs the links until the fault is healed. Bursts of probes confirm both the impairment and its removal."""
+    network, impairment = require_lossy_network(ctx), impairment_from_fault(lifecycle.fault)
+    pairs = ctx.partitions.edges_to_address_pairs(targets.edges)
+    probed_pairs = select_probeable_pairs(ctx.partitions, pairs)
+
+    def probe_links_impaired() -> Evidence | None:
+        counts, _ = _send_probe_bursts(ctx, probed_pairs)
+        if not counts.probes or not counts.confirms_impairment(impairment):
+            return None
+        return msgspec.structs.asdict(counts)
+
+    def probe_links_healthy() -> Evidence | None:
+        counts, dead_pairs = _send_probe_bursts(ctx, probed_pairs)
+        if not counts.probes or dead_pairs or not counts.is_within_noise():
+            return None
+        return msgspec.structs.asdict(counts)
+
+    add_impairment_or_roll_back(network, pairs, impairment)
+    with lifecycle.heal_on_exit(lambda: network.remove_impairment(pairs, impairment)):
+        mechanism = "packets are routed through a process that impairs them"
+        lifecycle.report_phase(FaultPhase.INSTALLED, mechanism=mechanism, damage=impairment)
+        lifecycle.await_effect_and_heal_request(probe_links_impaired)
+    lifecycle.await_recovery(probe_links_healthy)
+
+
+def _adjust_link_impairment(link: SimulatedLink, fault: Fault, sign: int) -> None:
+    """Adds (1) or removes (-1) the fault's impairment on a simulated link. Corrupt packets count as lost."""
+    parameters = fault.parameters
+    link.adjust_impairments(
+        loss=sign * (float(parameters.get("loss", 0.0)) + float(parameters.get("corrupt", 0.0))),
+        duplication=sign * float(parameters.get("double", 0.0)),
+        late=sign * float(parameters.get("late", 0.0)),
+        delay_ns=sign * (parameters.get("delay_ms", 0) * MILLISECOND + _bandwidth_delay_ns(fault)),
+        jitter_ns=sign * parameters.get("jitter_ms", 0) * MILLISECOND,
     )
-    return any(share and count >= max(1, share * seen.probes / 4) for count, share in counted) or (
-        queue > 0 and seen.slowest_ms >= queue * 1000 / 2
-    )
 
 
-def _is_bad(seen: ProbeCounts) -> bool:
-    """Whether more happens to packets than on any busy machine."""
-    return seen.lost > seen.probes * BUSY or seen.doubled > 0 or seen.overtaken > 0
+def _bandwidth_delay_ns(fault: Fault) -> int:
+    """Returns how much longer an average message takes under the fault's bandwidth limit."""
+    bytes_per_second = fault.parameters.get("rate")
+    if not bytes_per_second:
+        return 0
+    return round(MEAN_MESSAGE_BYTES / bytes_per_second * 1000 * MILLISECOND)
 
 
-def _change(link: SimulatedLink, fault: Fault, sign: int) -> None:
-    """What a simulated link does from now on, or no longer: a damaged packet counts as lost there, too."""
-    loss, double, late, corrupt = (sign * float(fault.parameters.get(name, 0.0)) for name in (*RATES, "corrupt"))
-    delay, jitter = (sign * fault.parameters.get(name, 0) * MILLISECOND for name in ("delay_ms", "jitter_ms"))
-    delay += sign * _slower(fault)
-    link.adjust_impairments(loss=loss + corrupt, duplication=double, late=late, delay_ns=delay, jitter_ns=jitter)
+def _count_affected_messages(active: SimulatedFault) -> int:
+    """Returns how many messages on the fault's links have been affected by this kind of impairment so far."""
+    # Delays and bandwidth limits affect every message. Duplicates are counted in the same way, because a simulated
+    # stream discards them as TCP would, so that they never show up as disturbed messages.
+    if active.fault.family == "delay" or active.fault.kind in {"bandwidth", "duplicate"}:
+        return sum(link.impaired_path_count for link in active.links)
+    return sum(link.disturbed_count for link in active.links)
 
 
-def _slower(fault: Fault) -> int:
-    """How much longer a message takes over a link of little bandwidth (ns)."""
-    rate = fault.parameters.get("rate", 0.0)
-    return round(MESSAGE_BYTES / rate * 1000 * MILLISECOND) if rate else 0
+def inject_simulated_impairment(_ctx: SimulatedFaultContext, active: SimulatedFault) -> None:
+    active.saved_state["affected_before"] = _count_affected_messages(active)
+    for link in active.links:
+        _adjust_link_impairment(link, active.fault, 1)
 
 
-def _touched(link: SimulatedLink, fault: Fault) -> int:
-    """The messages that the fault has acted on so far; what comes twice over a stream is taken once, as by a kernel."""
-    return (
-        link.impaired_path_count
-        if fault.family == "delay" or fault.kind in {"bandwidth", "duplicate"}
-        else link.disturbed_count
-    )
+def heal_simulated_impairment(_ctx: SimulatedFaultContext, active: SimulatedFault) -> Evidence:
+    for link in active.links:
+        _adjust_link_impairment(link, active.fault, -1)
+    if not impairment_from_fault(active.fault):
+        return {"messages": 0}
+    return {"messages": _count_affected_messages(active) - active.saved_state["affected_before"]}
 
 
-def spoil(_scene: SimulatedFaultContext, done: SimulatedFault) -> None:
-    for link in done.links:
-        done.saved_state[str(len(done.saved_state))] = _touched(link, done.fault)
-        _change(link, done.fault, 1)
+def _sample_impairment_variant(kind: str, rng: Random, number: int) -> SampledFault:
+    target = "leader" if number == 1 else rng.choice(("leader", "one", "all"))
+    # The parameters of all kinds are sampled, although only one kind is used. Recorded seeds depend on that.
+    parameters_by_kind: dict[str, dict[str, float]] = {
+        "loss": {"loss": rng.uniform(0.05, 0.3)},
+        "burst-loss": {"loss": rng.uniform(0.05, 0.2), "burst": rng.randint(3, 10)},
+        "duplicate": {"double": rng.uniform(0.1, 0.5)},
+        "reorder": {"late": rng.uniform(0.05, 0.3)},
+        "corrupt": {"corrupt": rng.uniform(0.02, 0.1)},
+        # A burst of probes needs twice the higher of these bandwidths, so the probes always show the limit.
+        "bandwidth": {"rate": rng.choice((30_000, 60_000))},
+    }
+    parameters = {name: round(value, 3) for name, value in parameters_by_kind[kind].items()}
+    return SampledFault(kind, (target,), {**dict.fromkeys(PROBABILITY_PARAMETERS, 0.0), **parameters})
 
 
-def mend(_scene: SimulatedFaultContext, done: SimulatedFault) -> dict[str, Any]:
-    for link in done.links:
-        _change(link, done.fault, -1)
-    now = sum(_touched(link, done.fault) for link in done.links)
-    return {"messages": now - sum(done.saved_state.values()) if damage_of(done.fault) else 0}
+def _sample_impairment_for_chaos(rng: Random, _node_ids: tuple[str, ...]) -> SampledFault:
+    return SampledFault(None, ("all",), {name: rng.choice((0.0, 0.05, 0.3)) for name in PROBABILITY_PARAMETERS})
+
+
+def _translate_impairment_for_real_nodes(fault: Fault) -> tuple[Fault | None, str | None]:
+    if not impairment_from_fault(fault):
+        return None, "it does nothing"
+    return fault, None
+
+
+def _format_impairment_label(fault: Fault) -> str:
+    if fault.kind == "packets":
+        return fault.kind
+    return f"{fault.kind} of {', '.join(fault.targets)}"
+
+
+def _describe_impairment(fault: Fault, _nodes: Sequence[str], _resolved: Mapping[str, Any]) -> str:
+    parameters = fault.parameters
+    adjectives = {**PROBABILITY_PARAMETERS, "corrupt": "damaged"}
+    effects = [
+        f"{adjective} ({parameters[name]:.1%})" for name, adjective in adjectives.items() if parameters.get(name)
+    ]
+    if parameters.get("rate"):
+        effects.append(f"slow ({parameters['rate']:,} bytes per second)")
+    return f"messages are {', '.join(effects) or 'unaffected'}"
 
 
 PACKETS = FaultType(
     name="packets",
     description="packets are lost, duplicated, reordered or damaged, or a link is too slow for them",
-    real=RealImplementation(_live, no_packets),
-    simulated=SimulatedImplementation(spoil, mend),
+    real=RealImplementation(_run_real_impairment, unsupported_reason=_impairment_unsupported_reason),
+    simulated=SimulatedImplementation(inject_simulated_impairment, heal_simulated_impairment),
     schedule_policy=SchedulePolicy(
         FaultTimeRanges(
             duration_seconds=(2.0, 3.0), gap_seconds=(1.0, 2.0), first_delay_seconds=4.0, max_first_delay_share=0.35
         ),
-        variants=KINDS,
+        variants=IMPAIRMENT_KINDS,
         opening_variants=("loss",),
         leader_variant="loss",
-        sample_variant=_card,
+        sample_variant=_sample_impairment_variant,
     ),
-    sample_for_chaos=lambda draw, _ids: ("", ("all",), {rate: draw.choice((0.0, 0.05, 0.3)) for rate in RATES}),
-    select_edges=edges,
-    valid_kinds=(*KINDS, "packets"),
-    parameters=tuple(NumberParameter(rate, 0, 1) for rate in RATES),
-    to_real_fault=lambda fault: (fault, "") if damage_of(fault) else (None, "it does nothing"),
-    format_label=lambda fault: fault.kind if fault.kind == "packets" else f"{fault.kind} of {', '.join(fault.targets)}",
-    describe_start=_begins,
+    sample_for_chaos=_sample_impairment_for_chaos,
+    select_edges=select_edges_of_targets,
+    valid_kinds=(*IMPAIRMENT_KINDS, "packets"),
+    parameters=tuple(NumberParameter(name, 0, 1) for name in PROBABILITY_PARAMETERS),
+    to_real_fault=_translate_impairment_for_real_nodes,
+    format_label=_format_impairment_label,
+    describe_start=_describe_impairment,
 )

@@ -1,33 +1,36 @@
-"""Partitions: sets of directed links over which nothing passes, like Jepsen's grudges.
+"""Partitions the network: blocks all traffic on a set of directed links, like a grudge in Jepsen.
 
-Clients stand beside their home node and are cut off with it. A shape decides the links:
+Each client belongs to one node, and is on that node's side of the partition. The kind decides which links are blocked:
 
-- `halves`: a majority and a minority, mostly with the leader; elsewhere few notice the cut.
-- `isolate-one`, `isolate-leader`: one node can speak to nobody.
-- `majority-ring`: every node hears a majority, no two the same one.
-- `bridge`: two halves that only one node connects; never the leader, which could then still reach everybody.
-- `one-way`: a node cannot hear, or cannot be heard.
-- `leaders-apart`: a leader and its predecessor cannot speak to each other, all others speak to both, as in Cloudflare's outage of
-  November 2020. In a schedule it follows the isolation of a leader without a gap: the deposed leader comes back to everybody except the
-  node that could tell it first.
-- `isolate`: its targets together, cut off from everybody else. Only chaos draws it.
+- `halves` separates a majority from a minority. The leader is usually in the minority, because a partition without it
+  barely affects the cluster.
+- `isolate-one` and `isolate-leader` cut one node off from all others.
+- `majority-ring` lets every node receive from a majority, but no two nodes from the same one.
+- `bridge` makes two halves that only one node connects. The bridge is never the leader, which could otherwise still
+  reach every node.
+- `one-way` blocks either all incoming or all outgoing traffic of one node.
+- `leaders-apart` blocks only the link between the leader and its predecessor, as in Cloudflare's outage of November
+  2020. In a schedule it directly follows the isolation of a leader, so the deposed leader rejoins every node except
+  the one that would be the first to announce the new term.
+- `isolate` cuts the target nodes, as a group, off from all others. Only simulated chaos generates it.
 
-Longer runs also see:
+Longer runs also include these kinds:
 
-- `majority-minority`: as `halves`, with the leader among the many.
-- `leader-hears-not`, `leader-unheard`: the leader sends and does not receive, or the reverse.
-- `partial`: one link is cut, between the leader and one follower.
-- `clients-cut`: nodes speak to each other, and the leader to no client but those beside it.
-- `flapping`: one node is cut off and back, again and again.
+- `majority-minority` is like `halves`, but with the leader in the majority.
+- `leader-hears-not` blocks the leader's incoming traffic, and `leader-unheard` its outgoing traffic.
+- `partial` blocks the link between the leader and one follower.
+- `clients-cut` lets the nodes reach each other, but separates the leader from the clients of all other nodes.
+- `flapping` isolates and reconnects one node repeatedly.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from random import Random
 from typing import Any
 
 from splitbrain.harness.cluster import Edge, Fault
+from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.context import FaultContext, FaultTargets
 from splitbrain.harness.faults.description_helpers import is_or_are
 from splitbrain.harness.faults.fault_type import (
@@ -46,105 +49,323 @@ from splitbrain.harness.faults.lifecycle import Evidence, FaultLifecycle
 from splitbrain.harness.faults.targets import edges_between, resolve_targets
 from splitbrain.harness.net.interface import AddressPair
 from splitbrain.harness.net.partitions import PartitionTracker
-from splitbrain.harness.sim.env.config import MILLISECOND
 from splitbrain.harness.sim.env.fault_context import SimulatedFault, SimulatedFaultContext
+from splitbrain.harness.sim.env.network import SimulatedLink
 from splitbrain.harness.util.text import join_with_and
+from splitbrain.harness.util.units import MILLISECOND
 
-PARTITIONS = ("isolate-leader", "leaders-apart", "halves", "bridge", "one-way", "majority-ring", "isolate-one")
-MORE = ("majority-minority", "leader-hears-not", "leader-unheard", "partial", "clients-cut", "flapping")
-OF_LEADER = frozenset({"isolate-leader", "leader-hears-not", "leader-unheard", "partial", "clients-cut"})
+COMMON_PARTITION_KINDS = (
+    "isolate-leader",
+    "leaders-apart",
+    "halves",
+    "bridge",
+    "one-way",
+    "majority-ring",
+    "isolate-one",
+)
+LONG_RUN_PARTITION_KINDS = (
+    "majority-minority",
+    "leader-hears-not",
+    "leader-unheard",
+    "partial",
+    "clients-cut",
+    "flapping",
+)
+KINDS_TARGETING_LEADER = frozenset({"isolate-leader", "leader-hears-not", "leader-unheard", "partial", "clients-cut"})
 SYMMETRIC_PARTITION_KINDS = frozenset(
     {"halves", "majority-minority", "isolate-one", "isolate-leader", "isolate", "bridge", "leaders-apart"}
 )
-"""Those that cut links in both directions for as long as they last, for nodes and their clients alike."""
+"""These kinds block their links in both directions and without interruption, for nodes and clients alike."""
 
-DIRECTIONS = ("deaf", "mute")
-PERIOD_MS = (150, 600)  # of a link that flaps: about an election timeout, so that elections begin and come to nothing
-LEADER_IN_MINORITY = 0.75  # of halves; elsewhere few notice the cut
-NOT_COUNTED = "not counted by this kernel: it is older than 5.7"
+# In a one-way partition, a "deaf" node receives nothing, and a "mute" node's messages reach no other node.
+ONE_WAY_DIRECTIONS = ("deaf", "mute")
+# A flapping link changes its state after about an election timeout, so that elections start but do not complete.
+FLAP_PERIOD_RANGE_MS = (150, 600)
+# This share of `halves` partitions puts the leader into the minority.
+LEADER_IN_MINORITY_SHARE = 0.75
+DROPS_NOT_COUNTED = "not counted by this kernel: it is older than 5.7"
+EXTERNAL_PARTITION_METHODS = frozenset({"cut", "heal", "can_receive_from"})
 
 
-def edges(fault: Fault, leader: str, order: Sequence[str], before: str) -> list[Edge]:
-    """The links over which nothing passes."""
+def _select_blocked_edges(fault: Fault, leader: str, order: Sequence[str], previous_leader: str) -> list[Edge]:
     half = len(order) // 2
     match fault.kind:
         case "halves" | "majority-minority":
-            inside = resolve_targets(fault, leader, order)[:1]
-            order = _placed(order, inside[0] if inside else leader, 0 if inside else half)
+            # The first `half` nodes form the minority. It includes the fault's target, or else excludes the leader.
+            if targets := resolve_targets(fault, leader, order):
+                order = _swap_node_to_index(order, targets[0], 0)
+            else:
+                order = _swap_node_to_index(order, leader, half)
             return edges_between(order[:half], order[half:])
         case "isolate-one" | "flapping":
             return edges_between(order[:1], order[1:])
         case "leader-hears-not" | "leader-unheard" | "one-way":
-            deaf = fault.kind == "leader-hears-not" or fault.parameters.get("direction") == "deaf"
             targets = resolve_targets(fault, leader, order)
-            out = [(target, other) for target in targets for other in order if other not in targets]
-            return [(other, target) for target, other in out] if deaf else out
+            outgoing = [(target, other) for target in targets for other in order if other not in targets]
+            if fault.kind == "leader-hears-not" or fault.parameters.get("direction") == "deaf":
+                return [(other, target) for target, other in outgoing]
+            return outgoing
         case "partial":
-            first = next(iter(resolve_targets(fault, leader, order)), order[0])
-            return edges_between([first], [node for node in order if node != first][:1])
+            target = next(iter(resolve_targets(fault, leader, order)), order[0])
+            return edges_between([target], [node for node in order if node != target][:1])
         case "isolate-leader" | "isolate" | "clients-cut":
-            alone = resolve_targets(fault, leader, order)
-            return edges_between(alone, [node for node in order if node not in alone])
+            isolated = resolve_targets(fault, leader, order)
+            return edges_between(isolated, [node for node in order if node not in isolated])
         case "leaders-apart":
-            leader = leader if leader in order else order[0]
-            other = before if before in order and before != leader else next(node for node in order if node != leader)
-            return edges_between([leader], [other])
+            if leader not in order:
+                leader = order[0]
+            if previous_leader not in order or previous_leader == leader:
+                previous_leader = next(node for node in order if node != leader)
+            return edges_between([leader], [previous_leader])
         case "bridge":
-            order = _placed(order, leader, 0) if order[half] == leader else order
+            # The node in the middle of the order is the bridge.
+            if order[half] == leader:
+                order = _swap_node_to_index(order, leader, 0)
             return edges_between(order[:half], order[half + 1 :])
         case "majority-ring":
-            return _majority_ring(order)
+            return _select_majority_ring_edges(order)
         case _:
-            raise ValueError(f"no partition is called {fault.kind!r}; there are {', '.join((*PARTITIONS, *MORE))}")
+            kinds = ", ".join((*COMMON_PARTITION_KINDS, *LONG_RUN_PARTITION_KINDS))
+            raise ValueError(f"no partition is called {fault.kind!r}; there are {kinds}")
 
 
-def _placed(order: Sequence[str], node: str, place: int) -> list[str]:
-    """The order with `node` in that place, and whoever had it in the node's; as it was where the node is not in it."""
-    changed = list(order)
-    if node in changed:
-        other = changed.index(node)
-        changed[place], changed[other] = changed[other], changed[place]
-    return changed
+def _swap_node_to_index(order: Sequence[str], node: str, index: int) -> list[str]:
+    """Returns the order with `node` swapped to `index`, or the same order if it does not contain the node."""
+    new_order = list(order)
+    if node in new_order:
+        old_index = new_order.index(node)
+        new_order[index], new_order[old_index] = new_order[old_index], new_order[index]
+    return new_order
 
 
-def _majority_ring(order: Sequence[str]) -> list[Edge]:
-    """Every node hears the nearest half of the others around a ring: with itself a majority, and no two the same one."""
-    size = len(order)
-    before = size // 2 // 2
-    after = size // 2 - before
-    found = []
-    for place, node in enumerate(order):
-        heard = {order[(place + step) % size] for step in range(-before, after + 1)}
-        found += [(other, node) for other in order if other not in heard]
-    return found
+def _select_majority_ring_edges(ring: Sequence[str]) -> list[Edge]:
+    """Returns the links to block so that each node receives only from its nearest neighbours on the ring.
+
+    Together with the node itself, these neighbours form a majority, and no two nodes have the same majority.
+    """
+    size = len(ring)
+    neighbours_before = size // 2 // 2
+    neighbours_after = size // 2 - neighbours_before
+    blocked = []
+    for index, node in enumerate(ring):
+        majority = {ring[(index + step) % size] for step in range(-neighbours_before, neighbours_after + 1)}
+        blocked += [(other, node) for other in ring if other not in majority]
+    return blocked
 
 
-def _aimed(draw: Random, kind: str, parameters: dict[str, Any], *, at_leader: bool) -> SampledFault:
-    if kind != "one-way":
-        return kind, ("leader",) if at_leader else (), parameters
-    parameters["direction"] = draw.choice(DIRECTIONS)
-    return kind, (draw.choice(("leader", "one")),), parameters
+def network_unsupported_reason(ctx: FaultContext) -> str | None:
+    """Returns why this cluster cannot have any network fault, or None if it can."""
+    if len(ctx.nodes) < 2:
+        return "there is no link in a cluster of one node"
+    if ctx.optional_partitions is None:
+        return ctx.no_network_reason
+    return None
 
 
-def _card(kind: str, draw: Random, number: int) -> SampledFault:
-    parameters = {"period_ms": draw.randint(*PERIOD_MS)} if kind == "flapping" else {}
-    at_leader = kind in OF_LEADER or (kind == "halves" and (number == 1 or draw.random() < LEADER_IN_MINORITY))
-    return _aimed(draw, kind, parameters, at_leader=at_leader)
+def partition_unsupported_reason(ctx: FaultContext) -> str | None:
+    """Blocks one link for a moment, and returns why that does not work, or None if it does."""
+    return network_unsupported_reason(ctx) or ctx.partitions.check_partition_support()
 
 
-def _at_random(draw: Random, ids: tuple[str, ...]) -> SampledFault:
-    kind = draw.choice(PARTITIONS)
-    parameters = {"order": shuffled_copy(draw, ids), "hold": draw.random() < 0.3}
-    return _aimed(draw, kind, parameters, at_leader=kind in {"isolate-leader", "halves"})
+def select_probeable_pairs(partitions: PartitionTracker, pairs: Sequence[AddressPair]) -> list[AddressPair]:
+    """Returns the address pairs between which a probe passed before the first fault. Only these can give evidence."""
+    return [pair for pair in pairs if pair in partitions.probeable_pairs]
 
 
-def _describe(fault: Fault) -> str:
+def _run_real_partition(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> None:
+    """Installs the partition until the fault is healed. Lost probes and the kernel's drop counters are the evidence."""
+    partitions = ctx.partitions
+    pairs = partitions.edges_to_address_pairs(targets.edges, clients_only=lifecycle.fault.kind == "clients-cut")
+    probed_pairs = select_probeable_pairs(partitions, pairs)
+    notes = {}
+    if not probed_pairs:
+        pairs = partitions.edges_to_address_pairs(targets.edges)
+        probed_pairs = select_probeable_pairs(partitions, pairs)
+        notes["clients"] = "they have no addresses of their own here, so the nodes are cut off as well"
+    install_ms = lifecycle.measure_duration_ms(lambda: partitions.install_partition(pairs))
+    blocked_pairs = list(pairs)
+    heal_ms = 0.0
+
+    def heal_blocked_pairs() -> None:
+        nonlocal heal_ms
+        heal_ms = lifecycle.measure_duration_ms(lambda: partitions.heal_partition(blocked_pairs))
+
+    with lifecycle.heal_on_exit(heal_blocked_pairs):
+        mechanism = partitions.network.mechanism
+        lifecycle.report_phase(FaultPhase.INSTALLED, mechanism=mechanism, took_ms=install_ms, pairs=len(pairs), **notes)
+        if lifecycle.await_effect(lambda: _probe_links_blocked(partitions, targets.edges, probed_pairs)):
+            if "period_ms" in lifecycle.fault.parameters:
+                _flap_real_partition(lifecycle, partitions, blocked_pairs)
+            else:
+                lifecycle.wait_for_heal_request()
+        drop_counts = partitions.network.dropped_packet_counts()
+    packets_dropped = sum(drop_counts.get(pair, 0) for pair in pairs) if drop_counts else DROPS_NOT_COUNTED
+    _await_links_restored(lifecycle, partitions, probed_pairs, took_ms=heal_ms, packets_dropped=packets_dropped)
+
+
+def _flap_real_partition(
+    lifecycle: FaultLifecycle, partitions: PartitionTracker, blocked_pairs: list[AddressPair]
+) -> None:
+    """Alternately heals and installs the partition until the fault ends, and keeps `blocked_pairs` up to date."""
+    pairs = tuple(blocked_pairs)
+    while not lifecycle.wait_for_heal_request(lifecycle.fault.parameters["period_ms"] / 1000):
+        if blocked_pairs:
+            partitions.heal_partition(pairs)
+            blocked_pairs.clear()
+        else:
+            partitions.install_partition(pairs)
+            blocked_pairs.extend(pairs)
+
+
+def _probe_links_blocked(
+    partitions: PartitionTracker, edges: Sequence[Edge], probed_pairs: Sequence[AddressPair]
+) -> Evidence | None:
+    """Returns evidence if no probe crosses the partition and, on kernels that count drops, packets were dropped.
+
+    The open direction of a one-way partition is probed too, as a control.
+    """
+    network = partitions.network
+    reverse_pairs = select_probeable_pairs(partitions, [(b, a) for a, b in probed_pairs if (b, a) not in probed_pairs])
+    reverse_pairs = partitions.filter_unpartitioned(reverse_pairs)
+    reachable = network.probe_reachability([*probed_pairs, *reverse_pairs])
+    probe_results = [reachable[pair] for pair in probed_pairs if pair in reachable]
+    drop_counts = network.dropped_packet_counts()
+    drops_by_edge = {
+        f"{a}>{b}": sum(drop_counts.get(pair, 0) for pair in partitions.edges_to_address_pairs([(a, b)]))
+        for a, b in edges
+    }
+    if not probe_results or any(probe_results) or (drop_counts and not any(drops_by_edge.values())):
+        return None
+    evidence: Evidence = {
+        "probes_blocked": len(probe_results),
+        "packets_dropped": drops_by_edge if drop_counts else DROPS_NOT_COUNTED,
+    }
+    if reverse_pairs:
+        evidence["probes_passed_the_other_way"] = sum(reachable.get(pair, False) for pair in reverse_pairs)
+    source, target = edges[0]
+    addresses = partitions.node_addresses
+    if network.can_connect(addresses[source], addresses[target], partitions.port) is False:
+        evidence["connect"] = f"{source} could not connect to {target}"
+    return evidence
+
+
+def _await_links_restored(
+    lifecycle: FaultLifecycle, partitions: PartitionTracker, probed_pairs: Sequence[AddressPair], **heal_evidence: Any
+) -> None:
+    """Reports the heal, and waits until a probe has crossed every pair that no other fault blocks.
+
+    A pair cannot be probed while one of its endpoints is down. After the timeout, such pairs are left out and listed.
+    """
+    restored: set[AddressPair] = set()
+    # This list holds the pairs whose last probe was lost although both endpoints were up.
+    still_blocked: list[AddressPair] = []
+
+    def list_unconfirmed_pairs() -> list[AddressPair]:
+        return sorted(pair for pair in partitions.filter_unpartitioned(probed_pairs) if pair not in restored)
+
+    def probe_all_restored() -> Evidence | None:
+        reachable = partitions.network.probe_reachability(list_unconfirmed_pairs())
+        restored.update(pair for pair, is_reachable in reachable.items() if is_reachable)
+        still_blocked[:] = [pair for pair in reachable if pair not in restored]
+        if not restored or list_unconfirmed_pairs():
+            return None
+        return {"probes_passed": len(restored)}
+
+    def describe_blocked_pairs() -> Evidence:
+        return {"still_blocked": list_unconfirmed_pairs(), "probes_passed": len(restored)}
+
+    def accept_if_only_down_endpoints_remain() -> Evidence | None:
+        if not restored or still_blocked:
+            return None
+        return {"probes_passed": len(restored), "left_out_with_an_end_down": list_unconfirmed_pairs()}
+
+    lifecycle.await_recovery(
+        probe_all_restored, describe_blocked_pairs, accept_if_only_down_endpoints_remain, **heal_evidence
+    )
+
+
+def inject_simulated_partition(ctx: SimulatedFaultContext, active: SimulatedFault) -> None:
+    """Blocks the fault's links.
+
+    With the parameter `hold`, messages are kept and delivered at the heal. Otherwise they wait or are lost, depending
+    on whether a link models a stream or datagrams.
+    """
+    active.saved_state["lost_before"] = sum(link.lost_count for link in active.links)
+    for link in active.links:
+        _adjust_link_blocking(link, active.fault, 1)
+    if period_ms := active.fault.parameters.get("period_ms"):
+        ctx.scheduler.call_at(ctx.scheduler.now_ns + period_ms * MILLISECOND, _flap_simulated_partition, ctx, active)
+
+
+def _adjust_link_blocking(link: SimulatedLink, fault: Fault, delta: int) -> None:
+    """Adds (1) or removes (-1) one block on a link. Blocks are counted, because faults can overlap."""
+    if fault.parameters.get("hold"):
+        link.adjust_impairments(clogs=delta)
+    else:
+        link.adjust_impairments(partitions=delta)
+
+
+def _flap_simulated_partition(ctx: SimulatedFaultContext, active: SimulatedFault) -> None:
+    """Switches a flapping partition on or off, and schedules the next switch."""
+    if active.is_healed:
+        return
+    active.is_suspended = not active.is_suspended
+    for link in active.links:
+        _adjust_link_blocking(link, active.fault, -1 if active.is_suspended else 1)
+        link.release_held_messages()
+    period_ns = active.fault.parameters["period_ms"] * MILLISECOND
+    ctx.scheduler.call_at(ctx.scheduler.now_ns + period_ns, _flap_simulated_partition, ctx, active)
+
+
+def heal_simulated_partition(_ctx: SimulatedFaultContext, active: SimulatedFault) -> Evidence:
+    """Unblocks the fault's links. The evidence is the number of messages that they have stopped."""
+    blocked_count = sum(link.lost_count for link in active.links) - active.saved_state["lost_before"]
+    active.is_healed = True
+    for link in active.links:
+        if not active.is_suspended:
+            _adjust_link_blocking(link, active.fault, -1)
+        link.release_held_messages()
+    return {"messages": blocked_count}
+
+
+def _sample_partition_targets(rng: Random, kind: str, parameters: dict[str, Any], *, on_leader: bool) -> SampledFault:
+    if kind == "one-way":
+        parameters["direction"] = rng.choice(ONE_WAY_DIRECTIONS)
+        return SampledFault(kind, (rng.choice(("leader", "one")),), parameters)
+    return SampledFault(kind, ("leader",) if on_leader else (), parameters)
+
+
+def _sample_partition_variant(kind: str, rng: Random, number: int) -> SampledFault:
+    parameters = {}
+    if kind == "flapping":
+        parameters["period_ms"] = rng.randint(*FLAP_PERIOD_RANGE_MS)
+    if kind == "halves":
+        on_leader = number == 1 or rng.random() < LEADER_IN_MINORITY_SHARE
+    else:
+        on_leader = kind in KINDS_TARGETING_LEADER
+    return _sample_partition_targets(rng, kind, parameters, on_leader=on_leader)
+
+
+def _sample_partition_for_chaos(rng: Random, node_ids: tuple[str, ...]) -> SampledFault:
+    kind = rng.choice(COMMON_PARTITION_KINDS)
+    parameters = {"order": shuffled_copy(rng, node_ids), "hold": rng.random() < 0.3}
+    return _sample_partition_targets(rng, kind, parameters, on_leader=kind in {"isolate-leader", "halves"})
+
+
+def _translate_partition_for_real_nodes(fault: Fault) -> tuple[Fault | None, str | None]:
+    """Drops the parameter `hold`. On real nodes, TCP retransmits the unacknowledged data after the heal anyway."""
+    if fault.parameters.get("hold"):
+        return without_parameters(fault, "hold"), "what the cut held back until its end is dropped"
+    return fault, None
+
+
+def _format_partition_label(fault: Fault) -> str:
     targets = ", ".join(fault.targets)
     match fault.kind:
         case "one-way":
             return f"one-way ({targets} {fault.parameters['direction']})"
-        case "halves":
-            return f"halves, {targets} in the minority" if targets else "halves"
+        case "halves" if targets:
+            return f"halves, {targets} in the minority"
         case "isolate":
             return f"isolate {targets}"
         case kind:
@@ -152,186 +373,65 @@ def _describe(fault: Fault) -> str:
 
 
 def describe_blocked_links(links: Sequence[Sequence[str]]) -> str:
-    """A set of directed links in words: sides that do not hear each other, and whoever hears somebody no longer."""
-    silent: dict[str, set[str]] = {}
-    for source, to in links:
-        silent.setdefault(to, set()).add(source)
-    deaf: dict[tuple[str, ...], list[str]] = {}
-    for node in sorted(silent):
-        deaf.setdefault(tuple(sorted(silent[node])), []).append(node)
-    sides = [(tuple(nodes), others) for others, nodes in deaf.items()]
-    if len(sides) == 2 and sides[0][0] == sides[1][1] and sides[1][0] == sides[0][1]:
-        small, large = sorted((sides[0][0], sides[1][0]), key=lambda side: (len(side), side))
-        return f"{join_with_and(small)} {is_or_are(small)} cut off from {join_with_and(large)}"
-    return "; ".join(
-        f"{join_with_and(nodes)} no longer hear{'' if len(nodes) > 1 else 's'} {join_with_and(others)}"
-        for nodes, others in sides
-    )
+    """Describes directed links as two separated sides if they form such a split, and otherwise by their receivers."""
+    sources_by_receiver: dict[str, set[str]] = {}
+    for source, receiver in links:
+        sources_by_receiver.setdefault(receiver, set()).add(source)
+    receivers_by_sources: dict[tuple[str, ...], list[str]] = {}
+    for receiver in sorted(sources_by_receiver):
+        receivers_by_sources.setdefault(tuple(sorted(sources_by_receiver[receiver])), []).append(receiver)
+    groups = [(tuple(receivers), sources) for sources, receivers in receivers_by_sources.items()]
+    if len(groups) == 2 and groups[0] == groups[1][::-1]:
+        smaller, larger = sorted(groups[0], key=lambda side: (len(side), side))
+        return f"{join_with_and(smaller)} {is_or_are(smaller)} cut off from {join_with_and(larger)}"
+    clauses = []
+    for receivers, sources in groups:
+        verb = "hear" if len(receivers) > 1 else "hears"
+        clauses.append(f"{join_with_and(receivers)} no longer {verb} {join_with_and(sources)}")
+    return "; ".join(clauses)
 
 
-def _stand_in(fault: Fault) -> tuple[Fault | None, str]:
-    """TCP sends again after the heal what nobody acknowledged."""
+def _describe_partition_start(fault: Fault, _nodes: Sequence[str], resolved: Mapping[str, Any]) -> str:
+    description = describe_blocked_links(resolved["edges"])
     if fault.parameters.get("hold"):
-        return without_parameters(fault, "hold"), "what the cut held back until its end is dropped"
-    return fault, ""
+        return f"{description}, and the messages are held back"
+    return description
 
 
-def refusal(stage: FaultContext) -> str:
-    """Why the network cannot be touched; "" if it can."""
-    if len(stage.nodes) < 2:
-        return "there is no link in a cluster of one node"
-    return "" if stage.optional_partitions else stage.no_network_reason
-
-
-def _live(life: FaultLifecycle, stage: FaultContext, hit: FaultTargets) -> None:
-    """Probes no longer arrive, and the kernel counts what it drops; at the end they arrive again."""
-    cuts, healed = stage.partitions, []
-    pairs = cuts.edges_to_address_pairs(hit.edges, clients_only=life.fault.kind == "clients-cut")
-    probed = [pair for pair in pairs if pair in cuts.probeable_pairs]
-    more = {}
-    if not probed:
-        pairs = cuts.edges_to_address_pairs(hit.edges)
-        probed = [pair for pair in pairs if pair in cuts.probeable_pairs]
-        more["clients"] = "they have no addresses of their own here, so the nodes are cut off as well"
-    took = life.measure_duration_ms(lambda: cuts.install_partition(pairs))
-    is_cut = list(pairs)
-    with life.heal_on_exit(lambda: healed.append(life.measure_duration_ms(lambda: cuts.heal_partition(is_cut)))):
-        life.report_phase("installed", mechanism=cuts.network.mechanism, took_ms=took, pairs=len(pairs), **more)
-        if life.await_effect(lambda: _bite(cuts, hit.edges, probed)):
-            _flap(life, cuts, is_cut) if "period_ms" in life.fault.parameters else life.wait_for_heal_request()
-        dropped = cuts.network.dropped_packet_counts()
-    packets = sum(dropped.get(pair, 0) for pair in pairs) if dropped else NOT_COUNTED
-    _show_passing_again(life, cuts, probed, took_ms=healed[0], packets_dropped=packets)
-
-
-def _flap(life: FaultLifecycle, cuts: PartitionTracker, is_cut: list[AddressPair]) -> None:
-    """Heals and cuts in turns; the list says what is cut at the moment."""
-    pairs = tuple(is_cut)
-    while not life.wait_for_heal_request(life.fault.parameters["period_ms"] / 1000):
-        if is_cut:
-            cuts.heal_partition(pairs)
-            is_cut.clear()
-        else:
-            cuts.install_partition(pairs)
-            is_cut += pairs
-
-
-def _bite(cuts: PartitionTracker, edges: Sequence[Edge], probed: Sequence[AddressPair]) -> Evidence | None:
-    """Evidence that no probe arrives over any pair that can be probed now, and that the kernel drops packets, if it counts.
-
-    The other way of a one-way cut is probed too, as a control.
-    """
-    other_way = cuts.filter_unpartitioned(
-        [(b, a) for a, b in probed if (b, a) not in probed and (b, a) in cuts.probeable_pairs]
-    )
-    passing = cuts.network.probe_reachability([*probed, *other_way])
-    over_cut = [passing[pair] for pair in probed if pair in passing]
-    dropped = cuts.network.dropped_packet_counts()
-    by_edge = {
-        f"{a}>{b}": sum(dropped.get(pair, 0) for pair in cuts.edges_to_address_pairs([(a, b)])) for a, b in edges
-    }
-    if not over_cut or any(over_cut) or (dropped and not any(by_edge.values())):
-        return None
-    evidence: Evidence = {"probes_blocked": len(over_cut), "packets_dropped": by_edge if dropped else NOT_COUNTED}
-    if other_way:
-        evidence["probes_passed_the_other_way"] = sum(passing.get(pair, False) for pair in other_way)
-    a, b = edges[0]
-    if cuts.network.can_connect(cuts.node_addresses[a], cuts.node_addresses[b], cuts.port) is False:
-        evidence["connect"] = f"{a} could not connect to {b}"
-    return evidence
-
-
-def _show_passing_again(
-    life: FaultLifecycle, cuts: PartitionTracker, probed: Sequence[AddressPair], **healed: Any
-) -> None:
-    """Every pair that no other fault cuts must pass; those with an end that stays down are left out at last, and named."""
-    passed: dict[AddressPair, bool] = {}
-    blocked: list[AddressPair] = []  # though both ends exist
-
-    def missing() -> list[AddressPair]:
-        return sorted(pair for pair in cuts.filter_unpartitioned(probed) if pair not in passed)
-
-    def passes_again() -> Evidence | None:
-        passing = cuts.network.probe_reachability(missing())
-        passed.update({pair: True for pair, passes in passing.items() if passes})
-        blocked[:] = [pair for pair in passing if pair not in passed]
-        return {"probes_passed": len(passed)} if passed and not missing() else None
-
-    def but_for_ends_down() -> Evidence | None:
-        if not passed or blocked:
-            return None
-        return {"probes_passed": len(passed), "left_out_with_an_end_down": missing()}
-
-    life.await_recovery(
-        passes_again, lambda: {"still_blocked": missing(), "probes_passed": len(passed)}, but_for_ends_down, **healed
-    )
-
-
-def cut(scene: SimulatedFaultContext, done: SimulatedFault) -> None:
-    """Nothing passes. What is sent meanwhile waits or is lost, as the links have it, or (`hold`) is kept for the heal."""
-    hold = done.fault.parameters.get("hold", False)
-    for link in done.links:
-        done.saved_state[str(len(done.saved_state))] = link.lost_count
-        link.adjust_impairments(clogs=hold, partitions=not hold)
-    if period := done.fault.parameters.get("period_ms"):
-        scene.scheduler.call_at(scene.scheduler.now_ns + period * MILLISECOND, _flap_simulated, scene, done)
-
-
-def _flap_simulated(scene: SimulatedFaultContext, done: SimulatedFault) -> None:
-    if not done.is_healed:
-        done.is_suspended = not done.is_suspended
-        for link in done.links:
-            hold, sign = done.fault.parameters.get("hold", False), -1 if done.is_suspended else 1
-            link.adjust_impairments(clogs=sign * hold, partitions=sign * (not hold))
-            link.release_held_messages()
-        period = done.fault.parameters["period_ms"] * MILLISECOND
-        scene.scheduler.call_at(scene.scheduler.now_ns + period, _flap_simulated, scene, done)
-
-
-def heal(_scene: SimulatedFaultContext, done: SimulatedFault) -> dict[str, Any]:
-    hold = done.fault.parameters.get("hold", False)
-    lost = sum(link.lost_count for link in done.links) - sum(done.saved_state.values())
-    done.is_healed = True
-    for link in done.links:
-        if not done.is_suspended:
-            link.adjust_impairments(clogs=-hold, partitions=-(not hold))
-        link.release_held_messages()
-    return {"messages": lost}
+def _describe_partition_end(fault: Fault, _nodes: Sequence[str], _resolved: Mapping[str, Any]) -> str:
+    if fault.parameters.get("hold"):
+        return "the partition heals, and the held messages arrive"
+    return "the partition heals"
 
 
 PARTITION = FaultType(
     name="partition",
     description="cuts the network between nodes, and between clients and nodes",
     real=RealImplementation(
-        _live,
-        lambda stage: refusal(stage) or stage.partitions.check_partition_support(),
-        external_methods=frozenset({"cut", "heal", "hears"}),
+        _run_real_partition,
+        unsupported_reason=partition_unsupported_reason,
+        external_methods=EXTERNAL_PARTITION_METHODS,
     ),
-    simulated=SimulatedImplementation(cut, heal),
+    simulated=SimulatedImplementation(inject_simulated_partition, heal_simulated_partition),
     schedule_policy=SchedulePolicy(
         FaultTimeRanges(duration_seconds=(2.2, 3.2), gap_seconds=(0.9, 1.5)),
-        # A leader is isolated once with an end at once, and once with an end by and by.
-        variants=(*PARTITIONS, "isolate-leader"),
+        # Each round isolates the leader twice. One isolation heals at once, and `leaders-apart` follows the other.
+        variants=(*COMMON_PARTITION_KINDS, "isolate-leader"),
         opening_variants=("halves", "isolate-leader", "leaders-apart", "isolate-one", "isolate-leader"),
-        sample_variant=_card,
+        sample_variant=_sample_partition_variant,
         leader_variant="isolate-leader",
-        long_run_variants=MORE,
+        long_run_variants=LONG_RUN_PARTITION_KINDS,
     ),
-    sample_for_chaos=_at_random,
-    select_edges=edges,
+    sample_for_chaos=_sample_partition_for_chaos,
+    select_edges=_select_blocked_edges,
     targets_nodes=False,
-    valid_kinds=(*PARTITIONS, *MORE, "isolate"),
+    valid_kinds=(*COMMON_PARTITION_KINDS, *LONG_RUN_PARTITION_KINDS, "isolate"),
     parameters=(
-        ChoiceParameter("direction", DIRECTIONS, kind="one-way"),
+        ChoiceParameter("direction", ONE_WAY_DIRECTIONS, kind="one-way"),
         NumberParameter("period_ms", 1, 60_000, kind="flapping"),
     ),
-    to_real_fault=_stand_in,
-    format_label=_describe,
-    describe_start=lambda fault, _nodes, resolved: (
-        describe_blocked_links(resolved["edges"])
-        + (", and what is sent is held" if fault.parameters.get("hold") else "")
-    ),
-    describe_end=lambda fault, _nodes, _resolved: (
-        "the cut ends" + (", and what was held arrives" if fault.parameters.get("hold") else "")
-    ),
+    to_real_fault=_translate_partition_for_real_nodes,
+    format_label=_format_partition_label,
+    describe_start=_describe_partition_start,
+    describe_end=_describe_partition_end,
 )

@@ -1,16 +1,15 @@
-"""Pauses: SIGSTOP and SIGCONT, a stand-in for garbage collection, swapping and sleeping virtual machines."""
+"""Pauses nodes with SIGSTOP and resumes them with SIGCONT, which mimics garbage collection, swapping or a frozen VM."""
 
 from __future__ import annotations
 
-from typing import Any
-
-from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.context import FaultContext, FaultTargets
 from splitbrain.harness.faults.description_helpers import format_nodes, is_or_are
 from splitbrain.harness.faults.fault_type import (
     FaultTimeRanges,
     FaultType,
     RealImplementation,
+    SampledFault,
     SchedulePolicy,
     SimulatedImplementation,
     format_kind_and_targets,
@@ -22,79 +21,90 @@ from splitbrain.harness.sim.env.host import resume_host
 from splitbrain.harness.util.text import join_with_and
 
 
-def _live(life: FaultLifecycle, stage: FaultContext, hit: FaultTargets) -> None:
-    """SIGSTOP until the end of the fault, then SIGCONT; the kernel's state of the process shows it.
+def _run_real_pause(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> None:
+    """Stops the target nodes until the fault is healed. The kernel's process state is the evidence.
 
-    A node that a kill holds down is stopped once it runs; one that is killed while it is stopped starts again as a node
-    that runs, and is stopped anew only if the pause had not been shown yet.
+    A node that another fault keeps down is stopped once it runs. A node that is killed while it is stopped restarts as
+    a running process, and is stopped again only if the pause has not taken effect yet.
     """
-    targets = [stage.nodes[node] for node in hit.nodes]
-    stopped: dict[str, int] = {}  # node -> process
-
-    def stop() -> bool | None:
-        for each in targets:
-            if stopped.get(each.name) != each.pid and each.pause():
-                stopped[each.name] = each.pid
-        return True if stopped else None
-
-    def silent() -> Evidence | None:
-        stop()
-        serving = [each for each in targets if each.is_serving]
-        shown = [each.name for each in serving if each.pid == stopped.get(each.name) and each.runtime.is_stopped()]
-        return {"state": dict.fromkeys(shown, "T")} if shown and len(shown) == len(serving) else None
-
+    nodes = [ctx.nodes[name] for name in targets.nodes]
+    stopped_pids: dict[str, int] = {}
     resumed: list[str] = []
+    running_again: list[str] = []
 
-    def resume() -> None:
-        resumed.extend(each.name for each in targets if each.resume())
+    def stop_nodes() -> bool:
+        for node in nodes:
+            if stopped_pids.get(node.name) != node.pid and node.pause():
+                stopped_pids[node.name] = node.pid
+        return bool(stopped_pids)
 
-    with life.heal_on_exit(resume):
-        if not life.poll_for_result(stop):
+    def probe_all_stopped() -> Evidence | None:
+        stop_nodes()
+        serving = [node for node in nodes if node.is_serving]
+        stopped = [
+            node.name for node in serving if node.pid == stopped_pids.get(node.name) and node.runtime.is_stopped()
+        ]
+        if not stopped or len(stopped) != len(serving):
+            return None
+        return {"state": dict.fromkeys(stopped, "T")}  # /proc/PID/stat shows a stopped process as "T".
+
+    def resume_nodes() -> None:
+        resumed.extend(node.name for node in nodes if node.resume())
+
+    def probe_all_running() -> Evidence | None:
+        for node in nodes:
+            is_awaited = node.name in stopped_pids and node.name not in running_again
+            if is_awaited and not node.runtime.is_stopped() and ctx.accepts_connections(node.name):
+                running_again.append(node.name)
+        if len(running_again) != len(stopped_pids):
+            return None
+        return {"answering": running_again}
+
+    with lifecycle.heal_on_exit(resume_nodes):
+        if not lifecycle.poll_until(stop_nodes):
             raise TargetsDownError
-        life.report_phase("installed", mechanism="SIGSTOP", pids=dict(stopped))
-        life.await_effect_and_heal_request(silent)
-    life.resolved["nodes"] = [node for node in hit.nodes if node in stopped]  # others were down all the time
-    running: list[str] = []
-
-    def runs() -> Evidence | None:
-        for each in targets:
-            if each.name in stopped and each.name not in running and not each.runtime.is_stopped():
-                running.extend([each.name] if stage.accepts_connections(each.name) else [])
-        return {"answering": running} if len(running) == len(stopped) else None
-
-    life.await_recovery(runs, lambda: {"answering": running, "asked": sorted(stopped)}, resumed=resumed)
+        lifecycle.report_phase(FaultPhase.INSTALLED, mechanism="SIGSTOP", pids=dict(stopped_pids))
+        lifecycle.await_effect_and_heal_request(probe_all_stopped)
+    # Target nodes that were down for the whole fault were never paused, so the report leaves them out.
+    lifecycle.resolved["nodes"] = [name for name in targets.nodes if name in stopped_pids]
+    lifecycle.await_recovery(
+        probe_all_running, lambda: {"answering": running_again, "asked": sorted(stopped_pids)}, resumed=resumed
+    )
 
 
-def _stop(scene: SimulatedFaultContext, done: SimulatedFault) -> None:
-    for node in done.nodes:
-        host = scene.hosts[node]
+def _inject_simulated_pause(ctx: SimulatedFaultContext, active: SimulatedFault) -> None:
+    for node in active.nodes:
+        host = ctx.hosts[node]
         if host.up:
             host.pause_count += 1
-            done.saved_state[node] = host.epoch
+            active.saved_state[node] = host.epoch
 
 
-def _resume(scene: SimulatedFaultContext, done: SimulatedFault) -> dict[str, Any]:
-    for node, epoch in done.saved_state.items():
-        if scene.hosts[node].epoch == epoch:  # else the process that was stopped is gone
-            resume_host(scene.hosts[node])
-    return {"stopped": list(done.saved_state)}
+def _heal_simulated_pause(ctx: SimulatedFaultContext, active: SimulatedFault) -> Evidence:
+    for node, paused_epoch in active.saved_state.items():
+        # A different epoch means that the paused process was killed, and a process that replaced it is not paused.
+        if ctx.hosts[node].epoch == paused_epoch:
+            resume_host(ctx.hosts[node])
+    return {"stopped": list(active.saved_state)}
 
 
 PAUSE = FaultType(
     name="pause",
     description="SIGSTOP, then SIGCONT: the node freezes for a while",
     real=RealImplementation(
-        _live, can_target=lambda node: node.is_serving, external_methods=frozenset({"pause", "resume", "leads"})
+        _run_real_pause,
+        can_target=lambda node: node.is_serving,
+        external_methods=frozenset({"pause", "resume", "is_leader"}),
     ),
-    simulated=SimulatedImplementation(_stop, _resume),
+    simulated=SimulatedImplementation(_inject_simulated_pause, _heal_simulated_pause),
     schedule_policy=SchedulePolicy(
         FaultTimeRanges(
             duration_seconds=(0.8, 2.0), gap_seconds=(1.2, 2.4), first_delay_seconds=9.0, max_first_delay_share=0.6
         ),
         variants=("leader", "one", "minority"),
     ),
-    sample_for_chaos=lambda draw, _ids: ("", sample_targets(draw), {}),
+    sample_for_chaos=lambda rng, _node_ids: SampledFault(None, sample_targets(rng), {}),
     format_label=format_kind_and_targets,
     describe_start=lambda _fault, nodes, _resolved: f"{format_nodes(nodes)} {is_or_are(nodes)} paused",
-    describe_end=lambda _fault, nodes, _resolved: f"{join_with_and(nodes)} {'go' if len(nodes) > 1 else 'goes'} on",
+    describe_end=lambda _fault, nodes, _resolved: f"{join_with_and(nodes)} {is_or_are(nodes)} resumed",
 )

@@ -1,13 +1,15 @@
-"""Power cuts: a machine loses its power, and any part of what its disk was told and has not synced survives, in any order.
+"""Cuts the power of nodes, so that any subset of their unsynced writes may be lost.
 
-A node that answers before its disk has what it promises loses that here, and nowhere else: `kill -9` leaves what was written.
+Only a power cut exposes a node that acknowledges an update before it is on disk, because `kill -9` leaves written data
+in the page cache.
 
-Real nodes are killed, and what they never synced is taken from their data (`harness/disk/interface.py`). Where a fault says that something
-of it survives (`survives`, a seed), torn writes are part of that.
+A real node is killed, and the writes that it never synced are then removed from its files (see
+`harness/disk/interface.py`). If the parameter `survives` is not 0, it seeds a random choice of unsynced writes that
+survive, some of them torn.
 
 The kind `unsynced-names` cuts the power of all nodes and follows POSIX strictly: a file's creation, rename or removal
-is undone unless its directory was synced. ext4 and XFS promise more and many stores rely on that, so this kind is drawn
-only on request. The simulator's disk is always that strict.
+is undone unless its directory was synced. ext4 and XFS guarantee more and many stores rely on that, so this kind runs
+only if the user names it. The simulator's disk is always that strict.
 """
 
 from __future__ import annotations
@@ -18,9 +20,10 @@ from random import Random
 
 import msgspec
 
-from splitbrain.harness.cluster import NANOSECONDS, ClusterError, Fault, Trigger
+from splitbrain.harness.cluster import ClusterError, Fault, Trigger
+from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.context import FaultContext, FaultTargets
-from splitbrain.harness.faults.description_helpers import after_effects, format_nodes
+from splitbrain.harness.faults.description_helpers import describe_mid_step_crash, format_nodes
 from splitbrain.harness.faults.fault_type import (
     FaultTimeRanges,
     FaultType,
@@ -31,81 +34,99 @@ from splitbrain.harness.faults.fault_type import (
     shuffled_copy,
     without_parameters,
 )
-from splitbrain.harness.faults.kill import KILLS, end_for_a_while, kill, restart
+from splitbrain.harness.faults.kill import (
+    KILL_VARIANTS,
+    heal_simulated_kill,
+    inject_simulated_kill,
+    kill_and_restart_nodes,
+)
 from splitbrain.harness.faults.lifecycle import Evidence, FaultLifecycle
 from splitbrain.harness.util.threads import map_in_threads
+from splitbrain.harness.util.units import SECOND
 
-MECHANISM = "SIGKILL; then what was not synced is taken from the data"
-EXPECTED = NANOSECONDS // 2  # so long before the cut each sync is followed at once
-MOST_SEEDS = 2**31
+POWER_CUT_MECHANISM = "SIGKILL, then unsynced writes are removed from the data"
+# The disk daemon tracks every sync exactly for at least this long before the power is cut.
+PREPARATION_NS = SECOND // 2
+MAX_SURVIVAL_SEED = 2**31
 UNSYNCED_NAMES = "unsynced-names"
 
 
-def dark(nodes: Sequence[str]) -> str:
-    return "loses its power" if len(nodes) == 1 else "lose their power"
+def describe_power_loss(nodes: Sequence[str]) -> str:
+    """Returns a clause such as "n1 and n2 lose power"."""
+    verb = "loses" if len(nodes) == 1 else "lose"
+    return f"{format_nodes(nodes)} {verb} power"
 
 
-def _stand_in(fault: Fault) -> tuple[Fault | None, str]:
-    """Which effect of a step was the last cannot be chosen in a real process.
+def sample_survival_seed(rng: Random) -> int:
+    """Returns a value for the parameter `survives`. Half of the values are 0, with which no unsynced write survives."""
+    return rng.choice((0, rng.randrange(1, MAX_SURVIVAL_SEED)))
 
-    Where a fault follows an event, the moment counts, and there is none to find out first what is synced.
+
+def mark_all_data_durable(ctx: FaultContext) -> None:
+    """Treats everything that the nodes have written so far as durable, and tracks their syncs from now on.
+
+    The files that a node writes during its first start would have reached the disk long before a real power cut.
     """
+    map_in_threads(ctx.disks.start_tracking_syncs, list(ctx.nodes))
+
+
+def check_node_files_readable(ctx: FaultContext) -> None:
+    """Raises `HostError` if the nodes' files cannot be copied, which is needed to undo their unsynced writes."""
+    map_in_threads(ctx.disks.check_readable, list(ctx.nodes))
+
+
+def _run_real_power_cut(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> None:
+    """Cuts the power while the nodes are serving, because a store that syncs too late loses its latest updates."""
+
+    def drop_unsynced_writes(name: str) -> Evidence | None:
+        survival_seed = lifecycle.fault.parameters.get("survives", 0)
+        strict_names = lifecycle.fault.kind == UNSYNCED_NAMES
+        return ctx.nodes[name].call_while_down(
+            partial(ctx.disks.cut_power, name, survival_seed, strict_names=strict_names)
+        )
+
+    def drop_unsynced_writes_of_all(exited: Collection[str]) -> Evidence:
+        losses = map_in_threads(drop_unsynced_writes, list(exited))
+        loss_by_node = {name: loss for name, loss in zip(exited, losses, strict=True) if loss}
+        if not loss_by_node:
+            raise ClusterError("its nodes were restarted before their unsynced writes could be removed")
+        return {"lost": loss_by_node}
+
+    updates_before = ctx.acknowledged_updates()
+    map_in_threads(ctx.disks.prepare_power_cut, targets.nodes)
+    lifecycle.sleep_ns(PREPARATION_NS)
+    if not lifecycle.poll_until(lambda: ctx.acknowledged_updates() > updates_before):
+        map_in_threads(ctx.disks.cancel_power_cut, targets.nodes)
+        reason = "no update was acknowledged in time, so there was nothing to lose"
+        lifecycle.report_phase(FaultPhase.NOT_REACHED, reason=reason)
+        return
+    kill_and_restart_nodes(lifecycle, ctx, targets, POWER_CUT_MECHANISM, drop_unsynced_writes_of_all)
+
+
+def _sample_power_cut_variant(variant: str, rng: Random, _number: int) -> SampledFault:
+    parameters = {"survives": sample_survival_seed(rng)}
+    if variant == UNSYNCED_NAMES:
+        return SampledFault(variant, ("all",), parameters)
+    return SampledFault(None, (variant,), parameters)
+
+
+def _sample_power_cut_for_chaos(rng: Random, node_ids: tuple[str, ...]) -> SampledFault:
+    target = rng.choice(("leader", "one", "majority", "all"))
+    return SampledFault(None, (target,), {"order": shuffled_copy(rng, node_ids), "effects": rng.choice((0, 0, 1, 3))})
+
+
+def _translate_power_cut_for_real_nodes(fault: Fault) -> tuple[Fault | None, str | None]:
     if isinstance(fault.at, Trigger):
+        # A triggered fault must happen at once, which leaves no time to find out first what a real node has synced.
         kill = msgspec.structs.replace(without_parameters(fault, "effects"), family="kill", kind="kill")
         return kill, "power failure becomes kill -9: unsynced data survives it"
     if fault.parameters.get("effects"):
+        # A real process cannot be killed at a chosen effect of a step.
         return without_parameters(fault, "effects"), "a power cut during a step happens between two steps"
-    return fault, ""
+    return fault, None
 
 
-def mark_durable(context: FaultContext) -> None:
-    """Treats everything that the nodes have written so far as durable, and tracks their syncs from now on.
-
-    What a node writes during its first start would have reached the disk long before a real power cut.
-    """
-    map_in_threads(context.disks.start_tracking_syncs, list(context.nodes))
-
-
-def refusal(stage: FaultContext) -> str:
-    """Raises `HostError` if the files of the nodes cannot be copied here."""
-    map_in_threads(stage.disks.check_readable, list(stage.nodes))
-    return ""
-
-
-def _live(life: FaultLifecycle, stage: FaultContext, hit: FaultTargets) -> None:
-    """The load goes on until the cut: what clients were told last is what a store loses that syncs too late."""
-
-    def cut(name: str) -> Evidence | None:
-        survives = life.fault.parameters.get("survives", 0)
-        strict_names = life.fault.kind == UNSYNCED_NAMES
-        return stage.nodes[name].call_while_down(
-            partial(stage.disks.cut_power, name, survives, strict_names=strict_names)
-        )
-
-    def lose(ended: Collection[str]) -> Evidence:
-        lost = {name: taken for name, taken in zip(ended, map_in_threads(cut, list(ended)), strict=True) if taken}
-        if not lost:
-            raise ClusterError("its nodes were started again before their power was gone")
-        return {"lost": lost}
-
-    before = stage.acknowledged_updates()
-    map_in_threads(stage.disks.prepare_power_cut, hit.nodes)
-    life.sleep_ns(EXPECTED)
-    if not life.poll_for_result(lambda: stage.acknowledged_updates() > before or None):
-        map_in_threads(stage.disks.cancel_power_cut, hit.nodes)
-        life.report_phase("not-reached", reason="no update was acknowledged in time, so there was nothing to lose")
-        return
-    end_for_a_while(life, stage, hit, MECHANISM, lose)
-
-
-def _draw(card: str, rng: Random, _number: int) -> SampledFault:
-    parameters = {"survives": rng.choice((0, rng.randrange(1, MOST_SEEDS)))}
-    if card == UNSYNCED_NAMES:
-        return card, ("all",), parameters
-    return "", (card,), parameters
-
-
-def _describe(fault: Fault) -> str:
+def _format_power_cut_label(fault: Fault) -> str:
     return "power cut that loses unsynced names" if fault.kind == UNSYNCED_NAMES else fault.kind
 
 
@@ -114,24 +135,24 @@ POWER = FaultType(
     description="a machine loses power; any part of the unsynced data may survive",
     kills_nodes=True,
     real=RealImplementation(
-        _live, refusal, mark_durable, needs_sync_tracking=True, can_target=lambda node: not node.is_down
+        _run_real_power_cut,
+        unsupported_reason=check_node_files_readable,
+        before_load=mark_all_data_durable,
+        needs_sync_tracking=True,
+        can_target=lambda node: not node.is_down,
     ),
-    simulated=SimulatedImplementation(kill, restart),
+    simulated=SimulatedImplementation(inject_simulated_kill, heal_simulated_kill),
     schedule_policy=SchedulePolicy(
         FaultTimeRanges(
             duration_seconds=(0.9, 1.4), gap_seconds=(1.2, 2.4), first_delay_seconds=5.0, max_first_delay_share=0.4
         ),
-        variants=KILLS,
+        variants=KILL_VARIANTS,
         opening_variants=("all", "leader"),
         opt_in_variants=(UNSYNCED_NAMES,),
-        sample_variant=_draw,
+        sample_variant=_sample_power_cut_variant,
     ),
-    sample_for_chaos=lambda draw, ids: (
-        "",
-        (draw.choice(("leader", "one", "majority", "all")),),
-        {"order": shuffled_copy(draw, ids), "effects": draw.choice((0, 0, 1, 3))},
-    ),
-    to_real_fault=_stand_in,
-    format_label=_describe,
-    describe_start=lambda fault, nodes, _resolved: f"{format_nodes(nodes)} {dark(nodes)}{after_effects(fault)}",
+    sample_for_chaos=_sample_power_cut_for_chaos,
+    to_real_fault=_translate_power_cut_for_real_nodes,
+    format_label=_format_power_cut_label,
+    describe_start=lambda fault, nodes, _resolved: f"{describe_power_loss(nodes)}{describe_mid_step_crash(fault)}",
 )

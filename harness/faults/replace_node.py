@@ -1,14 +1,13 @@
-"""Replacements: a node leaves the cluster, loses its disk, and is taken in again with an empty one.
+"""Replaces a node: removes it from the cluster, wipes its disk, and adds it again as an empty node.
 
-An empty disk under an old name breaks every such protocol, unless the others have committed before that it has left (thesis 4.2;
-docs/node.md). So what is wiped here is always the disk of a node that belongs to nobody.
+An empty disk under an old node id breaks every consensus protocol, unless the node's removal was committed first (see
+section 4.2 of the Raft thesis, and docs/node.md). So this fault wipes a disk only after that commit.
 """
 
 from __future__ import annotations
 
-from typing import Any
-
 from splitbrain.harness.adapters.cluster_operator import OPERATOR_TIMEOUT_SECONDS
+from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.context import FaultContext, FaultTargets
 from splitbrain.harness.faults.description_helpers import format_nodes
 from splitbrain.harness.faults.fault_type import (
@@ -20,8 +19,14 @@ from splitbrain.harness.faults.fault_type import (
     format_kind_and_targets,
 )
 from splitbrain.harness.faults.lifecycle import Evidence, FaultLifecycle
-from splitbrain.harness.faults.membership import MEMBERSHIP_METHODS, NOT_CHANGED, in_turn, refusal
-from splitbrain.harness.nodes.cluster_node import JOINING_NODE
+from splitbrain.harness.faults.membership import (
+    ANY_CONFIGURATION_INDEX,
+    MEMBERSHIP_CONTRACT,
+    MEMBERSHIP_METHODS,
+    exclusive_membership_change,
+    membership_unsupported_reason,
+)
+from splitbrain.harness.nodes.cluster_node import JOINING_NODE, ClusterNode
 from splitbrain.harness.sim.env.admin import (
     ADMIN_RETRY_INTERVAL_NS,
     has_left_cluster,
@@ -38,69 +43,71 @@ from splitbrain.harness.sim.env.fault_context import (
 )
 
 
-def _live(life: FaultLifecycle, stage: FaultContext, hit: FaultTargets) -> None:
-    """A configuration without the node, its empty folder and then another configuration with it are the evidence."""
-    operator, each = stage.admin, stage.nodes[hit.nodes[0]]
-    others = [node for node in operator.nodes if node != each.name]
-
-    def left() -> Evidence | None:
-        return operator.reconcile_membership(others, (), -1)
-
-    def wipe() -> Evidence:
-        program = stage.get_program(each.name, JOINING_NODE)
-        with each.kill_then_restart():
-            each.runtime.set_program(program)
-            files = each.wipe_data()
-        return {"files_gone": files}
-
-    with in_turn(life, operator):
-        life.report_phase(
-            "installed", mechanism="it leaves by another configuration, and starts anew with an empty folder"
+def _run_real_replacement(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> None:
+    """Replaces one node. The evidence is the configuration without the node, and the number of deleted files."""
+    admin, node = ctx.admin, ctx.nodes[targets.nodes[0]]
+    other_nodes = [name for name in admin.nodes if name != node.name]
+    with exclusive_membership_change(lifecycle, admin):
+        mechanism = "the node is removed from the configuration, and restarts with an empty data folder"
+        lifecycle.report_phase(FaultPhase.INSTALLED, mechanism=mechanism)
+        removal_evidence = lifecycle.poll_for_result(
+            lambda: admin.reconcile_membership(other_nodes, (), ANY_CONFIGURATION_INDEX), OPERATOR_TIMEOUT_SECONDS
         )
-        gone = life.poll_for_result(left, OPERATOR_TIMEOUT_SECONDS)
-        if gone is None:
-            life.report_phase("not-bitten", reason=NOT_CHANGED)
+        if removal_evidence is None:
+            lifecycle.report_phase(FaultPhase.NO_EFFECT, reason=MEMBERSHIP_CONTRACT)
         else:
-            life.report_phase("bitten", **gone, **wipe())
-        life.wait_for_heal_request()
+            deleted_file_count = _restart_with_empty_disk(ctx, node)
+            lifecycle.report_phase(FaultPhase.TOOK_EFFECT, **removal_evidence, files_gone=deleted_file_count)
+        lifecycle.wait_for_heal_request()
 
 
-def _begin(scene: SimulatedFaultContext, done: SimulatedFault) -> None:
-    done.saved_state["wiped"] = []
-    scene.membership_change_count += 1
-    _go_on(scene, done)
+def _restart_with_empty_disk(ctx: FaultContext, node: ClusterNode) -> int:
+    """Restarts the node as one that waits to join the cluster, and returns how many of its files were deleted."""
+    program = ctx.get_program(node.name, JOINING_NODE)
+    with node.kill_then_restart():
+        node.runtime.set_program(program)
+        return node.wipe_data()
 
 
-def _go_on(scene: SimulatedFaultContext, done: SimulatedFault) -> None:
-    """Once it is committed that the node has left, its disk is another one; until then the leader is asked for that."""
-    if done.is_healed:
+def _inject_simulated_replacement(ctx: SimulatedFaultContext, active: SimulatedFault) -> None:
+    active.saved_state["wiped"] = []
+    ctx.membership_change_count += 1
+    _replace_disk_once_removed(ctx, active)
+
+
+def _replace_disk_once_removed(ctx: SimulatedFaultContext, active: SimulatedFault) -> None:
+    """Replaces the node's disk if its removal is committed. Otherwise requests the removal, and checks again later."""
+    if active.is_healed:
         return
-    node = done.nodes[0]
-    host = scene.hosts[node]
-    if has_left_cluster(scene, node) and not scene.down_reasons.setdefault(node, []):
-        if host.up:
-            kill_node(scene, node, power_cut=True)
-        replace_disk(scene, node)
-        launch_node(scene, node)
-        done.saved_state["wiped"].append(node)
+    node = active.nodes[0]
+    if has_left_cluster(ctx, node) and not ctx.down_reasons.setdefault(node, []):
+        if ctx.hosts[node].up:
+            kill_node(ctx, node, power_cut=True)
+        replace_disk(ctx, node)
+        launch_node(ctx, node)
+        active.saved_state["wiped"].append(node)
         return
-    for each in scene.hosts.values():
-        if is_leader(each):
-            request_membership_change(scene, each, [voter for voter in each.core.configuration.voters if voter != node])
-    scene.scheduler.call_at(scene.scheduler.now_ns + ADMIN_RETRY_INTERVAL_NS, _go_on, scene, done)
+    for host in ctx.hosts.values():
+        if is_leader(host):
+            request_membership_change(ctx, host, [voter for voter in host.core.configuration.voters if voter != node])
+    ctx.scheduler.call_at(ctx.scheduler.now_ns + ADMIN_RETRY_INTERVAL_NS, _replace_disk_once_removed, ctx, active)
 
 
-def _end(scene: SimulatedFaultContext, done: SimulatedFault) -> dict[str, Any]:
-    done.is_healed = True
-    schedule_membership_restore(scene)
-    return {"wiped": done.saved_state["wiped"]}
+def _heal_simulated_replacement(ctx: SimulatedFaultContext, active: SimulatedFault) -> Evidence:
+    active.is_healed = True
+    schedule_membership_restore(ctx)
+    return {"wiped": active.saved_state["wiped"]}
 
 
 REPLACE = FaultType(
     name="replace",
     description="a node leaves the cluster, loses its disk, and joins again",
-    real=RealImplementation(_live, refusal, adapter_methods=MEMBERSHIP_METHODS | {"join"}),
-    simulated=SimulatedImplementation(_begin, _end),
+    real=RealImplementation(
+        _run_real_replacement,
+        unsupported_reason=membership_unsupported_reason,
+        adapter_methods=MEMBERSHIP_METHODS | {"join"},
+    ),
+    simulated=SimulatedImplementation(_inject_simulated_replacement, _heal_simulated_replacement),
     schedule_policy=SchedulePolicy(
         FaultTimeRanges(
             duration_seconds=(1.5, 2.5), gap_seconds=(2.0, 3.0), first_delay_seconds=4.5, max_first_delay_share=0.35

@@ -1,156 +1,185 @@
-"""Restarts: processes end and start again, several times in one fault.
+"""Kills and restarts nodes several times within one fault.
 
-- `rolling`: each node in turn, as in an upgrade; the next one only when the last one serves again.
-- `crash-loop`: one node dies again and again soon after its start, perhaps before it has recovered.
-- `succession`: each new leader is killed as soon as it is known, and starts again a little later. Without leaders, as `rolling`.
+- `rolling` restarts each node in turn, as an upgrade would. The next node follows once the previous one serves again.
+- `crash-loop` kills one node again and again soon after its start, possibly before it has recovered.
+- `succession` kills each new leader as soon as it is known. For a store without a leader, it behaves like `rolling`.
 """
 
 from __future__ import annotations
 
 import itertools
-from collections.abc import Mapping, Sequence
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
+from random import Random
 from typing import Any
 
-from splitbrain.harness.cluster import NANOSECONDS, ClusterError, Fault
+from splitbrain.harness.cluster import Fault
+from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.context import FaultContext, FaultTargets
 from splitbrain.harness.faults.description_helpers import format_nodes
 from splitbrain.harness.faults.fault_type import (
     FaultTimeRanges,
     FaultType,
     RealImplementation,
+    SampledFault,
     SchedulePolicy,
     SimulatedImplementation,
 )
-from splitbrain.harness.faults.lifecycle import FaultLifecycle, TargetsDownError, await_serving
+from splitbrain.harness.faults.lifecycle import Evidence, FaultLifecycle, TargetsDownError, await_serving
 from splitbrain.harness.nodes.cluster_node import ClusterNode
 from splitbrain.harness.sim.env.admin import is_leader
 from splitbrain.harness.sim.env.fault_context import SimulatedFault, SimulatedFaultContext, kill_node, launch_node
+from splitbrain.harness.util.units import MILLISECOND, SECOND
 
-RESTARTS = ("rolling", "succession", "crash-loop")
-WHOM = {"rolling": "all", "succession": "all", "crash-loop": "one"}
-DOWN_SECONDS = 0.1
-LOOK_SECONDS = 0.02
-LOOP_SECONDS = (0.05, 0.6)  # from a start to the next crash
-
-
-def _begins(fault: Fault, nodes: Sequence[str], resolved: Mapping[str, Any]) -> str:
-    if fault.kind == "succession" and resolved.get("leader") != "":
-        return "each new leader is killed"
-    how = "again and again" if fault.kind == "crash-loop" else "in turn"
-    return f"{format_nodes(nodes)} {'restart' if len(nodes) > 1 else 'restarts'} {how}"
+TARGET_BY_KIND = {"rolling": "all", "succession": "all", "crash-loop": "one"}
+RESTART_KINDS = tuple(TARGET_BY_KIND)
+DOWNTIME_NS = 100 * MILLISECOND
+POLL_INTERVAL_NS = 20 * MILLISECOND
+# A node in a crash loop runs for this long (minimum, maximum) before it is killed again.
+CRASH_LOOP_UPTIME_SECONDS = (0.05, 0.6)
 
 
-def _live(life: FaultLifecycle, stage: FaultContext, hit: FaultTargets) -> None:
-    """Exit statuses and silent ports show the deaths, and that all accept connections the end."""
-    nodes = [stage.nodes[node] for node in life.fault.parameters["order"] if node in hit.nodes]
-    deaths: dict[str, int] = {}
+def _run_real_restarts(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> None:
+    """Restarts nodes until the fault is healed. An exit status and a closed port confirm each kill."""
+    fault = lifecycle.fault
+    nodes = [ctx.nodes[name] for name in fault.parameters["order"] if name in targets.nodes]
+    kill_counts: Counter[str] = Counter()
 
-    def restart(each: ClusterNode) -> None:
-        if each.kill_if_running():
-            try:
-                if each.await_exit() is not None and not stage.find_kill_survivors([each]):
-                    deaths[each.name] = deaths.get(each.name, 0) + 1
-                life.sleep_ns(round(DOWN_SECONDS * NANOSECONDS))
-            finally:
-                each.start()
+    def restart_node(node: ClusterNode) -> None:
+        if not node.kill_if_running():
+            return
+        try:
+            if node.await_exit() is not None and not ctx.find_kill_survivors([node]):
+                kill_counts[node.name] += 1
+            lifecycle.sleep_ns(DOWNTIME_NS)
+        finally:
+            node.start()
 
-    life.report_phase("installed", mechanism=f"SIGKILL, and a start {DOWN_SECONDS:g} s later")
-    match life.fault.kind:
-        case "crash-loop":
-            for pause in itertools.cycle(life.fault.parameters["lives_ns"]):
-                restart(nodes[0])
-                if life.wait_for_heal_request(pause / NANOSECONDS):
-                    break
-        case "succession" if life.resolved["leader"]:
-            terms = set[int]()
-            while not life.wait_for_heal_request(LOOK_SECONDS):
-                name, term = stage.admin.find_leader() or ("", 0)
-                if name and term not in terms:
-                    terms.add(term)
-                    restart(stage.nodes[name])
-            if not terms:
-                life.report_phase("not-reached", reason="no leader was seen")
-                return
-        case _:
-            for each in nodes:
-                restart(each)
-                while not each.is_serving and not life.wait_for_heal_request(LOOK_SECONDS):
-                    pass
-                if life.is_heal_requested:
-                    break
-    if not deaths:
+    lifecycle.report_phase(FaultPhase.INSTALLED, mechanism=f"SIGKILL, and a start {DOWNTIME_NS / SECOND:g} s later")
+    if fault.kind == "crash-loop":
+        for uptime_ns in itertools.cycle(fault.parameters["lives_ns"]):
+            restart_node(nodes[0])
+            if lifecycle.wait_for_heal_request(uptime_ns / SECOND):
+                break
+    elif fault.kind == "succession" and lifecycle.resolved["leader"]:
+        if not _restart_each_new_leader(lifecycle, ctx, restart_node):
+            lifecycle.report_phase(FaultPhase.NOT_REACHED, reason="no leader was seen")
+            return
+    else:
+        _restart_nodes_in_turn(lifecycle, nodes, restart_node)
+    if not kill_counts:
         raise TargetsDownError
-    life.report_phase("bitten", deaths=deaths)
-    life.wait_for_heal_request()
-    await_serving(life, nodes)
+    lifecycle.report_phase(FaultPhase.TOOK_EFFECT, deaths=dict(kill_counts))
+    lifecycle.wait_for_heal_request()
+    await_serving(lifecycle, nodes)
 
 
-def _begin(scene: SimulatedFaultContext, done: SimulatedFault) -> None:
-    done.saved_state["deaths"] = 0
-    order = [node for node in done.fault.parameters["order"] if node in done.nodes]
-    _next(scene, (done, order, 0))
+def _restart_each_new_leader(
+    lifecycle: FaultLifecycle, ctx: FaultContext, restart_node: Callable[[ClusterNode], None]
+) -> bool:
+    """Restarts the leader of each new term until the fault is healed. Returns whether there was any leader."""
+    observed_terms: set[int] = set()
+    while not lifecycle.wait_for_heal_request(POLL_INTERVAL_NS / SECOND):
+        leader, term = ctx.admin.find_leader() or ("", 0)
+        if leader and term not in observed_terms:
+            observed_terms.add(term)
+            restart_node(ctx.nodes[leader])
+    return bool(observed_terms)
 
 
-def _next(scene: SimulatedFaultContext, what: tuple[SimulatedFault, list[str], int]) -> None:
-    """The next death, or a look for a leader to kill."""
-    done, order, number = what
-    if done.is_healed:
+def _restart_nodes_in_turn(
+    lifecycle: FaultLifecycle, nodes: Sequence[ClusterNode], restart_node: Callable[[ClusterNode], None]
+) -> None:
+    """Restarts each node once the previous one serves again, and stops early if the fault is healed."""
+    for node in nodes:
+        restart_node(node)
+        while not node.is_serving:
+            if lifecycle.wait_for_heal_request(POLL_INTERVAL_NS / SECOND):
+                break
+        if lifecycle.is_heal_requested:
+            return
+
+
+def _inject_simulated_restarts(ctx: SimulatedFaultContext, active: SimulatedFault) -> None:
+    active.saved_state["deaths"] = 0
+    _run_simulated_restart_round(ctx, (active, 0))
+
+
+def _run_simulated_restart_round(ctx: SimulatedFaultContext, fault_and_round: tuple[SimulatedFault, int]) -> None:
+    """Restarts the node that is due in this round, if there is one, and schedules the next round."""
+    active, round_index = fault_and_round
+    if active.is_healed:
         return
-    kind, lives = done.fault.kind, done.fault.parameters["lives_ns"]
-    pause = LOOK_SECONDS * NANOSECONDS if kind == "succession" else lives[number % len(lives)]
+    kind, uptimes_ns = active.fault.kind, active.fault.parameters["lives_ns"]
+    order = [node for node in active.fault.parameters["order"] if node in active.nodes]
     if kind == "succession":
         for node in order:
-            if is_leader(scene.hosts[node]):
-                _restart(scene, done, node)
-    elif kind == "crash-loop" or number < len(order):
-        _restart(scene, done, order[number % len(order)] if kind == "rolling" else order[0])
-        pause += DOWN_SECONDS * NANOSECONDS + scene.startup_ns
-    scene.scheduler.call_at(scene.scheduler.now_ns + round(pause), _next, scene, (done, order, number + 1))
+            if is_leader(ctx.hosts[node]):
+                _restart_simulated_node(ctx, active, node)
+        delay_ns = POLL_INTERVAL_NS
+    else:
+        delay_ns = uptimes_ns[round_index % len(uptimes_ns)]
+        if kind == "crash-loop" or round_index < len(order):
+            _restart_simulated_node(ctx, active, order[round_index] if kind == "rolling" else order[0])
+            delay_ns += DOWNTIME_NS + ctx.startup_ns
+    next_round_ns = ctx.scheduler.now_ns + round(delay_ns)
+    ctx.scheduler.call_at(next_round_ns, _run_simulated_restart_round, ctx, (active, round_index + 1))
 
 
-def _restart(scene: SimulatedFaultContext, done: SimulatedFault, node: str) -> None:
-    if scene.hosts[node].up and not scene.down_reasons.setdefault(node, []):
-        scene.down_reasons[node].append(done.fault.id)
-        done.saved_state["deaths"] += 1
-        kill_node(scene, node, power_cut=False)
-        scene.scheduler.call_at(scene.scheduler.now_ns + round(DOWN_SECONDS * NANOSECONDS), _start, scene, (done, node))
+def _restart_simulated_node(ctx: SimulatedFaultContext, active: SimulatedFault, node: str) -> None:
+    """Kills the node and schedules its start, unless it is down or another fault is about to kill it."""
+    if ctx.hosts[node].up and not ctx.down_reasons.setdefault(node, []):
+        ctx.down_reasons[node].append(active.fault.id)
+        active.saved_state["deaths"] += 1
+        kill_node(ctx, node, power_cut=False)
+        ctx.scheduler.call_at(ctx.scheduler.now_ns + DOWNTIME_NS, _end_simulated_downtime, ctx, (active, node))
 
 
-def _start(scene: SimulatedFaultContext, what: tuple[SimulatedFault, str]) -> None:
-    done, node = what
-    if done.fault.id in scene.down_reasons[node]:
-        scene.down_reasons[node].remove(done.fault.id)
-        if not scene.down_reasons[node]:
-            launch_node(scene, node)
+def _end_simulated_downtime(ctx: SimulatedFaultContext, fault_and_node: tuple[SimulatedFault, str]) -> None:
+    """Starts a node that this fault has killed, unless another fault keeps it down."""
+    active, node = fault_and_node
+    down_reasons = ctx.down_reasons.get(node, [])
+    if active.fault.id in down_reasons:
+        down_reasons.remove(active.fault.id)
+        if not down_reasons:
+            launch_node(ctx, node)
 
 
-def _end(scene: SimulatedFaultContext, done: SimulatedFault) -> dict[str, Any]:
-    done.is_healed = True
-    for node in scene.hosts:
-        if done.fault.id in scene.down_reasons.get(node, ()):
-            _start(scene, (done, node))
-    return {"deaths": done.saved_state["deaths"]}
+def _heal_simulated_restarts(ctx: SimulatedFaultContext, active: SimulatedFault) -> Evidence:
+    active.is_healed = True
+    for node in ctx.hosts:
+        _end_simulated_downtime(ctx, (active, node))
+    return {"deaths": active.saved_state["deaths"]}
+
+
+def _sample_restart_variant(kind: str, rng: Random, _number: int) -> SampledFault:
+    uptimes_ns = [round(rng.uniform(*CRASH_LOOP_UPTIME_SECONDS) * SECOND) for _ in range(5)]
+    return SampledFault(kind, (TARGET_BY_KIND[kind],), {"lives_ns": uptimes_ns})
+
+
+def _describe_restarts(fault: Fault, nodes: Sequence[str], resolved: Mapping[str, Any]) -> str:
+    if fault.kind == "succession" and resolved.get("leader") != "":
+        return "each new leader is killed"
+    verb = "restart" if len(nodes) > 1 else "restarts"
+    manner = "again and again" if fault.kind == "crash-loop" else "in turn"
+    return f"{format_nodes(nodes)} {verb} {manner}"
 
 
 RESTART = FaultType(
     name="restart",
     description="processes are killed and started again: all in turn, one again and again, or each new leader",
     kills_nodes=True,
-    real=RealImplementation(_live, external_methods=frozenset({"kill", "start"})),
-    simulated=SimulatedImplementation(_begin, _end),
+    real=RealImplementation(_run_real_restarts, external_methods=frozenset({"kill", "start"})),
+    simulated=SimulatedImplementation(_inject_simulated_restarts, _heal_simulated_restarts),
     schedule_policy=SchedulePolicy(
         FaultTimeRanges(
             duration_seconds=(1.5, 3.0), gap_seconds=(1.5, 2.5), first_delay_seconds=5.0, max_first_delay_share=0.4
         ),
-        variants=RESTARTS,
-        sample_variant=lambda kind, draw, _number: (
-            kind,
-            (WHOM[kind],),
-            {"lives_ns": [round(draw.uniform(*LOOP_SECONDS) * NANOSECONDS) for _ in range(5)]},
-        ),
+        variants=RESTART_KINDS,
+        sample_variant=_sample_restart_variant,
         opening_variants=("succession",),
         leader_variant="succession",
     ),
-    valid_kinds=RESTARTS,
-    describe_start=_begins,
+    valid_kinds=RESTART_KINDS,
+    describe_start=_describe_restarts,
 )

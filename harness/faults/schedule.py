@@ -1,118 +1,131 @@
-"""The nemesis: a pure schedule of faults, drawn from a seed.
+"""Generates a fault schedule from a seed. This module is pure.
 
-Each family has a file beside this one (`catalog.py` lists them); here is what they have to do with each other.
+Independent random faults mostly cancel each other out. A leader that is isolated and then killed at once can do no
+harm, and followers that restart behind a new partition commit nothing. So the schedule follows these rules:
 
-**The order.** Independent random faults mostly spoil each other: a leader that is cut off and killed at once does no harm, and followers
-that return behind a new cut commit nothing. So each family opens with fixed faults that act on the leader, kills wait for the
-partitions in which they matter, and the rest is dealt from shuffled decks, so that a short run still sees most kinds. Runs that are too
-short for that end with a kind that depends on the seed. Families have timelines of their own and may overlap; within a family one fault ends
-before the next begins. Some kills wait for a partition, if
-it comes soon: kills of most nodes for one whose isolated node comes back to nodes that know no more than their disks do; kills of the
-followers for one in which the leader can have all but one of them back.
-Faults that no such protocol survives (a lying fsync, a wiped disk under the old name) are not drawn.
+- Each fault type opens with fixed variants that affect the leader. The other variants follow in random order without
+  repetition, so that a short run still includes most of them. If a run is too short even for that, its last variant
+  depends on the seed.
+- Each fault type has its own timeline. Faults of different types may overlap, but faults of one type never do.
+- Some kills wait for a suitable partition, if one starts soon. A kill of most nodes waits for an isolation, so that
+  the isolated node rejoins nodes that know only what is on their disks. A kill of the followers waits for a partition
+  in which all but one of them can reach the leader when they restart.
+- Faults that no consensus protocol survives, such as a lying fsync or a wiped disk under an old node id, are never
+  generated.
 
-**Moments.** A fault starts and ends at a time, or at a trigger: so long after the nth event of a kind (`Trigger`). A
-schedule keyed to events means the same on another cluster and under another seed, where times differ.
+All faults that are generated here start and end at fixed times. `triggers.py` handles faults that follow events.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
 from random import Random
 from typing import Any
 
 import msgspec
 
-from splitbrain.harness.cluster import NANOSECONDS, Fault, FaultTime
+from splitbrain.harness.cluster import Fault, FaultTime
 from splitbrain.harness.faults.catalog import NODE_KILLING_TYPES, SCHEDULABLE_TYPES, fault_type_of, schedule_policy_for
 from splitbrain.harness.faults.fault_type import SchedulePolicy, shuffled_copy
+from splitbrain.harness.util.units import SECOND
 
 
-class Meeting(msgspec.Struct, frozen=True):
-    """Which partitions a kill waits for, and when it comes, in seconds: a kill at the wrong moment shows nothing."""
+class KillDuringPartition(msgspec.Struct, frozen=True):
+    """Says which partitions a kill waits for, and when the kill starts. A kill at the wrong moment exposes no bug."""
 
-    kinds: tuple[str, ...]
-    into: tuple[float, float]  # after the partition's start
-    outlast: float  # how much longer than the kill the partition must last; less than 0: the kill may last longer
-    aftermath: float = 0.0  # after the partition's end, before the next kill may come
+    partition_kinds: tuple[str, ...]
+    # The kill starts this long (minimum, maximum) after the partition.
+    offset_seconds: tuple[float, float]
+    # The partition must outlast the kill by this long. A negative value lets the kill outlast the partition.
+    partition_margin_seconds: float
+    # The next kill starts no sooner than this long after the end of the partition.
+    cooldown_seconds: float = 0.0
 
 
-RESTART = Meeting(("halves", "isolate-leader", "isolate-one"), (0.2, 0.5), 0.9, 1.5)
-MEETINGS = {"all": RESTART, "majority": RESTART, "followers": Meeting(("leaders-apart",), (1.3, 1.6), -0.3)}
-FIRST_SECONDS = (0.0, 0.5)
-SHORT, SINGLE = 9 * NANOSECONDS, 12 * NANOSECONDS
-"""Times of faults below which the last fault of a family, or its only one, depends on the seed: some kinds would never come else."""
-BREATH = NANOSECONDS  # between the outages of two families, for an election
-MOST_WAIT = 0.25  # of the time of faults, for a kill to meet a partition
-ISOLATED_THEN_APART = ["isolate-leader", "leaders-apart"]
+KILL_DURING_ISOLATION = KillDuringPartition(("halves", "isolate-leader", "isolate-one"), (0.2, 0.5), 0.9, 1.5)
+PARTITION_RULE_BY_KILL_VARIANT = {
+    "all": KILL_DURING_ISOLATION,
+    "majority": KILL_DURING_ISOLATION,
+    "followers": KillDuringPartition(("leaders-apart",), (1.3, 1.6), -0.3),
+}
+# A kill waits for a suitable partition for at most this share of the fault period.
+MAX_KILL_WAIT_SHARE = 0.25
+
+FIRST_FAULT_JITTER_SECONDS = (0.0, 0.5)
+# In fault periods shorter than these, the seed selects the variant of a type's last fault, or of its only fault.
+# Otherwise short runs would only ever include the opening variants.
+VARY_LAST_FAULT_BELOW_NS = 9 * SECOND
+VARY_ONLY_FAULT_BELOW_NS = 12 * SECOND
+# The cluster gets this long for an election between the outages of two different fault types.
+GAP_BETWEEN_OUTAGES_NS = SECOND
+# These two partitions follow each other without a gap, so that the deposed leader never hears from its successor.
+BACK_TO_BACK_VARIANTS = ["isolate-leader", "leaders-apart"]
+
+
+@dataclass(frozen=True)
+class _ScheduleSettings:
+    seed: int
+    fault_names: Sequence[str]
+    node_ids: tuple[str, ...]
+    start_ns: int
+    end_ns: int
+
+    @property
+    def period_ns(self) -> int:
+        return self.end_ns - self.start_ns
 
 
 def generate_schedule(
     seed: int, fault_names: Sequence[str], node_ids: Sequence[str], start_ns: int, end_ns: int, time_scale: float = 1.0
 ) -> tuple[Fault, ...]:
-    """The faults of one run between `start` and `end` (ns by the cluster's clock), sorted by their start.
+    """Returns the faults of one run between `start_ns` and `end_ns`, sorted by their start.
 
-    `families`: their names, or single cards of them (`kill:leader`).
+    `fault_names` are fault types such as `kill`, or variants such as `kill:leader`. At a `time_scale` of 2, all faults
+    last twice as long and are twice as far apart.
 
-    At a `tempo` of 2 all of them last twice as long, and are twice as far apart.
-
-    The schedule depends on its arguments alone. Each family draws from a stream of its own, so that leaving one family
-    out does not change what the others do (a choice belongs to a named entity, as in FoundationDB).
+    The schedule depends on the arguments alone. As in FoundationDB's simulator, each fault type has its own named
+    random stream, so that leaving out one type does not change the random choices of the others.
     """
     if time_scale != 1.0:
-        quick = generate_schedule(seed, fault_names, node_ids, 0, round((end_ns - start_ns) / time_scale))
-        return _moved(quick, lambda time: start_ns + round(time * time_scale))
+        unscaled = generate_schedule(seed, fault_names, node_ids, 0, round((end_ns - start_ns) / time_scale))
+        return _map_fault_times(unscaled, lambda time_ns: start_ns + round(time_ns * time_scale))
+    settings = _ScheduleSettings(seed, fault_names, tuple(node_ids), start_ns, end_ns)
+    # The catalogue lists partitions first. They have to be generated before the kills that wait for them.
+    fault_types = sorted(dict.fromkeys(map(fault_type_of, fault_names)), key=SCHEDULABLE_TYPES.index)
     faults: list[Fault] = []
-
-    def timeline(family: str, outages: Sequence[Fault]) -> Iterator[Fault]:
-        draw = Random(f"{seed}/nemesis/{family}")  # noqa: S311 - a schedule, not a secret
-        partitions = [fault for fault in faults if fault.family == "partition"]
-        return _timeline(
-            family,
-            schedule_policy_for(family, fault_names),
-            draw,
-            tuple(node_ids),
-            start_ns,
-            end_ns,
-            partitions,
-            outages,
-            seed,
-        )
-
-    asked = sorted(dict.fromkeys(map(fault_type_of, fault_names)), key=SCHEDULABLE_TYPES.index)
-    for family in asked:  # partitions first: kills wait for some of them
-        outages = (
-            [fault for fault in faults if fault.family in NODE_KILLING_TYPES] if family in NODE_KILLING_TYPES else []
-        )
-        faults.extend(timeline(family, sorted(outages, key=lambda fault: _time(fault.at))))
-    fatal = [family for family in asked if family in NODE_KILLING_TYPES]
-    if not set(fatal) <= {fault.family for fault in faults}:  # one of them left no time for another: in turns then
-        faults, outages = [fault for fault in faults if fault.family not in NODE_KILLING_TYPES], []
-        first = (seed - 1) % len(fatal)
-        coming = [timeline(family, outages) for family in (*fatal[first:], *fatal[:first])]
-        while coming:
-            each = coming.pop(0)
-            if fault := next(each, None):
-                coming.append(each)
-                outages.append(fault)
-                outages.sort(key=lambda fault: _time(fault.at))
-        faults += outages
-    return tuple(sorted(faults, key=lambda fault: (_time(fault.at), fault.id)))
+    for fault_type in fault_types:
+        outages: list[Fault] = []
+        if fault_type in NODE_KILLING_TYPES:
+            outages = sorted((fault for fault in faults if fault.family in NODE_KILLING_TYPES), key=_start_time_ns)
+        faults.extend(_generate_timeline(settings, fault_type, _select_partitions(faults), outages))
+    killing_types = [fault_type for fault_type in fault_types if fault_type in NODE_KILLING_TYPES]
+    if not set(killing_types) <= {fault.family for fault in faults}:
+        # One node-killing fault type has left no time for another, so these types are generated again, in turns.
+        faults = [fault for fault in faults if fault.family not in NODE_KILLING_TYPES]
+        faults += _generate_outages_round_robin(settings, killing_types, _select_partitions(faults))
+    return tuple(sorted(faults, key=lambda fault: (_start_time_ns(fault), fault.id)))
 
 
 def generate_extra_fault(
-    seed: int, family: str, deck: SchedulePolicy, number: int, node_ids: Sequence[str], at: int, time_scale: float = 1.0
+    seed: int,
+    fault_type: str,
+    policy: SchedulePolicy,
+    number: int,
+    node_ids: Sequence[str],
+    at_ns: int,
+    time_scale: float = 1.0,
 ) -> Fault:
-    """One more fault of a family, the `number`th, from `at` on. It acts on the leader, as most requirements ask for that."""
-    draw = Random(f"{seed}/nemesis/{family}/further/{number}")  # noqa: S311 - a schedule, not a secret
-    order = shuffled_copy(draw, node_ids)
-    until = at + round(draw.uniform(*deck.timing.duration_seconds) * time_scale * NANOSECONDS)
-    return deck.build_fault(family, number, deck.leader_variant, order, draw, at, until)
+    """Returns one more fault for a run that has not met its pass criteria. Most criteria need a fault on the leader."""
+    rng = Random(f"{seed}/nemesis/{fault_type}/further/{number}")  # noqa: S311 - not used for security
+    order = shuffled_copy(rng, node_ids)
+    until_ns = at_ns + round(rng.uniform(*policy.timing.duration_seconds) * time_scale * SECOND)
+    return policy.build_fault(fault_type, number, policy.leader_variant, order, rng, at_ns, until_ns)
 
 
 def postpone_faults(faults: Sequence[Fault], delay_ns: int) -> tuple[Fault, ...]:
-    """The same faults so many nanoseconds later; those that wait for events still do."""
-    return _moved(faults, lambda time: time + delay_ns)
+    """Returns the faults with their fixed times shifted by `delay_ns`. Triggers stay unchanged."""
+    return _map_fault_times(faults, lambda time_ns: time_ns + delay_ns)
 
 
 def with_chosen_parameters(faults: Sequence[Fault], fault_id: str, chosen: Mapping[str, Any]) -> tuple[Fault, ...]:
@@ -123,90 +136,144 @@ def with_chosen_parameters(faults: Sequence[Fault], fault_id: str, chosen: Mappi
     )
 
 
-def _moved(faults: Sequence[Fault], new_time: Callable[[int], int]) -> tuple[Fault, ...]:
-    def moved(moment: FaultTime) -> FaultTime:
-        return new_time(moment) if isinstance(moment, int) else moment
+def _map_fault_times(faults: Sequence[Fault], convert_ns: Callable[[int], int]) -> tuple[Fault, ...]:
+    def convert_unless_trigger(fault_time: FaultTime) -> FaultTime:
+        return convert_ns(fault_time) if isinstance(fault_time, int) else fault_time
 
-    return tuple(msgspec.structs.replace(fault, at=moved(fault.at), until=moved(fault.until)) for fault in faults)
-
-
-def _time(moment: FaultTime) -> int:
-    """A moment of a schedule that is drawn here: these are all times."""
-    assert isinstance(moment, int)
-    return moment
+    return tuple(
+        msgspec.structs.replace(fault, at=convert_unless_trigger(fault.at), until=convert_unless_trigger(fault.until))
+        for fault in faults
+    )
 
 
-def _timeline(
-    family: str,
-    deal: SchedulePolicy,
-    draw: Random,
-    node_ids: tuple[str, ...],
-    start: int,
-    end: int,
-    partitions: Sequence[Fault],
-    outages: Sequence[Fault],
-    seed: int,
+def _start_time_ns(fault: Fault) -> int:
+    assert isinstance(fault.at, int), "generated faults have no triggers"
+    return fault.at
+
+
+def _end_time_ns(fault: Fault) -> int:
+    assert isinstance(fault.until, int), "generated faults have no triggers"
+    return fault.until
+
+
+def _select_partitions(faults: Sequence[Fault]) -> list[Fault]:
+    return [fault for fault in faults if fault.family == "partition"]
+
+
+def _generate_outages_round_robin(
+    settings: _ScheduleSettings, killing_types: Sequence[str], partitions: Sequence[Fault]
+) -> list[Fault]:
+    """Generates one fault of each node-killing type in turn. The seed decides which type goes first."""
+    # All timelines share this list, so each of them avoids the outages that the others have produced so far.
+    outages: list[Fault] = []
+    first = (settings.seed - 1) % len(killing_types)
+    timelines = [
+        _generate_timeline(settings, fault_type, partitions, outages)
+        for fault_type in (*killing_types[first:], *killing_types[:first])
+    ]
+    while timelines:
+        timeline = timelines.pop(0)
+        if fault := next(timeline, None):
+            timelines.append(timeline)
+            outages.append(fault)
+            outages.sort(key=_start_time_ns)
+    return outages
+
+
+def _generate_timeline(
+    settings: _ScheduleSettings, fault_type: str, partitions: Sequence[Fault], outages: Sequence[Fault]
 ) -> Iterator[Fault]:
-    """The faults of one family. `outages`: those of other families that end processes; nobody dies twice at once."""
-    tempo = deal.timing
-    kinds = list(dict.fromkeys((*deal.opening_variants, *deal.variants, *deal.long_run_variants)))
-    another = round(
-        (sum(tempo.gap_seconds) + sum(tempo.duration_seconds)) / 2 * NANOSECONDS
-    )  # what one more mostly takes
-    deck: list[str] = []
-    lead = min(tempo.first_delay_seconds * NANOSECONDS, tempo.max_first_delay_share * (end - start))
-    at = start + round(lead + draw.uniform(*FIRST_SECONDS) * NANOSECONDS)
+    """Yields the faults of one type in order.
+
+    No fault overlaps one of the `outages`, which are sorted by start, because a node that is down cannot be killed.
+    """
+    rng = Random(f"{settings.seed}/nemesis/{fault_type}")  # noqa: S311 - not used for security
+    policy = schedule_policy_for(fault_type, settings.fault_names)
+    timing = policy.timing
+    mean_cycle_ns = round((sum(timing.gap_seconds) + sum(timing.duration_seconds)) / 2 * SECOND)
+    first_delay_ns = min(timing.first_delay_seconds * SECOND, timing.max_first_delay_share * settings.period_ns)
+    at_ns = settings.start_ns + round(first_delay_ns + rng.uniform(*FIRST_FAULT_JITTER_SECONDS) * SECOND)
+    upcoming_variants: list[str] = []
     number = 0
     while True:
-        number, quiet = number + 1, 0
-        deck = deck or _dealt(draw, deal, first_of_all=number == 1)
-        lasts = round(draw.uniform(*tempo.duration_seconds) * NANOSECONDS)
-        if at + lasts + another > end:
-            if number > 1 and end - start < SHORT:
-                deck = [kinds[(seed + number - 2) % len(kinds)]]
-            elif number == 1 and end - start < SINGLE:  # two of three seeds have what shows most
-                deck = [(deal.leader_variant, deck[0], kinds[(seed // 3 + 1) % len(kinds)])[seed % 3]]
-        if family == "kill" and deck[0] in MEETINGS:
-            latest = at + round(MOST_WAIT * (end - start))
-            at, quiet = _meeting(MEETINGS[deck[0]], draw, at, latest, lasts, partitions)
+        number += 1
+        if not upcoming_variants:
+            upcoming_variants = _shuffle_variants(rng, policy, is_first_round=number == 1)
+        duration_ns = round(rng.uniform(*timing.duration_seconds) * SECOND)
+        is_probably_last = at_ns + duration_ns + mean_cycle_ns > settings.end_ns
+        if is_probably_last and (variant := _last_variant_of_short_run(settings, policy, number, upcoming_variants[0])):
+            upcoming_variants = [variant]
+        cooldown_end_ns = 0
+        if fault_type == "kill" and (rule := PARTITION_RULE_BY_KILL_VARIANT.get(upcoming_variants[0])):
+            latest_ns = at_ns + round(MAX_KILL_WAIT_SHARE * settings.period_ns)
+            at_ns, cooldown_end_ns = _align_kill_with_partition(rule, rng, at_ns, latest_ns, duration_ns, partitions)
         for outage in outages:
-            if _time(outage.at) < at + lasts and at < _time(outage.until) + BREATH:
-                at = _time(outage.until) + BREATH
-        until = at + lasts
-        if until > end:
+            recovered_ns = _end_time_ns(outage) + GAP_BETWEEN_OUTAGES_NS
+            if _start_time_ns(outage) < at_ns + duration_ns and at_ns < recovered_ns:
+                at_ns = recovered_ns
+        until_ns = at_ns + duration_ns
+        if until_ns > settings.end_ns:
             return
-        yield deal.build_fault(family, number, deck[0], shuffled_copy(draw, node_ids), draw, at, until)
-        pause = draw.uniform(*tempo.gap_seconds) * NANOSECONDS
-        at = until if deck[:2] == ISOLATED_THEN_APART else max(until + round(pause), quiet)
-        deck.pop(0)
+        order = shuffled_copy(rng, settings.node_ids)
+        yield policy.build_fault(fault_type, number, upcoming_variants[0], order, rng, at_ns, until_ns)
+        gap_ns = round(rng.uniform(*timing.gap_seconds) * SECOND)
+        if upcoming_variants[:2] == BACK_TO_BACK_VARIANTS:
+            at_ns = until_ns
+        else:
+            at_ns = max(until_ns + gap_ns, cooldown_end_ns)
+        upcoming_variants.pop(0)
 
 
-def _meeting(
-    meeting: Meeting, draw: Random, at: int, latest: int, lasts: int, partitions: Sequence[Fault]
+def _last_variant_of_short_run(
+    settings: _ScheduleSettings, policy: SchedulePolicy, number: int, planned_variant: str
+) -> str | None:
+    """Selects the last variant of a short run by the seed. Returns None if the run is long enough not to need that."""
+    seed = settings.seed
+    variants = list(dict.fromkeys((*policy.opening_variants, *policy.variants, *policy.long_run_variants)))
+    if number > 1 and settings.period_ns < VARY_LAST_FAULT_BELOW_NS:
+        return variants[(seed + number - 2) % len(variants)]
+    if number == 1 and settings.period_ns < VARY_ONLY_FAULT_BELOW_NS:
+        # Two of three seeds get one of the variants that find the most bugs. The third cycles through all variants.
+        candidates = (policy.leader_variant, planned_variant, variants[(seed // 3 + 1) % len(variants)])
+        return candidates[seed % 3]
+    return None
+
+
+def _align_kill_with_partition(
+    rule: KillDuringPartition,
+    rng: Random,
+    earliest_ns: int,
+    latest_ns: int,
+    duration_ns: int,
+    partitions: Sequence[Fault],
 ) -> tuple[int, int]:
-    """When a kill that lasts so long meets a partition, from `at` to `latest`, and until when there should be no other.
+    """Returns a start time that puts the kill inside a suitable partition, and the earliest start of the next kill.
 
-    Where there is none to meet: `at` itself, and 0.
+    Returns `earliest_ns` and 0 if no partition suits a kill that starts by `latest_ns`.
     """
-    into, outlast = round(draw.uniform(*meeting.into) * NANOSECONDS), round(meeting.outlast * NANOSECONDS)
-    for cut in partitions:
-        since, until = _time(cut.at), _time(cut.until)
-        moment = max(at, since + into)
-        if cut.kind in meeting.kinds and moment <= latest and moment + lasts + outlast <= until:
-            return moment, until + round(meeting.aftermath * NANOSECONDS)
-    return at, 0
+    offset_ns = round(rng.uniform(*rule.offset_seconds) * SECOND)
+    margin_ns = round(rule.partition_margin_seconds * SECOND)
+    for partition in partitions:
+        kill_ns = max(earliest_ns, _start_time_ns(partition) + offset_ns)
+        fits_inside = kill_ns + duration_ns + margin_ns <= _end_time_ns(partition)
+        if partition.kind in rule.partition_kinds and kill_ns <= latest_ns and fits_inside:
+            return kill_ns, _end_time_ns(partition) + round(rule.cooldown_seconds * SECOND)
+    return earliest_ns, 0
 
 
-def _dealt(draw: Random, deal: SchedulePolicy, *, first_of_all: bool) -> list[str]:
-    """A deck in random order; the run's first one begins with the faults that every run, however short, should see."""
-    opening = deal.opening_variants if first_of_all else ()
-    deck = list(deal.variants if first_of_all else (*deal.variants, *deal.long_run_variants))
-    for card in opening:
-        deck.remove(card)
-    draw.shuffle(deck)
+def _shuffle_variants(rng: Random, policy: SchedulePolicy, *, is_first_round: bool) -> list[str]:
+    """Returns one round of variants in random order. The first round starts with the opening variants."""
+    if is_first_round:
+        opening, variants = policy.opening_variants, list(policy.variants)
+    else:
+        opening, variants = (), [*policy.variants, *policy.long_run_variants]
+    for variant in opening:
+        variants.remove(variant)
+    rng.shuffle(variants)
     if opening:
-        return [*opening, *deck]
-    if {"leaders-apart", "isolate-leader"} <= set(deck):
-        deck.remove("leaders-apart")
-        deck.insert(deck.index("isolate-leader") + 1, "leaders-apart")  # it parts those whom the isolation made two
-    return deck
+        return [*opening, *variants]
+    if {"leaders-apart", "isolate-leader"} <= set(variants):
+        # `leaders-apart` separates a deposed leader from its successor, so it follows the isolation that deposes one.
+        variants.remove("leaders-apart")
+        variants.insert(variants.index("isolate-leader") + 1, "leaders-apart")
+    return variants

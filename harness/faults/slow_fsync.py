@@ -1,15 +1,14 @@
-"""Stalled disks: each sync takes longer.
+"""Stalls the disks of some nodes, so that each fsync takes longer.
 
-A pause is no stand-in: a leader whose disk stalls goes on sending heartbeats, a stopped one does not.
+A pause cannot replace this fault: a leader with a stalled disk keeps sending heartbeats, but a paused leader does not.
 """
 
 from __future__ import annotations
 
 from random import Random
-from typing import Any
 
-from splitbrain.harness.cluster import NANOSECONDS
 from splitbrain.harness.disk.interface import SyncFault
+from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.context import FaultContext, FaultTargets
 from splitbrain.harness.faults.description_helpers import format_as_ms, format_nodes
 from splitbrain.harness.faults.fault_type import (
@@ -23,74 +22,85 @@ from splitbrain.harness.faults.fault_type import (
     sample_targets,
 )
 from splitbrain.harness.faults.lifecycle import NO_FSYNC_CALLED, Evidence, FaultLifecycle
-from splitbrain.harness.sim.env.config import MILLISECOND
 from splitbrain.harness.sim.env.fault_context import SimulatedFault, SimulatedFaultContext
+from splitbrain.harness.util.units import MILLISECOND, SECOND
 
 
-def _at_random(draw: Random, _ids: tuple[str, ...]) -> SampledFault:
-    slow = draw.choice((20, 200, 2_000)) * MILLISECOND
-    return "", sample_targets(draw), {"slow_ns": slow}
+def _run_real_slow_fsync(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> None:
+    """Delays all syncs of the target nodes until the fault is healed. The count of delayed syncs is the evidence."""
+    delay_ns = lifecycle.fault.parameters["slow_ns"]
+    disks, sync_fault = ctx.disks, SyncFault(delay_seconds=delay_ns / SECOND)
+    delayed_syncs_before: dict[str, int] = {}
+
+    def remove_sync_delays() -> None:
+        for node in delayed_syncs_before:
+            disks.remove_sync_fault(node, sync_fault)
+
+    def probe_syncs_delayed() -> Evidence | None:
+        new_delays = {node: disks.sync_counts(node).delayed - count for node, count in delayed_syncs_before.items()}
+        if not all(new_delays.values()):
+            return None
+        return {"slow_syncs": new_delays}
+
+    def probe_no_sync_waiting() -> Evidence | None:
+        if any(disks.sync_counts(node).waiting for node in targets.nodes):
+            return None
+        return {"waiting": 0}
+
+    def describe_waiting_syncs() -> Evidence:
+        return {"waiting": {node: disks.sync_counts(node).waiting for node in targets.nodes}}
+
+    with lifecycle.heal_on_exit(remove_sync_delays):
+        for node in targets.nodes:
+            delayed_syncs_before[node] = disks.sync_counts(node).delayed
+            disks.add_sync_fault(node, sync_fault)
+        lifecycle.report_phase(FaultPhase.INSTALLED, mechanism=f"syncs return {format_as_ms(delay_ns)} late")
+        lifecycle.await_effect_and_heal_request(probe_syncs_delayed, reason=NO_FSYNC_CALLED)
+    lifecycle.await_recovery(probe_no_sync_waiting, describe_waiting_syncs)
 
 
-def _live(life: FaultLifecycle, stage: FaultContext, hit: FaultTargets) -> None:
-    """Syncs that were answered late show the fault, and that none waits any more its end."""
-    disks, manner = stage.disks, SyncFault(delay_seconds=life.fault.parameters["slow_ns"] / NANOSECONDS)
-    before: dict[str, int] = {}  # node -> syncs that were slow
-
-    def let_go() -> None:
-        for node in before:
-            disks.remove_sync_fault(node, manner)
-
-    def slow() -> Evidence | None:
-        late = {node: disks.sync_counts(node).delayed - count for node, count in before.items()}
-        return {"slow_syncs": late} if all(late.values()) else None
-
-    with life.heal_on_exit(let_go):
-        for node in hit.nodes:
-            before[node] = disks.sync_counts(node).delayed
-            disks.add_sync_fault(node, manner)
-        life.report_phase(
-            "installed", mechanism=f"syncs are answered {format_as_ms(life.fault.parameters['slow_ns'])} late"
-        )
-        life.await_effect_and_heal_request(slow, reason=NO_FSYNC_CALLED)
-
-    def none_waits() -> Evidence | None:
-        return None if any(disks.sync_counts(node).waiting for node in before) else {"waiting": 0}
-
-    life.await_recovery(none_waits, lambda: {"waiting": {node: disks.sync_counts(node).waiting for node in before}})
+def _inject_simulated_slow_fsync(ctx: SimulatedFaultContext, active: SimulatedFault) -> None:
+    for node in active.nodes:
+        disk = ctx.hosts[node].disk
+        active.saved_state[node] = disk.sync_count
+        disk.extra_latency_ns += active.fault.parameters["slow_ns"]
 
 
-def _stall(scene: SimulatedFaultContext, done: SimulatedFault) -> None:
-    for node in done.nodes:
-        done.saved_state[node] = scene.hosts[node].disk.sync_count
-        scene.hosts[node].disk.extra_latency_ns += done.fault.parameters["slow_ns"]
+def _heal_simulated_slow_fsync(ctx: SimulatedFaultContext, active: SimulatedFault) -> Evidence:
+    delay_ns = active.fault.parameters["slow_ns"]
+    for node in active.nodes:
+        ctx.hosts[node].disk.extra_latency_ns -= delay_ns
+    return {"syncs": count_syncs_during_fault(ctx, active) if delay_ns else 0}
 
 
-def _unstall(scene: SimulatedFaultContext, done: SimulatedFault) -> dict[str, Any]:
-    for node in done.nodes:
-        scene.hosts[node].disk.extra_latency_ns -= done.fault.parameters["slow_ns"]
-    return {"syncs": syncs_since(scene, done) if done.fault.parameters["slow_ns"] else 0}
+def count_syncs_during_fault(ctx: SimulatedFaultContext, active: SimulatedFault) -> int:
+    """Returns how many syncs the simulated nodes have started since the counts in `saved_state` were taken."""
+    return sum(ctx.hosts[node].disk.sync_count - count_before for node, count_before in active.saved_state.items())
 
 
-def syncs_since(scene: SimulatedFaultContext, done: SimulatedFault) -> int:
-    """How many syncs have begun while a fault acted on them."""
-    return sum(scene.hosts[node].disk.sync_count - before for node, before in done.saved_state.items())
+def _sample_slow_fsync_variant(target: str, rng: Random, _number: int) -> SampledFault:
+    return SampledFault(None, (target,), {"slow_ns": rng.choice((20, 60, 200)) * MILLISECOND})
+
+
+def _sample_slow_fsync_for_chaos(rng: Random, _node_ids: tuple[str, ...]) -> SampledFault:
+    delay_ns = rng.choice((20, 200, 2_000)) * MILLISECOND
+    return SampledFault(None, sample_targets(rng), {"slow_ns": delay_ns})
 
 
 STALL = FaultType(
     name="stall",
     description="each sync of a disk takes longer",
-    real=RealImplementation(_live, needs_sync_tracking=True),
-    simulated=SimulatedImplementation(_stall, _unstall),
+    real=RealImplementation(_run_real_slow_fsync, needs_sync_tracking=True),
+    simulated=SimulatedImplementation(_inject_simulated_slow_fsync, _heal_simulated_slow_fsync),
     schedule_policy=SchedulePolicy(
         FaultTimeRanges(
             duration_seconds=(1.0, 2.5), gap_seconds=(1.2, 2.4), first_delay_seconds=5.0, max_first_delay_share=0.4
         ),
         variants=("leader", "one", "minority", "followers", "all"),
-        sample_variant=lambda whom, draw, _number: ("", (whom,), {"slow_ns": draw.choice((20, 60, 200)) * MILLISECOND}),
+        sample_variant=_sample_slow_fsync_variant,
     ),
-    sample_for_chaos=_at_random,
-    parameters=(NumberParameter("slow_ns", 0, 3_600_000_000_000),),
+    sample_for_chaos=_sample_slow_fsync_for_chaos,
+    parameters=(NumberParameter("slow_ns", 0, 3_600 * SECOND),),
     describe_start=lambda fault, nodes, _resolved: (
         f"each sync of {format_nodes(nodes)} takes {format_as_ms(fault.parameters['slow_ns'])} longer"
     ),

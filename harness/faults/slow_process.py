@@ -1,13 +1,14 @@
-"""Slow processes: every turn of a node takes longer, as on a machine that has too much to do.
+"""Slows down the processes of some nodes, as an overloaded machine would.
 
-A real node runs for a moment, and is stopped for as long as its turn is to take longer, again and again.
+In the simulator, each iteration of a node's event loop takes `turn_ns` longer. A real node alternates between running
+for a moment and being stopped for `turn_ns`.
 """
 
 from __future__ import annotations
 
 from random import Random
-from typing import Any
 
+from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.context import FaultContext, FaultTargets
 from splitbrain.harness.faults.description_helpers import format_as_ms, format_nodes
 from splitbrain.harness.faults.fault_type import (
@@ -20,74 +21,83 @@ from splitbrain.harness.faults.fault_type import (
     SimulatedImplementation,
     sample_targets,
 )
-from splitbrain.harness.faults.lifecycle import FaultLifecycle, await_serving
+from splitbrain.harness.faults.lifecycle import Evidence, FaultLifecycle, await_serving
 from splitbrain.harness.nodes.cluster_node import ClusterNode
-from splitbrain.harness.sim.env.config import MILLISECOND
 from splitbrain.harness.sim.env.fault_context import SimulatedFault, SimulatedFaultContext
 from splitbrain.harness.util.threads import map_in_threads
+from splitbrain.harness.util.units import MILLISECOND, SECOND
 
-RUNS_SECONDS = 0.005  # between two stops
-LEAST_STOPS = 3  # for a node to count as slow
-
-
-def _at_random(draw: Random, _ids: tuple[str, ...]) -> SampledFault:
-    turn = draw.choice((1, 5, 30)) * MILLISECOND
-    return "", sample_targets(draw), {"turn_ns": turn}
+# A real node runs for this long between two stops.
+RUN_INTERVAL_SECONDS = 0.005
+# The fault has taken effect once each target node has been stopped this many times.
+MIN_STOP_COUNT = 3
 
 
-def _live(life: FaultLifecycle, stage: FaultContext, hit: FaultTargets) -> None:
-    """The kernel's state of the process shows each stop, and that it accepts connections the end."""
-    targets = [stage.nodes[node] for node in hit.nodes]
-    stops: dict[str, int] = dict.fromkeys(hit.nodes, 0)
+def _run_real_slowdown(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> None:
+    """Stops the target nodes repeatedly until the fault is healed. The kernel's process state confirms each stop."""
+    nodes = [ctx.nodes[name] for name in targets.nodes]
+    stop_duration_ns = lifecycle.fault.parameters["turn_ns"]
+    stop_counts: dict[str, int] = dict.fromkeys(targets.nodes, 0)
 
-    def slow(each: ClusterNode) -> None:
-        with each.suspend_temporarily() as serves:
-            life.sleep_ns(life.fault.parameters["turn_ns"])  # the kernel may take a moment to stop it
-            if serves and each.is_up and each.runtime.is_stopped():  # else it is paused
-                stops[each.name] += 1
+    def stop_node_briefly(node: ClusterNode) -> None:
+        with node.suspend_temporarily() as is_serving:
+            # The process state is read after the sleep, because the kernel may take a moment to stop the process.
+            lifecycle.sleep_ns(stop_duration_ns)
+            # A node that another fault has paused is not up, and its stopped state is no evidence for this fault.
+            if is_serving and node.is_up and node.runtime.is_stopped():
+                stop_counts[node.name] += 1
 
-    life.report_phase(
-        "installed", mechanism=f"SIGSTOP for {format_as_ms(life.fault.parameters['turn_ns'])}, again and again"
-    )
-    told = False
-    while not life.wait_for_heal_request(RUNS_SECONDS):
-        map_in_threads(slow, targets)
-        if not told and min(stops.values()) >= LEAST_STOPS:
-            told = True
-            life.report_phase("bitten", stops=dict(stops))
-    if not told:
-        life.report_phase("not-bitten", stops=dict(stops))
-    await_serving(life, targets, stops=dict(stops))
-
-
-def _burden(scene: SimulatedFaultContext, done: SimulatedFault) -> None:
-    for node in done.nodes:
-        done.saved_state[node] = scene.hosts[node].iteration_count
-        scene.hosts[node].cpu_time_ns += done.fault.parameters["turn_ns"]
+    lifecycle.report_phase(FaultPhase.INSTALLED, mechanism=f"repeated SIGSTOP for {format_as_ms(stop_duration_ns)}")
+    took_effect = False
+    while not lifecycle.wait_for_heal_request(RUN_INTERVAL_SECONDS):
+        map_in_threads(stop_node_briefly, nodes)
+        if not took_effect and min(stop_counts.values()) >= MIN_STOP_COUNT:
+            took_effect = True
+            lifecycle.report_phase(FaultPhase.TOOK_EFFECT, stops=dict(stop_counts))
+    if not took_effect:
+        lifecycle.report_phase(FaultPhase.NO_EFFECT, stops=dict(stop_counts))
+    await_serving(lifecycle, nodes, stops=dict(stop_counts))
 
 
-def _unburden(scene: SimulatedFaultContext, done: SimulatedFault) -> dict[str, Any]:
-    for node in done.nodes:
-        scene.hosts[node].cpu_time_ns -= done.fault.parameters["turn_ns"]
-    turns = sum(scene.hosts[node].iteration_count - before for node, before in done.saved_state.items())
-    return {"turns": turns if done.fault.parameters["turn_ns"] else 0}
+def _inject_simulated_slowdown(ctx: SimulatedFaultContext, active: SimulatedFault) -> None:
+    for node in active.nodes:
+        host = ctx.hosts[node]
+        active.saved_state[node] = host.iteration_count
+        host.cpu_time_ns += active.fault.parameters["turn_ns"]
+
+
+def _heal_simulated_slowdown(ctx: SimulatedFaultContext, active: SimulatedFault) -> Evidence:
+    slowdown_ns = active.fault.parameters["turn_ns"]
+    for node in active.nodes:
+        ctx.hosts[node].cpu_time_ns -= slowdown_ns
+    iterations = sum(ctx.hosts[node].iteration_count - count for node, count in active.saved_state.items())
+    return {"turns": iterations if slowdown_ns else 0}
+
+
+def _sample_slowdown_variant(target: str, rng: Random, _number: int) -> SampledFault:
+    return SampledFault(None, (target,), {"turn_ns": rng.choice((5, 15, 50)) * MILLISECOND})
+
+
+def _sample_slowdown_for_chaos(rng: Random, _node_ids: tuple[str, ...]) -> SampledFault:
+    slowdown_ns = rng.choice((1, 5, 30)) * MILLISECOND
+    return SampledFault(None, sample_targets(rng), {"turn_ns": slowdown_ns})
 
 
 SLOW = FaultType(
     name="slow",
     description="a process runs slowly",
-    real=RealImplementation(_live),
-    simulated=SimulatedImplementation(_burden, _unburden),
+    real=RealImplementation(_run_real_slowdown),
+    simulated=SimulatedImplementation(_inject_simulated_slowdown, _heal_simulated_slowdown),
     schedule_policy=SchedulePolicy(
         FaultTimeRanges(
             duration_seconds=(1.0, 2.5), gap_seconds=(1.2, 2.4), first_delay_seconds=5.0, max_first_delay_share=0.4
         ),
         variants=("leader", "one", "minority", "followers"),
-        sample_variant=lambda whom, draw, _number: ("", (whom,), {"turn_ns": draw.choice((5, 15, 50)) * MILLISECOND}),
+        sample_variant=_sample_slowdown_variant,
     ),
-    sample_for_chaos=_at_random,
-    parameters=(NumberParameter("turn_ns", 0, 60_000_000_000),),
+    sample_for_chaos=_sample_slowdown_for_chaos,
+    parameters=(NumberParameter("turn_ns", 0, 60 * SECOND),),
     describe_start=lambda fault, nodes, _resolved: (
-        f"each turn of {format_nodes(nodes)} takes {format_as_ms(fault.parameters['turn_ns'])} longer"
+        f"each step of {format_nodes(nodes)} takes {format_as_ms(fault.parameters['turn_ns'])} longer"
     ),
 )

@@ -1,14 +1,15 @@
-"""Snapshots: nodes are asked for one of what they have applied.
+"""Asks nodes to take a snapshot of the state that they have applied.
 
-Logs are kept short in such runs (`SHORT_LOGS`), so that a node that was away for a while needs the snapshot of its leader.
+Runs with this fault keep the logs short (see `SHORT_LOG_LIMITS`), so that a node that was away for a while has to
+install its leader's snapshot.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
 
 from splitbrain.harness.adapters.cluster_operator import OPERATOR_TIMEOUT_SECONDS
+from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.context import FaultContext, FaultTargets
 from splitbrain.harness.faults.description_helpers import format_nodes, is_or_are
 from splitbrain.harness.faults.fault_type import (
@@ -23,79 +24,97 @@ from splitbrain.harness.faults.lifecycle import Evidence, FaultLifecycle
 from splitbrain.harness.sim.env.admin import latest_snapshot_index, request_snapshot
 from splitbrain.harness.sim.env.fault_context import SimulatedFault, SimulatedFaultContext
 
-SHORT_LOG_LIMITS = {"kept_entries": 100, "segment_bytes": 256 * 1024}  # limits of our own node
-METHODS = frozenset({"take_snapshot", "position"})
-NOT_TAKEN = "after take_snapshot, position must show a newer snapshot that includes all that was applied before"
+# These settings apply only to the built-in store.
+SHORT_LOG_LIMITS = {"kept_entries": 100, "segment_bytes": 256 * 1024}
+SNAPSHOT_METHODS = frozenset({"take_snapshot", "position"})
+SNAPSHOT_CONTRACT = "after take_snapshot, position must show a newer snapshot that includes all that was applied before"
+
+LogPosition = Mapping[str, int]
+"""The result of an adapter's `position` method, with the log indexes `first`, `snapshot` and `applied`."""
 
 
-def _refusal(stage: FaultContext) -> str:
-    return stage.admin.find_unsupported_reason(
-        "snapshot", METHODS, stage.admin.take_snapshot, "take_snapshot must return True"
-    )
+def _snapshot_unsupported_reason(ctx: FaultContext) -> str | None:
+    contract = "take_snapshot must return True"
+    return ctx.admin.find_unsupported_reason("snapshot", SNAPSHOT_METHODS, ctx.admin.take_snapshot, contract)
 
 
-def _live(life: FaultLifecycle, stage: FaultContext, hit: FaultTargets) -> None:
-    """These nodes take a snapshot each, of all that they had applied: a newer one is durable."""
-    operator = stage.admin
-    before: dict[str, Mapping[str, Any]] = {}
+def _has_new_snapshot(position: LogPosition, initial: LogPosition) -> bool:
+    """Returns whether a node has a newer snapshot, which includes everything that it had applied initially."""
+    return position["snapshot"] > initial["snapshot"] and position["snapshot"] >= initial["applied"]
 
-    def told() -> dict[str, Any]:
-        return {node: status for node, status in operator.call_on_all_nodes("position").items() if node in hit.nodes}
 
-    def taken() -> Evidence | None:
-        now = told()
-        for node, status in now.items():
-            before.setdefault(node, status)
-        newer = [
-            node
-            for node in sorted(now)
-            if now[node]["snapshot"] > before[node]["snapshot"] and now[node]["snapshot"] >= before[node]["applied"]
-        ]
-        for node in sorted(now):
-            if node not in newer:
-                operator.take_snapshot(node)
-        # Who is out of the cluster, or cut off, may have nothing that its last snapshot lacks.
-        idle = [node for node, status in now.items() if node not in newer and status["snapshot"] == status["applied"]]
-        if not newer or len(newer) + len(idle) < len(hit.nodes):
+def _run_real_snapshot(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> None:
+    """Requests snapshots until each target node has taken one. The nodes' snapshot indexes are the evidence."""
+    initial_positions: dict[str, LogPosition] = {}
+
+    def fetch_log_positions() -> dict[str, LogPosition]:
+        positions = ctx.admin.call_on_all_nodes("position")
+        return {node: position for node, position in positions.items() if node in targets.nodes}
+
+    def request_and_confirm_snapshots() -> Evidence | None:
+        positions = fetch_log_positions()
+        for node, position in positions.items():
+            initial_positions.setdefault(node, position)
+        finished = [node for node in sorted(positions) if _has_new_snapshot(positions[node], initial_positions[node])]
+        pending = [node for node in sorted(positions) if node not in finished]
+        for node in pending:
+            ctx.admin.take_snapshot(node)
+        # A node that is partitioned or outside the cluster may have applied nothing since its last snapshot. It then
+        # cannot take a newer one, and the fault does not wait for it.
+        idle = [node for node in pending if positions[node]["snapshot"] == positions[node]["applied"]]
+        if not finished or len(finished) + len(idle) < len(targets.nodes):
             return None
         return {
-            "snapshots_before": {node: before[node]["snapshot"] for node in newer},
-            "snapshots": {node: now[node]["snapshot"] for node in newer},
-            "logs_begin_at": {node: now[node]["first"] for node in newer},
+            "snapshots_before": {node: initial_positions[node]["snapshot"] for node in finished},
+            "snapshots": {node: positions[node]["snapshot"] for node in finished},
+            "logs_begin_at": {node: positions[node]["first"] for node in finished},
         }
 
-    life.report_phase("installed", mechanism="asked of the nodes")
-    life.await_effect_and_heal_request(taken, OPERATOR_TIMEOUT_SECONDS, reason=NOT_TAKEN)
+    def probe_all_nodes_respond() -> Evidence | None:
+        responding = sorted(fetch_log_positions())
+        if len(responding) != len(targets.nodes):
+            return None
+        return {"answering": responding}
 
-    def serve() -> Evidence | None:
-        answering = sorted(told())
-        return {"answering": answering} if len(answering) == len(hit.nodes) else None
+    lifecycle.report_phase(FaultPhase.INSTALLED, mechanism="a request to each node")
+    lifecycle.await_effect_and_heal_request(
+        request_and_confirm_snapshots, OPERATOR_TIMEOUT_SECONDS, reason=SNAPSHOT_CONTRACT
+    )
+    lifecycle.await_recovery(probe_all_nodes_respond, lambda: {"answering": sorted(fetch_log_positions())})
 
-    life.await_recovery(serve, lambda: {"answering": sorted(told())})
 
-
-def _want(scene: SimulatedFaultContext, done: SimulatedFault) -> None:
-    """Asks these nodes for a snapshot each, as `POST /snapshot` does."""
-    for node in done.nodes:
-        host = scene.hosts[node]
+def _request_simulated_snapshots(ctx: SimulatedFaultContext, active: SimulatedFault) -> None:
+    """Asks each target node that is up for a snapshot, as `POST /snapshot` does on a real node."""
+    for node in active.nodes:
+        host = ctx.hosts[node]
         if host.up:
-            done.saved_state[node] = latest_snapshot_index(host)
+            active.saved_state[node] = latest_snapshot_index(host)
             request_snapshot(host)
 
 
-def _taken(scene: SimulatedFaultContext, done: SimulatedFault) -> dict[str, Any]:
-    """The nodes whose newest snapshot is a later one now."""
-    hosts = [scene.hosts[node] for node in done.saved_state]
-    return {
-        "snapshots": [host.id for host in hosts if host.up and latest_snapshot_index(host) > done.saved_state[host.id]]
-    }
+def _list_new_simulated_snapshots(ctx: SimulatedFaultContext, active: SimulatedFault) -> Evidence:
+    """Returns the nodes that have taken a snapshot since the request. There is nothing to heal."""
+    nodes = [
+        node
+        for node, index_before in active.saved_state.items()
+        if ctx.hosts[node].up and latest_snapshot_index(ctx.hosts[node]) > index_before
+    ]
+    return {"snapshots": nodes}
 
 
 SNAPSHOT = FaultType(
     name="snapshot",
-    description="nodes take snapshots every few seconds and keep short logs, so a node that was away needs the leader's snapshot",
-    real=RealImplementation(_live, _refusal, adapter_methods=METHODS, external_methods=METHODS),
-    simulated=SimulatedImplementation(_want, _taken),
+    description=(
+        "nodes take snapshots every few seconds and keep short logs, so a node that was away needs the leader's"
+        " snapshot"
+    ),
+    real=RealImplementation(
+        _run_real_snapshot,
+        unsupported_reason=_snapshot_unsupported_reason,
+        adapter_methods=SNAPSHOT_METHODS,
+        external_methods=SNAPSHOT_METHODS,
+    ),
+    simulated=SimulatedImplementation(_request_simulated_snapshots, _list_new_simulated_snapshots),
     schedule_policy=SchedulePolicy(
         FaultTimeRanges(
             duration_seconds=(0.3, 0.8), gap_seconds=(1.5, 3.0), first_delay_seconds=4.0, max_first_delay_share=0.35

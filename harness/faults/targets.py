@@ -1,8 +1,12 @@
-"""Whom a fault hits: nodes and links by name, or by who leads when it starts. Pure.
+"""Resolves the symbolic targets of a fault, such as `leader`, to nodes and links. This module is pure.
 
-A fault names its targets as node ids or as `leader`, `followers`, `one`, `minority`, `majority` and `all`. A trigger adds `actor` (the node
-whose event it was; for a client's operation the node that it asks first, or that answered) and `$<fault id>` (the nodes that the fault
-hit; for a cut the nodes that most of its links touch).
+A target is a node id, or one of `leader`, `followers`, `one`, `minority`, `majority` and `all`. Two more targets refer
+to the course of the run:
+
+- `actor` is the node whose event triggered the fault. For a client operation, that is the node that received the first
+  request, or the node that responded.
+- `$<fault id>` stands for the nodes that an earlier fault affected. For a partition, these are the nodes with the most
+  blocked links.
 """
 
 from __future__ import annotations
@@ -17,61 +21,71 @@ from splitbrain.harness.cluster import Edge, Fault
 
 
 def resolve_targets(fault: Fault, leader: str, node_ids: Sequence[str]) -> tuple[str, ...]:
-    """The nodes that a fault acts on, given who leads now ("" = nobody known: the first of the drawn order stands in).
+    """Returns the nodes that a fault affects. If the leader is among them, it comes last.
 
-    For several nodes the leader, if it is among them, comes last.
+    If the leader is unknown (""), the first node in the fault's order is treated as the leader.
     """
     order = [node for node in fault.parameters["order"] if node in node_ids]
-    minority = (len(order) - 1) // 2
-    counts = {"one": 1, "minority": max(1, minority), "majority": len(order) // 2 + 1, "all": len(order)}
+    minority_size = (len(order) - 1) // 2
+    group_sizes = {"one": 1, "minority": max(1, minority_size), "majority": len(order) // 2 + 1, "all": len(order)}
     chosen: list[str] = []
     for target in fault.targets:
         if target == "leader":
             chosen.append(leader or order[0])
         elif target == "followers":
             chosen.extend(node for node in order if node != (leader or order[0]))
-        elif target in counts:
-            others = [node for node in order if node not in chosen]
-            chosen.extend(others[: counts[target]])
+        elif target in group_sizes:
+            remaining = [node for node in order if node not in chosen]
+            chosen.extend(remaining[: group_sizes[target]])
         else:
             chosen.append(target)
     return tuple(sorted(dict.fromkeys(chosen), key=lambda node: node == leader))
 
 
 def edges_between(left: Sequence[str], right: Sequence[str]) -> list[Edge]:
-    """All links between two sides, in both directions."""
+    """Returns all links between two groups of nodes, in both directions."""
     return [(a, b) for a in left for b in right] + [(b, a) for a in left for b in right]
 
 
 def edges_touching(nodes: Sequence[str], node_ids: Sequence[str]) -> list[Edge]:
-    """All links to and from some nodes."""
+    """Returns all links of the cluster that start or end at one of `nodes`."""
     return [(a, b) for a in node_ids for b in node_ids if a != b and (a in nodes or b in nodes)]
 
 
-def bind_trigger_targets(fault: Fault, actor: str, hit: Mapping[str, Sequence[str]]) -> Fault | None:
-    """The fault with node ids in the place of `actor` and `$<fault id>`; None if such a fault has hit nobody yet.
+def select_edges_of_targets(fault: Fault, leader: str, order: Sequence[str], _previous_leader: str) -> list[Edge]:
+    """Returns all links to and from the fault's target nodes. A fault without targets affects every link."""
+    if not fault.targets:
+        return edges_touching(order, order)
+    return edges_touching(resolve_targets(fault, leader, order), order)
 
-    `actor` is the node whose event the fault follows ("" = none: the first of the drawn order stands in), `hit` whom the
-    faults so far have hit.
+
+def bind_trigger_targets(fault: Fault, actor: str, nodes_by_fault: Mapping[str, Sequence[str]]) -> Fault | None:
+    """Replaces the targets `actor` and `$<fault id>` with node ids.
+
+    `actor` is the node whose event triggered the fault. If it is "", the first node in the fault's order is used.
+    Returns None if a target refers to a fault that has not affected any node yet.
     """
     targets: list[str] = []
     for target in fault.targets:
         if target == "actor":
             targets.append(actor or fault.parameters["order"][0])
         elif target.startswith("$"):
-            if not (nodes := hit.get(target[1:])):
+            nodes = nodes_by_fault.get(target[1:])
+            if not nodes:
                 return None
             targets.extend(nodes)
         else:
             targets.append(target)
-    found = tuple(dict.fromkeys(targets))
-    return fault if found == fault.targets else msgspec.structs.replace(fault, targets=found)
+    bound_targets = tuple(dict.fromkeys(targets))
+    if bound_targets == fault.targets:
+        return fault
+    return msgspec.structs.replace(fault, targets=bound_targets)
 
 
 def affected_nodes(resolved: Mapping[str, Any]) -> tuple[str, ...]:
-    """The nodes that a fault hit, by what it resolved to; of a cut or a delay those that most of its edges touch."""
+    """Returns the nodes that a fault affected. For a fault on links, these are the nodes with the most such links."""
     if nodes := resolved.get("nodes"):
         return tuple(nodes)
-    touched = Counter(node for edge in resolved.get("edges", ()) for node in edge)
-    most = max(touched.values(), default=0)
-    return tuple(sorted(node for node, count in touched.items() if count == most))
+    edge_counts = Counter(node for edge in resolved.get("edges", ()) for node in edge)
+    highest_count = max(edge_counts.values(), default=0)
+    return tuple(sorted(node for node, count in edge_counts.items() if count == highest_count))

@@ -1,57 +1,65 @@
-"""When the faults of a schedule start and end: at their times, or at the events that their triggers wait for.
+"""Decides when the faults of a schedule start and end: at fixed times, or when their triggers fire.
 
-A trigger names a moment by an event: "3 ms after the second leader is elected", "once f3 has recovered", "after the 7th operation". Some
-bugs are found only so, and such schedules work on another cluster, where times mean nothing. `schedule.json` keeps what was
-asked, `faults.jsonl` what `actor` (the node of the event) and `$f3` (the nodes that f3 hit) became.
+A trigger names a moment by an event: "3 ms after the second leader is elected", "once f3 is healed", "after the 7th
+operation". Some bugs need such timing, and a schedule with triggers keeps its meaning on a cluster with other speeds.
+`schedule.json` stores the triggers, and `faults.jsonl` records the nodes that the targets `actor` and `$f3` became.
 
-If the event does not come in time, the fault is *not reached*: it never starts, or ends then. A trigger acts when its event is reported: in the
-simulator at the same instant, on local and Docker about 0.5 to 1 ms later (median; 99 of 100 within 5 ms). A shorter delay is warned
-about. Pure: all times are nanoseconds from the start of the run.
+If the event does not occur in time, the trigger is reported as not reached. The fault then never starts, or, if it was
+waiting to end, ends at that moment.
+
+A trigger fires when its event is reported. The simulator reports events instantly. Local and Docker clusters take 0.5
+to 1 ms at the median, and under 5 ms for 99 % of events, so a trigger with a shorter delay causes a warning.
+
+This module is pure. All times are nanoseconds from the start of the run.
 """
 
 from __future__ import annotations
 
 import heapq
+import itertools
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 
 import msgspec
 
-from splitbrain.harness.cluster import NANOSECONDS, Fault, FaultProgress, FaultTime, Trigger
+from splitbrain.harness.cluster import Fault, FaultProgress, FaultTime, Trigger
+from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES, describe_fault
 from splitbrain.harness.faults.description_helpers import describe_trigger
 from splitbrain.harness.faults.fault_sequencer import FaultSequencer
 from splitbrain.harness.faults.targets import affected_nodes, bind_trigger_targets
+from splitbrain.harness.util.units import MILLISECOND, NEVER_NS, SECOND
 
-NEVER = 2**63 - 1
 CLIENT_EVENT_KINDS = frozenset({"op-invoked", "op-ok"})
-OWN_START_EVENT = "installed"
-TRIGGERING_FAULT_PHASES = frozenset({"installed", "healed"})
+# An end trigger with this event kind counts from the moment at which its own fault was installed.
+OWN_START_EVENT = FaultPhase.INSTALLED.value
+# A trigger can wait for another fault to reach one of these phases, as in `f3:healed`.
+TRIGGERING_FAULT_PHASES = frozenset({FaultPhase.INSTALLED.value, FaultPhase.HEALED.value})
 NO_TIME_LEFT = "earlier faults and the recovery from them took longer than planned, and no time was left"
 
 
 class TriggerEvent(msgspec.Struct, frozen=True):
-    """The event that a trigger waited for."""
+    """The event that fired a trigger."""
 
     at: int
-    node: str  # whose event it was; of a fault the first node that it hit
+    node: str  # For the event of a fault, this is the first node that the fault affected.
 
 
 class StartFault(msgspec.Struct, frozen=True):
-    """A fault is due to start; its targets are node ids or what clusters resolve."""
+    """Tells the main loop to inject a fault. The targets `actor` and `$<fault id>` are already resolved."""
 
     fault: Fault
-    trigger_event: TriggerEvent | None = None  # None: its start is a time
+    trigger_event: TriggerEvent | None = None  # The event is None if the fault starts at a fixed time.
 
 
 class EndFault(msgspec.Struct, frozen=True):
-    """A fault under way is due to end."""
+    """Tells the main loop to heal an active fault."""
 
     fault_id: str
 
 
 class MissedFault(msgspec.Struct, frozen=True):
-    """What a fault needed to start, or waited for to end, did not come in time."""
+    """Tells the main loop that a fault could not start in time, or that its end trigger never fired."""
 
     fault_id: str
     reason: str
@@ -62,252 +70,282 @@ SchedulerAction = StartFault | EndFault | MissedFault
 
 
 @dataclass(slots=True)
-class _Wait:
-    """A fault that waits for an event, to start or to end."""
+class _PendingTrigger:
+    """A trigger that waits for its event in order to start or end a fault."""
 
     fault: Fault
     trigger: Trigger
-    ends: bool
-    limit: int
-    fired: bool = False
+    is_end_trigger: bool
+    deadline_ns: int
+    has_fired: bool = False
 
 
 @dataclass(slots=True)
-class _Line:
-    """Those that wait for events of one kind, and the events so far."""
+class _EventCounter:
+    """Counts the events of one kind, and holds the triggers that wait for them."""
 
     count: int = 0
-    waiting: list[tuple[int, int, _Wait]] = field(default_factory=list)  # a heap: whose turn comes first
+    # The entries of this heap are (awaited event count, sequence number, trigger).
+    pending: list[tuple[int, int, _PendingTrigger]] = field(default_factory=list)
 
 
 class FaultScheduler:
-    """The starts and ends of the faults of one run. No trigger lets a fault start or last beyond `faults_end`."""
+    """Starts and ends the faults of one run. No trigger lets a fault start or last beyond `faults_end_ns`."""
 
     def __init__(self, schedule: Sequence[Fault], faults_end_ns: int) -> None:
-        self.next_due_ns = NEVER  # when `take` will next have something, as far as is known now
+        # `pop_due_actions` returns nothing before this time, unless an event fires a trigger.
+        self.next_due_ns = NEVER_NS
         self.active_faults: dict[str, Fault] = {}
-        self._faults_end = faults_end_ns
-        self._hit: dict[str, tuple[str, ...]] = {}  # fault -> the nodes that it hit
-        self._number = 0  # of whatever was put into a heap last: the earlier goes first
-        self._starts: list[tuple[int, int, Fault, TriggerEvent | None]] = []
-        self._ends: list[tuple[int, str]] = []
-        self._limits: list[tuple[int, int, _Wait]] = []
-        self._lines: dict[tuple[str, str], _Line] = {}  # (kind of event, whose)
+        self._faults_end_ns = faults_end_ns
+        self._nodes_by_fault: dict[str, tuple[str, ...]] = {}
+        # Sequence numbers break ties in the heaps, so that the entry that was added first is popped first.
+        self._sequence_numbers = itertools.count()
+        self._start_heap: list[tuple[int, int, Fault, TriggerEvent | None]] = []
+        self._end_heap: list[tuple[int, str]] = []
+        self._deadline_heap: list[tuple[int, int, _PendingTrigger]] = []
+        # The keys are (event kind, node). The node "" counts the events of all nodes.
+        self._event_counters: dict[tuple[str, str], _EventCounter] = {}
         for fault in schedule:
             for trigger in (fault.at, fault.until):
                 if isinstance(trigger, Trigger):
-                    self._lines[_kind_of(fault, trigger), trigger.node] = _Line()
-        self._kinds = {kind for kind, _ in self._lines}
-        self._turns = FaultSequencer()
-        self._held_until = 0
-        self._planned_ends: dict[str, int] = {}  # of timed faults that have started
+                    self._event_counters[_awaited_event_kind(fault, trigger), trigger.node] = _EventCounter()
+        self._counted_kinds = {kind for kind, _ in self._event_counters}
+        self._sequencer = FaultSequencer()
+        self._suspended_until_ns = 0
+        self._planned_end_ns_by_fault: dict[str, int] = {}
         for fault in schedule:
             if isinstance(fault.at, Trigger):
-                self._wait(fault, fault.at, ends=False)
+                self._arm_trigger(fault, fault.at, is_end_trigger=False)
             else:
-                self._push_start(fault.at, fault, None)
-        self._look_ahead()
+                self._schedule_start(fault.at, fault, None)
+        self._update_next_due_time()
 
     @property
     def awaited_event_kinds(self) -> frozenset[str]:
-        """The kinds of nodes' events that somebody waits for."""
-        return frozenset(kind for kind in self._kinds - CLIENT_EVENT_KINDS if ":" not in kind)
+        """Returns the kinds of node events that triggers wait for, without the events of clients and faults."""
+        return frozenset(kind for kind in self._counted_kinds - CLIENT_EVENT_KINDS if ":" not in kind)
 
-    def record_event(self, kind: str, node: str, at: int) -> None:
-        """An event of a node; or of a client: of the node that it stands beside, or that answered it."""
-        if kind not in self._kinds:
+    def record_event(self, kind: str, node: str, at_ns: int) -> None:
+        """Counts an event, and fires the triggers that were waiting for it.
+
+        For a client's event, `node` is the node that receives the request or that has responded.
+        """
+        if kind not in self._counted_kinds:
             return
-        for whose in ("", node) if node else ("",):
-            if not (line := self._lines.get((kind, whose))):
+        self._count_event((kind, ""), node, at_ns)
+        if node:
+            self._count_event((kind, node), node, at_ns)
+
+    def record_fault_progress(self, progress: FaultProgress) -> None:
+        """Records a fault's new phase, which may fire triggers or release the next fault of the same type."""
+        if progress.resolved:
+            self._nodes_by_fault[progress.fault] = affected_nodes(progress.resolved)
+        if progress.phase in TRIGGERING_FAULT_PHASES:
+            node = next(iter(self._nodes_by_fault.get(progress.fault, ())), "")
+            self.record_event(f"{progress.fault}:{progress.phase}", node, progress.at)
+        for fault in self._sequencer.record_progress(progress):
+            self._schedule_start(self._sequencer.start_time_or_enqueue(fault, 0) or 0, fault, None)
+
+    def pop_due_actions(self, now_ns: int) -> list[SchedulerAction]:
+        """Removes and returns the actions that are due: first starts, then expired triggers, then ends."""
+        actions: list[SchedulerAction] = []
+        if now_ns < self.next_due_ns:
+            return actions
+        while self._start_heap and self._start_heap[0][0] <= now_ns:
+            _, _, fault, trigger_event = heapq.heappop(self._start_heap)
+            start_ns = now_ns if trigger_event else self._sequencer.start_time_or_enqueue(fault, now_ns)
+            if start_ns is None:
                 continue
-            line.count += 1
-            while line.waiting and line.waiting[0][0] <= line.count:
-                self._fire(heapq.heappop(line.waiting)[2], TriggerEvent(at, node))
+            if start_ns > now_ns:
+                self._schedule_start(start_ns, fault, None)
+            else:
+                actions.append(self._start_fault(fault, trigger_event))
+        while self._deadline_heap and self._deadline_heap[0][0] <= now_ns:
+            actions += self._expire_trigger(heapq.heappop(self._deadline_heap)[2])
+        while self._end_heap and self._end_heap[0][0] <= now_ns:
+            actions += self._end_fault(heapq.heappop(self._end_heap)[1])
+        self._update_next_due_time()
+        return actions
 
-    def record_fault_progress(self, step: FaultProgress) -> None:
-        """A step of a fault: others may wait for it, and its own end."""
-        if step.resolved:
-            self._hit[step.fault] = affected_nodes(step.resolved)
-        if step.phase in TRIGGERING_FAULT_PHASES:
-            node = next(iter(self._hit.get(step.fault, ())), "")
-            self.record_event(f"{step.fault}:{step.phase}", node, step.at)
-        for fault in self._turns.progressed(step):
-            self._push_start(self._turns.due(fault, 0) or 0, fault, None)
+    def suspend_schedule(self, from_ns: int, until_ns: int) -> None:
+        """Stops the schedule's clock for an interval, which postpones all timed faults that have not started yet."""
+        self._sequencer.postpone_all_types(max(0, until_ns - max(from_ns, self._suspended_until_ns)))
+        self._suspended_until_ns = max(self._suspended_until_ns, until_ns)
 
-    def pop_due_actions(self, now: int) -> list[SchedulerAction]:
-        """What is due by now, in order: starts, what was waited for in vain, ends."""
-        acts: list[SchedulerAction] = []
-        if now < self.next_due_ns:
-            return acts
-        while self._starts and self._starts[0][0] <= now:
-            _, _, fault, fired = heapq.heappop(self._starts)
-            due = now if fired else self._turns.due(fault, now)
-            if due is not None and due > now:
-                self._push_start(due, fault, None)
-            elif due is not None:
-                acts.append(self._start(fault, fired))
-        while self._limits and self._limits[0][0] <= now:
-            acts += self._give_up(heapq.heappop(self._limits)[2])
-        while self._ends and self._ends[0][0] <= now:
-            acts += self._end(heapq.heappop(self._ends)[1])
-        self._look_ahead()
-        return acts
-
-    def suspend_schedule(self, now: int, until: int) -> None:
-        """Stops the schedule's clock from `now` to `until`: timed faults that have not started yet shift by that much."""
-        self._turns.postpone(max(0, until - max(now, self._held_until)))
-        self._held_until = max(self._held_until, until)
-
-    def timed_faults_due_by(self, now: int) -> list[Fault]:
-        """Returns the timed faults that `take` would start now."""
-        if not self._starts or self._starts[0][0] > now:
+    def timed_faults_due_by(self, now_ns: int) -> list[Fault]:
+        """Returns the timed faults that `pop_due_actions` would start now."""
+        if not self._start_heap or self._start_heap[0][0] > now_ns:
             return []
         return [
             fault
-            for _, _, fault, _ in self._starts
-            if isinstance(fault.at, int) and fault.at + self._turns.late[fault.family] <= now
+            for _, _, fault, _ in self._start_heap
+            if isinstance(fault.at, int) and fault.at + self._sequencer.delay_ns_by_type[fault.family] <= now_ns
         ]
 
-    def is_overdue(self, fault: Fault, now: int) -> bool:
+    def is_overdue(self, fault: Fault, now_ns: int) -> bool:
         """Returns whether an active fault has reached the time at which it was planned to end."""
-        return self._planned_ends.get(fault.id, NEVER) <= now
+        return self._planned_end_ns_by_fault.get(fault.id, NEVER_NS) <= now_ns
 
-    def prolong_fault(self, fault: Fault, until: int) -> None:
-        """The end of a fault was due, and comes later: it is asked for again then."""
+    def prolong_fault(self, fault: Fault, until_ns: int) -> None:
+        """Keeps a fault active although its end was due, and schedules a new end."""
         self.active_faults[fault.id] = fault
-        self._turns.prolonged(fault)
-        self._push_end(until, fault.id)
+        self._sequencer.record_prolonged_fault(fault)
+        self._schedule_end(until_ns, fault.id)
 
-    def end_all_faults(self, now: int) -> Iterator[SchedulerAction]:
-        """The time of faults is over: nothing starts any more, and whatever is under way ends."""
-        late = [fault for at, _, fault, fired in self._starts if fired is None and fault.at != at]
-        for fault in (*self._turns.take_waiting(), *late):
+    def end_all_faults(self, now_ns: int) -> Iterator[SchedulerAction]:
+        """Closes the fault period: ends all active faults, and reports the delayed ones that can no longer start."""
+        postponed = [
+            fault
+            for start_ns, _, fault, trigger_event in self._start_heap
+            if trigger_event is None and fault.at != start_ns
+        ]
+        for fault in (*self._sequencer.pop_waiting_faults(), *postponed):
             yield MissedFault(fault.id, NO_TIME_LEFT)
-        self._starts.clear()
-        while self._limits:
-            limit, _, wait = heapq.heappop(self._limits)
-            if limit <= now:
-                yield from self._give_up(wait)
+        self._start_heap.clear()
+        while self._deadline_heap:
+            deadline_ns, _, pending = heapq.heappop(self._deadline_heap)
+            if deadline_ns <= now_ns:
+                yield from self._expire_trigger(pending)
         for fault_id in list(self.active_faults):
-            yield from self._end(fault_id)
-        self._look_ahead()
+            yield from self._end_fault(fault_id)
+        self._update_next_due_time()
 
-    def _wait(self, fault: Fault, trigger: Trigger, *, ends: bool) -> None:
-        line = self._lines[_kind_of(fault, trigger), trigger.node]
-        limit = min(trigger.within or self._faults_end, self._faults_end)
-        wait = _Wait(fault, trigger, ends, limit)
-        self._number += 1
-        # What happened before a fault cannot end it.
-        heapq.heappush(line.waiting, (max(trigger.nth, line.count + 1), self._number, wait))
-        heapq.heappush(self._limits, (limit, self._number, wait))
+    def _count_event(self, counter_key: tuple[str, str], node: str, at_ns: int) -> None:
+        counter = self._event_counters.get(counter_key)
+        if counter is None:
+            return
+        counter.count += 1
+        while counter.pending and counter.pending[0][0] <= counter.count:
+            self._fire_trigger(heapq.heappop(counter.pending)[2], TriggerEvent(at_ns, node))
 
-    def _fire(self, wait: _Wait, fired: TriggerEvent) -> None:
-        due = fired.at + wait.trigger.after
-        if fired.at > wait.limit or (due >= self._faults_end and not wait.ends):
-            return  # too late: it is given up at its limit
-        wait.fired = True
-        if wait.ends:
-            self._push_end(min(due, self._faults_end), wait.fault.id)
+    def _arm_trigger(self, fault: Fault, trigger: Trigger, *, is_end_trigger: bool) -> None:
+        counter = self._event_counters[_awaited_event_kind(fault, trigger), trigger.node]
+        deadline_ns = min(trigger.within or self._faults_end_ns, self._faults_end_ns)
+        pending = _PendingTrigger(fault, trigger, is_end_trigger, deadline_ns)
+        sequence_number = next(self._sequence_numbers)
+        # Events from before a fault's start must not end the fault, so a trigger always waits for a future event.
+        awaited_count = max(trigger.nth, counter.count + 1)
+        heapq.heappush(counter.pending, (awaited_count, sequence_number, pending))
+        heapq.heappush(self._deadline_heap, (deadline_ns, sequence_number, pending))
+
+    def _fire_trigger(self, pending: _PendingTrigger, event: TriggerEvent) -> None:
+        due_ns = event.at + pending.trigger.after
+        if event.at > pending.deadline_ns or (due_ns >= self._faults_end_ns and not pending.is_end_trigger):
+            # The event came too late. The trigger is reported as missed when its deadline is processed.
+            return
+        pending.has_fired = True
+        if pending.is_end_trigger:
+            self._schedule_end(min(due_ns, self._faults_end_ns), pending.fault.id)
         else:
-            self._push_start(due, wait.fault, fired)
+            self._schedule_start(due_ns, pending.fault, event)
 
-    def _push_start(self, at: int, fault: Fault, fired: TriggerEvent | None) -> None:
-        self._number += 1
-        heapq.heappush(self._starts, (at, self._number, fault, fired))
-        self.next_due_ns = min(self.next_due_ns, at)
+    def _schedule_start(self, at_ns: int, fault: Fault, trigger_event: TriggerEvent | None) -> None:
+        heapq.heappush(self._start_heap, (at_ns, next(self._sequence_numbers), fault, trigger_event))
+        self.next_due_ns = min(self.next_due_ns, at_ns)
 
-    def _push_end(self, at: int, fault_id: str) -> None:
-        heapq.heappush(self._ends, (at, fault_id))
-        self.next_due_ns = min(self.next_due_ns, at)
+    def _schedule_end(self, at_ns: int, fault_id: str) -> None:
+        heapq.heappush(self._end_heap, (at_ns, fault_id))
+        self.next_due_ns = min(self.next_due_ns, at_ns)
 
-    def _start(self, fault: Fault, fired: TriggerEvent | None) -> SchedulerAction:
-        bound = bind_trigger_targets(fault, fired.node if fired else "", self._hit)
-        if bound is None:
-            return MissedFault(fault.id, f"nothing that {', '.join(fault.targets)} names was hit before")
-        late = 0 if fired else self._turns.late[fault.family]
-        # An exclusive fault decides on its own end, so only its start has to be in time.
-        must_be_in_time = fault.at if FAULT_TYPES[fault.family].exclusive else fault.until
-        if late and isinstance(must_be_in_time, int) and must_be_in_time + late > self._faults_end:
+    def _start_fault(self, fault: Fault, trigger_event: TriggerEvent | None) -> SchedulerAction:
+        """Activates a fault and schedules its end, unless its targets are unknown or it no longer fits into the run."""
+        actor = trigger_event.node if trigger_event else ""
+        bound_fault = bind_trigger_targets(fault, actor, self._nodes_by_fault)
+        if bound_fault is None:
+            return MissedFault(fault.id, f"{', '.join(fault.targets)} refers to a fault that has affected no node yet")
+        delay_ns = 0 if trigger_event else self._sequencer.delay_ns_by_type[fault.family]
+        # An exclusive fault decides on its own end, so only its start has to be within the fault period.
+        last_planned_time = fault.at if FAULT_TYPES[fault.family].exclusive else fault.until
+        if delay_ns and isinstance(last_planned_time, int) and last_planned_time + delay_ns > self._faults_end_ns:
             return MissedFault(fault.id, NO_TIME_LEFT)
-        self.active_faults[fault.id] = bound
-        self._turns.started(fault)
+        self.active_faults[fault.id] = bound_fault
+        self._sequencer.record_fault_start(fault)
         if isinstance(fault.until, Trigger):
-            self._wait(fault, fault.until, ends=True)
+            self._arm_trigger(fault, fault.until, is_end_trigger=True)
         else:
-            self._planned_ends[fault.id] = fault.until + late
-            self._push_end(fault.until + late, fault.id)
-        return StartFault(bound, fired)
+            self._planned_end_ns_by_fault[fault.id] = fault.until + delay_ns
+            self._schedule_end(fault.until + delay_ns, fault.id)
+        return StartFault(bound_fault, trigger_event)
 
-    def _end(self, fault_id: str) -> list[SchedulerAction]:
-        return [EndFault(fault_id)] if self.active_faults.pop(fault_id, None) else []
-
-    def _give_up(self, wait: _Wait) -> list[SchedulerAction]:
-        over = wait.ends and wait.fault.id not in self.active_faults
-        if wait.fired or over:
+    def _end_fault(self, fault_id: str) -> list[SchedulerAction]:
+        if self.active_faults.pop(fault_id, None) is None:
             return []
-        reason = f"{describe_trigger(wait.trigger)} did not come by {wait.limit / NANOSECONDS:g} s"
-        missed = MissedFault(wait.fault.id, reason, is_end_trigger=wait.ends)
-        return [missed, *self._end(wait.fault.id)] if wait.ends else [missed]
+        return [EndFault(fault_id)]
 
-    def _look_ahead(self) -> None:
-        while self._limits and self._limits[0][2].fired:
-            heapq.heappop(self._limits)
-        heads = [heap[0][0] for heap in (self._starts, self._ends, self._limits) if heap]
-        self.next_due_ns = min(heads, default=NEVER)
+    def _expire_trigger(self, pending: _PendingTrigger) -> list[SchedulerAction]:
+        """Reports a trigger that has not fired by its deadline. If it is an end trigger, its fault ends now."""
+        fault_id = pending.fault.id
+        has_fault_ended = pending.is_end_trigger and fault_id not in self.active_faults
+        if pending.has_fired or has_fault_ended:
+            return []
+        reason = f"{describe_trigger(pending.trigger)} did not come by {pending.deadline_ns / SECOND:g} s"
+        actions: list[SchedulerAction] = [MissedFault(fault_id, reason, is_end_trigger=pending.is_end_trigger)]
+        if pending.is_end_trigger:
+            actions += self._end_fault(fault_id)
+        return actions
+
+    def _update_next_due_time(self) -> None:
+        while self._deadline_heap and self._deadline_heap[0][2].has_fired:
+            heapq.heappop(self._deadline_heap)
+        earliest_times = [heap[0][0] for heap in (self._start_heap, self._end_heap, self._deadline_heap) if heap]
+        self.next_due_ns = min(earliest_times, default=NEVER_NS)
 
 
-def _kind_of(fault: Fault, trigger: Trigger) -> str:
-    """The kind of event, where a fault's own start is one as any fault's."""
-    return f"{fault.id}:{OWN_START_EVENT}" if trigger.on == OWN_START_EVENT else trigger.on
+def _awaited_event_kind(fault: Fault, trigger: Trigger) -> str:
+    """Returns the event kind that a trigger waits for. A fault's own start becomes `<fault id>:installed`."""
+    if trigger.on == OWN_START_EVENT:
+        return f"{fault.id}:{OWN_START_EVENT}"
+    return trigger.on
 
 
-def remove_dangling_references(faults: Sequence[Fault], faults_end: int) -> tuple[Fault, ...]:
-    """The same schedule without references to faults that are not in it: what waits for one of those does so in vain.
+def remove_dangling_references(faults: Sequence[Fault], faults_end_ns: int) -> tuple[Fault, ...]:
+    """Returns the schedule without references to faults that are not part of it.
 
-    A fault that would never start is left out, and one whose end would never come ends where it would be given up.
+    A fault whose start or targets depend on a missing fault is removed. A fault whose end depends on one ends at the
+    deadline of that trigger instead.
     """
-    left = list(faults)
+    remaining = list(faults)
     while True:
-        ids = {fault.id for fault in left}
-        kept = [fault for fault in left if awaited_fault_ids(fault.at) | _hit_by(fault) <= ids]
-        if len(kept) == len(left):
+        fault_ids = {fault.id for fault in remaining}
+        startable = [
+            fault for fault in remaining if awaited_fault_ids(fault.at) | _fault_ids_in_targets(fault) <= fault_ids
+        ]
+        if len(startable) == len(remaining):
             break
-        left = kept
-    return tuple(
-        fault
-        if awaited_fault_ids(fault.until) <= ids
-        else msgspec.structs.replace(fault, until=min(_limit(fault.until) or faults_end, faults_end))
-        for fault in left
-    )
+        remaining = startable
+    schedule = []
+    for fault in remaining:
+        if isinstance(fault.until, Trigger) and not awaited_fault_ids(fault.until) <= fault_ids:
+            fault = msgspec.structs.replace(fault, until=min(fault.until.within or faults_end_ns, faults_end_ns))
+        schedule.append(fault)
+    return tuple(schedule)
 
 
-def awaited_fault_ids(moment: FaultTime) -> set[str]:
-    """The fault that a moment waits for."""
-    name, colon, _ = moment.on.rpartition(":") if isinstance(moment, Trigger) else ("", "", "")
-    return {name} if colon else set()
+def awaited_fault_ids(fault_time: FaultTime) -> set[str]:
+    """Returns the id of the fault that a trigger such as `f3:healed` waits for. For any other time, the set is empty."""
+    if not isinstance(fault_time, Trigger) or ":" not in fault_time.on:
+        return set()
+    return {fault_time.on.rpartition(":")[0]}
 
 
-def _hit_by(fault: Fault) -> set[str]:
-    """The faults whose victims it is to hit again."""
+def _fault_ids_in_targets(fault: Fault) -> set[str]:
+    """Returns the ids of the faults that targets such as `$f3` refer to."""
     return {target[1:] for target in fault.targets if target.startswith("$")}
 
 
-def _limit(moment: FaultTime) -> int:
-    return moment.within if isinstance(moment, Trigger) else moment
-
-
-def trigger_latency_warning(schedule: Sequence[Fault], latency: int) -> str:
-    """A sentence on triggers that ask for less time than events take to be told (ns); "" if there are none."""
-    found = [
+def trigger_latency_warning(schedule: Sequence[Fault], event_latency_ns: int) -> str | None:
+    """Returns a warning if a trigger's delay is shorter than the time that the cluster needs to report an event."""
+    late_faults = [
         fault
         for fault in schedule
         for trigger in (fault.at, fault.until)
-        if isinstance(trigger, Trigger) and 0 < trigger.after < latency
+        if isinstance(trigger, Trigger) and 0 < trigger.after < event_latency_ns
     ]
-    if not found:
-        return ""
-    who = f" and {len(found) - 1} more start" if len(found) > 1 else " starts"
+    if not late_faults:
+        return None
+    first, *others = late_faults
+    verb = f"and {len(others)} more start" if others else "starts"
     return (
-        f"{found[0].id} ({describe_fault(found[0])}){who} later than planned: this cluster reports an event only after about"
-        f" {latency / 1_000_000:g} ms"
+        f"{first.id} ({describe_fault(first)}) {verb} later than planned: this cluster reports an event only after"
+        f" about {event_latency_ns / MILLISECOND:g} ms"
     )

@@ -1,132 +1,157 @@
-"""Versions: nodes change to another build of the same store while it serves, on the data that they have, and back.
+"""Restarts nodes with another build of the same store, on their existing data and while the cluster serves.
 
-- `upgrade`: each node in turn, until all run the other build (`--other-build`).
-- `downgrade`: the same, back to the first one.
-- `mixed`: some run the other build for a while.
+- `upgrade` switches each node in turn to the build that `--other-build` names.
+- `downgrade` switches each node in turn back to the primary build.
+- `mixed` switches a minority to the build that it is not running, until the fault is healed.
 """
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
 from typing import Any
 
-from splitbrain.harness.cluster import NANOSECONDS, ClusterError
+from splitbrain.harness.cluster import Fault
+from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.context import FaultContext, FaultTargets
 from splitbrain.harness.faults.description_helpers import format_nodes
 from splitbrain.harness.faults.fault_type import (
     FaultTimeRanges,
     FaultType,
     RealImplementation,
+    SampledFault,
     SchedulePolicy,
     SimulatedImplementation,
 )
 from splitbrain.harness.faults.lifecycle import Evidence, FaultLifecycle, TargetsDownError, await_serving
 from splitbrain.harness.nodes.cluster_node import OTHER_BUILD, PRIMARY_BUILD, ClusterNode
 from splitbrain.harness.sim.env.fault_context import SimulatedFault, SimulatedFaultContext, kill_node, launch_node
+from splitbrain.harness.util.units import MILLISECOND
 
-VERSIONS = ("upgrade", "mixed", "downgrade")
-WHOM = {"upgrade": "all", "mixed": "minority", "downgrade": "all"}
-LOOK_SECONDS = 0.02
-SIMULATED_PAUSE = NANOSECONDS // 5  # from one node to the next
-OTHER = {PRIMARY_BUILD: OTHER_BUILD, OTHER_BUILD: PRIMARY_BUILD}
-
-
-def _refusal(stage: FaultContext) -> str:
-    stage.get_program(next(iter(stage.nodes)), OTHER_BUILD)
-    return ""
+TARGET_BY_KIND = {"upgrade": "all", "mixed": "minority", "downgrade": "all"}
+VERSION_CHANGE_KINDS = tuple(TARGET_BY_KIND)
+POLL_INTERVAL_NS = 20 * MILLISECOND
+# The simulator waits this long between switching one node and the next.
+SIMULATED_SWITCH_INTERVAL_NS = 200 * MILLISECOND
 
 
-def _live(life: FaultLifecycle, stage: FaultContext, hit: FaultTargets) -> None:
-    """Other processes, started from other programs, show that the nodes have changed; that they serve, the end."""
-    nodes = [stage.nodes[node] for node in life.fault.parameters["order"] if node in hit.nodes]
-    before = {each.name: (each.pid, each.program_variant) for each in nodes}
-    changed: dict[str, str] = {}
+def _check_other_build_exists(ctx: FaultContext) -> None:
+    """Looks up the other build's program, which raises `ClusterError` if there is none."""
+    ctx.get_program(next(iter(ctx.nodes)), OTHER_BUILD)
 
-    def change(each: ClusterNode, which: str) -> None:
-        program = stage.get_program(each.name, which)
-        with each.kill_then_restart():
-            each.runtime.set_program(program)
-            each.program_variant = which
 
-    def in_turn(wanted: str) -> None:
-        for each in nodes:
-            change(each, wanted or OTHER[each.program_variant])
-            changed[each.name] = each.program_variant
-            while not each.is_serving:
-                life.sleep_ns(round(LOOK_SECONDS * NANOSECONDS))
-                life.wait_for_heal_request(0)
+def _should_run_other_build(kind: str, *, runs_other_build: bool) -> bool:
+    """Returns whether a fault of this kind switches a node to the other build, as opposed to the primary one."""
+    if kind == "mixed":
+        return not runs_other_build
+    return kind == "upgrade"
 
-    def others_run() -> Evidence | None:
-        pids = {each.name: each.pid for each in nodes if each.pid != before[each.name][0]}
-        return {"runs": dict(changed), "pids": pids} if len(pids) == len(nodes) else None
 
-    def back() -> None:
-        if life.fault.kind == "mixed":
-            for each in nodes:
-                change(each, before[each.name][1])
+def _restart_with_build(ctx: FaultContext, node: ClusterNode, program_variant: str) -> None:
+    program = ctx.get_program(node.name, program_variant)
+    with node.kill_then_restart():
+        node.runtime.set_program(program)
+        node.program_variant = program_variant
 
-    if not any(each.is_serving for each in nodes):
+
+def _run_real_version_change(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> None:
+    """Switches the builds of the target nodes one at a time. Their new process ids are the evidence."""
+    kind = lifecycle.fault.kind
+    nodes = [ctx.nodes[name] for name in lifecycle.fault.parameters["order"] if name in targets.nodes]
+    old_pids = {node.name: node.pid for node in nodes}
+    old_variants = {node.name: node.program_variant for node in nodes}
+    new_variants: dict[str, str] = {}
+
+    def switch_build_and_await_serving(node: ClusterNode) -> None:
+        use_other_build = _should_run_other_build(kind, runs_other_build=node.program_variant == OTHER_BUILD)
+        _restart_with_build(ctx, node, OTHER_BUILD if use_other_build else PRIMARY_BUILD)
+        new_variants[node.name] = node.program_variant
+        while not node.is_serving:
+            lifecycle.sleep_ns(POLL_INTERVAL_NS)
+            lifecycle.raise_if_abandoned()
+
+    def probe_all_processes_replaced() -> Evidence | None:
+        new_pids = {node.name: node.pid for node in nodes if node.pid != old_pids[node.name]}
+        if len(new_pids) != len(nodes):
+            return None
+        return {"runs": dict(new_variants), "pids": new_pids}
+
+    def revert_mixed_builds() -> None:
+        if kind == "mixed":
+            for node in nodes:
+                _restart_with_build(ctx, node, old_variants[node.name])
+
+    if not any(node.is_serving for node in nodes):
         raise TargetsDownError
-    with life.heal_on_exit(back):
-        life.report_phase("installed", mechanism="SIGKILL, and a start of the other build on the same data")
-        in_turn({"upgrade": OTHER_BUILD, "downgrade": PRIMARY_BUILD}.get(life.fault.kind, ""))
-        life.await_effect_and_heal_request(others_run)
-    await_serving(life, nodes)
+    with lifecycle.heal_on_exit(revert_mixed_builds):
+        mechanism = "SIGKILL, and a start of the other build on the same data"
+        lifecycle.report_phase(FaultPhase.INSTALLED, mechanism=mechanism)
+        for node in nodes:
+            switch_build_and_await_serving(node)
+        lifecycle.await_effect_and_heal_request(probe_all_processes_replaced)
+    await_serving(lifecycle, nodes)
 
 
-def _begin(scene: SimulatedFaultContext, done: SimulatedFault) -> None:
-    done.saved_state["changed"] = 0
-    _next(scene, (done, [node for node in done.fault.parameters["order"] if node in done.nodes]))
+def _inject_simulated_version_change(ctx: SimulatedFaultContext, active: SimulatedFault) -> None:
+    active.saved_state["changed"] = 0
+    order = [node for node in active.fault.parameters["order"] if node in active.nodes]
+    _switch_next_simulated_node(ctx, (active, order))
 
 
-def _next(scene: SimulatedFaultContext, what: tuple[SimulatedFault, list[str]]) -> None:
-    """The next node changes, once it is up."""
-    done, left = what
-    if done.is_healed or not left:
+def _switch_next_simulated_node(ctx: SimulatedFaultContext, fault_and_nodes: tuple[SimulatedFault, list[str]]) -> None:
+    """Switches the build of the first remaining node if that node is up, and schedules the next attempt."""
+    active, remaining = fault_and_nodes
+    if active.is_healed or not remaining:
         return
-    node = left[0]
-    host, kind = scene.hosts[node], done.fault.kind
-    if host.up and not scene.down_reasons.setdefault(node, []):
-        other = host.builds is scene.builds[node][0] if kind == "mixed" else kind == "upgrade"
-        _change(scene, node, other=other)
-        done.saved_state["changed"] += 1
-        left = left[1:]
-    scene.scheduler.call_at(scene.scheduler.now_ns + SIMULATED_PAUSE, _next, scene, (done, left))
+    node = remaining[0]
+    if ctx.hosts[node].up and not ctx.down_reasons.setdefault(node, []):
+        _switch_simulated_build(ctx, node, active.fault.kind)
+        active.saved_state["changed"] += 1
+        remaining = remaining[1:]
+    next_ns = ctx.scheduler.now_ns + SIMULATED_SWITCH_INTERVAL_NS
+    ctx.scheduler.call_at(next_ns, _switch_next_simulated_node, ctx, (active, remaining))
 
 
-def _change(scene: SimulatedFaultContext, node: str, *, other: bool) -> None:
-    kill_node(scene, node, power_cut=False)
-    scene.hosts[node].builds = scene.builds[node][other]
-    launch_node(scene, node)
+def _switch_simulated_build(ctx: SimulatedFaultContext, node: str, kind: str) -> None:
+    host = ctx.hosts[node]
+    primary_builds, other_builds = ctx.builds[node]
+    use_other_build = _should_run_other_build(kind, runs_other_build=host.builds is not primary_builds)
+    kill_node(ctx, node, power_cut=False)
+    host.builds = other_builds if use_other_build else primary_builds
+    launch_node(ctx, node)
 
 
-def _end(scene: SimulatedFaultContext, done: SimulatedFault) -> dict[str, Any]:
-    done.is_healed = True
-    if done.fault.kind == "mixed":
-        for node in done.nodes[: done.saved_state["changed"]]:
-            if scene.hosts[node].up:
-                _change(scene, node, other=scene.hosts[node].builds is scene.builds[node][0])
-    return {"changed": done.saved_state["changed"]}
+def _heal_simulated_version_change(ctx: SimulatedFaultContext, active: SimulatedFault) -> Evidence:
+    active.is_healed = True
+    switched_count = active.saved_state["changed"]
+    if active.fault.kind == "mixed":
+        for node in active.nodes[:switched_count]:
+            if ctx.hosts[node].up:
+                _switch_simulated_build(ctx, node, "mixed")
+    return {"changed": switched_count}
+
+
+def _describe_version_change(fault: Fault, nodes: Sequence[str], _resolved: Mapping[str, Any]) -> str:
+    verb = "change" if len(nodes) > 1 else "changes"
+    direction = "back to the first build" if fault.kind == "downgrade" else "to the other build"
+    return f"{format_nodes(nodes)} {verb} {direction}"
 
 
 VERSION = FaultType(
     name="version",
     description="nodes change to another build while the cluster serves, and back",
     kills_nodes=True,
-    real=RealImplementation(_live, _refusal),
-    simulated=SimulatedImplementation(_begin, _end),
+    real=RealImplementation(_run_real_version_change, unsupported_reason=_check_other_build_exists),
+    simulated=SimulatedImplementation(_inject_simulated_version_change, _heal_simulated_version_change),
     schedule_policy=SchedulePolicy(
         FaultTimeRanges(
             duration_seconds=(2.0, 4.0), gap_seconds=(1.5, 2.5), first_delay_seconds=4.0, max_first_delay_share=0.3
         ),
-        variants=VERSIONS,
-        sample_variant=lambda kind, _draw, _number: (kind, (WHOM[kind],), {}),
+        variants=VERSION_CHANGE_KINDS,
+        sample_variant=lambda kind, _rng, _number: SampledFault(kind, (TARGET_BY_KIND[kind],), {}),
         opening_variants=("upgrade", "mixed", "downgrade"),
         leader_variant="upgrade",
     ),
     sequential=True,
-    valid_kinds=VERSIONS,
-    describe_start=lambda fault, nodes, _resolved: (
-        f"{format_nodes(nodes)} {'change' if len(nodes) > 1 else 'changes'}"
-        f" {'back to the first build' if fault.kind == 'downgrade' else 'to the other build'}"
-    ),
+    valid_kinds=VERSION_CHANGE_KINDS,
+    describe_start=_describe_version_change,
 )

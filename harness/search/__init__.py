@@ -1,4 +1,5 @@
-"""The search of `--faults chaos` on real nodes: it remembers what it has tried, and tries the least tried faults first.
+"""Plans `--faults chaos` on real nodes as a search that remembers earlier runs and tries the least tried faults first.
 
-memory --planner--> schedule --run--> RunLog --run_record--> RunRecord --memory_file--> memory --coverage--> summary
+`planner.py` makes a schedule from the memory. After the run, `run_record.py` extracts what was tried, `memory_file.py`
+adds that to the memory on disk, and `coverage.py` summarizes the memory for the user.
 """

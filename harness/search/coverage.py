@@ -1,4 +1,4 @@
-"""Summarizes what a search has covered, and what it has never tried."""
+"""Summarizes which faults a search has covered, and which it has never tried."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import msgspec
 
 from splitbrain.harness.config.plan import CHAOS, Plan
 from splitbrain.harness.faults.catalog import SCHEDULABLE_TYPES, fault_type_of
-from splitbrain.harness.search.fault_kinds import allowed_fault_kinds, equivalent_kinds, unrequested_kinds
+from splitbrain.harness.search.fault_kinds import allowed_fault_kinds, equivalent_kind_names, unrequested_opt_in_kinds
 from splitbrain.harness.search.memory import (
     FailedCrashPoint,
     FaultKindStats,
@@ -20,12 +20,12 @@ from splitbrain.harness.search.memory import (
 
 
 class FaultKindSummary(msgspec.Struct, frozen=True):
-    """One kind of fault. Only faults that took effect count as tries."""
+    """The coverage of one kind of fault. A try is a fault that took effect and, if it is a script, ran to its end."""
 
-    kind: str  # as in `--faults`, for example "kill:leader"
-    tries: int  # in this run
-    total_tries: int  # in all runs with this store so far
-    failures: int  # how often it was the last fault before a violation
+    kind: str  # The kind is named as in `--faults`, for example "kill:leader".
+    tries: int  # This field counts only the tries of the latest run.
+    total_tries: int  # This field counts the tries of all runs with this store.
+    failures: int  # A failure is a try that was the last fault before a violation.
 
     @property
     def fault_type(self) -> str:
@@ -33,37 +33,44 @@ class FaultKindSummary(msgspec.Struct, frozen=True):
 
 
 class SearchCoverage(msgspec.Struct, frozen=True):
-    """The coverage of a store after a run. The crash points are listed separately."""
+    """The coverage of a store after a run. The coverage of crash points is reported separately."""
 
     this_run: SearchTotals
-    so_far: SearchTotals  # includes this run
-    kinds: list[FaultKindSummary]  # all that the run could choose from
-    ruled_out: list[str] = []  # families that chaos left out because of the user, the adapter or the machine
+    # The totals so far include this run.
+    so_far: SearchTotals
+    # This list has every kind of fault that the run could choose from.
+    kinds: list[FaultKindSummary]
+    # Chaos left out these fault types because of the user, the adapter or the machine.
+    ruled_out: list[str] = []
     failed_points: list[FailedCrashPoint] = []
-    since_change: SearchTotals | None = (
-        None  # the part of `so_far` after the store or its adapter last changed, if one did
-    )
-    on_request: list[str] = []  # kinds that suit the store, but run only if the user names them
+    # If the store or its adapter has changed during the search, these totals cover the runs since the last change.
+    since_change: SearchTotals | None = None
+    # These kinds of faults suit the store, but run only if the user names them.
+    on_request: list[str] = []
 
 
 def summarize_search(
     plan: Plan, memory: SearchMemory, run: SearchRunRecord, unavailable: Collection[str]
 ) -> SearchCoverage:
-    """`memory` already includes `run`."""
-    allowed = allowed_fault_kinds(plan, unavailable)
-    tries = Counter(attempt.kind for attempt in run.attempts if attempt.took_effect)
-    kinds = []
-    for kind in dict.fromkeys(kind for names in allowed.values() for kind in names):
-        names = equivalent_kinds(kind, plan.nodes)
-        records = [memory.kinds.get(name, FaultKindStats()) for name in names]
+    """Returns the coverage after a run. The `memory` must already include that `run`."""
+    kinds_by_type = allowed_fault_kinds(plan, unavailable)
+    tries_in_run = Counter(attempt.kind for attempt in run.attempts if attempt.took_effect)
+    summaries = []
+    for kind in dict.fromkeys(kind for kinds in kinds_by_type.values() for kind in kinds):
+        names = equivalent_kind_names(kind, plan.nodes)
+        all_stats = [memory.kinds.get(name, FaultKindStats()) for name in names]
         summary = FaultKindSummary(
             kind,
-            tries=sum(tries[name] for name in names),
-            total_tries=sum(record.tries for record in records),
-            failures=sum(record.failures for record in records),
+            tries=sum(tries_in_run[name] for name in names),
+            total_tries=sum(stats.tries for stats in all_stats),
+            failures=sum(stats.failures for stats in all_stats),
         )
-        kinds.append(summary)
-    ruled_out = [family for family in SCHEDULABLE_TYPES if family not in allowed and CHAOS in plan.faults]
+        summaries.append(summary)
+    ruled_out = []
+    if CHAOS in plan.faults:
+        ruled_out = [fault_type for fault_type in SCHEDULABLE_TYPES if fault_type not in kinds_by_type]
     since_change = memory.since_change if memory.since_change != memory.totals else None
-    on_request = unrequested_kinds(plan, unavailable)
-    return SearchCoverage(run.totals, memory.totals, kinds, ruled_out, memory.failed_points, since_change, on_request)
+    opt_in_kinds = unrequested_opt_in_kinds(plan, unavailable)
+    return SearchCoverage(
+        run.totals, memory.totals, summaries, ruled_out, memory.failed_points, since_change, opt_in_kinds
+    )

@@ -1,4 +1,4 @@
-"""What the search remembers of one store, and what one run adds to it."""
+"""Defines the search's memory, which counts the faults tried on one store, and the record that each run adds to it."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from splitbrain.harness.faults.catalog import fault_type_of
 
 
 class SearchTotals(msgspec.Struct, frozen=True):
-    """How much testing was done."""
+    """The amount of testing in one or more runs."""
 
     runs: int = 0
-    seconds: float = 0.0  # under load
-    faults: int = 0  # that took effect
+    seconds: float = 0.0  # Only the time under load counts.
+    faults: int = 0  # Only faults that took effect count.
     elections: int = 0
     restarts: int = 0
 
@@ -31,12 +31,12 @@ class SearchTotals(msgspec.Struct, frozen=True):
 
 
 class FaultAttempt(msgspec.Struct, frozen=True):
-    """A fault that was started."""
+    """A fault that a run has started, whether or not it took effect."""
 
-    kind: str  # as in `--faults`, for example "kill:leader"
-    seconds: float  # until the cluster had recovered
+    kind: str  # The kind is named as in `--faults`, for example "kill:leader".
+    seconds: float  # The duration lasts from the fault's start until the cluster has recovered.
     took_effect: bool
-    failed: bool = False  # it was the last fault to take effect before a violation
+    failed: bool = False  # An attempt has failed if it was the last fault to take effect before a violation.
 
 
 class FailedCrashPoint(msgspec.Struct, frozen=True):
@@ -47,68 +47,70 @@ class FailedCrashPoint(msgspec.Struct, frozen=True):
 
 
 class SearchRunRecord(msgspec.Struct, frozen=True):
-    """What one run has tried."""
+    """The faults and crash points that one run has tried."""
 
     totals: SearchTotals
     attempts: list[FaultAttempt]
     crash_visits: list[CrashAttempt] = []
     failed_point: FailedCrashPoint | None = None
-    fingerprint: str = ""  # of the adapter and the store's version
+    fingerprint: str = ""  # The fingerprint identifies the adapter's code and the store's version.
 
 
 class FaultKindStats(msgspec.Struct, omit_defaults=True):
-    """The attempts with one kind of fault."""
+    """The accumulated attempts with one kind of fault."""
 
     attempts: int = 0
-    tries: int = 0  # attempts that took effect
+    tries: int = 0  # A try is an attempt that took effect.
     failures: int = 0
     seconds: float = 0.0
 
 
 class SearchMemory(msgspec.Struct):
-    """The sum of all runs with one store."""
+    """The accumulated records of all runs with one store."""
 
     version: Literal[1] = 1
     totals: SearchTotals = SearchTotals()
-    fingerprint: str = ""  # in the last run
-    since_change: SearchTotals = SearchTotals()  # of the runs with that fingerprint
+    # The memory keeps the store's fingerprint from the latest run, and the totals of the runs since it last changed.
+    fingerprint: str = ""
+    since_change: SearchTotals = SearchTotals()
     kinds: dict[str, FaultKindStats] = {}
     crash_points: CoverageRecord = msgspec.field(default_factory=CoverageRecord)
     failed_points: list[FailedCrashPoint] = []
 
     def add_run(self, run: SearchRunRecord) -> None:
         if run.fingerprint != self.fingerprint:
-            self._note_change(run.fingerprint)
+            self._reset_for_changed_store(run.fingerprint)
         self.totals += run.totals
         self.since_change += run.totals
         for attempt in run.attempts:
-            record = self.kinds.setdefault(attempt.kind, FaultKindStats())
-            record.attempts += 1
-            record.tries += attempt.took_effect
-            record.failures += attempt.failed
-            record.seconds = round(record.seconds + attempt.seconds, 3)
-        for visit in run.crash_visits:
-            self.crash_points.add_attempt(visit)
+            stats = self.kinds.setdefault(attempt.kind, FaultKindStats())
+            stats.attempts += 1
+            stats.tries += attempt.took_effect
+            stats.failures += attempt.failed
+            stats.seconds = round(stats.seconds + attempt.seconds, 3)
+        for crash_attempt in run.crash_visits:
+            self.crash_points.add_attempt(crash_attempt)
         if run.failed_point is not None and run.failed_point not in self.failed_points:
             self.failed_points.append(run.failed_point)
 
-    def _note_change(self, fingerprint: str) -> None:
-        """The search continues with a changed store, but the failures of the old one may be fixed."""
-        self.fingerprint, self.since_change = fingerprint, SearchTotals()
+    def _reset_for_changed_store(self, fingerprint: str) -> None:
+        """Forgets all failures, which the change may have fixed. The counts of tries stay, so the search continues."""
+        self.fingerprint = fingerprint
+        self.since_change = SearchTotals()
         self.failed_points = []
         self.crash_points.forget_failures()
-        for record in self.kinds.values():
-            record.failures = 0
+        for stats in self.kinds.values():
+            stats.failures = 0
 
     def attempts_by_kind(self) -> Counter[str]:
-        return Counter({kind: record.attempts for kind, record in self.kinds.items()})
+        return Counter({kind: stats.attempts for kind, stats in self.kinds.items()})
 
-    def stats_of_fault_type(self, family: str) -> FaultKindStats:
-        """Returns the sum over all kinds of a family."""
-        records = [record for kind, record in self.kinds.items() if fault_type_of(kind) == family]
+    def stats_of_fault_type(self, fault_type: str) -> FaultKindStats:
+        """Returns the sum over all kinds of one fault type."""
+        all_stats = [stats for kind, stats in self.kinds.items() if fault_type_of(kind) == fault_type]
         return FaultKindStats(
-            attempts=sum(record.attempts for record in records),
-            tries=sum(record.tries for record in records),
-            failures=sum(record.failures for record in records),
-            seconds=sum(record.seconds for record in records),
+            attempts=sum(stats.attempts for stats in all_stats),
+            tries=sum(stats.tries for stats in all_stats),
+            failures=sum(stats.failures for stats in all_stats),
+            seconds=sum(stats.seconds for stats in all_stats),
         )

@@ -13,18 +13,20 @@ from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.search.memory import SearchMemory, SearchRunRecord
 from splitbrain.harness.util.files import JSON_DECODE_ERRORS, lock_folder, write_atomically
 
-FOLDER = ".search"  # campaigns and runs cannot have a name that starts with a dot
-RUN_RECORD_FILE = "search.json"  # in the folder of a run
+# This name cannot collide with a campaign or a run in the results folder, because their names never start with a dot.
+MEMORY_FOLDER = ".search"
+# A run stores its search record under this name in its own folder.
+RUN_RECORD_FILE = "search.json"
 MAX_NAME_LENGTH = 80
 
 
 def memory_file_path(plan: Plan) -> Path:
     """Returns the file for the plan's store. Each adapter, build, set of options and cluster has its own."""
     store = f"{plan.target_name} {plan.nodes} nodes"
-    readable = re.sub(r"[^\w=-]+", "-", store, flags=re.ASCII)[:MAX_NAME_LENGTH]
+    readable_name = re.sub(r"[^\w=-]+", "-", store, flags=re.ASCII)[:MAX_NAME_LENGTH]
     identity = " ".join([str(Path(plan.system)), store, plan.cluster, *plan.at])
     digest = hashlib.sha256(identity.encode(errors="replace")).hexdigest()[:8]
-    return Path(plan.out, FOLDER, f"{readable}-{digest}.json")
+    return Path(plan.out, MEMORY_FOLDER, f"{readable_name}-{digest}.json")
 
 
 def load_memory(plan: Plan) -> SearchMemory:
@@ -38,7 +40,7 @@ def load_memory(plan: Plan) -> SearchMemory:
         raise ClusterError(f"{path} cannot be read: {error.strerror}") from error
     except JSON_DECODE_ERRORS as error:
         raise ClusterError(
-            f"{path} is damaged, or from a later release ({error}); delete it to start the search anew"
+            f"{path} is damaged, or from a later release ({error}); delete it to restart the search"
         ) from error
 
 
@@ -60,7 +62,7 @@ def add_run_to_memory(plan: Plan, run: SearchRunRecord) -> SearchMemory:
 
 
 def add_remote_run_to_memory(plan: Plan, run_folder: Path) -> None:
-    """Adds a run that another machine has made, if that run was part of a search."""
+    """Adds a run from another machine to the saved memory, if that run was part of a search."""
     path = run_folder / RUN_RECORD_FILE
     if path.is_file():
         add_run_to_memory(plan, msgspec.json.decode(path.read_bytes(), type=SearchRunRecord))

@@ -1,9 +1,9 @@
-"""Plans a run of chaos on real nodes: a sequence of episodes, each with the faults that were tried least.
+"""Plans a run of chaos on real nodes as a sequence of episodes, each with the faults that have been tried least.
 
-An episode is either one fault of an exclusive family, which is a script that needs the cluster for itself, or a
-mixture of ordinary faults that overlap. Each type of episode gets a share of the time over all runs.
+An episode is either one exclusive fault, which is a script that needs the cluster for itself, or a mixture of ordinary
+faults that overlap. Each type of episode gets a fixed share of the time, summed over all runs.
 
-The schedule depends on the plan, its seed and the memory alone.
+The schedule depends only on the plan, its seed and the search's memory.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from random import Random
 
 import msgspec
 
-from splitbrain.harness.cluster import NANOSECONDS, Fault
+from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.disk.crash_coverage import NodePhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES, NODE_KILLING_TYPES, fault_type_of, schedule_policy_for
@@ -24,168 +24,193 @@ from splitbrain.harness.faults.pause import PAUSE
 from splitbrain.harness.faults.schedule import postpone_faults
 from splitbrain.harness.search.fault_kinds import (
     VARIANT_PARAMETER,
-    added_kinds,
     allowed_fault_kinds,
     excluded_fault_types,
+    requested_opt_in_kinds,
 )
 from splitbrain.harness.search.memory import SearchMemory
+from splitbrain.harness.util.units import SECOND
 
 MIXTURE = "mixture"
 TIME_SHARES = {"compound": 0.40, "crash": 0.35, MIXTURE: 0.20, "maintenance": 0.05}
-# A store has a dozen moves but about a hundred crash points. After a while the moves repeat themselves, so the points
-# get most of the time until each has been tried.
-BREADTH_SECONDS = 120.0
+# A store has a dozen compound faults but about a hundred crash points. After this much time under load, the compound
+# faults only repeat themselves, so crashes get most of the time until every crash point has been tried.
+FAVOR_CRASH_POINTS_AFTER_SECONDS = 120.0
 SHARES_WITH_UNTRIED_POINTS = {"compound": 0.27, "crash": 0.60, MIXTURE: 0.10, "maintenance": 0.03}
-# A type falls behind while the user rules it out. Once it is allowed again, it gets this much of each run in addition.
+# An episode type falls behind while the user excludes it. Once it is allowed again, it may use at most this share of
+# each run to catch up.
 MAX_CATCH_UP_SHARE = 0.3
 
-# Most faults show a bug only if leadership or data moves meanwhile, so each mixture has one of these families.
-FAILOVER_FAMILIES = ("partition", "kill", "power", "pause")
-ONCE_PER_RUN = frozenset({"rot"})  # a second damaged node could leave the cluster without a majority
-FAMILIES_PER_MIXTURE = 3
-# A fault waits for seconds if it cannot take effect, such as a stall of a store that never syncs.
+# Most faults expose a bug only if leadership or data moves meanwhile, so each mixture has one of these fault types.
+FAILOVER_FAULT_TYPES = ("partition", "kill", "power", "pause")
+# A run has at most one bit rot, because a second damaged node could leave the cluster without a majority.
+ONCE_PER_RUN_FAULT_TYPES = frozenset({"rot"})
+FAULTS_PER_MIXTURE = 3
+# A fault that cannot take effect, such as a disk stall on a store that never syncs, wastes seconds waiting. So the
+# attempts of a fault type that has never taken effect count this many times, which makes the type rare.
 NO_EFFECT_WEIGHT = 10
-ADDED_KINDS_AFTER_SHARE = 0.2  # of a run
+# The opt-in kinds that the user has named start after this share of a run, when the store has some history.
+OPT_IN_KINDS_AFTER_SHARE = 0.2
 
-WARM_UP_SECONDS = 0.5  # for the nodes to have some data
-GAP_SECONDS = 0.3  # after a mixture
-SCRIPT_SECONDS = 4.0  # the estimate for an exclusive fault of a store on which none has run yet
+# The first fault waits this long, so that the nodes have some data.
+WARM_UP_SECONDS = 0.5
+GAP_AFTER_MIXTURE_SECONDS = 0.3
+# An exclusive fault is assumed to take this long until one of its type has run on the store.
+ASSUMED_SCRIPT_SECONDS = 4.0
 # Scripts may take less time than estimated, so the schedule has spare episodes. Those that do not fit never start.
-SPARE_FACTOR = 1.5
+OVERBOOKING_FACTOR = 1.5
 
 
 def plan_chaos(plan: Plan, memory: SearchMemory, unavailable: Collection[str] = ()) -> tuple[Fault, ...]:
-    """Returns the schedule of a run, without the families that the cluster cannot do."""
-    faults = _Planner(plan, memory, allowed_fault_kinds(plan, unavailable)).plan_run(added_kinds(plan, unavailable))
-    if PAUSE.name in excluded_fault_types(plan, unavailable):  # a crashed node is promoted by pausing leaders
+    """Returns the schedule of a run, without the fault types that are `unavailable` on this cluster."""
+    planner = _EpisodePlanner(plan, memory, allowed_fault_kinds(plan, unavailable))
+    faults = planner.plan_all_episodes(requested_opt_in_kinds(plan, unavailable))
+    if PAUSE.name in excluded_fault_types(plan, unavailable):
+        # A crash fault promotes its victim by pausing the leader, so it must skip that step if pauses are excluded.
         faults = [without_parameters(fault, "promote") if fault.family == CRASH.name else fault for fault in faults]
     return tuple(sorted(faults, key=lambda fault: (fault.at, fault.id)))
 
 
-def _episode_type(family: str) -> str:
-    return family if FAULT_TYPES[family].exclusive else MIXTURE
+def _episode_type_of(fault_type: str) -> str:
+    return fault_type if FAULT_TYPES[fault_type].exclusive else MIXTURE
 
 
-def _time_shares(memory: SearchMemory) -> Mapping[str, float]:
-    # Points of a first start need no share: each run tries one before its load begins.
+def _select_time_shares(memory: SearchMemory) -> Mapping[str, float]:
+    # Crash points of the first start are ignored here, because each run tries one of them before its load begins.
     phases = [record for phase, record in memory.crash_points.phases.items() if phase is not NodePhase.FIRST_START]
-    if memory.totals.seconds >= BREADTH_SECONDS and any(record.has_untried_points for record in phases):
+    has_untried_points = any(record.has_untried_points for record in phases)
+    if has_untried_points and memory.totals.seconds >= FAVOR_CRASH_POINTS_AFTER_SECONDS:
         return SHARES_WITH_UNTRIED_POINTS
     return TIME_SHARES
 
 
-def _usage_so_far(memory: SearchMemory, families: Iterable[str], max_lag_seconds: float) -> dict[str, float]:
-    """Maps each type of episode to its time divided by its share. The type with the lowest value is next."""
-    shares = _time_shares(memory)
-    usage: dict[str, float] = defaultdict(float)
-    for family in families:
-        episode_type = _episode_type(family)
-        overlap = FAMILIES_PER_MIXTURE if episode_type == MIXTURE else 1
-        usage[episode_type] += memory.stats_of_fault_type(family).seconds / overlap / shares[episode_type]
-    highest = max(usage.values(), default=0.0)
-    return {name: max(value, highest - max_lag_seconds / shares[name]) for name, value in usage.items()}
+def _compute_weighted_time_used(
+    memory: SearchMemory, fault_types: Iterable[str], max_lag_seconds: float
+) -> dict[str, float]:
+    """Maps each episode type to the time that it has used, divided by its share. The lowest value goes next."""
+    shares = _select_time_shares(memory)
+    weighted_seconds: dict[str, float] = defaultdict(float)
+    for fault_type in fault_types:
+        episode_type = _episode_type_of(fault_type)
+        overlap = FAULTS_PER_MIXTURE if episode_type == MIXTURE else 1
+        weighted_seconds[episode_type] += (
+            memory.stats_of_fault_type(fault_type).seconds / overlap / shares[episode_type]
+        )
+    highest = max(weighted_seconds.values(), default=0.0)
+    return {
+        episode_type: max(seconds, highest - max_lag_seconds / shares[episode_type])
+        for episode_type, seconds in weighted_seconds.items()
+    }
 
 
-class _Planner:
-    """Adds episodes to a schedule, and counts each as if it had been tried already."""
+class _EpisodePlanner:
+    """Adds episodes to a schedule, and counts each planned fault as if it had already been tried."""
 
-    def __init__(self, plan: Plan, memory: SearchMemory, kinds: Mapping[str, Sequence[str]]) -> None:
-        self._plan, self._memory, self._kinds_by_family = plan, memory, kinds
-        self._rng = Random(f"{plan.seed}/nemesis/search")  # noqa: S311 - a schedule, not a secret
-        self._attempts = memory.attempts_by_kind()
-        self._family_counts: Counter[str] = Counter()  # in this run
-        self._usage = _usage_so_far(memory, kinds, MAX_CATCH_UP_SHARE * plan.seconds)
+    def __init__(self, plan: Plan, memory: SearchMemory, kinds_by_type: Mapping[str, Sequence[str]]) -> None:
+        self._plan, self._memory, self._kinds_by_type = plan, memory, kinds_by_type
+        self._rng = Random(f"{plan.seed}/nemesis/search")  # noqa: S311 - not used for security
+        self._attempts_by_kind = memory.attempts_by_kind()
+        self._planned_count_by_type: Counter[str] = Counter()
+        self._weighted_time_used = _compute_weighted_time_used(memory, kinds_by_type, MAX_CATCH_UP_SHARE * plan.seconds)
 
-    def plan_run(self, added: Sequence[str]) -> list[Fault]:
-        """Every run has the kinds that the user has `added`, once the store has been running for a while."""
-        pending = list(added)
+    def plan_all_episodes(self, opt_in_kinds: Sequence[str]) -> list[Fault]:
+        """Fills the run with episodes. Every run includes each of the `opt_in_kinds` that the user has named."""
+        pending_opt_in_kinds = list(opt_in_kinds)
         faults: list[Fault] = []
-        start_ns = round(WARM_UP_SECONDS * NANOSECONDS)
-        expected_seconds = 0.0
-        while self._usage and expected_seconds < SPARE_FACTOR * self._plan.seconds:
-            if pending and expected_seconds >= ADDED_KINDS_AFTER_SHARE * self._plan.seconds:
-                episode_type, episode = MIXTURE, [self._draw_kind(pending.pop(0), start_ns)]
-            elif (episode_type := self._least(self._usage, self._usage)) == MIXTURE:
-                episode = self._mixture(start_ns)
+        start_ns = round(WARM_UP_SECONDS * SECOND)
+        planned_seconds = 0.0
+        while self._weighted_time_used and planned_seconds < OVERBOOKING_FACTOR * self._plan.seconds:
+            if pending_opt_in_kinds and planned_seconds >= OPT_IN_KINDS_AFTER_SHARE * self._plan.seconds:
+                episode_type, episode = MIXTURE, [self._plan_fault_of_kind(pending_opt_in_kinds.pop(0), start_ns)]
             else:
-                episode = [self._draw(episode_type, start_ns)]
+                episode_type, episode = self._plan_least_used_episode(start_ns)
             end_ns = max((fault.until for fault in episode if isinstance(fault.until, int)), default=start_ns)
             if end_ns > self._plan.faults_end_ns:
-                return faults or self._cut_short(episode)
+                return faults or self._truncate_episode(episode)
             faults += episode
             if episode_type == MIXTURE:
-                end_ns += self._to_ns(GAP_SECONDS)
-            seconds = (end_ns - start_ns) / NANOSECONDS
-            if episode_type != MIXTURE:
-                seconds = max(seconds, self._expected_seconds(episode_type))
-            self._usage[episode_type] += seconds / _time_shares(self._memory)[episode_type]
-            expected_seconds += seconds
+                end_ns += self._to_scaled_ns(GAP_AFTER_MIXTURE_SECONDS)
+                episode_seconds = (end_ns - start_ns) / SECOND
+            else:
+                episode_seconds = max((end_ns - start_ns) / SECOND, self._estimate_script_seconds(episode_type))
+            self._weighted_time_used[episode_type] += episode_seconds / _select_time_shares(self._memory)[episode_type]
+            planned_seconds += episode_seconds
             start_ns = end_ns + 1
         return faults
 
-    def _mixture(self, start_ns: int) -> list[Fault]:
-        """Draws faults that start within a short time, so that they overlap."""
-        candidates = [
-            family
-            for family in self._kinds_by_family
-            if not FAULT_TYPES[family].exclusive and not (family in ONCE_PER_RUN and self._family_counts[family])
-        ]
+    def _plan_least_used_episode(self, start_ns: int) -> tuple[str, list[Fault]]:
+        """Returns the episode type that is furthest behind its share of the time, and an episode of that type."""
+        episode_type = self._pick_lowest_scoring(self._weighted_time_used, self._weighted_time_used)
+        if episode_type == MIXTURE:
+            return episode_type, self._plan_overlapping_faults(start_ns)
+        return episode_type, [self._plan_least_tried_kind(episode_type, start_ns)]
+
+    def _plan_overlapping_faults(self, start_ns: int) -> list[Fault]:
+        """Plans a mixture: ordinary faults of the least tried types, which start within a second of each other."""
+        candidates = [fault_type for fault_type in self._kinds_by_type if self._can_join_mixture(fault_type)]
         faults: list[Fault] = []
-        while candidates and len(faults) < FAMILIES_PER_MIXTURE:
-            preferred = [family for family in candidates if (family in FAILOVER_FAMILIES) == (not faults)]
-            family = self._least(preferred or candidates, self._family_attempts())
-            delay_ns = self._to_ns(self._rng.uniform(0.0, 1.0))
-            faults.append(self._draw(family, start_ns + delay_ns))
-            # No node can be killed twice at the same time.
-            candidates = [
-                other for other in candidates if other != family and not {family, other} <= NODE_KILLING_TYPES
-            ]
-        first_ns = min((fault.at for fault in faults if isinstance(fault.at, int)), default=start_ns)
-        return list(postpone_faults(faults, start_ns - first_ns))
+        while candidates and len(faults) < FAULTS_PER_MIXTURE:
+            # The first fault should cause a failover, and the other faults should be of different types.
+            wants_failover = not faults
+            preferred = [name for name in candidates if (name in FAILOVER_FAULT_TYPES) == wants_failover]
+            fault_type = self._pick_lowest_scoring(preferred or candidates, self._weighted_attempts_by_type())
+            delay_ns = self._to_scaled_ns(self._rng.uniform(0.0, 1.0))
+            faults.append(self._plan_least_tried_kind(fault_type, start_ns + delay_ns))
+            candidates.remove(fault_type)
+            if fault_type in NODE_KILLING_TYPES:
+                # A mixture has at most one fault that kills nodes, because a node that is down cannot be killed.
+                candidates = [name for name in candidates if name not in NODE_KILLING_TYPES]
+        first_start_ns = min((fault.at for fault in faults if isinstance(fault.at, int)), default=start_ns)
+        return list(postpone_faults(faults, start_ns - first_start_ns))
 
-    def _draw(self, family: str, start_ns: int) -> Fault:
-        """Draws a fault of the family's least tried kind."""
-        weights = Counter(self._kinds_by_family[family])
-        # With the half, the weights hold from the first fault on. Otherwise the rare kinds would all come at the start.
-        rounds = {kind: (self._attempts[kind] + 0.5) / weight for kind, weight in weights.items()}
-        return self._draw_kind(self._least(weights, rounds), start_ns)
+    def _can_join_mixture(self, fault_type: str) -> bool:
+        is_used_up = fault_type in ONCE_PER_RUN_FAULT_TYPES and self._planned_count_by_type[fault_type] > 0
+        return not FAULT_TYPES[fault_type].exclusive and not is_used_up
 
-    def _draw_kind(self, kind: str, start_ns: int) -> Fault:
-        family, _, card = kind.partition(":")
-        self._attempts[kind] += 1
-        self._family_counts[family] += 1
-        deck = schedule_policy_for(family, ())
-        end_ns = start_ns + self._to_ns(self._rng.uniform(*deck.timing.duration_seconds))
+    def _plan_least_tried_kind(self, fault_type: str, start_ns: int) -> Fault:
+        weights = Counter(self._kinds_by_type[fault_type])
+        # Adding 0.5 makes the weights apply from the first fault on. Without it, all untried kinds would score 0, and
+        # the rare kinds would all run at the start of a search.
+        scores = {kind: (self._attempts_by_kind[kind] + 0.5) / weight for kind, weight in weights.items()}
+        return self._plan_fault_of_kind(self._pick_lowest_scoring(weights, scores), start_ns)
+
+    def _plan_fault_of_kind(self, kind: str, start_ns: int) -> Fault:
+        fault_type, _, variant = kind.partition(":")
+        self._attempts_by_kind[kind] += 1
+        self._planned_count_by_type[fault_type] += 1
+        policy = schedule_policy_for(fault_type, ())
+        end_ns = start_ns + self._to_scaled_ns(self._rng.uniform(*policy.timing.duration_seconds))
         order = shuffled_copy(self._rng, self._plan.node_ids)
-        fault = deck.build_fault(family, self._family_counts[family], card, order, self._rng, start_ns, end_ns)
-        return msgspec.structs.replace(fault, parameters={**fault.parameters, VARIANT_PARAMETER: card})
+        number = self._planned_count_by_type[fault_type]
+        fault = policy.build_fault(fault_type, number, variant, order, self._rng, start_ns, end_ns)
+        return msgspec.structs.replace(fault, parameters={**fault.parameters, VARIANT_PARAMETER: variant})
 
-    def _family_attempts(self) -> Counter[str]:
+    def _weighted_attempts_by_type(self) -> Counter[str]:
         attempts: Counter[str] = Counter()
-        for kind, count in self._attempts.items():
+        for kind, count in self._attempts_by_kind.items():
             attempts[fault_type_of(kind)] += count
-        for family in attempts:
-            record = self._memory.stats_of_fault_type(family)
-            if record.attempts and not record.tries:
-                attempts[family] *= NO_EFFECT_WEIGHT
+        for fault_type in attempts:
+            stats = self._memory.stats_of_fault_type(fault_type)
+            if stats.attempts and not stats.tries:
+                attempts[fault_type] *= NO_EFFECT_WEIGHT
         return attempts
 
-    def _least(self, names: Iterable[str], counts: Mapping[str, float]) -> str:
-        """Returns the name with the lowest count. The seed breaks ties."""
-        return min(shuffled_copy(self._rng, list(names)), key=counts.__getitem__)
+    def _pick_lowest_scoring(self, names: Iterable[str], scores: Mapping[str, float]) -> str:
+        """Returns the name with the lowest score. The seed breaks ties."""
+        return min(shuffled_copy(self._rng, list(names)), key=scores.__getitem__)
 
-    def _expected_seconds(self, family: str) -> float:
-        record = self._memory.stats_of_fault_type(family)
-        if not record.attempts:
-            return SCRIPT_SECONDS * self._plan.time_scale
-        return record.seconds / record.attempts
+    def _estimate_script_seconds(self, fault_type: str) -> float:
+        stats = self._memory.stats_of_fault_type(fault_type)
+        if not stats.attempts:
+            return ASSUMED_SCRIPT_SECONDS * self._plan.time_scale
+        return stats.seconds / stats.attempts
 
-    def _cut_short(self, episode: Sequence[Fault]) -> list[Fault]:
+    def _truncate_episode(self, episode: Sequence[Fault]) -> list[Fault]:
         """Fits the first episode into a run that is too short for it."""
         end_ns = self._plan.faults_end_ns
         started = [fault for fault in episode if isinstance(fault.at, int) and fault.at < end_ns]
         return [msgspec.structs.replace(fault, until=end_ns) for fault in started]
 
-    def _to_ns(self, seconds: float) -> int:
-        """Converts a duration, and scales it by the store's tempo."""
-        return round(seconds * self._plan.time_scale * NANOSECONDS)
+    def _to_scaled_ns(self, seconds: float) -> int:
+        """Converts a duration to nanoseconds, and multiplies it by the store's time scale."""
+        return round(seconds * self._plan.time_scale * SECOND)

@@ -1,4 +1,4 @@
-"""Extracts from a run's log what the search has to remember."""
+"""Extracts from a finished run the faults and crash points that the search has to remember."""
 
 from __future__ import annotations
 
@@ -10,97 +10,113 @@ import msgspec
 from splitbrain.harness.analysis.analyze import RunAnalysis
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.run_log import RunLog, last_crash_fault
-from splitbrain.harness.cluster import FINAL_PHASES, NANOSECONDS, Fault
+from splitbrain.harness.cluster import FINAL_PHASES, Fault
 from splitbrain.harness.disk.crash_coverage import CrashAttempt, NodePhase
+from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.describe_crash import crashes_from_parameters
+from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.search.fault_kinds import fault_kind_name
 from splitbrain.harness.search.memory import FailedCrashPoint, FaultAttempt, SearchRunRecord, SearchTotals
+from splitbrain.harness.util.units import SECOND
 
 
-def build_search_run_record(log: RunLog, judgement: RunAnalysis, fingerprint: str) -> SearchRunRecord:
-    """Returns what the run has tried. `fingerprint` changes whenever the store is known to have changed."""
+def build_search_run_record(log: RunLog, analysis: RunAnalysis, fingerprint: str) -> SearchRunRecord:
+    """Returns the record of one run. `fingerprint` changes whenever the store is known to have changed."""
     # Without the final reads and checks, a run has not shown that the store survived its faults.
-    is_checked = log.completed or judgement.outcome == "violation"
-    violations = [finding for finding in judgement.findings if finding.outcome == "violation"]
-    culprit = _last_fault_before(violations, log, judgement)
-    attempts = list(_attempts(log, culprit, is_checked=is_checked))
+    is_checked = log.completed or analysis.outcome == Outcome.VIOLATION
+    violations = [finding for finding in analysis.findings if finding.outcome == Outcome.VIOLATION]
+    culprit = _guess_culprit_fault(violations, log, analysis)
+    attempts = list(_list_fault_attempts(log, culprit, is_checked=is_checked))
     last_response_ns = log.completions[-1][0] if log.completions else 0
     totals = SearchTotals(
         runs=1,
-        seconds=round(min(last_response_ns, log.plan.end_ns + log.extended_ns) / NANOSECONDS, 3),
+        seconds=round(min(last_response_ns, log.plan.end_ns + log.extended_ns) / SECOND, 3),
         faults=sum(attempt.took_effect for attempt in attempts),
-        elections=sum(at > 0 for at, _, _ in log.elections),
+        elections=sum(at_ns > 0 for at_ns, _, _ in log.elections),
         restarts=log.restarts,
     )
     failed_point = None
     if culprit is not None and {"phase", "point"} <= culprit.parameters.keys():
         failed_point = FailedCrashPoint(NodePhase(culprit.parameters["phase"]), culprit.parameters["point"])
-    # An error that was only logged costs the search nothing, and often has no connection with the last crash.
-    costly = [finding for finding in violations if finding.check != "log"]
     if is_checked:
-        visits = _mark_failed_visits(log.crash_visits, _last_fault_before(costly, log, judgement))
+        # The search postpones a failed crash point, because repeating it would ruin later runs. An error that was only
+        # logged ruins no run, and often has nothing to do with the last crash, so it does not mark a point as failed.
+        disruptive = [finding for finding in violations if finding.check != Check.LOG]
+        crash_attempts = _mark_failed_crash_attempts(log.crash_visits, _guess_culprit_fault(disruptive, log, analysis))
     else:
-        visits = _last_crash_of_aborted_run(log)
-    return SearchRunRecord(totals, attempts, visits, failed_point, fingerprint)
+        crash_attempts = _blame_last_crash_of_aborted_run(log)
+    return SearchRunRecord(totals, attempts, crash_attempts, failed_point, fingerprint)
 
 
-def _last_crash_of_aborted_run(log: RunLog) -> list[CrashAttempt]:
-    """Returns the last crash as a failed visit. If it has ended the run, it would otherwise end every later run too."""
+def _blame_last_crash_of_aborted_run(log: RunLog) -> list[CrashAttempt]:
+    """Returns the last crash as a failed attempt. If it aborted this run, it would otherwise abort every later one."""
     if log.interrupted:
         return []
-    crashes = [visit for visit in log.crash_visits if visit.fired_at is not None]
-    return [msgspec.structs.replace(visit, failed=True) for visit in crashes[-1:]]
+    crashes = [attempt for attempt in log.crash_visits if attempt.fired_at is not None]
+    return [msgspec.structs.replace(attempt, failed=True) for attempt in crashes[-1:]]
 
 
-def _mark_failed_visits(visits: Sequence[CrashAttempt], culprit: Fault | None) -> list[CrashAttempt]:
-    """Marks the latest visit to each of the culprit's crash points. Any of them may have done the damage."""
+def _mark_failed_crash_attempts(attempts: Sequence[CrashAttempt], culprit: Fault | None) -> list[CrashAttempt]:
+    """Marks the latest attempt at each of the culprit's crash points, because any of them may have done the damage."""
     crashes = crashes_from_parameters(culprit.parameters) if culprit else []
-    indexes = {(visit.phase, visit.fired_at): index for index, visit in enumerate(visits)}
-    failed = {indexes.get((crash.phase, crash.point)) for crash in crashes}
-    return [msgspec.structs.replace(visit, failed=index in failed) for index, visit in enumerate(visits)]
+    latest_indexes = {(attempt.phase, attempt.fired_at): index for index, attempt in enumerate(attempts)}
+    failed_indexes = {latest_indexes.get((crash.phase, crash.point)) for crash in crashes}
+    return [msgspec.structs.replace(attempt, failed=index in failed_indexes) for index, attempt in enumerate(attempts)]
 
 
-def _attempts(log: RunLog, culprit: Fault | None, *, is_checked: bool) -> Iterator[FaultAttempt]:
+def _list_fault_attempts(log: RunLog, culprit: Fault | None, *, is_checked: bool) -> Iterator[FaultAttempt]:
+    """Yields an attempt for each fault that has started, with the time that the planner charges to its kind."""
     culprit_start_ns = next((step.at for step in log.fault_steps if culprit and step.fault == culprit.id), math.inf)
     for fault in log.schedule:
-        times = {step.phase: step.at for step in log.fault_steps if step.fault == fault.id}
-        if "requested" not in times:
+        steps = [step for step in log.fault_steps if step.fault == fault.id]
+        time_ns_by_phase = {step.phase: step.at for step in steps}
+        start_ns = time_ns_by_phase.get(FaultPhase.REQUESTED)
+        if start_ns is None:
             continue
-        end_ns = max(times.values()) if times.keys() & FINAL_PHASES else max(step.at for step in log.fault_steps)
-        duration_ns = end_ns - times["requested"]
+        if time_ns_by_phase.keys() & FINAL_PHASES:
+            duration_ns = max(time_ns_by_phase.values()) - start_ns
+        else:
+            duration_ns = max(step.at for step in log.fault_steps) - start_ns
         if isinstance(fault.at, int) and isinstance(fault.until, int):
-            if times["requested"] >= culprit_start_ns:
-                duration_ns = 0  # waiting for a broken store must not cost a family its share of the next runs
-            duration_ns = max(duration_ns, fault.until - fault.at)  # the next fault does not come any earlier
-        # A move that gave up early has not tested what it is for.
-        gave_up = any(step.fault == fault.id and step.evidence.get("completed") is False for step in log.fault_steps)
-        took_effect = is_checked and "bitten" in times and not gave_up
-        yield FaultAttempt(
-            fault_kind_name(fault), round(duration_ns / NANOSECONDS, 3), took_effect, failed=fault is culprit
-        )
+            if start_ns >= culprit_start_ns:
+                # Time spent waiting for a broken store must not reduce a fault type's share of the next runs.
+                duration_ns = 0
+            # A fault that finishes early still occupies its planned slot, because the next fault starts no sooner.
+            duration_ns = max(duration_ns, fault.until - fault.at)
+        # A script that was aborted has not reached the situation that it is meant to test, so it is not a try.
+        was_aborted = any(step.evidence.get("completed") is False for step in steps)
+        took_effect = is_checked and FaultPhase.TOOK_EFFECT in time_ns_by_phase and not was_aborted
+        yield FaultAttempt(fault_kind_name(fault), round(duration_ns / SECOND, 3), took_effect, failed=fault is culprit)
 
 
-def _last_fault_before(violations: Sequence[Finding], log: RunLog, judgement: RunAnalysis) -> Fault | None:
-    """Returns the best guess at a violation's cause. Only `shrink` can show that an earlier fault was not needed."""
+def _guess_culprit_fault(violations: Sequence[Finding], log: RunLog, analysis: RunAnalysis) -> Fault | None:
+    """Returns the last fault before the first violation. Only `shrink` can show which faults were really needed.
+
+    If a violation belongs to a node, that node's last crash is preferred over later faults.
+    """
     if not violations:
         return None
-    times = [finding.at_ns for finding in violations if finding.at_ns is not None]
-    violation_ns = min([*times, *_impossible_operation_times(log, judgement)], default=math.inf)
+    times_ns = [finding.at_ns for finding in violations if finding.at_ns is not None]
+    violation_ns = min([*times_ns, *_list_impossible_operation_times(log, analysis)], default=math.inf)
     for finding in violations:
-        if finding.check != "history" and finding.node and (crash := last_crash_fault(log, finding.node, violation_ns)):
+        if finding.check == Check.HISTORY or not finding.node:
+            continue
+        if crash := last_crash_fault(log, finding.node, violation_ns):
             return crash
-    effective = {step.fault for step in log.fault_steps if step.phase == "bitten"}
-    started = [
+    effective_ids = {step.fault for step in log.fault_steps if step.phase == FaultPhase.TOOK_EFFECT}
+    started_ids = [
         step.fault
         for step in log.fault_steps
-        if step.phase == "requested" and step.fault in effective and step.at <= violation_ns
+        if step.phase == FaultPhase.REQUESTED and step.fault in effective_ids and step.at <= violation_ns
     ]
-    return next((fault for fault in log.schedule if started and fault.id == started[-1]), None)
+    if not started_ids:
+        return None
+    return next((fault for fault in log.schedule if fault.id == started_ids[-1]), None)
 
 
-def _impossible_operation_times(log: RunLog, judgement: RunAnalysis) -> Iterator[int]:
-    """Yields when the first impossible operation of each invalid history was invoked."""
-    for verdict in judgement.verdicts.values():
+def _list_impossible_operation_times(log: RunLog, analysis: RunAnalysis) -> Iterator[int]:
+    """Yields the invocation time of the first impossible operation in each invalid history."""
+    for verdict in analysis.verdicts.values():
         index = (verdict.as_dict().get("first_impossible") or {}).get("invoke_index")
         if index is not None:
             yield from (event["t"] for event in log.history if event["i"] == index)

@@ -1,5 +1,6 @@
-"""Compound faults: short scripts, called moves, that combine simple faults and react to what the cluster does.
+"""Defines compound faults: short scripts that combine simple faults and react to what the cluster does.
 
-A move is a coroutine that uses a `Script` (`script.py`). It runs unchanged on real nodes (`real.py`) and in the
-simulator (`simulated.py`). `catalog.py` lists the moves and defines the fault family.
+A compound fault is a coroutine that takes a `Script` (`script.py`). The same coroutine runs on real nodes
+(`real_driver.py`) and in the simulator (`simulated_driver.py`). `catalog.py` lists all compound faults, and defines
+their fault type.
 """

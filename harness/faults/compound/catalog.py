@@ -1,4 +1,4 @@
-"""Lists the moves, and defines the fault family `compound`, which has one kind for each of them."""
+"""Lists the compound faults, and defines the fault type `compound`, which has one kind for each of them."""
 
 from __future__ import annotations
 
@@ -6,8 +6,11 @@ from collections.abc import Collection, Sequence
 from random import Random
 
 from splitbrain.harness.faults.compound import blocked_syncs, failovers, recoveries, stale_leaders
-from splitbrain.harness.faults.compound.real_driver import run_move, track_syncs_if_possible
-from splitbrain.harness.faults.compound.simulated_driver import end_move, start_move
+from splitbrain.harness.faults.compound.real_driver import run_real_compound_fault, track_syncs_if_possible
+from splitbrain.harness.faults.compound.simulated_driver import (
+    end_simulated_compound_fault,
+    start_simulated_compound_fault,
+)
 from splitbrain.harness.faults.fault_type import (
     FaultTimeRanges,
     FaultType,
@@ -17,73 +20,76 @@ from splitbrain.harness.faults.fault_type import (
     SchedulePolicy,
     SimulatedImplementation,
 )
-from splitbrain.harness.faults.partition import PARTITION
+from splitbrain.harness.faults.partition import partition_unsupported_reason
 
 COMPOUND_FAULTS = {
-    move.name: move for move in (*failovers.MOVES, *stale_leaders.MOVES, *recoveries.MOVES, *blocked_syncs.MOVES)
+    compound.name: compound
+    for compound in (*failovers.MOVES, *stale_leaders.MOVES, *recoveries.MOVES, *blocked_syncs.MOVES)
 }
-DEFAULT_COMPOUND_FAULTS = tuple(name for name, move in COMPOUND_FAULTS.items() if not move.opt_in)
+DEFAULT_COMPOUND_FAULTS = tuple(name for name, compound in COMPOUND_FAULTS.items() if not compound.opt_in)
 
 MAX_SEED = 2**31
 
 
-def possible_compound_kinds(families: Collection[str], *, node_count: int, has_leader: bool) -> list[str]:
-    """Returns the moves for a cluster that cannot have these fault families, as `compound:KIND`."""
-    if COMPOUND.name in families:
+def possible_compound_kinds(excluded_types: Collection[str], *, node_count: int, has_leader: bool) -> list[str]:
+    """Returns the `compound:KIND` names that suit the cluster and need none of the excluded fault types."""
+    if COMPOUND.name in excluded_types:
         return []
     return [
-        f"{COMPOUND.name}:{move.name}"
-        for move in COMPOUND_FAULTS.values()
-        if not move.opt_in and move.is_possible(families, node_count=node_count, has_leader=has_leader)
+        f"{COMPOUND.name}:{name}"
+        for name in DEFAULT_COMPOUND_FAULTS
+        if COMPOUND_FAULTS[name].is_possible(excluded_types, node_count=node_count, has_leader=has_leader)
     ]
 
 
 def expand_to_possible_compound_faults(
-    names: Sequence[str], excluded_families: Collection[str], *, node_count: int, has_leader: bool
+    names: Sequence[str], excluded_types: Collection[str], *, node_count: int, has_leader: bool
 ) -> tuple[str, ...]:
-    """Replaces `compound` in a list of faults with the moves that suit the store, unless all of them do."""
-    kinds = possible_compound_kinds(excluded_families, node_count=node_count, has_leader=has_leader)
+    """Replaces `compound` in a list of fault names with the kinds that suit the store, unless all or none do."""
+    kinds = possible_compound_kinds(excluded_types, node_count=node_count, has_leader=has_leader)
     if COMPOUND.name not in names or len(kinds) in {0, len(DEFAULT_COMPOUND_FAULTS)}:
         return tuple(names)
-    return tuple(dict.fromkeys(kind for name in names for kind in (kinds if name == COMPOUND.name else [name])))
+    expanded: list[str] = []
+    for name in names:
+        if name == COMPOUND.name:
+            expanded += kinds
+        else:
+            expanded.append(name)
+    return tuple(dict.fromkeys(expanded))
 
 
 def compound_faults_needing_leader(names: Collection[str]) -> list[str]:
-    """Returns those names in a list of faults that ask for such a move."""
-    return [
-        name
-        for move in COMPOUND_FAULTS.values()
-        if move.needs_leader and (name := f"{COMPOUND.name}:{move.name}") in names
-    ]
+    """Returns those fault names that request a compound fault which works only if the store has a leader."""
+    candidates = (f"{COMPOUND.name}:{name}" for name, compound in COMPOUND_FAULTS.items() if compound.needs_leader)
+    return [name for name in candidates if name in names]
 
 
-def _draw(kind: str, rng: Random, _number: int) -> SampledFault:
-    return kind, ("all",), {"seed": rng.randrange(MAX_SEED)}
+def _sample_compound_variant(kind: str, rng: Random, _number: int) -> SampledFault:
+    return SampledFault(kind, ("all",), {"seed": rng.randrange(MAX_SEED)})
 
-
-assert PARTITION.real is not None
 
 COMPOUND = FaultType(
     name="compound",
-    description="short scripts that combine faults and react to the cluster, such as striking each new leader at once",
+    description="short scripts that combine faults and react to the cluster, such as isolating each new leader at once",
     needs_other_nodes=True,
     sequential=True,
     exclusive=True,
     real=RealImplementation(
-        lambda life, context, _hit: run_move(COMPOUND_FAULTS[life.fault.kind], life, context),
-        PARTITION.real.unsupported_reason,
-        track_syncs_if_possible,
+        lambda lifecycle, ctx, _targets: run_real_compound_fault(COMPOUND_FAULTS[lifecycle.fault.kind], lifecycle, ctx),
+        unsupported_reason=partition_unsupported_reason,
+        before_load=track_syncs_if_possible,
     ),
     simulated=SimulatedImplementation(
-        lambda scene, done: start_move(COMPOUND_FAULTS[done.fault.kind], scene, done), end_move
+        lambda ctx, active: start_simulated_compound_fault(COMPOUND_FAULTS[active.fault.kind], ctx, active),
+        end_simulated_compound_fault,
     ),
     schedule_policy=SchedulePolicy(
         FaultTimeRanges(duration_seconds=(2.0, 2.4), gap_seconds=(0.2, 0.4)),
-        DEFAULT_COMPOUND_FAULTS,
-        _draw,
+        variants=DEFAULT_COMPOUND_FAULTS,
+        sample_variant=_sample_compound_variant,
         opening_variants=(),
         leader_variant="handover",
-        opt_in_variants=tuple(name for name, move in COMPOUND_FAULTS.items() if move.opt_in),
+        opt_in_variants=tuple(name for name, compound in COMPOUND_FAULTS.items() if compound.opt_in),
     ),
     valid_kinds=tuple(COMPOUND_FAULTS),
     parameters=(NumberParameter("seed", 0, MAX_SEED),),

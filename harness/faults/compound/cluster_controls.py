@@ -1,4 +1,4 @@
-"""The interface between a move and the cluster on which it runs, real or simulated."""
+"""Defines the interface between a compound fault's script and the real or simulated cluster on which it runs."""
 
 from __future__ import annotations
 
@@ -11,25 +11,26 @@ from splitbrain.harness.cluster import Edge
 
 @dataclass(frozen=True)
 class Injection:
-    """A simple fault that is in force."""
+    """A simple fault that has been injected, with the functions that undo and verify it."""
 
     mechanism: str
     undo: Callable[[], object]
-    # Checks from outside whether the fault is effective, and returns None if that cannot be seen at the moment.
+    # This function checks from outside whether the fault is effective. It returns None if that cannot be observed now.
     verify: Callable[[], bool | None]
 
 
 class ClusterControls(Protocol):
-    """Observes a cluster and injects simple faults. Faults on links spare the clients, who can reach every node."""
+    """Observes a cluster and injects simple faults. Network faults spare the clients, which can reach every node."""
 
     has_leader: bool
     time_scale: float
-    failover_seconds: list[float]  # how long each failover of this run has taken
+    # This list holds the duration of each failover that compound faults have observed in this run.
+    failover_seconds: list[float]
 
     def now_seconds(self) -> float: ...
 
     def leader_term(self, node: str) -> int:
-        """Returns the term in which the node claims to lead, or 0."""
+        """Returns the term in which the node claims to be the leader, or 0 if it makes no such claim."""
         ...
 
     def acknowledged_updates(self) -> int: ...
@@ -41,14 +42,15 @@ class ClusterControls(Protocol):
     def await_progress(self, condition: Callable[[], bool], timeout_seconds: float, /) -> bool:
         """Returns whether a condition on acknowledged updates or serving nodes holds.
 
-        On real nodes, this blocks until the condition holds or the time is up, which is cheaper and quicker than a poll.
+        On real nodes, this blocks until the condition holds or the timeout expires, which is cheaper and reacts faster
+        than polling.
         """
         ...
 
-    def cut(self, edges: Sequence[Edge]) -> Injection: ...
+    def block_links(self, edges: Sequence[Edge]) -> Injection: ...
 
-    def hold(self, edges: Sequence[Edge], window_seconds: float | None) -> Injection:
-        """Holds messages back, and delivers them at the end.
+    def hold_messages(self, edges: Sequence[Edge], window_seconds: float | None) -> Injection:
+        """Holds messages back, and delivers them when the injection is undone.
 
         Messages that are sent after the window are dropped, if the network can tell them apart.
         """
@@ -58,13 +60,13 @@ class ClusterControls(Protocol):
         """Holds back the connection that carries the largest messages. Other connections keep working."""
         ...
 
-    def delay(self, edges: Sequence[Edge], seconds: float) -> Injection: ...
+    def delay_messages(self, edges: Sequence[Edge], seconds: float) -> Injection: ...
 
-    def pause(self, node: str) -> Injection: ...
+    def pause_node(self, node: str) -> Injection: ...
 
-    def kill(self, nodes: Sequence[str]) -> Injection: ...
+    def kill_nodes(self, nodes: Sequence[str]) -> Injection: ...
 
-    def expect_power_cut(self, nodes: Sequence[str]) -> None:
+    def prepare_power_cut(self, nodes: Sequence[str]) -> None:
         """Tracks the syncs of these nodes exactly from now on, so that a power cut loses the latest writes too."""
         ...
 

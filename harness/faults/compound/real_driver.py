@@ -1,4 +1,4 @@
-"""Runs a move on processes or containers."""
+"""Runs the script of a compound fault on processes or containers, in real time."""
 
 from __future__ import annotations
 
@@ -6,232 +6,257 @@ from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
 from functools import partial
 
-from splitbrain.harness.cluster import NANOSECONDS, Edge
-from splitbrain.harness.faults.clock_skew import each_clock
+from splitbrain.harness.cluster import Edge
+from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.faults.clock_skew import FROZEN_RATE_PPM, apply_to_node_clocks
 from splitbrain.harness.faults.compound.cluster_controls import Injection
 from splitbrain.harness.faults.compound.definition import MIN_NODES, CompoundFault
-from splitbrain.harness.faults.compound.script import GaveUpError, Script
+from splitbrain.harness.faults.compound.script import Script, ScriptAbortedError
 from splitbrain.harness.faults.context import FaultContext
-from splitbrain.harness.faults.kill import await_killed, kill_nodes
+from splitbrain.harness.faults.kill import await_exit_of_killed_nodes, kill_nodes_in_script
 from splitbrain.harness.faults.lifecycle import FaultLifecycle, await_serving
-from splitbrain.harness.faults.packet_impairment import harm
-from splitbrain.harness.faults.power_cut import mark_durable
+from splitbrain.harness.faults.packet_impairment import add_impairment_or_roll_back
+from splitbrain.harness.faults.partition import select_probeable_pairs
+from splitbrain.harness.faults.power_cut import mark_all_data_durable
 from splitbrain.harness.net.interface import AddressPair, Impairment
 from splitbrain.harness.nodes.cluster_node import ClusterNode
 from splitbrain.harness.process.faketime import CLOCK_MONOTONIC, CLOCK_REALTIME, ProcessClocks
 from splitbrain.harness.util.errors import HostError
 from splitbrain.harness.util.threads import map_in_threads
+from splitbrain.harness.util.units import SECOND
 
-DISK_FAMILIES = frozenset({"power", "stall", "disk"})
-PROBE_SECONDS = 0.25
-STOPPED_PPM = -1_000_000
-MAX_MOVE_SECONDS = 15.0  # times the store's tempo
+DISK_FAULT_TYPES = frozenset({"power", "stall", "disk"})
+# A probe on a delayed link may take this much longer than the delay before it counts as lost.
+PROBE_MARGIN_SECONDS = 0.25
+# A script is stopped after this long, multiplied by the store's time scale.
+MAX_SCRIPT_SECONDS = 15.0
 
 
 class RealControls:
-    """See `Controls`. Methods raise `HostError` or `ClusterError` if the machine refuses a fault."""
+    """Implements `ClusterControls` for real nodes. Methods raise `HostError` or `ClusterError` if a fault fails."""
 
-    def __init__(self, life: FaultLifecycle, context: FaultContext) -> None:
-        self.life, self.context = life, context
-        self.has_leader = bool(life.resolved["leader"])
-        self.time_scale = life.time_scale
-        self.now_seconds = life.now_seconds
-        self.failover_seconds = context.failover_seconds
-        self.acknowledged_updates = context.acknowledged_updates
-        self.is_under_load = context.is_under_load
-        self.await_progress = context.waiters.wait_for
-        self.leader_term = context.admin.fetch_leader_term
-        self.has_killed = False
-        self._expecting_cut: set[str] = set()
+    def __init__(self, lifecycle: FaultLifecycle, ctx: FaultContext) -> None:
+        self.lifecycle, self.ctx = lifecycle, ctx
+        self.has_leader = bool(lifecycle.resolved["leader"])
+        self.time_scale = lifecycle.time_scale
+        self.now_seconds = lifecycle.now_seconds
+        self.failover_seconds = ctx.failover_seconds
+        self.acknowledged_updates = ctx.acknowledged_updates
+        self.is_under_load = ctx.is_under_load
+        self.await_progress = ctx.waiters.wait_for
+        self.leader_term = ctx.admin.fetch_leader_term
+        self.has_killed_nodes = False
+        self._prepared_for_power_cut: set[str] = set()
 
     def is_serving(self, node: str) -> bool:
-        return self.context.nodes[node].is_serving
+        return self.ctx.nodes[node].is_serving
 
-    def cut(self, edges: Sequence[Edge]) -> Injection:
-        cuts, pairs = self.context.partitions, self._pairs(edges)
-        cuts.install_partition(pairs)
-        return Injection("partition", partial(cuts.heal_partition, pairs), partial(self._are_blocked, pairs))
-
-    def hold(self, edges: Sequence[Edge], window_seconds: float | None) -> Injection:
-        pairs = self._pairs(edges)
-        damage = {"held": 1.0} if window_seconds is None else {"held": 1.0, "window": window_seconds}
-        try:
-            undo = self._impair(pairs, damage)
-        except HostError:
-            return self.cut(edges)  # relays do not handle packets, but they deliver what a cut has held back
+    def block_links(self, edges: Sequence[Edge]) -> Injection:
+        partitions, pairs = self.ctx.partitions, self._edges_to_node_addresses(edges)
+        partitions.install_partition(pairs)
         return Injection(
-            "held messages", undo, lambda: self._are_blocked(self.context.partitions.filter_unpartitioned(pairs))
+            "partition", partial(partitions.heal_partition, pairs), partial(self._verify_links_blocked, pairs)
+        )
+
+    def hold_messages(self, edges: Sequence[Edge], window_seconds: float | None) -> Injection:
+        pairs = self._edges_to_node_addresses(edges)
+        impairment = {"held": 1.0}
+        if window_seconds is not None:
+            impairment["window"] = window_seconds
+        try:
+            undo = self._impair_links(pairs, impairment)
+        except HostError:
+            # The TCP proxy cannot hold single packets, but it buffers blocked data and delivers it after a partition.
+            return self.block_links(edges)
+        return Injection(
+            "held messages", undo, lambda: self._verify_links_blocked(self.ctx.partitions.filter_unpartitioned(pairs))
         )
 
     def hold_connection(self, edge: Edge) -> Injection:
-        undo = self._impair(self._pairs([edge]), {"held_connection": 1.0})
-        return Injection("held connection", undo, lambda: None)  # a probe is not part of the connection
+        undo = self._impair_links(self._edges_to_node_addresses([edge]), {"held_connection": 1.0})
+        # The fault cannot be verified, because a probe does not travel over the held connection.
+        return Injection("held connection", undo, lambda: None)
 
-    def delay(self, edges: Sequence[Edge], seconds: float) -> Injection:
-        cuts, pairs = self.context.partitions, self._pairs(edges)
+    def delay_messages(self, edges: Sequence[Edge], seconds: float) -> Injection:
+        partitions, pairs = self.ctx.partitions, self._edges_to_node_addresses(edges)
 
-        def verify() -> bool | None:
-            probed = [pair for pair in cuts.filter_unpartitioned(pairs) if pair in cuts.probeable_pairs][:1]
-            times_ms = cuts.network.probe_latencies_ms(probed, seconds + PROBE_SECONDS) if probed else {}
-            return min(times_ms.values()) >= seconds * 1000 if times_ms else None
+        def verify_delay() -> bool | None:
+            probed_pairs = select_probeable_pairs(partitions, partitions.filter_unpartitioned(pairs))[:1]
+            if not probed_pairs:
+                return None
+            latencies_ms = partitions.network.probe_latencies_ms(probed_pairs, seconds + PROBE_MARGIN_SECONDS)
+            if not latencies_ms:
+                return None
+            return min(latencies_ms.values()) >= seconds * 1000
 
-        return Injection("delay", self._impair(pairs, {"delay": seconds, "jitter": 0.0}), verify)
+        return Injection("delay", self._impair_links(pairs, {"delay": seconds, "jitter": 0.0}), verify_delay)
 
-    def pause(self, node: str) -> Injection:
-        target = self.context.nodes[node]
-        was_serving = target.pause()
-        self.life.report_step("paused", [target] if was_serving else [])
+    def pause_node(self, node: str) -> Injection:
+        target = self.ctx.nodes[node]
+        paused = [target] if target.pause() else []
+        self.lifecycle.report_step("paused", paused)
 
-        def resume() -> None:
+        def resume_node() -> None:
             target.resume()
-            self.life.report_step("resumed", [target] if was_serving else [])
+            self.lifecycle.report_step("resumed", paused)
 
-        return Injection("pause", resume, lambda: target.runtime.is_stopped() if was_serving else None)
+        return Injection("pause", resume_node, lambda: target.runtime.is_stopped() if paused else None)
 
-    def kill(self, nodes: Sequence[str]) -> Injection:
-        killed = self._kill(nodes)
-        return Injection("kill", partial(self._start, ClusterNode.start, killed), partial(self._are_gone, killed))
+    def kill_nodes(self, nodes: Sequence[str]) -> Injection:
+        killed = self._kill_and_await_exit(nodes)
+        undo = partial(self._restart_nodes, ClusterNode.start, killed)
+        return Injection("kill", undo, partial(self._verify_nodes_dead, killed))
 
-    def expect_power_cut(self, nodes: Sequence[str]) -> None:
-        self._expecting_cut.update(nodes)
-        map_in_threads(self.context.disks.prepare_power_cut, nodes)
+    def prepare_power_cut(self, nodes: Sequence[str]) -> None:
+        self._prepared_for_power_cut.update(nodes)
+        map_in_threads(self.ctx.disks.prepare_power_cut, nodes)
 
     def cancel_power_cuts(self) -> None:
-        """Undoes `expect_power_cut`, which slows down every sync of a node until its power is cut."""
-        for node in sorted(self._expecting_cut):
-            self.context.disks.cancel_power_cut(node)
+        """Undoes `prepare_power_cut`, which slows down every sync of a node until its power is cut."""
+        for node in sorted(self._prepared_for_power_cut):
+            self.ctx.disks.cancel_power_cut(node)
 
     def cut_power(self, nodes: Sequence[str]) -> Injection:
-        killed = self._kill(nodes)
+        killed = self._kill_and_await_exit(nodes)
 
         def drop_unsynced_data_and_start(node: ClusterNode) -> None:
             try:
-                node.call_while_down(partial(self.context.disks.cut_power, node.name, 0))
+                node.call_while_down(partial(self.ctx.disks.cut_power, node.name, 0))
             finally:
                 node.start()
 
-        undo = partial(self._start, drop_unsynced_data_and_start, killed)
-        return Injection("power cut", undo, partial(self._are_gone, killed))
+        undo = partial(self._restart_nodes, drop_unsynced_data_and_start, killed)
+        return Injection("power cut", undo, partial(self._verify_nodes_dead, killed))
 
     def stop_clock(self, node: str) -> Injection:
-        return self._change_clock(node, CLOCK_MONOTONIC, rate_ppm=STOPPED_PPM)
+        return self._make_clock_lag(node, CLOCK_MONOTONIC, rate_ppm=FROZEN_RATE_PPM)
 
     def set_wall_clock_back(self, node: str, seconds: float) -> Injection:
-        return self._change_clock(node, CLOCK_REALTIME, jump_ns=-round(seconds * NANOSECONDS))
+        return self._make_clock_lag(node, CLOCK_REALTIME, jump_ns=-round(seconds * SECOND))
 
-    def _pairs(self, edges: Sequence[Edge]) -> list[AddressPair]:
-        addresses = self.context.partitions.node_addresses
+    def _edges_to_node_addresses(self, edges: Sequence[Edge]) -> list[AddressPair]:
+        """Returns the address pairs of the nodes themselves, without those of their clients."""
+        addresses = self.ctx.partitions.node_addresses
         return [(addresses[source], addresses[target]) for source, target in edges]
 
-    def _impair(self, pairs: Sequence[AddressPair], damage: Impairment) -> Callable[[], None]:
-        network = self.context.partitions.network
-        harm(network, pairs, damage)
-        return partial(network.remove_impairment, pairs, damage)
+    def _impair_links(self, pairs: Sequence[AddressPair], impairment: Impairment) -> Callable[[], None]:
+        """Adds the impairment, and returns a function that removes it."""
+        network = self.ctx.partitions.network
+        add_impairment_or_roll_back(network, pairs, impairment)
+        return partial(network.remove_impairment, pairs, impairment)
 
-    def _are_blocked(self, pairs: Sequence[AddressPair]) -> bool | None:
-        cuts = self.context.partitions
-        passing = cuts.network.probe_reachability([pair for pair in pairs if pair in cuts.probeable_pairs])
-        return not any(passing.values()) if passing else None
+    def _verify_links_blocked(self, pairs: Sequence[AddressPair]) -> bool | None:
+        partitions = self.ctx.partitions
+        reachable = partitions.network.probe_reachability(select_probeable_pairs(partitions, pairs))
+        if not reachable:
+            return None
+        return not any(reachable.values())
 
-    def _kill(self, names: Sequence[str]) -> list[ClusterNode]:
-        """Kills the nodes, and returns those that the move has to start again."""
-        killed = kill_nodes(self.life, [self.context.nodes[name] for name in names])
-        self.has_killed |= bool(killed)
-        await_killed(self.context, killed)
+    def _kill_and_await_exit(self, names: Sequence[str]) -> list[ClusterNode]:
+        """Kills the nodes, and returns those that the script has to restart."""
+        killed = kill_nodes_in_script(self.lifecycle, [self.ctx.nodes[name] for name in names])
+        self.has_killed_nodes |= bool(killed)
+        await_exit_of_killed_nodes(self.ctx, killed)
         return killed
 
-    def _start(self, start: Callable[[ClusterNode], None], nodes: Sequence[ClusterNode]) -> None:
-        map_in_threads(start, nodes)
-        self.life.report_step("started", nodes)
+    def _restart_nodes(self, start_node: Callable[[ClusterNode], None], nodes: Sequence[ClusterNode]) -> None:
+        map_in_threads(start_node, nodes)
+        self.lifecycle.report_step("started", nodes)
 
-    def _are_gone(self, killed: Sequence[ClusterNode]) -> bool | None:
+    def _verify_nodes_dead(self, killed: Sequence[ClusterNode]) -> bool | None:
         if not killed:
             return None
-        return all(node.runtime.exit_status() is not None for node in killed) and not self.context.find_kill_survivors(
-            killed
-        )
+        have_exited = all(node.runtime.exit_status() is not None for node in killed)
+        return have_exited and not self.ctx.find_kill_survivors(killed)
 
-    def _change_clock(self, name: str, clock: int, rate_ppm: int = 0, jump_ns: int = 0) -> Injection:
-        node = self.context.nodes[name]
-        each_clock(node, lambda clocks: clocks.skew_clock(clock, rate_ppm, jump_ns))
+    def _make_clock_lag(self, name: str, clock_id: int, rate_ppm: int = 0, jump_ns: int = 0) -> Injection:
+        node = self.ctx.nodes[name]
+        apply_to_node_clocks(node, lambda clocks: clocks.skew_clock(clock_id, rate_ppm, jump_ns))
 
-        def verify() -> bool | None:
-            offsets_ns = each_clock(node, lambda clocks: clocks.offset_ns(clock))
-            return min(offsets_ns.values()) < 0 if offsets_ns else None
+        def verify_clock_is_behind() -> bool | None:
+            offsets_ns = apply_to_node_clocks(node, lambda clocks: clocks.offset_ns(clock_id))
+            if not offsets_ns:
+                return None
+            return min(offsets_ns.values()) < 0
 
-        return Injection("clock", partial(each_clock, node, ProcessClocks.reset_clocks), verify)
+        undo = partial(apply_to_node_clocks, node, ProcessClocks.reset_clocks)
+        return Injection("clock", undo, verify_clock_is_behind)
 
 
-def real_controls(script: Script) -> RealControls:
-    """Gives a move access to what only real nodes have, such as their syncs. Such a move needs a `simulated_play`."""
+def require_real_controls(script: Script) -> RealControls:
+    """Gives a script access to features of real nodes, such as their syncs. Such a script needs a `simulated_run`."""
     assert isinstance(script.controls, RealControls)
     return script.controls
 
 
-def track_syncs_if_possible(context: FaultContext) -> None:
-    """Prepares for power cuts. Where syncs cannot be tracked, the moves that do not need them still work."""
-    if context.optional_disks is not None:
+def track_syncs_if_possible(ctx: FaultContext) -> None:
+    """Prepares for power cuts. If syncs cannot be tracked, the compound faults that do not need them still work."""
+    if ctx.optional_disks is not None:
         with suppress(HostError):
-            mark_durable(context)
+            mark_all_data_durable(ctx)
 
 
-def run_move(move: CompoundFault, life: FaultLifecycle, context: FaultContext) -> None:
-    """Plays a move and waits for the recovery. The fault ends when that is done, not at its planned time."""
-    controls = RealControls(life, context)
-    if reason := _why_impossible(move, controls):
-        life.report_phase("not-reached", reason=reason)
+def run_real_compound_fault(compound: CompoundFault, lifecycle: FaultLifecycle, ctx: FaultContext) -> None:
+    """Runs the script and waits for the recovery. The fault ends when that is done, not at its planned time."""
+    controls = RealControls(lifecycle, ctx)
+    if reason := _compound_unsupported_reason(compound, controls):
+        lifecycle.report_phase(FaultPhase.NOT_REACHED, reason=reason)
         return
-    script = Script(life.fault, controls, context.nodes)
-    life.report_phase("installed", mechanism=move.summary)
+    script = Script(lifecycle.fault, controls, ctx.nodes)
+    lifecycle.report_phase(FaultPhase.INSTALLED, mechanism=compound.summary)
 
-    def undo() -> None:
+    def undo_remaining_faults() -> None:
         try:
-            script.end_all()
+            script.undo_all()
         finally:
             controls.cancel_power_cuts()
 
-    with life.heal_on_exit(undo):
-        ran_to_end = _drive(move, script, life)
-    if not script.verified and not controls.has_killed:
-        life.report_phase(
-            "not-reached", reason="the cluster did not get into the state that the move needs", steps=script.steps
-        )
+    with lifecycle.heal_on_exit(undo_remaining_faults):
+        ran_to_end = _run_script_in_real_time(compound, script, lifecycle)
+    if not script.verified and not controls.has_killed_nodes:
+        reason = "the cluster did not reach the state that the compound fault needs"
+        lifecycle.report_phase(FaultPhase.NOT_REACHED, reason=reason, steps=script.steps)
         return
-    # A move that has killed nodes has acted, even if the state that it aims at never came.
-    phase = "bitten" if all(script.verified.values()) else "not-bitten"
-    life.report_phase(phase, effective=script.verified, completed=ran_to_end and bool(script.verified))
-    await_serving(life, list(context.nodes.values()), steps=script.steps)
+    # A script that has killed nodes has affected the cluster, even if the state that it aims at never came about.
+    phase = FaultPhase.TOOK_EFFECT if all(script.verified.values()) else FaultPhase.NO_EFFECT
+    lifecycle.report_phase(phase, effective=script.verified, completed=ran_to_end and bool(script.verified))
+    await_serving(lifecycle, list(ctx.nodes.values()), steps=script.steps)
 
 
-def _why_impossible(move: CompoundFault, controls: RealControls) -> str | None:
-    """Chaos never draws such a move, but `--faults compound` and a schedule from another machine may have one."""
-    context = controls.context
-    if not move.is_possible((), node_count=len(context.nodes), has_leader=controls.has_leader):
-        return "the move needs a leader" if len(context.nodes) >= MIN_NODES else f"the move needs {MIN_NODES} nodes"
-    if context.optional_partitions is None:
-        return context.no_network_reason
-    node = next(iter(context.nodes.values()))
+def _compound_unsupported_reason(compound: CompoundFault, controls: RealControls) -> str | None:
+    """Returns why this cluster cannot run the compound fault, or None if it can.
+
+    Chaos never chooses an unsupported fault, but `--faults compound` or a schedule from another machine may have one.
+    """
+    ctx = controls.ctx
+    if len(ctx.nodes) < MIN_NODES:
+        return f"the compound fault needs {MIN_NODES} nodes"
+    if compound.needs_leader and not controls.has_leader:
+        return "the compound fault needs a leader"
+    if ctx.optional_partitions is None:
+        return ctx.no_network_reason
+    node = next(iter(ctx.nodes.values()))
     try:
-        if move.fault_types & DISK_FAMILIES:
-            if context.optional_disks is None:
-                return context.no_disks_reason
-            context.disks.sync_counts(node.name)
-        if "clock" in move.fault_types:
-            each_clock(node, lambda clocks: clocks.offset_ns(CLOCK_MONOTONIC))
+        if compound.fault_types & DISK_FAULT_TYPES:
+            if ctx.optional_disks is None:
+                return ctx.no_disks_reason
+            ctx.disks.sync_counts(node.name)
+        if "clock" in compound.fault_types:
+            apply_to_node_clocks(node, lambda clocks: clocks.offset_ns(CLOCK_MONOTONIC))
     except HostError as error:
         return str(error)
     return None
 
 
-def _drive(move: CompoundFault, script: Script, life: FaultLifecycle) -> bool:
-    """Runs the move in real time, unless it takes too long or the load is over. Returns whether it ran to its end."""
-    with closing(move.run(script)) as coroutine, suppress(GaveUpError):
-        while script.elapsed_seconds < MAX_MOVE_SECONDS * life.time_scale:
+def _run_script_in_real_time(compound: CompoundFault, script: Script, lifecycle: FaultLifecycle) -> bool:
+    """Runs the script until it ends, aborts, takes too long, or the load is over. Returns whether it ran to its end."""
+    with closing(compound.run(script)) as coroutine, suppress(ScriptAbortedError):
+        while script.elapsed_seconds < MAX_SCRIPT_SECONDS * lifecycle.time_scale:
             try:
-                seconds = coroutine.send(None)
+                sleep_seconds = coroutine.send(None)
             except StopIteration:
                 return True
-            life.sleep_ns(round(seconds * NANOSECONDS))
-            if life.wait_for_heal_request(0) and not script.controls.is_under_load():
+            lifecycle.sleep_ns(round(sleep_seconds * SECOND))
+            if lifecycle.wait_for_heal_request(0) and not script.controls.is_under_load():
                 break
     return False

@@ -1,75 +1,77 @@
-"""Moves that restart nodes, and then make the cluster depend on what these nodes have recovered."""
+"""Defines compound faults that restart nodes, and then make the cluster depend on the state that they recovered."""
 
 from __future__ import annotations
 
 from functools import partial
 
 from splitbrain.harness.faults.compound.definition import CompoundFault
-from splitbrain.harness.faults.compound.failovers import VISIBLE_UPDATES
+from splitbrain.harness.faults.compound.failovers import UPDATES_TO_EXPOSE_LOSS
 from splitbrain.harness.faults.compound.script import Script
-from splitbrain.harness.faults.compound.sync_blocker import cut_power_in_sync
+from splitbrain.harness.faults.compound.sync_blocker import cut_power_during_sync
 
-MISSED_UPDATES = 150  # with a small snapshot threshold, a node that has missed so many needs a snapshot
+# In a store with a low snapshot threshold, a node that has missed this many updates needs a snapshot to catch up.
+MISSED_UPDATES = 150
+# The killed node stays down for at most this many times the failover time.
 MAX_ABSENCE_FAILOVERS = 4
 
 
-async def followers_lose_power(script: Script, *, in_sync: bool = False) -> None:
+async def cut_power_of_followers(script: Script, *, during_sync: bool = False) -> None:
     """Exposes acknowledgements before the sync, reads before a new leader has caught up, and forgotten terms."""
-    script.controls.expect_power_cut(script.nodes)
+    script.controls.prepare_power_cut(script.nodes)
     old_leader = await script.wait_for_stable_leader()
-    followers = script.others(old_leader)
-    if in_sync:
-        outage = await cut_power_in_sync(script, followers)
+    followers = script.other_nodes(old_leader)
+    if during_sync:
+        outage = await cut_power_during_sync(script, followers)
     else:
         await script.wait_for_updates(1)
         outage = script.cut_power(*followers)
     isolation = script.isolate(old_leader)
     # On slow links the next leader takes a while to learn what is committed.
     slow_links = script.slow_down_links()
-    script.end(outage)
+    script.undo(outage)
     await script.wait_until_serving(followers)
     successor = await script.wait_for_leader(followers)
-    await script.wait_for_updates(VISIBLE_UPDATES)
-    script.end(slow_links)
+    await script.wait_for_updates(UPDATES_TO_EXPOSE_LOSS)
+    script.undo(slow_links)
     # The old leader competes with nodes that have newer entries, but that may have forgotten their term.
     script.isolate(successor)
-    script.end(isolation)
+    script.undo(isolation)
     await script.wait_for_successor(successor)
     await script.wait_for_updates()
 
 
-async def relapse(script: Script) -> None:
+async def kill_node_again_after_catch_up(script: Script) -> None:
     """Exposes snapshots that are wrong, or that are acknowledged before they are durable."""
     leader = await script.wait_for_stable_leader()
-    node = script.others(leader)[0]
+    node = script.other_nodes(leader)[0]
     absence = script.kill(node)
     # On slow links there are always uncommitted entries, so every snapshot is taken in the presence of some.
     slow_links = script.slow_down_links()
     await script.wait_for_updates(MISSED_UPDATES, timeout_seconds=MAX_ABSENCE_FAILOVERS * script.failover_seconds)
-    script.end(slow_links, absence)
+    script.undo(slow_links, absence)
     await script.wait_until_serving([node])
-    # From now on updates need the node, so they show that it has caught up.
+    # With a minority isolated, every commit needs the restarted node. So an update shows that it has caught up.
     script.isolate(*script.largest_minority(leader, node))
     await script.wait_for_updates()
-    script.end(script.kill(node))
+    script.undo(script.kill(node))
     await script.wait_until_serving([node])
     await script.promote(node)
-    await script.wait_for_updates(VISIBLE_UPDATES)
+    await script.wait_for_updates(UPDATES_TO_EXPOSE_LOSS)
 
 
 MOVES = (
     CompoundFault(
         name="followers-lose-power",
         summary="all followers lose power, and restart while the leader is cut off",
-        run=partial(followers_lose_power, in_sync=True),
+        run=partial(cut_power_of_followers, during_sync=True),
         fault_types=frozenset({"partition", "delay", "kill", "power", "stall"}),
         needs_leader=False,
-        simulated_run=followers_lose_power,
+        simulated_run=cut_power_of_followers,
     ),
     CompoundFault(
         name="relapse",
         summary="a node is killed again as soon as it has caught up, and is then made the leader",
-        run=relapse,
+        run=kill_node_again_after_catch_up,
         fault_types=frozenset({"partition", "delay", "kill"}),
         needs_leader=False,
     ),

@@ -1,12 +1,11 @@
-"""The toolkit with which moves are written: it injects simple faults, waits for events, and records each step.
+"""Provides `Script`, with which a compound fault injects simple faults, waits for events, and records its steps.
 
-Waiting methods are coroutines. They suspend the move with the number of seconds to sleep, so that a driver can run it
-in real or in simulated time. Every wait is bounded. Whatever a move leaves in force is undone at its end.
+Waiting methods are coroutines. They yield the number of seconds to sleep, so that a driver can run the script in real
+or in simulated time. Every wait has a timeout. Faults that are still active when the script ends are undone.
 """
 
 from __future__ import annotations
 
-import math
 import statistics
 import types
 from collections.abc import Callable, Collection, Generator, Sequence
@@ -22,37 +21,41 @@ from splitbrain.harness.faults.targets import edges_touching
 from splitbrain.harness.util.text import join_with_and
 
 POLL_SECONDS = 0.002
-LONGEST_BLOCK_SECONDS = 0.1  # the driver has to notice when the run ends
-LEADER_POLL_SECONDS = 0.02  # each poll is a request to the store
+# A blocking wait returns to the driver at least this often, so that the driver notices when the run ends.
+LONGEST_BLOCK_SECONDS = 0.1
+# The leader is polled less often than other conditions, because each poll is a request to the store.
+LEADER_POLL_SECONDS = 0.02
 FEW_UPDATES = 5
-STABILITY_CHECKS = 3
+MAX_STABILITY_CHECKS = 3
 
-# These are multiplied by the store's tempo.
+# The following durations are multiplied by the store's time scale.
 ELECTION_TIMEOUT_SECONDS = 5.0
 UPDATE_TIMEOUT_SECONDS = 3.0
 START_TIMEOUT_SECONDS = 10.0
-ASSUMED_FAILOVER_SECONDS = 0.8  # until one has been observed
+# A failover is assumed to take this long until the run has observed one.
+ASSUMED_FAILOVER_SECONDS = 0.8
 
-# These are shares of the store's failover time, which is usually two or three election timeouts.
+# These delays are shares of the store's failover time, which is usually two or three election timeouts.
 SLOW_LINK_SHARE = 0.04
 DELAY_STEP_SHARE = 0.12
 
 
-class GaveUpError(Exception):
-    """The cluster is not in the state that the move needs. That is no violation: the move just ends early."""
+class ScriptAbortedError(Exception):
+    """The cluster did not reach the state that a script needs. This is no violation, and the script just ends early."""
 
 
-class NoLeaderError(GaveUpError):
+class NoLeaderError(ScriptAbortedError):
     """No leader appeared in time."""
 
 
 @dataclass(eq=False)
 class ActiveInjection:
-    """A simple fault of a move. Pass it to `Script.end` to undo it before the move is over."""
+    """A simple fault that a script has injected. Pass it to `Script.undo` to undo it before the script ends."""
 
     injection: Injection
-    end_step: str
-    silenced_nodes: Sequence[str]  # they are paused or down, and so are not asked whether they lead
+    undo_step: str
+    # The script does not ask these nodes whether they lead, because the fault keeps them paused or down.
+    silenced_nodes: Sequence[str]
     isolated_nodes: Sequence[str] = ()
 
 
@@ -63,21 +66,23 @@ def parse_script_step(line: str) -> tuple[float, str]:
 
 
 @types.coroutine
-def _suspend(seconds: float) -> Generator[float, None, None]:
+def _yield_to_driver(seconds: float) -> Generator[float, None, None]:
     yield seconds
 
 
 class Script:
-    """One execution of a move. All of its random choices follow from the parameters of the fault."""
+    """One execution of a compound fault. All of its random choices follow from the parameters of the fault."""
 
     def __init__(self, fault: Fault, controls: ClusterControls, node_ids: Collection[str]) -> None:
         self.controls = controls
         self.rng = Random(fault.parameters.get("seed", 0))  # noqa: S311 - a schedule, not a secret
         self.nodes = [node for node in dict.fromkeys([*fault.parameters["order"], *node_ids]) if node in node_ids]
         self.steps: list[str] = []
-        self.verified: dict[str, bool] = {}  # mechanism -> whether it was seen to be effective
-        self._effects: list[ActiveInjection] = []
-        self._claims: set[tuple[str, int]] = set()  # (node, term) of the leaders that were seen
+        # This mapping says, for each mechanism that could be checked, whether the check found it effective.
+        self.verified: dict[str, bool] = {}
+        self._active_injections: list[ActiveInjection] = []
+        # A claim is a (node, term) pair for which the node has reported that it is the leader.
+        self._claims: set[tuple[str, int]] = set()
         self._obsolete_claims: set[tuple[str, int]] = set()
         self._start_seconds = controls.now_seconds()
 
@@ -91,40 +96,38 @@ class Script:
 
     @property
     def failover_seconds(self) -> float:
-        """How long the store usually takes to replace its leader. Moves derive their durations from this."""
+        """Returns how long the store usually takes to replace its leader. Scripts derive their durations from this."""
         return statistics.median(
             self.controls.failover_seconds or [ASSUMED_FAILOVER_SECONDS * self.controls.time_scale]
         )
 
-    def record(self, step: str) -> None:
+    @property
+    def election_timeout_seconds(self) -> float:
+        """Returns how long the script waits for a leader before it gives up."""
+        return max(ELECTION_TIMEOUT_SECONDS * self.controls.time_scale, 3 * self.failover_seconds)
+
+    def record_step(self, step: str) -> None:
         self.steps.append(f"+{self.elapsed_seconds:.2f} s: {step}")
 
-    def log_uniform(self, low: float, high: float) -> float:
-        return math.exp(self.rng.uniform(math.log(low), math.log(high)))
-
-    # Choosing nodes
-
-    def others(self, *excluded: str) -> list[str]:
-        """Returns the other nodes, in the order that was drawn for the fault."""
+    def other_nodes(self, *excluded: str) -> list[str]:
+        """Returns all nodes except the excluded ones, in the fault's random order."""
         return [node for node in self.nodes if node not in excluded]
 
     def largest_minority(self, *excluded: str) -> list[str]:
         """Returns as many other nodes as the cluster can do without. Every remaining node is then needed."""
-        return self.others(*excluded)[: (len(self.nodes) - 1) // 2]
+        return self.other_nodes(*excluded)[: (len(self.nodes) - 1) // 2]
 
     def edges_from(self, node: str) -> list[Edge]:
-        return [(node, other) for other in self.others(node)]
+        return [(node, other) for other in self.other_nodes(node)]
 
     def edges_to(self, node: str) -> list[Edge]:
-        return [(other, node) for other in self.others(node)]
+        return [(other, node) for other in self.other_nodes(node)]
 
     def all_edges(self) -> list[Edge]:
         return edges_touching(self.nodes, self.nodes)
 
-    # Waiting
-
     async def sleep(self, seconds: float) -> None:
-        await _suspend(seconds)
+        await _yield_to_driver(seconds)
 
     async def wait_until(
         self, condition: Callable[[], object], timeout_seconds: float, poll_seconds: float = POLL_SECONDS
@@ -138,7 +141,7 @@ class Script:
         return True
 
     async def _wait_for_progress(self, condition: Callable[[], bool], timeout_seconds: float) -> bool:
-        """Like `wait_until`, for a condition on acknowledged updates or serving nodes."""
+        """Waits for a condition on acknowledged updates or serving nodes, and returns whether it holds."""
         controls = self.controls
         deadline = controls.now_seconds() + timeout_seconds
 
@@ -148,15 +151,15 @@ class Script:
         return await self.wait_until(has_progressed, timeout_seconds)
 
     async def wait_for_updates(self, count: int = FEW_UPDATES, timeout_seconds: float | None = None) -> bool:
-        """Waits until clients have had so many more updates acknowledged, and returns whether they have."""
+        """Waits until the store has acknowledged `count` more updates, and returns whether it did so in time."""
         controls = self.controls
         if timeout_seconds is None:
             timeout_seconds = max(UPDATE_TIMEOUT_SECONDS * controls.time_scale, 2 * self.failover_seconds)
-        wanted = controls.acknowledged_updates() + count
+        required_total = controls.acknowledged_updates() + count
         await self._wait_for_progress(
-            lambda: controls.acknowledged_updates() >= wanted or not controls.is_under_load(), timeout_seconds
+            lambda: controls.acknowledged_updates() >= required_total or not controls.is_under_load(), timeout_seconds
         )
-        return controls.acknowledged_updates() >= wanted
+        return controls.acknowledged_updates() >= required_total
 
     async def wait_until_serving(self, nodes: Sequence[str]) -> bool:
         timeout_seconds = START_TIMEOUT_SECONDS * self.controls.time_scale
@@ -164,10 +167,14 @@ class Script:
 
     def current_leader(self, among: Sequence[str] | None = None) -> str | None:
         """Asks the nodes once, and returns the one that claims to lead in the highest term."""
-        silenced = {node for effect in self._effects for node in effect.silenced_nodes}
-        asked = [node for node in among or self.nodes if node not in silenced and self.controls.is_serving(node)]
-        terms = {node: self.controls.leader_term(node) for node in asked}
-        claimants = [node for node in asked if terms[node] and (node, terms[node]) not in self._obsolete_claims]
+        silenced = {node for active in self._active_injections for node in active.silenced_nodes}
+        responsive_nodes = [
+            node for node in among or self.nodes if node not in silenced and self.controls.is_serving(node)
+        ]
+        terms = {node: self.controls.leader_term(node) for node in responsive_nodes}
+        claimants = [
+            node for node in responsive_nodes if terms[node] and (node, terms[node]) not in self._obsolete_claims
+        ]
         # A store without terms always reports 1, so its claims cannot be told apart.
         self._claims.update((node, terms[node]) for node in claimants if terms[node] > 1)
         return max(claimants, key=terms.__getitem__, default=None)
@@ -175,28 +182,28 @@ class Script:
     async def wait_for_leader(self, among: Sequence[str] | None = None) -> str:
         """Returns the leader as soon as one of these nodes claims to be it. Raises `NoLeaderError`.
 
-        In a store without leaders, the first of the nodes stands in once an update has been acknowledged.
+        In a store without leaders, returns the first of the nodes once an update has been acknowledged.
         """
         if not self.controls.has_leader:
             await self.wait_for_updates(1)
             return (among or self.nodes)[0]
-        timeout_seconds = max(ELECTION_TIMEOUT_SECONDS * self.controls.time_scale, 3 * self.failover_seconds)
+        timeout_seconds = self.election_timeout_seconds
         deadline = self.controls.now_seconds() + timeout_seconds
         while (leader := self.current_leader(among)) is None:
             if self.controls.now_seconds() >= deadline:
-                self.record(f"no leader appeared within {timeout_seconds:.3g} s")
+                self.record_step(f"no leader appeared within {timeout_seconds:.3g} s")
                 raise NoLeaderError
             await self.sleep(LEADER_POLL_SECONDS)
-        self.record(f"{leader} leads")
+        self.record_step(f"{leader} leads")
         return leader
 
     async def wait_for_stable_leader(self) -> str:
         """Returns a leader that has kept its role for some updates. Raises `NoLeaderError`.
 
-        A node that returns from an earlier fault often causes one more election, which would spoil the move.
+        A node that returns from an earlier fault often causes one more election, which would disrupt the script.
         """
         leader = await self.wait_for_leader()
-        for _ in range(STABILITY_CHECKS):
+        for _ in range(MAX_STABILITY_CHECKS):
             await self.wait_for_updates()
             if not self.controls.has_leader or self.current_leader() == leader:
                 break
@@ -204,45 +211,44 @@ class Script:
         return leader
 
     async def wait_for_successor(self, *absent: str) -> str:
-        """Waits for a leader among the other nodes, right after the last one was struck. Raises `NoLeaderError`."""
-        self._obsolete_claims |= self._claims  # an earlier leader may return before it has heard of its successor
+        """Waits for a leader among the other nodes, right after a fault on the last leader. Raises `NoLeaderError`."""
+        # Known claims are ignored, because an earlier leader may return before it has learned of its successor.
+        self._obsolete_claims |= self._claims
         start_seconds = self.controls.now_seconds()
-        successor = await self.wait_for_leader(self.others(*absent))
+        successor = await self.wait_for_leader(self.other_nodes(*absent))
         if self.controls.has_leader:
             self.controls.failover_seconds.append(self.controls.now_seconds() - start_seconds)
         return successor
 
-    # Injecting and undoing faults
-
-    def track(
-        self, injection: Injection, step: str, end_step: str, silenced_nodes: Sequence[str] = ()
+    def track_injection(
+        self, injection: Injection, step: str, undo_step: str, silenced_nodes: Sequence[str] = ()
     ) -> ActiveInjection:
         """Records a fault that has just been injected, and makes sure that it is undone."""
-        effect = ActiveInjection(injection, end_step, silenced_nodes)
-        self._effects.append(effect)
-        self.record(step)
-        return effect
+        active = ActiveInjection(injection, undo_step, silenced_nodes)
+        self._active_injections.append(active)
+        self.record_step(step)
+        return active
 
-    def end(self, *effects: ActiveInjection) -> None:
-        """Undoes those of the faults that are still in force."""
-        for effect in effects:
-            if effect not in self._effects:
+    def undo(self, *injections: ActiveInjection) -> None:
+        """Verifies and undoes those of the given faults that are still active."""
+        for active in injections:
+            if active not in self._active_injections:
                 continue
-            self._effects.remove(effect)
+            self._active_injections.remove(active)
             try:
-                self._verify(effect.injection)
+                self._verify_injection(active.injection)
             finally:
-                effect.injection.undo()
-            self.record(effect.end_step)
+                active.injection.undo()
+            self.record_step(active.undo_step)
 
-    def end_all(self) -> None:
+    def undo_all(self) -> None:
         """Undoes all faults, the latest first, even if undoing one of them fails."""
         with ExitStack() as stack:
-            for effect in self._effects:
-                stack.callback(partial(self.end, effect))
+            for active in self._active_injections:
+                stack.callback(partial(self.undo, active))
 
-    def _verify(self, injection: Injection) -> None:
-        """Checks each mechanism only until it has been seen to work, because probes take time."""
+    def _verify_injection(self, injection: Injection) -> None:
+        """Checks whether a fault is effective. Probes take time, so a mechanism that has worked is not checked again."""
         if not self.verified.get(injection.mechanism) and (is_effective := injection.verify()) is not None:
             self.verified[injection.mechanism] = is_effective
 
@@ -252,82 +258,89 @@ class Script:
         Messages are held back instead of dropped. TCP would deliver them afterwards as well, but only after a backoff
         that can last as long as the isolation did.
         """
-        injection = self.controls.hold(edges_touching(nodes, self.nodes), None)
-        effect = self.track(injection, f"isolated {join_with_and(nodes)}", f"reconnected {join_with_and(nodes)}")
-        effect.isolated_nodes = nodes
-        return effect
+        injection = self.controls.hold_messages(edges_touching(nodes, self.nodes), None)
+        active = self.track_injection(
+            injection, f"isolated {join_with_and(nodes)}", f"reconnected {join_with_and(nodes)}"
+        )
+        active.isolated_nodes = nodes
+        return active
 
-    def mute(self, node: str) -> ActiveInjection:
-        injection = self.controls.cut(self.edges_from(node))
-        return self.track(injection, f"cut the links from {node}", f"restored the links from {node}")
+    def block_outgoing(self, node: str) -> ActiveInjection:
+        injection = self.controls.block_links(self.edges_from(node))
+        return self.track_injection(injection, f"cut the links from {node}", f"restored the links from {node}")
 
-    def deafen(self, node: str) -> ActiveInjection:
-        injection = self.controls.cut(self.edges_to(node))
-        return self.track(injection, f"cut the links to {node}", f"restored the links to {node}")
+    def block_incoming(self, node: str) -> ActiveInjection:
+        injection = self.controls.block_links(self.edges_to(node))
+        return self.track_injection(injection, f"cut the links to {node}", f"restored the links to {node}")
 
-    def separate(self, first: str, second: str) -> ActiveInjection:
-        injection = self.controls.cut([(first, second), (second, first)])
+    def block_link_between(self, first: str, second: str) -> ActiveInjection:
+        injection = self.controls.block_links([(first, second), (second, first)])
         link = f"the link between {first} and {second}"
-        return self.track(injection, f"cut {link}", f"restored {link}")
+        return self.track_injection(injection, f"cut {link}", f"restored {link}")
 
-    def hold(self, edges: Sequence[Edge], window_seconds: float | None = None) -> ActiveInjection:
+    def hold_messages(self, edges: Sequence[Edge], window_seconds: float | None = None) -> ActiveInjection:
         messages = f"messages {self._describe_edges(edges)}"
-        injection = self.controls.hold(edges, window_seconds)
-        return self.track(injection, f"held back {messages}", f"delivered the held {messages}")
+        injection = self.controls.hold_messages(edges, window_seconds)
+        return self.track_injection(injection, f"held back {messages}", f"delivered the held {messages}")
 
     def hold_connection(self, source: str, target: str) -> ActiveInjection:
         connection = f"connection from {source} to {target}"
         injection = self.controls.hold_connection((source, target))
-        return self.track(injection, f"held back one {connection}", f"delivered the held {connection}")
+        return self.track_injection(injection, f"held back one {connection}", f"delivered the held {connection}")
 
-    def delay(self, edges: Sequence[Edge], seconds: float) -> ActiveInjection:
+    def delay_messages(self, edges: Sequence[Edge], seconds: float) -> ActiveInjection:
         messages, duration = f"messages {self._describe_edges(edges)}", f"{seconds * 1000:.0f} ms"
-        injection = self.controls.delay(edges, seconds)
-        return self.track(injection, f"delayed {messages} by {duration}", f"ended the delay of {messages}")
+        injection = self.controls.delay_messages(edges, seconds)
+        return self.track_injection(injection, f"delayed {messages} by {duration}", f"ended the delay of {messages}")
 
     def slow_down_links(self) -> ActiveInjection:
         """Adds about a heartbeat interval to every round trip between nodes. More would cause many split votes."""
         seconds = SLOW_LINK_SHARE * self.failover_seconds
-        injection = self.controls.delay(list(combinations(self.nodes, 2)), seconds)
-        return self.track(injection, f"slowed all round trips by {seconds * 1000:.0f} ms", "ended the slowdown")
+        injection = self.controls.delay_messages(list(combinations(self.nodes, 2)), seconds)
+        return self.track_injection(
+            injection, f"slowed all round trips by {seconds * 1000:.0f} ms", "ended the slowdown"
+        )
 
     async def delay_responses(self, leader: str, step_count: int) -> ActiveInjection:
         """Delays the messages to the leader more and more, in steps that are too small to make the leader step down."""
         step_seconds = DELAY_STEP_SHARE * self.failover_seconds
         undos = ExitStack()
-        effect = self.track(
-            Injection("growing delay", undos.close, lambda: None),  # a probe would take as long as the delay
+        # The delay is not verified, because a probe would take as long as the delay itself.
+        active = self.track_injection(
+            Injection("growing delay", undos.close, lambda: None),
             f"began to delay messages to {leader}, by up to {step_count * step_seconds * 1000:.0f} ms",
             f"ended the delay of messages to {leader}",
         )
         for _ in range(step_count):
-            undos.callback(self.controls.delay(self.edges_to(leader), step_seconds).undo)
+            undos.callback(self.controls.delay_messages(self.edges_to(leader), step_seconds).undo)
             await self.sleep(step_seconds / 2)
-        return effect
+        return active
 
     def pause(self, node: str) -> ActiveInjection:
-        return self.track(self.controls.pause(node), f"paused {node}", f"resumed {node}", [node])
+        return self.track_injection(self.controls.pause_node(node), f"paused {node}", f"resumed {node}", [node])
 
     def kill(self, *nodes: str) -> ActiveInjection:
-        return self.track(
-            self.controls.kill(nodes), f"killed {join_with_and(nodes)}", f"started {join_with_and(nodes)}", nodes
+        return self.track_injection(
+            self.controls.kill_nodes(nodes), f"killed {join_with_and(nodes)}", f"started {join_with_and(nodes)}", nodes
         )
 
     def cut_power(self, *nodes: str) -> ActiveInjection:
-        """Call `controls.expect_power_cut` a few updates earlier, or else the latest writes may survive."""
+        """Cuts the nodes' power. Their latest writes may survive unless `controls.prepare_power_cut` came first."""
         injection = self.controls.cut_power(nodes)
-        return self.track(
+        return self.track_injection(
             injection, f"cut the power of {join_with_and(nodes)}", f"started {join_with_and(nodes)}", nodes
         )
 
     def stop_clock(self, node: str) -> ActiveInjection:
         injection = self.controls.stop_clock(node)
-        return self.track(injection, f"stopped the monotonic clock of {node}", f"corrected the clock of {node}")
+        return self.track_injection(
+            injection, f"stopped the monotonic clock of {node}", f"corrected the clock of {node}"
+        )
 
     def set_wall_clock_back(self, node: str, seconds: float) -> ActiveInjection:
         injection = self.controls.set_wall_clock_back(node, seconds)
         step = f"set the wall clock of {node} back by {seconds:g} s"
-        return self.track(injection, step, f"corrected the clock of {node}")
+        return self.track_injection(injection, step, f"corrected the clock of {node}")
 
     def _describe_edges(self, edges: Sequence[Edge]) -> str:
         if set(edges) == set(self.all_edges()):
@@ -335,28 +348,26 @@ class Script:
         sources, targets = (join_with_and(sorted(set(ends))) for ends in zip(*edges, strict=True))
         return f"from {sources} to {targets}"
 
-    # Sequences that several moves share
-
     async def promote(self, node: str) -> bool:
         """Makes the node the leader, because in many stores clients see only the leader's state.
 
         A minority, which includes the nodes that are isolated already, misses some updates that the node acknowledges.
-        Then that minority returns, and other nodes that have the updates are isolated instead, until the move ends or
-        calls `end_all`. Returns whether the node leads. Raises `NoLeaderError`.
+        Then that minority returns, and other nodes that have the updates are isolated instead, until the script ends or
+        calls `undo_all`. Returns whether the node leads. Raises `NoLeaderError`.
         """
-        isolated = self._isolated_nodes()
-        leader = await self.wait_for_leader(self.others(*isolated))
+        isolated = self._list_isolated_nodes()
+        leader = await self.wait_for_leader(self.other_nodes(*isolated))
         if leader == node:
             return True
         minority_size = (len(self.nodes) - 1) // 2
-        if missing := self.others(leader, node, *isolated)[: max(0, minority_size - len(isolated))]:
+        if missing := self.other_nodes(leader, node, *isolated)[: max(0, minority_size - len(isolated))]:
             self.isolate(*missing)
         await self.wait_for_updates()
-        isolations = [effect for effect in self._effects if effect.isolated_nodes]
-        rivals = [leader, *self.others(leader, node, *self._isolated_nodes())][:minority_size]
+        isolations = [active for active in self._active_injections if active.isolated_nodes]
+        rivals = [leader, *self.other_nodes(leader, node, *self._list_isolated_nodes())][:minority_size]
         self.isolate(*rivals)
-        self.end(*isolations)
+        self.undo(*isolations)
         return await self.wait_for_successor(*rivals) == node
 
-    def _isolated_nodes(self) -> list[str]:
-        return sorted({node for effect in self._effects for node in effect.isolated_nodes})
+    def _list_isolated_nodes(self) -> list[str]:
+        return sorted({node for active in self._active_injections for node in active.isolated_nodes})

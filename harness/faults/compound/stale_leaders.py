@@ -1,71 +1,76 @@
-"""Moves that keep a replaced leader believing that it leads, while clients read from it."""
+"""Defines compound faults that keep a replaced leader believing that it still leads, while clients read from it."""
 
 from __future__ import annotations
 
 from splitbrain.harness.faults.compound.definition import CompoundFault
 from splitbrain.harness.faults.compound.script import FEW_UPDATES, ActiveInjection, Script
 
-OVERWRITING_UPDATES = 15  # enough to change most of the keys that clients read
+# This many updates change most of the keys that clients read.
+OVERWRITING_UPDATES = 15
 ROLLBACK_SECONDS = 60.0
-HOW_TO_EXCLUDE = "`--faults chaos,-clock` leaves out wrong clocks."
-DELAY_STEPS = 14  # together they are longer than a failover
+# This many steps of `Script.delay_responses` add up to a delay that is longer than a failover.
+DELAY_STEP_COUNT = 14
 
-# Durations are shares of the store's failover time, which is usually two or three election timeouts.
+# The following durations are shares of the store's failover time, which is usually two or three election timeouts.
 HELD_RESPONSES_SHARE = 0.1
-READING_SHARE = 0.3  # for clients to get their responses from the old leader
+# Clients get this long to receive stale reads from the old leader.
+READING_SHARE = 0.3
 
 
-async def late_responses(script: Script) -> None:
-    """Exposes leaders that trust a response for when it arrived, and not for when its request was sent."""
+async def delay_responses_past_failover(script: Script) -> None:
+    """Exposes leaders that start a lease when a response arrives, instead of when its request was sent."""
     leader = await script.wait_for_stable_leader()
-    await script.delay_responses(leader, DELAY_STEPS)
-    script.mute(leader)
+    await script.delay_responses(leader, DELAY_STEP_COUNT)
+    script.block_outgoing(leader)
     await script.wait_for_successor(leader)
-    await _overwrite_and_read(script)
+    await _await_overwrites_and_stale_reads(script)
 
 
-async def paused_leader(script: Script) -> None:
+async def pause_leader_past_failover(script: Script) -> None:
     """Exposes leaders that serve waiting reads before they check their role, and followers that obey two leaders."""
     leader = await script.wait_for_stable_leader()
-    responses = await _hold_responses(script, leader)
+    responses = await _hold_responses_to_leader(script, leader)
     pause = script.pause(leader)
     successor = await script.wait_for_successor(leader)
-    await _overwrite_and_read(script)
-    script.separate(leader, successor)
-    script.end(responses, pause)
+    await _await_overwrites_and_stale_reads(script)
+    script.block_link_between(leader, successor)
+    script.undo(responses, pause)
     await script.wait_for_updates(2 * FEW_UPDATES)
 
 
-async def stopped_clock(script: Script) -> None:
+async def stop_leader_clock_past_failover(script: Script) -> None:
     """Exposes reads that no majority has confirmed, or that responses to earlier requests have confirmed."""
     leader = await script.wait_for_stable_leader()
-    responses = await _hold_responses(script, leader)
+    responses = await _hold_responses_to_leader(script, leader)
     script.stop_clock(leader)
-    script.mute(leader)
+    script.block_outgoing(leader)
     await script.wait_for_successor(leader)
-    await _overwrite_and_read(script)
-    script.end(responses)
+    await _await_overwrites_and_stale_reads(script)
+    script.undo(responses)
     await script.wait_for_updates()
 
 
-async def clock_rollback(script: Script) -> None:
+async def roll_back_leader_wall_clock(script: Script) -> None:
     """Exposes leases that are measured by the wall clock."""
     leader = await script.wait_for_stable_leader()
     script.set_wall_clock_back(leader, ROLLBACK_SECONDS)
     script.isolate(leader)
     await script.wait_for_successor(leader)
-    await _overwrite_and_read(script)
+    await _await_overwrites_and_stale_reads(script)
 
 
-async def _hold_responses(script: Script, leader: str) -> ActiveInjection:
-    """Collects responses that confirm the leader. News of its successor comes later, and is not delivered with them."""
+async def _hold_responses_to_leader(script: Script, leader: str) -> ActiveInjection:
+    """Holds back the followers' responses for a short window, so that they can confirm the leader much later.
+
+    Messages from after the window, which would tell the leader about its successor, are dropped.
+    """
     window_seconds = HELD_RESPONSES_SHARE * script.failover_seconds
-    responses = script.hold(script.edges_to(leader), window_seconds)
+    responses = script.hold_messages(script.edges_to(leader), window_seconds)
     await script.sleep(window_seconds)
     return responses
 
 
-async def _overwrite_and_read(script: Script) -> None:
+async def _await_overwrites_and_stale_reads(script: Script) -> None:
     """Waits until the successor has changed the data, and clients have sent new reads to the old leader."""
     await script.wait_for_updates(OVERWRITING_UPDATES)
     await script.sleep(READING_SHARE * script.failover_seconds)
@@ -75,19 +80,19 @@ MOVES = (
     CompoundFault(
         name="late-responses",
         summary="the leader still receives delayed responses when it has been replaced",
-        run=late_responses,
+        run=delay_responses_past_failover,
         fault_types=frozenset({"partition", "delay"}),
     ),
     CompoundFault(
         name="paused-leader",
         summary="a paused leader is replaced, and wakes up to old responses and waiting clients",
-        run=paused_leader,
+        run=pause_leader_past_failover,
         fault_types=frozenset({"partition", "clog", "pause"}),
     ),
     CompoundFault(
         name="stopped-clock",
         summary="the leader's clock stops, the leader is replaced, and then it receives old responses",
-        run=stopped_clock,
+        run=stop_leader_clock_past_failover,
         fault_types=frozenset({"partition", "clog", "clock"}),
         opt_in=True,
         caveat="A store whose leases assume a bounded clock drift need not survive this.",
@@ -95,8 +100,11 @@ MOVES = (
     CompoundFault(
         name="clock-rollback",
         summary="the leader's wall clock is set back, and the leader is replaced",
-        run=clock_rollback,
+        run=roll_back_leader_wall_clock,
         fault_types=frozenset({"partition", "clock"}),
-        caveat=f"A store that requires synchronized wall clocks need not survive this; {HOW_TO_EXCLUDE}",
+        caveat=(
+            "A store that requires synchronized wall clocks need not survive this;"
+            " `--faults chaos,-clock` leaves out wrong clocks."
+        ),
     ),
 )

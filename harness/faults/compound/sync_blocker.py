@@ -1,7 +1,7 @@
-"""Holds real nodes in their syncs, so that a move can strike between two steps of an election.
+"""Blocks real nodes in their fsync calls, so that a script can inject a fault between two steps of an election.
 
-Nothing here knows a file name. The sync of the log is the one that comes with every update. A campaign begins with the
-first file system call that a node without a leader makes after it has been idle.
+This module knows no file names. It recognizes the sync of the log as the one that accompanies every update. It
+recognizes the start of an election campaign as the first file system call that an idle node without a leader makes.
 """
 
 from __future__ import annotations
@@ -12,9 +12,8 @@ from functools import partial
 
 from splitbrain.harness.disk.interface import TrapMode, TrapSpec
 from splitbrain.harness.faults.compound.cluster_controls import Injection
-from splitbrain.harness.faults.compound.real_driver import real_controls
+from splitbrain.harness.faults.compound.real_driver import require_real_controls
 from splitbrain.harness.faults.compound.script import (
-    ELECTION_TIMEOUT_SECONDS,
     LEADER_POLL_SECONDS,
     START_TIMEOUT_SECONDS,
     ActiveInjection,
@@ -24,87 +23,102 @@ from splitbrain.harness.faults.compound.script import (
 
 ANY_CALL = TrapSpec(TrapMode.BEFORE)
 ANY_SYNC = TrapSpec(TrapMode.BEFORE, pattern="sync *")
-NO_CALL = TrapSpec(None)  # it only records the points that a node passes
+# This trap never fires. It only records the crash points that a node passes.
+RECORD_ONLY = TrapSpec(None)
 
-SAMPLES = 3
+LOG_SYNC_SAMPLE_COUNT = 3
 UPDATES_PER_SAMPLE = 2
-POLL_SECONDS = 0.005  # each poll is a request to the process that answers the node's system calls
+# Each poll of a trap is a request to the disk daemon, which also has to answer the node's system calls.
+TRAP_POLL_SECONDS = 0.005
 
-# Durations are shares of the store's failover time.
-IDLE_SHARE = 1 / 5  # longer than the gaps within a start, and shorter than an election timeout
-STALL_SHARE = 1 / 4  # several heartbeats, but less than an election timeout
+# A node is idle if it makes no file system call for this share of the failover time. That is longer than the gaps
+# between the calls of a start, and shorter than an election timeout.
+IDLE_SHARE = 1 / 5
+# Scripts stall a disk for this share of the failover time, which is several heartbeats but no election timeout.
+STALL_SHARE = 1 / 4
 
 
-class DiskHold:
-    """Holds a node at its next call that matches a trap. All of its later file system calls then wait too."""
+class SyncBlocker:
+    """Blocks a node at its next file system call that matches a trap. All of its later calls then block too."""
 
     def __init__(self, script: Script, node: str, trap: TrapSpec) -> None:
-        """Releases the node from any earlier hold, without letting a matching call slip through in between."""
+        """Arms the trap. This atomically replaces any earlier trap, so no matching call slips through in between."""
         self.node = node
+        self.blocked_point: str | None = None
         self._script, self._trap = script, trap
-        self._disks = real_controls(script).context.disks
-        self.point: str | None = None  # at which the node waits
-        self._has_fired = False
+        self._disks = require_real_controls(script).ctx.disks
+        self._has_ever_blocked = False
         self._disks.arm_trap(node, trap)
-        injection = Injection("held sync", partial(self._disks.disarm_trap, node), lambda: self._has_fired or None)
-        self.effect = script.track(injection, f"began to hold the disk of {node}", f"released the disk of {node}")
+        injection = Injection(
+            "held sync", partial(self._disks.disarm_trap, node), lambda: self._has_ever_blocked or None
+        )
+        self.active_injection = script.track_injection(
+            injection, f"began to hold the disk of {node}", f"released the disk of {node}"
+        )
 
-    def is_waiting(self) -> bool:
-        self.point = self.point or self._disks.trap_state(self.node).fired_at
-        self._has_fired |= self.point is not None
-        return self.point is not None
+    def is_node_blocked(self) -> bool:
+        self.blocked_point = self.blocked_point or self._disks.trap_state(self.node).fired_at
+        self._has_ever_blocked |= self.blocked_point is not None
+        return self.blocked_point is not None
 
-    async def wait(self, timeout_seconds: float) -> None:
-        await wait_for_all(self._script, [self], timeout_seconds)
+    async def wait_until_blocked(self, timeout_seconds: float) -> None:
+        await wait_until_all_blocked(self._script, [self], timeout_seconds)
 
-    def advance(self) -> None:
-        """Lets the calls that wait continue, and holds the node at the next matching one."""
-        self.point = None
+    def advance_to_next_call(self) -> None:
+        """Lets the blocked calls continue, and blocks the node again at its next matching call."""
+        self.blocked_point = None
         self._disks.arm_trap(self.node, self._trap)
 
+    def record_blocked_point(self) -> None:
+        self._script.record_step(f"{self.node} waits before `{self.blocked_point}`")
 
-class CampaignHold(DiskHold):
-    """Lets a node get through its start, and holds it when it is about to save its vote for itself.
 
-    The node then asks for votes as soon as it is released, without waiting for an election timeout.
+class CampaignBlocker(SyncBlocker):
+    """Lets a node get through its start, and blocks it when it is about to persist its vote for itself.
+
+    The node then requests votes as soon as it is released, without waiting for an election timeout.
     """
 
     def __init__(self, script: Script, node: str) -> None:
         super().__init__(script, node, ANY_CALL)
-        self._last_busy_seconds = script.elapsed_seconds
+        self._last_call_seconds = script.elapsed_seconds
         self._is_campaigning = False
 
-    def is_waiting(self) -> bool:
-        """Must be called often, because the node's start advances only then."""
-        if not self._is_campaigning and super().is_waiting():
-            idle_seconds = self._script.elapsed_seconds - self._last_busy_seconds
+    def is_node_blocked(self) -> bool:
+        """Returns whether the node is blocked at the start of its campaign, and releases any other call.
+
+        Callers must poll this method often, because the node's start makes progress only through these releases.
+        """
+        if not self._is_campaigning and super().is_node_blocked():
+            idle_seconds = self._script.elapsed_seconds - self._last_call_seconds
             is_serving = self._script.controls.is_serving(self.node)
             self._is_campaigning = is_serving and idle_seconds >= IDLE_SHARE * self._script.failover_seconds
             if not self._is_campaigning:
-                self.advance()
-                self._last_busy_seconds = self._script.elapsed_seconds
+                self.advance_to_next_call()
+                self._last_call_seconds = self._script.elapsed_seconds
         return self._is_campaigning
 
 
-async def wait_for_starts(script: Script, nodes: Sequence[str], campaigns: Sequence[CampaignHold]) -> None:
-    """Waits until the nodes serve, and meanwhile polls the holds, which would otherwise block a start."""
+async def wait_until_started(script: Script, nodes: Sequence[str], blockers: Sequence[CampaignBlocker]) -> None:
+    """Waits until the nodes serve. Meanwhile polls the blockers, which would otherwise keep a node from starting."""
 
-    def are_serving() -> bool:
-        for campaign in campaigns:
-            campaign.is_waiting()
+    def poll_blockers_and_check_serving() -> bool:
+        for blocker in blockers:
+            blocker.is_node_blocked()
         return all(map(script.controls.is_serving, nodes))
 
-    await script.wait_until(are_serving, START_TIMEOUT_SECONDS * script.controls.time_scale, POLL_SECONDS)
+    timeout_seconds = START_TIMEOUT_SECONDS * script.controls.time_scale
+    await script.wait_until(poll_blockers_and_check_serving, timeout_seconds, TRAP_POLL_SECONDS)
 
 
 async def find_log_sync(script: Script) -> TrapSpec:
-    """Watches a few updates, and returns a trap for the sync that most of them come with, or else for any sync."""
-    disks = real_controls(script).context.disks
+    """Observes a few updates, and returns a trap for the sync that accompanies most of them, or else for any sync."""
+    disks = require_real_controls(script).ctx.disks
     counts: Counter[str] = Counter()
     try:
-        for _ in range(SAMPLES):
+        for _ in range(LOG_SYNC_SAMPLE_COUNT):
             for node in script.nodes:
-                disks.arm_trap(node, NO_CALL)
+                disks.arm_trap(node, RECORD_ONLY)
             if not await script.wait_for_updates(UPDATES_PER_SAMPLE):
                 break
             for node in script.nodes:
@@ -117,57 +131,58 @@ async def find_log_sync(script: Script) -> TrapSpec:
     return TrapSpec(TrapMode.BEFORE, only=max(counts, key=counts.__getitem__))
 
 
-async def wait_for_all(script: Script, holds: Sequence[DiskHold], timeout_seconds: float) -> bool:
-    """Waits until all of the nodes are held, and returns whether they are. Each of them is polled all the time."""
+async def wait_until_all_blocked(script: Script, blockers: Sequence[SyncBlocker], timeout_seconds: float) -> bool:
+    """Waits until every blocker has blocked its node, and returns whether that happened in time."""
 
-    def are_all_waiting() -> bool:
-        return sum(hold.is_waiting() for hold in holds) == len(holds)
+    def are_all_nodes_blocked() -> bool:
+        # Every blocker is polled without short-circuiting, because polling is what drives a `CampaignBlocker`.
+        return sum(blocker.is_node_blocked() for blocker in blockers) == len(blockers)
 
-    if not await script.wait_until(are_all_waiting, timeout_seconds, POLL_SECONDS):
+    if not await script.wait_until(are_all_nodes_blocked, timeout_seconds, TRAP_POLL_SECONDS):
         return False
-    for hold in holds:
-        script.record(f"{hold.node} waits before `{hold.point}`")
+    for blocker in blockers:
+        blocker.record_blocked_point()
     return True
 
 
-async def cut_power_in_sync(script: Script, nodes: Sequence[str]) -> ActiveInjection:
-    """Cuts the power of the nodes while they wait in a sync of several updates, which they may have acknowledged.
+async def cut_power_during_sync(script: Script, nodes: Sequence[str]) -> ActiveInjection:
+    """Cuts the nodes' power while they are blocked in the sync of several updates, which they may have acknowledged.
 
-    A node that works in a single loop takes no updates while it waits. So one sync is held for a batch to build up, and
-    the power is cut in the next one.
+    A node with a single event loop accepts no updates while it is blocked. So one sync is blocked for a batch of
+    updates to queue up, and the power is cut during the next sync.
     """
     stall_seconds = STALL_SHARE * script.failover_seconds
-    holds = [DiskHold(script, node, ANY_SYNC) for node in nodes]
+    blockers = [SyncBlocker(script, node, ANY_SYNC) for node in nodes]
     await script.sleep(stall_seconds)
-    for hold in holds:
-        hold.advance()
+    for blocker in blockers:
+        blocker.advance_to_next_call()
     await script.sleep(stall_seconds)
-    for hold in holds:
-        if hold.is_waiting():
-            script.record(f"{hold.node} waits before `{hold.point}`")
+    for blocker in blockers:
+        if blocker.is_node_blocked():
+            blocker.record_blocked_point()
     outage = script.cut_power(*nodes)
-    script.end(*(hold.effect for hold in holds))
+    script.undo(*(blocker.active_injection for blocker in blockers))
     return outage
 
 
-async def catch_new_leader(script: Script, holds: Sequence[DiskHold]) -> DiskHold:
-    """Lets the nodes take one sync at a time until one of them is elected, and returns the hold of that node.
+async def step_syncs_until_leader_elected(script: Script, blockers: Sequence[SyncBlocker]) -> SyncBlocker:
+    """Releases one sync at a time until one of the nodes is elected, and returns the blocker of that node.
 
-    Then none of them has synced an entry of the new term. A voter that responds before its vote is durable is even
-    still held in the sync of that vote. Raises `NoLeaderError`.
+    At that point, no node has synced an entry of the new term. A voter that responds before its vote is durable is
+    even still blocked in the sync of that vote. Raises `NoLeaderError`.
     """
-    by_node = {hold.node: hold for hold in holds}
-    waiting: list[DiskHold] = []
-    timeout_seconds = max(ELECTION_TIMEOUT_SECONDS * script.controls.time_scale, 3 * script.failover_seconds)
+    blocker_by_node = {blocker.node: blocker for blocker in blockers}
+    release_queue: list[SyncBlocker] = []
+    timeout_seconds = script.election_timeout_seconds
     deadline = script.elapsed_seconds + timeout_seconds
     while script.elapsed_seconds < deadline:
-        waiting += [hold for hold in holds if hold not in waiting and hold.is_waiting()]
-        # Messages that a node has sent before its sync arrive meanwhile.
-        await script.sleep(POLL_SECONDS if waiting else LEADER_POLL_SECONDS / 2)
-        if leader := script.current_leader(list(by_node)):
-            script.record(f"{leader} leads")
-            return by_node[leader]
-        if waiting:
-            waiting.pop(0).advance()
-    script.record(f"no leader appeared within {timeout_seconds:.3g} s")
+        release_queue += [blocker for blocker in blockers if blocker not in release_queue and blocker.is_node_blocked()]
+        # This sleep lets the messages arrive that a node has sent before its sync.
+        await script.sleep(TRAP_POLL_SECONDS if release_queue else LEADER_POLL_SECONDS / 2)
+        if leader := script.current_leader(list(blocker_by_node)):
+            script.record_step(f"{leader} leads")
+            return blocker_by_node[leader]
+        if release_queue:
+            release_queue.pop(0).advance_to_next_call()
+    script.record_step(f"no leader appeared within {timeout_seconds:.3g} s")
     raise NoLeaderError
