@@ -161,8 +161,8 @@ def _describe_restarts(fault: Fault, nodes: Sequence[str], resolved: Mapping[str
     if fault.kind == "succession" and resolved.get("leader") != "":
         return "each new leader is killed"
     verb = "restart" if len(nodes) > 1 else "restarts"
-    manner = "again and again" if fault.kind == "crash-loop" else "in turn"
-    return f"{format_nodes(nodes)} {verb} {manner}"
+    repetition = "again and again" if fault.kind == "crash-loop" else "in turn"
+    return f"{format_nodes(nodes)} {verb} {repetition}"
 
 
 RESTART = FaultType(

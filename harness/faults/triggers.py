@@ -322,7 +322,7 @@ def remove_dangling_references(faults: Sequence[Fault], faults_end_ns: int) -> t
 
 
 def awaited_fault_ids(fault_time: FaultTime) -> set[str]:
-    """Returns the id of the fault that a trigger such as `f3:healed` waits for. For any other time, the set is empty."""
+    """Returns the id of the fault that a trigger such as `f3:healed` waits for. The set is otherwise empty."""
     if not isinstance(fault_time, Trigger) or ":" not in fault_time.on:
         return set()
     return {fault_time.on.rpartition(":")[0]}

@@ -54,7 +54,7 @@ async def request_votes_twice_in_one_term(script: Script) -> None:
     log_sync = await find_log_sync(script)
 
     # The voters fall behind, so that they can vote for either candidate. Both candidates get ready for the same term.
-    # Without pre-vote, they are blocked when they start to campaign. With pre-vote, they wait for the voters anyway.
+    # Without pre-vote, a candidate is blocked when it starts to campaign. With pre-vote, it waits for the voters.
     outage = script.kill(*voters)
     await script.wait_for_updates(2, script.failover_seconds)
     rival_outage = script.kill(rival)

@@ -39,8 +39,8 @@ async def reelect_deposed_leader(script: Script) -> None:
     script.undo(delay)
     await script.sleep(2 * DELAY_STEP_SHARE * script.failover_seconds)
     script.undo(lost_requests, lost_responses)
-    # On a slow link, the repair of the log takes several heartbeats. These heartbeats then advance the commit index
-    # while the old leader still has wrong entries.
+    # On a slow link, the repair of the log takes several heartbeats. These heartbeats then reach the old leader
+    # while it still has wrong entries.
     slow_link = script.delay_messages(script.edges_to(old_leader), SLOW_LINK_SHARE * script.failover_seconds)
     # The successor commits fewer entries than the old leader has in its tail, so the old leader's log stays longer.
     await script.wait_for_updates(3)

@@ -60,7 +60,7 @@ class ActiveInjection:
 
 
 def parse_script_step(line: str) -> tuple[float, str]:
-    """Splits an entry of `Script.steps` into the seconds since the start of the move, and the text."""
+    """Splits an entry of `Script.steps` into the seconds since the start of the script, and the text."""
     seconds, _, step = line.partition(" s: ")
     return float(seconds), step
 
@@ -75,7 +75,7 @@ class Script:
 
     def __init__(self, fault: Fault, controls: ClusterControls, node_ids: Collection[str]) -> None:
         self.controls = controls
-        self.rng = Random(fault.parameters.get("seed", 0))  # noqa: S311 - a schedule, not a secret
+        self.rng = Random(fault.parameters.get("seed", 0))  # noqa: S311 - not used for security
         self.nodes = [node for node in dict.fromkeys([*fault.parameters["order"], *node_ids]) if node in node_ids]
         self.steps: list[str] = []
         # This mapping says, for each mechanism that could be checked, whether the check found it effective.
@@ -248,7 +248,7 @@ class Script:
                 stack.callback(partial(self.undo, active))
 
     def _verify_injection(self, injection: Injection) -> None:
-        """Checks whether a fault is effective. Probes take time, so a mechanism that has worked is not checked again."""
+        """Checks whether a fault is effective. Probes take time, so each mechanism is checked only until it works."""
         if not self.verified.get(injection.mechanism) and (is_effective := injection.verify()) is not None:
             self.verified[injection.mechanism] = is_effective
 

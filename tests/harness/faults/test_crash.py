@@ -1,4 +1,4 @@
-"""Crash points find a bug that needs a crash between two particular calls, and do not accuse the fixed store."""
+"""Tests that crash points find bugs that need a crash between two particular calls, and that the fixed store passes."""
 
 import json
 import signal
@@ -6,15 +6,18 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.harness.cluster import NANOSECONDS, Fault
+from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.disk.crash_coverage import NodePhase
 from splitbrain.harness.driver.scenario import generate_scenario
+from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults import crash_phases
 from splitbrain.harness.faults.lifecycle import FaultLifecycle
+from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.run_report import render_report
 from splitbrain.harness.runner.run import run_plan, run_scenario
 from splitbrain.harness.util.progress import SilentProgress
+from splitbrain.harness.util.units import SECOND
 
 ADAPTER = '''
 """The small store, with a metadata file that it replaces at each start, and a backup that maintenance replaces."""
@@ -23,7 +26,7 @@ sys.path[:0] = [{systems!r}, {systems!r} + "/wrong"]
 
 
 def replace(name, unsafe):
-    """With `unsafe`, there is a moment at which the file is missing."""
+    """Replaces a file. With `unsafe`, the file is missing for a moment."""
     with open(name + ".new", "w") as file:
         os.write(file.fileno(), b"content")
         os.fsync(file.fileno())
@@ -33,7 +36,7 @@ def replace(name, unsafe):
 
 
 def back_up(build):
-    """An unsafe build takes what an interrupted backup has left for complete."""
+    """Writes a backup. The unsafe build mistakes the file of an interrupted backup for a complete one."""
     if build == "unsafe-backup" and os.path.exists("backup.new"):
         os.rename("backup.new", "backup")
     else:
@@ -80,7 +83,7 @@ FIRST_START = {"order": ("n1",), "phase": "first-start", "method": "kill after",
 RENAME_META = {"phase": "restart", "method": "kill before", "point": "rename meta"}
 
 
-def single_node(adapter, build, folder):
+def single_node_options(adapter, build, folder):
     """Returns the options of a short run."""
     return {
         "system": str(adapter),
@@ -104,61 +107,61 @@ def adapter(tmp_path):
 
 
 @pytest.fixture
-def run_crashes(adapter, tmp_path):
+def run_crash_fault(adapter, tmp_path):
     def run_fault(build, parameters):
         """Runs one crash fault on a single node."""
-        crash = Fault("crash-1", "crash", "kill", ("one",), parameters, 2 * NANOSECONDS, 2 * NANOSECONDS + 1)
-        plan = Plan(**single_node(adapter, build, tmp_path), scheduled_faults=(crash,))
+        crash = Fault("crash-1", "crash", "kill", ("one",), parameters, 2 * SECOND, 2 * SECOND + 1)
+        plan = Plan(**single_node_options(adapter, build, tmp_path), scheduled_faults=(crash,))
         return run_scenario(generate_scenario(plan), SilentProgress(), report=False)
 
     return run_fault
 
 
-def saved_parameters(record):
-    return json.loads(Path(record.run, "schedule.json").read_text())[0]["parameters"]
+def read_saved_crash_parameters(result):
+    return json.loads(Path(result.run, "schedule.json").read_text())[0]["parameters"]
 
 
 @pytest.mark.slow
-def test_a_crash_chooses_its_point_and_saves_it_for_replays(run_crashes):
-    record = run_crashes("safe", RESTART)
-    assert record.outcome in {"pass", "inconclusive"}, record.reasons
-    tries = {point.point: point.methods for point in record.crash_points if point.phase == "restart"}
+def test_crash_chooses_its_point_and_saves_it_for_replays(run_crash_fault):
+    result = run_crash_fault("safe", RESTART)
+    assert result.outcome in {Outcome.PASS, Outcome.INCONCLUSIVE}, result.reasons
+    tries = {point.point: point.methods for point in result.crash_points if point.phase == "restart"}
     assert (tries["create meta.new"], tries["rename meta"]) == ({}, {"kill after": 1})
-    parameters = saved_parameters(record)
+    parameters = read_saved_crash_parameters(result)
     assert (parameters["method"], parameters["point"]) == ("kill after", "rename meta")
-    assert "rename meta" in render_report(Path(record.run))
+    assert "rename meta" in render_report(Path(result.run))
 
 
 @pytest.mark.slow
-def test_a_node_that_cannot_start_after_a_crash_in_its_first_start_is_accused(run_crashes):
-    record = run_crashes("unsafe-id", FIRST_START)
-    assert record.outcome == "violation", record.reasons
-    assert "n1 was killed after creating `id` while it was starting for the first time" in record.reasons[0]
-    assert "fatal: the file id is empty" in record.reasons[0]
-    assert "start the node through `sh -c`" in record.reasons[0]
+def test_node_that_cannot_restart_after_crash_in_first_start_is_a_violation(run_crash_fault):
+    result = run_crash_fault("unsafe-id", FIRST_START)
+    assert result.outcome == Outcome.VIOLATION, result.reasons
+    assert "n1 was killed after creating `id` while it was starting for the first time" in result.reasons[0]
+    assert "fatal: the file id is empty" in result.reasons[0]
+    assert "start the node through `sh -c`" in result.reasons[0]
 
 
 @pytest.mark.thorough
-def test_a_search_does_not_even_watch_the_first_start_of_a_shell(adapter, tmp_path):
+def test_search_does_not_trap_first_start_of_a_shell_command(adapter, tmp_path):
     adapter.write_text(
         adapter.read_text().replace("[sys.executable,", """["sh", "-c", 'exec "$@"', "sh", sys.executable,""")
     )
-    plan = Plan(**{**single_node(adapter, "safe", tmp_path), "faults": ("crash:kill",), "seconds": 10.0})
+    plan = Plan(**{**single_node_options(adapter, "safe", tmp_path), "faults": ("crash:kill",), "seconds": 10.0})
     phases = {point.phase for point in run_plan(plan, SilentProgress(), report="unless-pass").crash_points}
     assert phases
     assert "first-start" not in phases
 
 
 @pytest.mark.thorough
-def test_a_search_watches_one_first_start_and_crashes_the_next(adapter, tmp_path):
-    plan = Plan(**{**single_node(adapter, "safe", tmp_path), "faults": ("crash:kill",), "seconds": 10.0})
-    records = [run_plan(plan, SilentProgress(), report="unless-pass") for _ in range(2)]
-    assert "violation" not in {record.outcome for record in records}
-    assert [saved_parameters(record).get("phase") == "first-start" for record in records] == [False, True]
-    assert any(point.tries for point in records[1].crash_points if point.phase == "first-start")
+def test_search_observes_one_first_start_and_crashes_the_next(adapter, tmp_path):
+    plan = Plan(**{**single_node_options(adapter, "safe", tmp_path), "faults": ("crash:kill",), "seconds": 10.0})
+    results = [run_plan(plan, SilentProgress(), report="unless-pass") for _ in range(2)]
+    assert "violation" not in {result.outcome for result in results}
+    assert [read_saved_crash_parameters(result).get("phase") == "first-start" for result in results] == [False, True]
+    assert any(point.tries for point in results[1].crash_points if point.phase == "first-start")
 
 
-BUGS = {
+MULTI_STEP_BUGS = {
     "unsafe": (
         {**RESTART, "method": "kill after", "point": "create meta.new", "again": [RENAME_META]},
         "and again before renaming a file to `meta` while it was restarting",
@@ -173,49 +176,51 @@ BUGS = {
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("bug", BUGS)
+@pytest.mark.parametrize("bug", MULTI_STEP_BUGS)
 @pytest.mark.parametrize("is_fixed", [False, True])
-def test_a_bug_that_needs_several_steps_is_found_and_its_fix_passes(run_crashes, bug, is_fixed):
-    parameters, cause, error = BUGS[bug]
-    record = run_crashes("safe" if is_fixed else bug, parameters)
-    assert (record.outcome == "violation") != is_fixed, record.reasons
+def test_bug_that_needs_several_steps_is_found_and_its_fix_passes(run_crash_fault, bug, is_fixed):
+    parameters, cause, error = MULTI_STEP_BUGS[bug]
+    result = run_crash_fault("safe" if is_fixed else bug, parameters)
+    assert (result.outcome == Outcome.VIOLATION) != is_fixed, result.reasons
     if not is_fixed:
-        assert cause in record.reasons[0]
-        assert error in record.reasons[0]
+        assert cause in result.reasons[0]
+        assert error in result.reasons[0]
 
 
 @pytest.mark.thorough
-def test_a_fault_can_ask_for_plain_writes_as_points(run_crashes):
-    record = run_crashes("safe", {**RESTART, "writes": True})
-    assert record.outcome != "violation", record.reasons
-    assert saved_parameters(record)["point"] == "write meta.new"
+def test_crash_with_writes_parameter_uses_plain_write_as_point(run_crash_fault):
+    result = run_crash_fault("safe", {**RESTART, "writes": True})
+    assert result.outcome != Outcome.VIOLATION, result.reasons
+    assert read_saved_crash_parameters(result)["point"] == "write meta.new"
 
 
-def test_no_crash_starts_while_a_node_is_down(stage, monkeypatch):
-    monkeypatch.setattr(crash_phases, "STABLE_SECONDS", 0)
-    monkeypatch.setattr(crash_phases, "HEALTH_SECONDS", 0.01)
-    stage.nodes["n2"].kill()
-    stage.live("crash:kill", ["n1"], order=("n1", "n2"))
-    assert stage.phases == ["not-reached"]
+def test_crash_does_not_start_while_a_node_is_down(fake_nodes, monkeypatch):
+    monkeypatch.setattr(crash_phases, "MIN_STABLE_SECONDS", 0)
+    monkeypatch.setattr(crash_phases, "HEALTH_TIMEOUT_SECONDS", 0.01)
+    fake_nodes.nodes["n2"].kill()
+    fake_nodes.run_fault("crash:kill", ["n1"], order=("n1", "n2"))
+    assert fake_nodes.phases == [FaultPhase.NOT_REACHED]
 
 
-def test_a_crash_waits_for_a_node_that_has_exited_once(stage, monkeypatch):
-    monkeypatch.setattr(crash_phases, "HEALTH_SECONDS", 0.01)
-    monkeypatch.setattr(crash_phases, "STABLE_SECONDS", 0.3)
+def test_crash_waits_until_recently_exited_node_is_stable(fake_nodes, monkeypatch):
+    monkeypatch.setattr(crash_phases, "HEALTH_TIMEOUT_SECONDS", 60)
+    monkeypatch.setattr(crash_phases, "MIN_STABLE_SECONDS", 0.3)
     fault = Fault("crash-1", "crash", "kill", ("one",), {"order": ("n1", "n2")}, 0, 1)
-    life = FaultLifecycle(fault, lambda *_: None, leader="n1")
-    stage.nodes["n2"].unexpected_exit_at = life.now_seconds()
-    assert crash_phases.CrashScript(life, stage.context, NodePhase.RESTART, preferred="n2").await_health()
+    lifecycle = FaultLifecycle(fault, lambda *_: None, leader="n1")
+    fake_nodes.nodes["n2"].unexpected_exit_at = lifecycle.now_seconds()
+    assert crash_phases.CrashScript(
+        lifecycle, fake_nodes.context, NodePhase.RESTART, preferred="n2"
+    ).await_healthy_cluster()
 
 
-def test_no_crash_starts_while_a_node_in_a_crash_loop_happens_to_listen(stage, monkeypatch):
-    monkeypatch.setattr(crash_phases, "HEALTH_SECONDS", 0.01)
-    monkeypatch.setattr(crash_phases, "STABLE_SECONDS", 3600)
+def test_crash_does_not_start_while_crash_looping_node_briefly_listens(fake_nodes, monkeypatch):
+    monkeypatch.setattr(crash_phases, "HEALTH_TIMEOUT_SECONDS", 0.01)
+    monkeypatch.setattr(crash_phases, "MIN_STABLE_SECONDS", 3600)
     monkeypatch.setattr(crash_phases.CrashScript, "wait_until", lambda _self, condition, _seconds: condition())
-    node = stage.nodes["n2"]
-    node.machine.send(signal.SIGKILL)
+    node = fake_nodes.nodes["n2"]
+    node.runtime.send_signal(signal.SIGKILL)
     assert node.claim_unexpected_exit()
     node.start()
-    node.listens(node.pid)
-    stage.live("crash:kill", ["n1"], order=("n1", "n2"))
-    assert stage.phases == ["not-reached"]
+    node.mark_listening(node.pid)
+    fake_nodes.run_fault("crash:kill", ["n1"], order=("n1", "n2"))
+    assert fake_nodes.phases == [FaultPhase.NOT_REACHED]

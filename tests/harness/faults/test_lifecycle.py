@@ -1,83 +1,90 @@
-"""The life of a fault: when it is said to have bitten and to have healed, and when not."""
+"""Tests when a fault's lifecycle reports that the fault took effect, and that the cluster has recovered."""
 
 from __future__ import annotations
 
+import queue
 import threading
-from typing import Any
 
 import pytest
 
 from splitbrain.harness.cluster import Fault
-from splitbrain.harness.faults import lifecycle as fault_life
-from splitbrain.harness.faults.lifecycle import FaultAbandonedError, FaultLifecycle
+from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.faults import lifecycle as lifecycle_module
+from splitbrain.harness.faults.lifecycle import Evidence, EvidenceProbe, FaultAbandonedError, FaultLifecycle
 
-FAULT = Fault(id="f", family="kill", kind="kill", targets=(), parameters={}, at=0, until=0)
+FAULT = Fault("kill-1", "kill", "kill", (), {}, 0, 0)
+GENEROUS_TIMEOUT_SECONDS = 60.0
+
+Report = tuple[FaultPhase, Evidence]
 
 
 @pytest.fixture
-def told(monkeypatch: pytest.MonkeyPatch) -> list[str]:
-    monkeypatch.setattr(fault_life, "AGAIN_SECONDS", 0.001)
-    monkeypatch.setattr(fault_life, "HEAL_SECONDS", 0.02)
-    monkeypatch.setattr(fault_life, "HOLD_SECONDS", 0.02)
+def reports() -> list[Report]:
     return []
 
 
-def life_of(told: list[str]) -> FaultLifecycle:
-    return FaultLifecycle(
-        FAULT, lambda fault, phase, resolved, evidence: told.append(f"{phase} {evidence}"), leader="n1"
+@pytest.fixture
+def lifecycle(reports: list[Report], monkeypatch: pytest.MonkeyPatch) -> FaultLifecycle:
+    monkeypatch.setattr(lifecycle_module, "POLL_INTERVAL_SECONDS", 0.001)
+    monkeypatch.setattr(lifecycle_module, "RECOVERY_TIMEOUT_SECONDS", GENEROUS_TIMEOUT_SECONDS)
+    monkeypatch.setattr(lifecycle_module, "EFFECT_GRACE_SECONDS", 0.02)
+    return FaultLifecycle(FAULT, lambda _id, phase, _resolved, evidence: reports.append((phase, evidence)), leader="n1")
+
+
+def probe_succeeding_after(failed_polls: int, evidence: Evidence) -> EvidenceProbe:
+    results = iter([None] * failed_polls)
+    return lambda: next(results, evidence)
+
+
+def test_fault_with_evidence_takes_effect_and_then_waits_for_heal_request() -> None:
+    report_queue: queue.Queue[Report] = queue.Queue()
+    lifecycle = FaultLifecycle(
+        FAULT, lambda _id, phase, _resolved, evidence: report_queue.put((phase, evidence)), leader="n1"
     )
-
-
-def after(times: int, evidence: dict[str, Any]) -> Any:
-    """Looks that find nothing so many times, and then evidence."""
-    looks = iter([*[None] * times, evidence])
-    return lambda: next(looks, evidence)
-
-
-def test_a_fault_bites_when_there_is_evidence_and_then_waits_for_its_end(told: list[str]) -> None:
-    life = life_of(told)
-    thread = threading.Thread(target=life.await_effect_and_heal_request, args=(after(3, {"packets": 7}),))
+    probe = probe_succeeding_after(3, {"packets": 7})
+    thread = threading.Thread(target=lifecycle.await_effect_and_heal_request, args=(probe,), daemon=True)
     thread.start()
-    while not told:
-        assert thread.is_alive()
+    assert report_queue.get(timeout=GENEROUS_TIMEOUT_SECONDS) == (FaultPhase.TOOK_EFFECT, {"packets": 7})
     assert thread.is_alive()
-    life.request_heal()
-    thread.join(10)
-    assert told == ["bitten {'packets': 7}"]
+    lifecycle.request_heal()
+    thread.join(GENEROUS_TIMEOUT_SECONDS)
+    assert not thread.is_alive()
+    assert report_queue.empty()
 
 
-def test_a_fault_that_ends_before_there_is_evidence_did_not_bite(told: list[str]) -> None:
-    """Quote: a pass is earned: 'each fault requested must have been shown to bite'."""
-    life = life_of(told)
-    life.request_heal()
-    life.await_effect_and_heal_request(lambda: None)
-    assert told == ["not-bitten {}"]
+def test_fault_that_ends_without_evidence_reports_no_effect(lifecycle: FaultLifecycle, reports: list[Report]) -> None:
+    lifecycle.request_heal()
+    lifecycle.await_effect_and_heal_request(lambda: None)
+    assert reports == [(FaultPhase.NO_EFFECT, {})]
 
 
-def test_a_fault_that_others_kept_from_biting_holds_on_for_a_while(told: list[str]) -> None:
-    life = life_of(told)
-    life.request_heal()
-    life.await_effect_and_heal_request(after(5, {"late": True}), hold_seconds=10)
-    assert told == ["bitten {'late': True}"]
+def test_evidence_within_grace_period_still_counts(lifecycle: FaultLifecycle, reports: list[Report]) -> None:
+    lifecycle.request_heal()
+    probe = probe_succeeding_after(5, {"late": True})
+    lifecycle.await_effect_and_heal_request(probe, grace_seconds=GENEROUS_TIMEOUT_SECONDS)
+    assert reports == [(FaultPhase.TOOK_EFFECT, {"late": True})]
 
 
-def test_a_heal_is_shown_or_said_to_be_missing(told: list[str]) -> None:
-    life = life_of(told)
-    life.await_recovery(after(2, {"answering": ["n1"]}))
-    life.await_recovery(lambda: None, lambda: {"still_blocked": ["n2"]})
-    assert told == [
-        "healed {}",
-        "heal-shown {'answering': ['n1']}",
-        "healed {}",
-        "heal-not-shown {'waited_seconds': 0.02, 'still_blocked': ['n2']}",
+def test_recovery_with_evidence_confirms_the_heal(lifecycle: FaultLifecycle, reports: list[Report]) -> None:
+    lifecycle.await_recovery(probe_succeeding_after(2, {"answering": ["n1"]}))
+    assert reports == [(FaultPhase.HEALED, {}), (FaultPhase.HEAL_CONFIRMED, {"answering": ["n1"]})]
+
+
+def test_recovery_that_times_out_leaves_the_heal_unconfirmed(
+    lifecycle: FaultLifecycle, reports: list[Report], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(lifecycle_module, "RECOVERY_TIMEOUT_SECONDS", 0.02)
+    lifecycle.await_recovery(lambda: None, lambda: {"still_blocked": ["n2"]})
+    assert reports == [
+        (FaultPhase.HEALED, {}),
+        (FaultPhase.HEAL_UNCONFIRMED, {"waited_seconds": 0.02, "still_blocked": ["n2"]}),
     ]
 
 
-def test_an_abandoned_fault_stops_where_it_is(told: list[str]) -> None:
-    life = life_of(told)
-    life.request_heal(abandon=True)
+def test_abandoned_fault_stops_waiting_without_a_result(lifecycle: FaultLifecycle, reports: list[Report]) -> None:
+    lifecycle.request_heal(abandon=True)
     with pytest.raises(FaultAbandonedError):
-        life.await_effect_and_heal_request(lambda: None)
+        lifecycle.await_effect_and_heal_request(lambda: None)
     with pytest.raises(FaultAbandonedError):
-        life.await_recovery(lambda: None)
-    assert told == ["healed {}"]
+        lifecycle.await_recovery(lambda: None)
+    assert reports == [(FaultPhase.HEALED, {})]

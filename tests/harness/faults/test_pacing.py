@@ -1,4 +1,4 @@
-"""The nemesis lets a slow cluster recover, and reports name the nodes that it really hit."""
+"""Tests that the nemesis lets a slow cluster recover, and that reports name the nodes that a fault really affected."""
 
 from random import Random
 
@@ -7,45 +7,50 @@ import pytest
 
 from splitbrain.harness.analysis.pass_criteria import evaluate_pass_criteria
 from splitbrain.harness.analysis.run_log import create_run_log, describe_fault_as_run
-from splitbrain.harness.cluster import NANOSECONDS, Fault, FaultProgress, OperationAttempt
+from splitbrain.harness.cluster import Fault, FaultProgress, OperationAttempt
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.loop import create_loop, run_loop
 from splitbrain.harness.driver.recorder import MemoryRecording
 from splitbrain.harness.driver.scenario import generate_scenario, scenario_as_run
+from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.schedule import generate_schedule
+from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.runner import cluster_lifecycle
 from splitbrain.harness.runner.run import run_scenario
 from splitbrain.harness.util.progress import SilentProgress
+from splitbrain.harness.util.units import SECOND
 from tests.support.harness.fake_cluster import FakeCluster, correct_response
 
-ELECTION_NS = 5 * NANOSECONDS
-TUTORIAL = Plan(nodes=3, faults=("partition", "kill", "pause", "power"), seconds=60.0, rate=30.0, concurrency=6)
+ELECTION_NS = 5 * SECOND
+TUTORIAL_PLAN = Plan(nodes=3, faults=("partition", "kill", "pause", "power"), seconds=60.0, rate=30.0, concurrency=6)
 
 
-class SlowCluster(FakeCluster):
-    """Every fault deposes the leader. Electing another one takes five seconds in which no further fault starts."""
+class SlowElectionCluster(FakeCluster):
+    """A cluster that loses its leader at every fault, and needs five seconds without faults to elect a new one."""
 
     def __init__(self):
-        self.recovers_at = None
-        super().__init__(TUTORIAL.node_ids)
+        self.recovers_at_ns = None
+        super().__init__(TUTORIAL_PLAN.node_ids)
         self.elects_leaders = False
-        self.respond = self.respond
+        self.respond = self.respond_unless_electing
 
-    def respond(self, request, state):
-        return correct_response(request, state) if self.recovers_at is None else OperationAttempt("n1", error="timeout")
+    def respond_unless_electing(self, request, state):
+        return (
+            correct_response(request, state) if self.recovers_at_ns is None else OperationAttempt("n1", error="timeout")
+        )
 
     def inject(self, fault):
         super().inject(fault)
-        self.recovers_at = self.now() + ELECTION_NS
+        self.recovers_at_ns = self.now() + ELECTION_NS
 
     def poll(self, until):
-        if self.recovers_at is not None and self.now() >= self.recovers_at:
-            self.recovers_at = None
+        if self.recovers_at_ns is not None and self.now() >= self.recovers_at_ns:
+            self.recovers_at_ns = None
             self._elect_next_leader(0)
         return super().poll(until)
 
 
-def drive_with(plan, cluster):
+def run_loop_with_schedule(plan, cluster):
     log = create_run_log(
         plan, generate_schedule(plan.seed, plan.faults, plan.node_ids, plan.baseline_ns, plan.faults_end_ns)
     )
@@ -55,16 +60,16 @@ def drive_with(plan, cluster):
 
 @pytest.mark.parametrize("seconds", [30.0, 60.0])
 @pytest.mark.parametrize("seed", [1, 2, 3, 4, 5])
-def test_a_slow_cluster_gets_time_to_recover_between_faults(seed, seconds):
-    cluster = SlowCluster()
-    log = drive_with(msgspec.structs.replace(TUTORIAL, seed=seed, seconds=seconds), cluster)
+def test_slow_cluster_gets_time_to_recover_between_faults(seed, seconds):
+    cluster = SlowElectionCluster()
+    log = run_loop_with_schedule(msgspec.structs.replace(TUTORIAL_PLAN, seed=seed, seconds=seconds), cluster)
     assert [requirement for requirement in evaluate_pass_criteria(log) if not requirement.met] == []
-    assert {fault.family for _, fault in cluster.injected} == set(TUTORIAL.faults)
+    assert {fault.family for _, fault in cluster.injected} == set(TUTORIAL_PLAN.faults)
 
 
-def test_a_replay_injects_the_faults_at_the_times_that_they_really_had():
-    original, replay, recording = SlowCluster(), SlowCluster(), MemoryRecording()
-    plan = msgspec.structs.replace(TUTORIAL, seconds=30.0, rate=15.0)
+def test_replay_injects_faults_at_their_actual_original_times():
+    original, replay, recording = SlowElectionCluster(), SlowElectionCluster(), MemoryRecording()
+    plan = msgspec.structs.replace(TUTORIAL_PLAN, seconds=30.0, rate=15.0)
     scenario = generate_scenario(plan)
     log = create_run_log(plan, scenario.faults)
     run_loop(create_loop(plan, original, recording, log, SilentProgress()))
@@ -76,53 +81,55 @@ def test_a_replay_injects_the_faults_at_the_times_that_they_really_had():
     run_loop(create_loop(saved.plan, replay, MemoryRecording(), replay_log, SilentProgress(), saved.operations))
     assert [fault.id for _, fault in replay.injected] == [fault.id for _, fault in original.injected]
     for (replayed_at, _), (original_at, _) in zip(replay.injected, original.injected, strict=True):
-        assert abs(replayed_at - original_at) < NANOSECONDS
+        assert abs(replayed_at - original_at) < SECOND
 
 
 def test_no_other_fault_overlaps_a_crash():
-    cluster = FakeCluster(TUTORIAL.node_ids)
-    log = drive_with(msgspec.structs.replace(TUTORIAL, faults=("crash", "pause")), cluster)
-    phases = [step.phase for step in log.progress if step.phase in {"requested", "heal-shown"}]
-    assert phases == ["requested", "heal-shown"] * len(cluster.injected)
+    cluster = FakeCluster(TUTORIAL_PLAN.node_ids)
+    log = run_loop_with_schedule(msgspec.structs.replace(TUTORIAL_PLAN, faults=("crash", "pause")), cluster)
+    phases = [step.phase for step in log.fault_steps if step.phase in {FaultPhase.REQUESTED, FaultPhase.HEAL_CONFIRMED}]
+    assert phases == [FaultPhase.REQUESTED, FaultPhase.HEAL_CONFIRMED] * len(cluster.injected)
     assert {fault.family for _, fault in cluster.injected} == {"crash", "pause"}
 
 
-def test_chaos_draws_again_if_the_cluster_can_do_none_of_its_faults(tmp_path, monkeypatch):
+def test_chaos_plans_again_if_cluster_supports_none_of_its_faults(tmp_path, monkeypatch):
     plans = (Plan(faults=("chaos",), seed=seed, seconds=12.0, rate=30.0, out=str(tmp_path)) for seed in range(100))
     scenario = next(scenario for scenario in map(generate_scenario, plans) if scenario.faults[0].family == "crash")
     cluster = FakeCluster()
     cluster.unsupported_faults = dict.fromkeys(("crash", "power", "disk", "stall"), "no namespaces")
     monkeypatch.setitem(cluster_lifecycle.CLUSTER_OPENERS, "local", lambda **_: cluster)
-    record = run_scenario(scenario, SilentProgress(), report=False)
-    assert record.outcome == "pass", record.reasons
+    result = run_scenario(scenario, SilentProgress(), report=False)
+    assert result.outcome == Outcome.PASS, result.reasons
     assert cluster.injected
 
 
-def test_a_cluster_that_stays_available_gets_its_faults_as_planned():
-    cluster = FakeCluster(TUTORIAL.node_ids)
-    log = drive_with(msgspec.structs.replace(TUTORIAL, faults=("kill",)), cluster)
+def test_available_cluster_gets_its_faults_as_planned():
+    cluster = FakeCluster(TUTORIAL_PLAN.node_ids)
+    log = run_loop_with_schedule(msgspec.structs.replace(TUTORIAL_PLAN, faults=("kill",)), cluster)
     assert [at for at, _ in cluster.injected] == [fault.at for fault in log.schedule]
 
 
-@pytest.mark.parametrize("led", [True, False])
-def test_a_fault_is_named_after_the_node_that_stood_in_for_the_leader(led):
+@pytest.mark.parametrize("has_leader", [True, False])
+def test_fault_label_names_node_that_replaced_the_leader_as_target(has_leader):
     pause = Fault("pause-1", "pause", "pause", ("leader",), {"order": ("n4", "n1")}, 0, 1)
-    log = create_run_log(Plan(has_leader=led), (pause,))
-    log.fault_steps.append(FaultProgress("pause-1", "requested", 0, {"stands_in_for_leader": "n1", "nodes": ["n1"]}))
+    log = create_run_log(Plan(has_leader=has_leader), (pause,))
+    log.fault_steps.append(
+        FaultProgress("pause-1", FaultPhase.REQUESTED, 0, {"stands_in_for_leader": "n1", "nodes": ["n1"]})
+    )
     assert describe_fault_as_run(log, pause) == "pause n1"
 
 
-def test_equal_responses_end_the_wait_for_agreement_whichever_nodes_give_them():
-    """After a failover, reads reach other nodes. The last response of the old primary is no disagreement."""
+def test_equal_responses_from_different_nodes_end_the_wait_for_convergence():
+    """Checks that the old primary's last response from before a failover does not count as a disagreement."""
     cluster, rng = FakeCluster(), Random(1)
 
     def respond(request, state):
-        primary = "n1" if cluster.now() < 2 * NANOSECONDS else rng.choice(["n2", "n3", "n4", "n5"])
+        primary = "n1" if cluster.now() < 2 * SECOND else rng.choice(["n2", "n3", "n4", "n5"])
         return msgspec.structs.replace(
             correct_response(request, state), node=request.preferred_node or primary, served_by=primary
         )
 
     cluster.respond = respond
     plan = Plan(workloads=("append",), faults=(), promises="stale reads", seconds=2.5, rate=20.0, concurrency=5)
-    drive_with(plan, cluster)
-    assert cluster.now() < plan.end_ns + plan.recovery_seconds * NANOSECONDS / 4
+    run_loop_with_schedule(plan, cluster)
+    assert cluster.now() < plan.end_ns + plan.recovery_seconds * SECOND / 4

@@ -1,4 +1,4 @@
-"""`run --budget` makes runs that continue each other, and spends no time on reports of passes."""
+"""Tests that `run --budget` makes runs that continue each other, and renders no reports for intermediate passes."""
 
 import json
 import re
@@ -14,6 +14,7 @@ from splitbrain.harness.commands import run as run_command
 from splitbrain.harness.commands import run_series
 from splitbrain.harness.commands.budget import parse_budget_seconds
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.runner.run_result import make_run_result
 from splitbrain.harness.search import memory_file
@@ -24,37 +25,37 @@ from splitbrain.harness.util.progress import SilentProgress
 
 
 @pytest.mark.parametrize("text, seconds", [("90", 90), ("1e2", 100), ("10m", 600), ("1.5h", 5400), (None, None)])
-def test_a_budget_is_seconds_or_a_duration(text, seconds):
+def test_budget_accepts_seconds_and_durations(text, seconds):
     assert parse_budget_seconds(text) == seconds
 
 
 @pytest.mark.parametrize("text", ["", "0", "0m", "-1", "inf", "ten", "10 minutes"])
-def test_any_other_budget_is_refused(text):
+def test_malformed_budget_is_rejected(text):
     with pytest.raises(UsageError, match="--budget must be"):
         parse_budget_seconds(text)
 
 
-def search(monkeypatch, outcome, operations):
-    """Spends a budget of 100 s on runs of 30 s by a clock that the test sets. Returns which runs may draw a pass."""
-    draws = []
+def spend_budget(monkeypatch, outcome, operations):
+    """Spends a budget of 100 s on runs of 30 s by a fake clock, and returns the report mode of each run."""
+    report_modes = []
 
-    def fake_run(plan, *_, draw):
-        draws.append(draw)
+    def fake_run(plan, *_, report):
+        report_modes.append(report)
         return msgspec.structs.replace(make_run_result(plan, outcome, []), operations={"ok": operations})
 
-    monkeypatch.setattr(run_series, "run", fake_run)
-    monkeypatch.setattr(run_series.time, "monotonic", lambda: 30.0 * len(draws))
+    monkeypatch.setattr(run_series, "run_plan", fake_run)
+    monkeypatch.setattr(run_series.time, "monotonic", lambda: 30.0 * len(report_modes))
     run_series.run_series(Plan(), range(1000), 100)
-    return draws
+    return report_modes
 
 
-def test_only_the_last_pass_of_a_budget_gets_a_report(monkeypatch):
-    assert search(monkeypatch, "pass", 500) == ["unless-pass", "unless-pass", "unless-pass", True]
+def test_only_last_passing_run_of_a_budget_gets_a_report(monkeypatch):
+    assert spend_budget(monkeypatch, Outcome.PASS, 500) == ["unless-pass", "unless-pass", "unless-pass", True]
 
 
-def test_a_store_that_does_not_start_ends_the_search(monkeypatch):
-    assert len(search(monkeypatch, "infrastructure", 0)) == 1
-    assert len(search(monkeypatch, "infrastructure", 500)) == 4
+def test_store_that_does_not_start_ends_the_search(monkeypatch):
+    assert len(spend_budget(monkeypatch, Outcome.INFRASTRUCTURE, 0)) == 1
+    assert len(spend_budget(monkeypatch, Outcome.INFRASTRUCTURE, 500)) == 4
 
 
 def invoke_run(*arguments):
@@ -65,30 +66,30 @@ def invoke_run(*arguments):
 
 @pytest.fixture
 def store_with_two_bugs(monkeypatch):
-    """Seeds 2 and 3 show one error, and seed 4 shows that one and another."""
+    """Fakes runs in which seeds 2 and 3 show one error, and seed 4 shows that error and another one."""
     errors_by_seed = {2: ["bad index"], 3: ["bad index"], 4: ["bad index", "lost key"]}
     coverage = SearchCoverage(SearchTotals(runs=1), SearchTotals(runs=1), [])
 
     def fake_run(plan, *_, **__):
         findings = [
-            Finding("violation", "exit", part=error, node="n1", evidence=f"seed {plan.seed}: {error}")
+            Finding(Outcome.VIOLATION, "exit", part=error, node="n1", evidence=f"seed {plan.seed}: {error}")
             for error in errors_by_seed.get(plan.seed, [])
-        ] or [Finding("pass", "history", evidence="all is well")]
+        ] or [Finding(Outcome.PASS, "history", evidence="all is well")]
         result = make_run_result(plan, findings[0].outcome, [finding.evidence for finding in findings])
         return msgspec.structs.replace(result, findings=findings, run=f"folder-{plan.seed}", coverage=coverage)
 
-    monkeypatch.setattr(run_series, "run", fake_run)
+    monkeypatch.setattr(run_series, "run_plan", fake_run)
 
 
 @pytest.mark.parametrize("options, seeds", [([], [1, 2]), (["--keep-going"], [1, 2, 3, 4, 5])])
 def test_only_keep_going_continues_after_a_violation(store_with_two_bugs, options, seeds):
-    done = invoke_run("--seeds", "1..5", "--json", *options)
-    printed = json.loads(done.stdout)
-    assert (done.exit_code, printed["outcome"]) == (1, "violation")
+    invocation = invoke_run("--seeds", "1..5", "--json", *options)
+    printed = json.loads(invocation.stdout)
+    assert (invocation.exit_code, printed["outcome"]) == (1, Outcome.VIOLATION)
     assert [result["seed"] for result in printed["runs"]] == seeds
 
 
-def test_keep_going_explains_each_violation_once_and_ends_with_all_of_them(store_with_two_bugs):
+def test_keep_going_explains_each_violation_once_and_lists_all_at_the_end(store_with_two_bugs):
     printed = invoke_run("--seeds", "1..5", "--keep-going").stdout
     assert "seed 2: bad index" in printed
     assert "seed 4: lost key" in printed
@@ -105,7 +106,7 @@ def test_keep_going_explains_each_violation_once_and_ends_with_all_of_them(store
 @pytest.mark.parametrize(
     "options, advice", [([], "add --budget or --seeds"), (["--cluster", "sim", "--budget", "1"], "campaign")]
 )
-def test_keep_going_is_refused_where_it_would_do_nothing(options, advice):
+def test_keep_going_is_rejected_where_it_would_have_no_effect(options, advice):
     error = invoke_run("--keep-going", *options).exception
     assert isinstance(error, UsageError)
     assert advice in str(error)
@@ -113,13 +114,13 @@ def test_keep_going_is_refused_where_it_would_do_nothing(options, advice):
 
 @pytest.mark.slow
 @pytest.mark.thorough
-def test_a_second_run_continues_the_first_unless_it_is_part_of_a_comparison(tmp_path):
+def test_second_run_continues_search_memory_unless_memory_is_disabled(tmp_path):
     plan = Plan(nodes=3, faults=("chaos",), seconds=10, rate=50, concurrency=6, out=str(tmp_path))
     first, second = (run_plan(plan, SilentProgress(), report="unless-pass") for _ in range(2))
     assert second.coverage.so_far == first.coverage.this_run + second.coverage.this_run
-    schedules = [json.loads(Path(record.run, "schedule.json").read_text()) for record in (first, second)]
+    schedules = [json.loads(Path(result.run, "schedule.json").read_text()) for result in (first, second)]
     assert schedules[0] != schedules[1]
-    for record in (first, second):
-        assert Path(record.run, "report.html").exists() == (record.outcome != "pass")
+    for result in (first, second):
+        assert Path(result.run, "report.html").exists() == (result.outcome != Outcome.PASS)
     assert run_plan(plan, SilentProgress(), report="unless-pass", use_search_memory=False).coverage is None
     assert memory_file.load_memory(plan).totals.runs == 2

@@ -1,4 +1,4 @@
-"""The memory of a search outlives its runs."""
+"""Tests that the search's memory is saved for each store and accumulates across runs."""
 
 from concurrent.futures import ProcessPoolExecutor
 
@@ -13,7 +13,7 @@ from splitbrain.harness.search import memory_file
 from splitbrain.harness.search.coverage import summarize_search
 from splitbrain.harness.search.memory import FailedCrashPoint, FaultAttempt, SearchRunRecord, SearchTotals
 
-RUN = SearchRunRecord(
+RUN_RECORD = SearchRunRecord(
     SearchTotals(runs=1, seconds=30, faults=1, elections=2, restarts=3),
     [FaultAttempt("kill:leader", 2.0, took_effect=True), FaultAttempt("pause:one", 1.0, took_effect=False)],
     [CrashAttempt(NodePhase.RESTART, "kill before", "create lock", ("create lock", "sync log"))],
@@ -25,47 +25,49 @@ def plan(tmp_path):
     return Plan(out=str(tmp_path), system="../my store.py", options=("a=/b",), faults=("chaos", "-clock"))
 
 
-def test_concurrent_runs_all_count(plan):
+def test_concurrent_runs_are_all_added_to_the_memory(plan):
     with ProcessPoolExecutor(2) as pool:
-        list(pool.map(memory_file.add_run_to_memory, [plan] * 8, [RUN] * 8))
+        list(pool.map(memory_file.add_run_to_memory, [plan] * 8, [RUN_RECORD] * 8))
     memory = memory_file.load_memory(plan)
     assert memory.totals == SearchTotals(runs=8, seconds=240, faults=8, elections=16, restarts=24)
     assert memory.crash_points.phases[NodePhase.RESTART].points["create lock"].tries == {"kill before": 8}
 
 
-def test_each_build_and_cluster_size_has_its_own_memory_inside_the_results_folder(plan, tmp_path):
-    memory_file.add_run_to_memory(plan, RUN)
+def test_each_build_and_cluster_size_has_its_own_memory_in_the_results_folder(plan, tmp_path):
+    memory_file.add_run_to_memory(plan, RUN_RECORD)
     assert memory_file.memory_file_path(plan).parent.parent == tmp_path
     for change in ({"build": "other"}, {"nodes": 3}, {"system": "other/my store.py"}, {"options": ("a=/c",)}):
         assert memory_file.load_memory(msgspec.structs.replace(plan, **change)).totals.runs == 0
     assert memory_file.load_memory(msgspec.structs.replace(plan, seed=9, name="nightly")).totals.runs == 1
 
 
-def test_a_fault_without_effect_does_not_count_as_covered(plan):
-    memory_file.add_run_to_memory(plan, RUN)
-    coverage = summarize_search(plan, memory_file.add_run_to_memory(plan, RUN), RUN, unavailable=("memory",))
+def test_fault_without_effect_does_not_count_as_covered(plan):
+    memory_file.add_run_to_memory(plan, RUN_RECORD)
+    coverage = summarize_search(
+        plan, memory_file.add_run_to_memory(plan, RUN_RECORD), RUN_RECORD, unavailable=("memory",)
+    )
     tried = {kind.kind: (kind.tries, kind.total_tries) for kind in coverage.kinds if kind.total_tries}
     assert tried == {"kill:leader": (1, 2)}
     assert {"clock", "memory"} <= set(coverage.ruled_out)
     assert not {"clock", "memory"} & {kind.fault_type for kind in coverage.kinds}
 
 
-def test_a_damaged_file_is_named_and_kept(plan):
-    memory_file.add_run_to_memory(plan, RUN)
+def test_damaged_memory_file_is_reported_and_left_unchanged(plan):
+    memory_file.add_run_to_memory(plan, RUN_RECORD)
     path = memory_file.memory_file_path(plan)
     path.write_text("{")
     with pytest.raises(ClusterError, match=r"\.json is damaged.*delete it"):
-        memory_file.add_run_to_memory(plan, RUN)
+        memory_file.add_run_to_memory(plan, RUN_RECORD)
     assert path.read_text() == "{"
 
 
-def test_a_changed_store_continues_the_search_but_does_not_inherit_its_hours_or_failures(plan):
+def test_changed_store_continues_search_without_inheriting_time_or_failures(plan):
     failed = msgspec.structs.replace(
-        RUN, fingerprint="1.0", failed_point=FailedCrashPoint(NodePhase.RESTART, "create lock")
+        RUN_RECORD, fingerprint="1.0", failed_point=FailedCrashPoint(NodePhase.RESTART, "create lock")
     )
     coverage = summarize_search(plan, memory_file.add_run_to_memory(plan, failed), failed, ())
     assert (coverage.since_change, len(coverage.failed_points)) == (None, 1)
-    fixed = msgspec.structs.replace(RUN, fingerprint="1.1")
+    fixed = msgspec.structs.replace(RUN_RECORD, fingerprint="1.1")
     coverage = summarize_search(plan, memory_file.add_run_to_memory(plan, fixed), fixed, ())
     assert (coverage.so_far.runs, coverage.since_change.runs, coverage.failed_points) == (2, 1, [])
     assert "60 s under load in 2 runs, but only 30 s since" in coverage_lines(coverage, [])[0]

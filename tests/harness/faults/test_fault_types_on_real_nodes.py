@@ -1,0 +1,75 @@
+"""Tests that each fault type takes effect and heals on real clusters, and that a correct store passes under it."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.faults.catalog import SCHEDULABLE_TYPES
+from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.runner.run import run_plan
+from splitbrain.harness.runner.run_result import RunResult
+from splitbrain.harness.util.progress import SilentProgress
+
+# A group has at most one fault type that kills nodes. Power cuts run alone, because other faults need running nodes.
+CONCURRENT_GROUPS = (
+    ("partition", "delay", "packets", "clog", "reset"),
+    ("kill", "disk", "stall"),
+    ("power",),
+    ("slow", "transfer"),
+    ("restart", "clock"),
+    ("rot", "pause", "members", "snapshot"),
+    ("point", "replace"),
+    ("memory",),
+    ("version",),
+    ("maintenance",),
+    ("crash",),
+    ("compound",),
+)
+
+
+def run_with_fault_types(fault_types: tuple[str, ...], cluster: str, out: Path) -> RunResult:
+    plan = Plan(cluster=cluster, nodes=3, faults=fault_types, seconds=10.0, rate=100.0, concurrency=9, out=str(out))
+    return run_plan(msgspec.structs.replace(plan, other_build="current"), SilentProgress())
+
+
+def read_phases_by_fault_type(result: RunResult) -> dict[str, set[str]]:
+    phases_by_type: dict[str, set[str]] = {}
+    for line in Path(result.run, "faults.jsonl").read_bytes().splitlines():
+        step = msgspec.json.decode(line)
+        phases_by_type.setdefault(step["fault"].rpartition("-")[0], set()).add(step["phase"])
+    return phases_by_type
+
+
+def test_groups_cover_every_schedulable_fault_type() -> None:
+    assert {fault_type for fault_types in CONCURRENT_GROUPS for fault_type in fault_types} == set(SCHEDULABLE_TYPES)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "fault_types",
+    [CONCURRENT_GROUPS[0], *(pytest.param(group, marks=pytest.mark.thorough) for group in CONCURRENT_GROUPS[1:])],
+    ids=",".join,
+)
+def test_concurrent_fault_types_all_take_effect_on_local_nodes(fault_types: tuple[str, ...], tmp_path: Path) -> None:
+    result = run_with_fault_types(fault_types, "local", tmp_path)
+    assert result.outcome in {Outcome.PASS, Outcome.INCONCLUSIVE}, result.reasons
+    phases = read_phases_by_fault_type(result)
+    assert {
+        fault_type
+        for fault_type in fault_types
+        if {FaultPhase.TOOK_EFFECT, FaultPhase.HEAL_CONFIRMED} <= phases.get(fault_type, set())
+    } == set(fault_types)
+
+
+@pytest.mark.slow
+@pytest.mark.thorough
+@pytest.mark.parametrize("fault_type", SCHEDULABLE_TYPES)
+@pytest.mark.parametrize("cluster", ["local", pytest.param("docker", marks=pytest.mark.docker)])
+def test_correct_store_passes_under_each_fault_type(fault_type: str, cluster: str, tmp_path: Path) -> None:
+    result = run_with_fault_types((fault_type,), cluster, tmp_path)
+    assert result.outcome == Outcome.PASS, result.reasons

@@ -1,0 +1,129 @@
+"""Tests that a run on real nodes is inconclusive if its faults do nothing, for each fault type."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from splitbrain.harness.adapters.cluster_operator import ClusterOperator
+from splitbrain.harness.adapters.operator_calls import OperatorCalls
+from splitbrain.harness.clusters.nemesis import Nemesis
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.disk.daemon_client import DiskDaemonClient
+from splitbrain.harness.faults import out_of_memory
+from splitbrain.harness.faults.bitrot import BitFlip
+from splitbrain.harness.faults.catalog import SCHEDULABLE_TYPES
+from splitbrain.harness.net.remote_network import RemoteNetwork
+from splitbrain.harness.nodes.cluster_node import ClusterNode
+from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.process.faketime import ProcessClocks
+from splitbrain.harness.runner.run import run_plan
+from splitbrain.harness.util.progress import SilentProgress
+
+
+def do_nothing(*_: Any) -> None:
+    """Replaces the mechanism of a fault."""
+
+
+def pause_without_signal(node: ClusterNode) -> bool:
+    return node.is_serving
+
+
+@contextmanager
+def leave_node_running(_node: ClusterNode) -> Iterator[bool]:
+    yield True
+
+
+def pretend_to_transfer_leadership(operator: ClusterOperator, leader: str, _transferee: str) -> str:
+    return next(node for node in operator.nodes if node != leader)
+
+
+def list_adapter_errors(*_: Any) -> list[str]:
+    return ["the store refused the request"]
+
+
+DISABLING_PATCHES: dict[str, dict[tuple[Any, str], Callable[..., Any]]] = {
+    "partition": {(RemoteNetwork, "install_partition"): do_nothing, (RemoteNetwork, "heal_partition"): do_nothing},
+    "kill": {(ClusterNode, "kill"): do_nothing},
+    "pause": {(ClusterNode, "pause"): pause_without_signal},
+    "delay": {(RemoteNetwork, "add_impairment"): do_nothing, (RemoteNetwork, "remove_impairment"): do_nothing},
+    "packets": {(RemoteNetwork, "add_impairment"): do_nothing, (RemoteNetwork, "remove_impairment"): do_nothing},
+    "clog": {(RemoteNetwork, "add_impairment"): do_nothing, (RemoteNetwork, "remove_impairment"): do_nothing},
+    "reset": {(RemoteNetwork, "reset_connections"): lambda *_: 0},
+    "members": {(ClusterOperator, "request_membership_change"): do_nothing},
+    "transfer": {(ClusterOperator, "transfer_leadership"): pretend_to_transfer_leadership},
+    "snapshot": {(ClusterOperator, "take_snapshot"): do_nothing},
+    "maintenance": {
+        (ClusterOperator, "run_maintenance_action"): lambda *_, **__: False,
+        (OperatorCalls, "recent_errors"): list_adapter_errors,
+    },
+    "restart": {(ClusterNode, "kill_if_running"): lambda _node: 0},
+    "rot": {(BitFlip, "locate_in_largest_file"): do_nothing},
+    "power": {(ClusterNode, "kill"): do_nothing},
+    "disk": {(DiskDaemonClient, "add_sync_fault"): do_nothing, (DiskDaemonClient, "remove_sync_fault"): do_nothing},
+    "stall": {(DiskDaemonClient, "add_sync_fault"): do_nothing, (DiskDaemonClient, "remove_sync_fault"): do_nothing},
+    "slow": {(ClusterNode, "suspend_temporarily"): leave_node_running},
+    "clock": {(ProcessClocks, "skew_clock"): do_nothing},
+    "point": {(ClusterOperator, "arm_failpoint"): lambda *_: True},
+    "memory": {(out_of_memory, "kill_largest_process"): lambda _pids: 0},
+    "replace": {(ClusterOperator, "request_membership_change"): do_nothing},
+    "version": {(ClusterNode, "kill_then_restart"): leave_node_running},
+    "crash": {(DiskDaemonClient, "arm_trap"): do_nothing},
+    "compound": {
+        (RemoteNetwork, name): do_nothing
+        for name in ("install_partition", "heal_partition", "add_impairment", "remove_impairment")
+    },
+}
+
+
+# Not every kind of these fault types uses the disabled mechanism, so the test names one that does.
+KIND_BY_FAULT_TYPE = {"compound": "compound:lagging-follower"}
+FAULT_TYPE_IN_GATE = "partition"
+
+
+def test_every_schedulable_fault_type_has_a_way_to_be_disabled() -> None:
+    assert set(DISABLING_PATCHES) == set(SCHEDULABLE_TYPES)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "fault_type",
+    [
+        FAULT_TYPE_IN_GATE,
+        *(
+            pytest.param(fault_type, marks=pytest.mark.thorough)
+            for fault_type in DISABLING_PATCHES
+            if fault_type != FAULT_TYPE_IN_GATE
+        ),
+    ],
+)
+def test_run_whose_faults_do_nothing_is_inconclusive(
+    fault_type: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for (owner, name), replacement in DISABLING_PATCHES[fault_type].items():
+        monkeypatch.setattr(owner, name, replacement)
+    # The support check is skipped, because it would reject the disabled mechanism before the run starts.
+    monkeypatch.setattr(Nemesis, "unsupported_reason", lambda *_: None)
+    plan = Plan(
+        nodes=3,
+        faults=(KIND_BY_FAULT_TYPE.get(fault_type, fault_type),),
+        other_build="current",
+        seconds=10.0,
+        rate=100.0,
+        concurrency=9,
+        seed=1,
+        out=str(tmp_path),
+    )
+    result = run_plan(plan, SilentProgress())
+    assert result.outcome == Outcome.INCONCLUSIVE, result.reasons
+    if fault_type == "crash":
+        # A crash whose point never comes is reported as not reached, so a different pass criterion fails.
+        assert any("crashes at crash points" in reason for reason in result.reasons), result.reasons
+    else:
+        assert any(f"{fault_type}-1 (" in reason and "took effect" in reason for reason in result.reasons), (
+            result.reasons
+        )
