@@ -25,7 +25,8 @@ from splitbrain.harness.cluster import ClusterError, ClusterReport, Completion, 
 from splitbrain.harness.clusters.node_control import NodeControl, ObservedNode
 from splitbrain.harness.clusters.real_cluster import RealCluster
 from splitbrain.harness.config.plan import FAULT_NAMES_BY_KIND, Plan, validate_node_count, with_workloads
-from splitbrain.harness.driver.loop import FIRST_LEADER_TIMEOUT_SECONDS, RECOVERY_PROBE_KEY
+from splitbrain.harness.driver.loop import FIRST_LEADER_TIMEOUT_SECONDS
+from splitbrain.harness.driver.loop_state import RECOVERY_PROBE_KEY
 from splitbrain.harness.driver.worker import Worker, build_request, classify_completion
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES, qualify_fault_name

@@ -55,13 +55,13 @@ class Nemesis:
         if implementation is None:
             return "clusters of real nodes have no such faults"
         if implementation.needs_sync_tracking and not self._context.optional_disks:
-            return self._context.no_disks_reason or None
+            return self._context.no_disks_reason
         try:
             if implementation.needs_sync_tracking:
                 for node in self._context.nodes:
                     # This call raises an error if the kernel cannot intercept the node's syncs.
                     self._context.disks.sync_counts(node)
-            return implementation.unsupported_reason(self._context) or None
+            return implementation.unsupported_reason(self._context)
         except INFRASTRUCTURE_ERRORS as error:
             return format_engine_error(error)
 

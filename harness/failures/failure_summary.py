@@ -204,7 +204,7 @@ _NODE_EVENT_TEMPLATES = {
     "appended": _NodeEventTemplate(
         "appends", lambda event: f"{_format_index_range(event)} of term {event['term']}", 20
     ),
-    "cut": _NodeEventTemplate("cuts", "its log from index {from} on".format_map, 55),
+    "cut": _NodeEventTemplate("truncates", "its log from index {from} on".format_map, 55),
     "committed": _NodeEventTemplate("commits", "up to index {index}".format_map, 35),
 }
 

@@ -24,8 +24,8 @@ from splitbrain.harness.config.plan import (
     Plan,
     register_user_workloads,
 )
-from splitbrain.harness.config.sim_chaos import TRIGGER_EVENT_STRIDES
-from splitbrain.harness.driver.loop import RECOVERY_PROBE_KEY
+from splitbrain.harness.config.sim_fault_series import TRIGGER_EVENT_STRIDES
+from splitbrain.harness.driver.loop_state import RECOVERY_PROBE_KEY
 from splitbrain.harness.driver.recorder import TIMELINE_EVENT_KINDS
 from splitbrain.harness.driver.scenario import MAX_KEY_BYTES, Scenario
 from splitbrain.harness.faults.catalog import FAULT_TYPES, fault_type_of
@@ -98,8 +98,8 @@ def require_builtin_store(scenario: Scenario, source_name: str) -> None:
 # --- Faults that Raft does not have to survive ---
 
 
-def explain_unsurvivable_faults(scenario: Scenario) -> str:
-    """Returns why Raft does not have to survive the scenario's faults, or an empty string if Raft has to survive them.
+def explain_unsurvivable_faults(scenario: Scenario) -> str | None:
+    """Returns why Raft does not have to survive the scenario's faults, or None if Raft has to survive them.
 
     Bit rot destroys one copy of the data, which Raft survives only on one node of at least three; see
     `harness/sim/env/disk.py`. A disk that lies about fsync is not covered here, because it is a control experiment.
@@ -112,7 +112,7 @@ def explain_unsurvivable_faults(scenario: Scenario) -> str:
     rot_targets = [target for fault in rot_faults for target in fault.targets or ("all",)]
     if len(rot_targets) > 1 or MULTI_NODE_TARGETS.intersection(rot_targets):
         return f"bits rot on more than one node ({', '.join(rot_targets)})"
-    return ""
+    return None
 
 
 def _are_clocks_safe_for_leases(scenario: Scenario) -> bool:

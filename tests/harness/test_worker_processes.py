@@ -48,7 +48,7 @@ import subprocess, types
 from pathlib import Path
 from splitbrain.harness.runner import other_revision
 other_revision.resolve_build = lambda *_: types.SimpleNamespace(source=Path(sys.argv[1]))
-with other_revision._called("git:HEAD") as (python, environment):
+with other_revision._python_with_revision("git:HEAD") as (python, environment):
     child = "import os, time; print(os.getpid(), flush=True); time.sleep(600)"
     subprocess.run([*python, "-c", child], env=environment)
 """,

@@ -52,7 +52,7 @@ def test_summary_lists_the_election_operations_fault_and_violation() -> None:
     assert "n3 is elected in term 1" in lines[:3]
     assert any("to append 5 to a1" in line for line in lines)
     assert lines[-2] == "n1 is killed"
-    assert lines[-1] == "promise-kept: n1 has given its vote of term 1 to n3, and comes back with none given"
+    assert lines[-1] == "promise-kept: n1 voted for n3 in term 1, and restarts with no vote"
 
 
 def test_passing_run_has_no_summary() -> None:

@@ -148,7 +148,7 @@ def test_generated_scenarios_are_valid() -> None:
         for faults in (("chaos",), ("chaos", "-kill", "-partition")):
             scenario = generate_scenario(Plan(cluster="sim", faults=faults, seed=seed))
             assert list(find_scenario_problems(scenario)) == [], seed
-            assert not explain_unsurvivable_faults(scenario)
+            assert explain_unsurvivable_faults(scenario) is None
     for seed in range(10):
         scenario = generate_scenario(Plan(faults=("partition", "kill", "pause", "delay"), seed=seed))
         assert list(find_scenario_problems(scenario)) == []
@@ -162,7 +162,7 @@ def with_bit_rot(*targets: str, nodes: int = 3) -> Scenario:
 
 def test_bit_rot_is_survivable_only_on_one_node_of_at_least_three() -> None:
     for survivable in (with_bit_rot("one"), with_bit_rot("n2"), with_bit_rot("actor", nodes=5)):
-        assert not explain_unsurvivable_faults(survivable)
+        assert explain_unsurvivable_faults(survivable) is None
         assert normalize_candidate(survivable) is not None
     for unsurvivable in (
         with_bit_rot("one", nodes=2),
