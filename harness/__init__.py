@@ -1,1 +1,1 @@
-"""Runs a plan against a cluster: clients, nemesis, verdict, store and report."""
+"""Tests a cluster: runs clients, injects faults, analyzes the recorded history, and writes the results and reports."""

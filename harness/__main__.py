@@ -1,7 +1,7 @@
-"""`python -m harness`: the command line, and what each end of a command means as an exit status.
+"""The entry point of the command line. It loads the requested command, and converts errors to exit statuses.
 
-0 pass or valid, 1 violation or invalid, 2 usage, 3 inconclusive or unknown, 4 infrastructure. An exception of our own
-exits with 4, never with 1, which would accuse the store.
+The statuses are 0 for pass or valid, 1 for violation or invalid, 2 for a usage error, 3 for inconclusive or unknown,
+and 4 for an infrastructure error. A bug in Splitbrain exits with 4 and never with 1, which would blame the store.
 """
 
 from __future__ import annotations
@@ -31,33 +31,34 @@ from splitbrain.harness.util.text import escape_for_terminal
 
 COMMANDS = {
     "run": "Test a store under load and faults.",
-    "repeat": "Try what a published report claims of a store.",
-    "new": "Write an adapter for your own store, to start from.",
-    "try": "Check an adapter: would it blame a correct store?",
+    "repeat": "Try to reproduce a published report on a store.",
+    "new": "Create a starter adapter for your own store.",
+    "try": "Check that an adapter would not blame a correct store.",
     "doctor": "Show which clusters and faults work on this machine.",
     "list": "List systems, workloads, faults, planted bugs or models.",
     "show": "Print a summary of a run.",
-    "report": "Draw the report of a run again from its files.",
+    "report": "Regenerate the report of a run from its files.",
     "visualise": "Write a page that plays a run step by step.",
     "serve": "Show all runs in the browser, live.",
     "replay": "Repeat a run, once or many times.",
-    "shrink": "Reduce a failing run to what its failure needs.",
-    "export": "Write a failing run down, for others to repeat.",
+    "shrink": "Reduce a failing run to a minimal scenario.",
+    "export": "Export a failing run, so that others can reproduce it.",
     "campaign": "Run many combinations of builds, faults and seeds.",
     "triage": "Group a campaign's failures by cause, and mark known ones.",
     "keep": "Keep a failure as a regression test.",
     "compare": "Compare two builds under the same load and faults.",
     "bisect": "Find the commit that introduced a failure.",
-    "worker": "Run campaigns of other machines on this one.",
+    "worker": "Run the jobs of other machines' campaigns on this machine.",
     "check": "Decide whether a recorded history is linearizable.",
     "convert": "Convert a recorded history into another format.",
-    "node": "Start a cluster to try out.",
+    "node": "Start a local cluster to experiment with.",
     "kv": "Read and write in that cluster, and change its members.",
     "play": "Break a simulated cluster by hand, in the browser.",
     "lessons": "Write a page that explains Raft in eight short lessons.",
     "selftest": "Run the tests of Splitbrain itself; needs a clone.",
 }
-GROUPS = {  # in `--help`, each by its first command
+# `--help` lists the commands in panels. Each panel starts at the command that is its key here.
+HELP_PANELS = {
     "run": "Test a store",
     "show": "Look at a run",
     "campaign": "Many runs",
@@ -67,17 +68,20 @@ GROUPS = {  # in `--help`, each by its first command
 }
 HELP = """Find stale reads, lost updates and broken locks in replicated stores.
 
-Splitbrain starts a cluster, partitions its network and kills its nodes while clients use it, and then checks whether the recorded history is
-linearizable. To test your own store, you write one Python class.
+Splitbrain starts a cluster, partitions its network and kills its nodes while clients use it, and then checks whether
+the recorded history is linearizable. To test your own store, you write one Python class.
 """
-MODULES = {"try": "splitbrain.harness.commands.try_"}  # of commands whose name is a word of Python
+# A command that is named like a Python keyword needs a module with a different name.
+MODULE_OVERRIDES = {"try": "splitbrain.harness.commands.try_"}
 
-USAGE, INFRASTRUCTURE, INTERRUPTED = 2, 4, 3
-TYPERS_INTERRUPTED = 130
+EXIT_USAGE = 2
+EXIT_INTERRUPTED = 3
+EXIT_INFRASTRUCTURE = 4
+TYPER_INTERRUPTED_STATUS = 130
 
 
 def main() -> NoReturn:
-    """Runs the command that the arguments name and exits."""
+    """Runs the command in `sys.argv`, and exits with its status."""
     escape_unencodable_output()
     handler = logging.StreamHandler(sys.stderr)
     handler.setFormatter(EscapingFormatter("%(levelname)s %(name)s: %(message)s"))
@@ -85,125 +89,154 @@ def main() -> NoReturn:
     try:
         signals.install_signal_handlers()
         status = run_command_line(sys.argv[1:])
-    except KeyboardInterrupt:  # before the command began, or once more while it was told of the first
-        status = _say("interrupted", INTERRUPTED)
+    except KeyboardInterrupt:
+        # Ctrl-C came before the command started, or a second time while the first one was being reported.
+        _print_error("interrupted")
+        status = EXIT_INTERRUPTED
     try:
         sys.stdout.flush()
-    except BrokenPipeError:  # whoever read it has seen enough; that is no failure of the command
+    except BrokenPipeError:
+        # A reader such as `head` has closed the pipe, which is not a failure of the command.
         signals.redirect_to_devnull(1)
     sys.exit(status)
 
 
 def run_command_line(arguments: list[str]) -> int:
-    """Runs one command; returns its exit status. Whatever went wrong has been said on standard error."""
+    """Runs one command and returns its exit status. Errors are printed to standard error instead of being raised."""
     try:
-        return _call(arguments)
+        return _invoke_typer_app(arguments)
     except TyperException as error:
-        # Each one that typer raises has `show`, only their common base lacks it. Some exit with 1: not here.
+        # Every exception that typer raises has the method `show`, although their base class does not declare it.
         error.show()  # type: ignore[attr-defined]
-        return USAGE
+        # Typer would exit with 1 for some of these errors, but 1 must mean a violation.
+        return EXIT_USAGE
     except (UsageError, HistoryError) as error:
-        return _say(str(error), USAGE)
+        _print_error(str(error))
+        return EXIT_USAGE
     except (ClusterError, ResultsWriteError) as error:
-        return _say(str(error), INFRASTRUCTURE)
+        _print_error(str(error))
+        return EXIT_INFRASTRUCTURE
     except KeyboardInterrupt:
-        return _say("interrupted", INTERRUPTED)
-    except (BrokenPipeError, SystemExit):  # rich's consoles, such as that of --help, end with status 1 then
+        _print_error("interrupted")
+        return EXIT_INTERRUPTED
+    except (BrokenPipeError, SystemExit):
+        # A rich console, such as the one that prints --help, raises SystemExit(1) when its reader closes the pipe.
         signals.redirect_to_devnull(1)
         return 0
-    except Exception as error:
-        if isinstance(error, OSError) and error.errno in DISK_FULL_ERRNOS:
-            return _say(f"the disk is full: {error}", INFRASTRUCTURE)
-        odd = next((word for word in arguments if path_to_text(word) != word), None)
-        if isinstance(error, UnicodeEncodeError) and odd is not None:
-            return _say(f"paths and names must be text in UTF-8, not {os.fsencode(odd)!r}", USAGE)
-        why = "internal error, not a failure of the store: please report it with these lines"
-        logging.getLogger("splitbrain").exception(why)
-        return INFRASTRUCTURE
+    except Exception as error:  # noqa: BLE001 - an uncaught exception would exit with 1, which means a violation
+        return _report_unexpected_error(error, arguments)
 
 
-class Command(TyperCommand):
-    """One command, and its page of help."""
+def _report_unexpected_error(error: Exception, arguments: list[str]) -> int:
+    """Prints an exception that no command has handled, and returns the exit status for it."""
+    if isinstance(error, OSError) and error.errno in DISK_FULL_ERRNOS:
+        _print_error(f"the disk is full: {error}")
+        return EXIT_INFRASTRUCTURE
+    non_utf8_arguments = [argument for argument in arguments if path_to_text(argument) != argument]
+    if isinstance(error, UnicodeEncodeError) and non_utf8_arguments:
+        _print_error(f"paths and names must be text in UTF-8, not {os.fsencode(non_utf8_arguments[0])!r}")
+        return EXIT_USAGE
+    message = "internal error, not a failure of the store: please report it with these lines"
+    logging.getLogger("splitbrain").error(message, exc_info=error)
+    return EXIT_INFRASTRUCTURE
+
+
+class TidyHelpCommand(TyperCommand):
+    """A typer command whose help page is adjusted by `_adjust_options_for_help`."""
 
     def get_params(self, ctx: Any) -> list[Any]:
-        return _in_groups(super().get_params(ctx))
+        return _adjust_options_for_help(super().get_params(ctx))
 
 
-class Commands(TyperGroup):
-    """All commands, and the first page of help."""
+class TidyHelpGroup(TyperGroup):
+    """A typer group whose help page is adjusted by `_adjust_options_for_help`."""
 
     def get_params(self, ctx: Any) -> list[Any]:
-        return _in_groups(super().get_params(ctx))
+        return _adjust_options_for_help(super().get_params(ctx))
 
 
-def _in_groups(params: list[Any]) -> list[Any]:
-    """An option that names no group belongs to that of the option before it. Switches take no value, so none is shown."""
-    group = None
-    for each in params:
-        if isinstance(each, TyperOption):
-            group = each.rich_help_panel = each.rich_help_panel or group
-            each.metavar = "" if each.is_flag else each.metavar
-            each.default = f"{each.default:g}" if isinstance(each.default, float) else each.default
+def _adjust_options_for_help(params: list[Any]) -> list[Any]:
+    """Puts options without a help panel into the previous option's panel, and tidies their metavars and defaults."""
+    panel = None
+    for param in params:
+        if not isinstance(param, TyperOption):
+            continue
+        panel = param.rich_help_panel = param.rich_help_panel or panel
+        if param.is_flag:
+            param.metavar = ""
+        if isinstance(param.default, float):
+            param.default = f"{param.default:g}"
     return params
 
 
 def build_app(arguments: list[str]) -> typer.Typer:
-    """The command line. Only the module of the command that is named is loaded: `kv get` need not wait for pandas."""
-    name = next((word for word in arguments if not word.startswith("-")), None)
+    """Builds the typer app. It imports only the requested command, so that `kv get` does not wait for pandas."""
+    requested = next((argument for argument in arguments if not argument.startswith("-")), None)
+    if requested:
+        require_known_name("command", requested, COMMANDS)
     app = typer.Typer(
         name="splitbrain",
-        cls=Commands,
-        help=_readable(HELP),
+        cls=TidyHelpGroup,
+        help=_reflow_help_text(HELP),
         epilog=f"Help for one command, with examples: {escape(PROGRAM)} run --help",
         no_args_is_help=True,
         add_completion=False,
         rich_markup_mode="rich",
         pretty_exceptions_enable=False,
     )
-    app.callback(invoke_without_command=True)(_options)
-    group = ""
-    for command, says in COMMANDS.items():
-        group, called, settings = GROUPS.get(command, group), _not_loaded, None
-        if name and command == require_known_name("command", name, COMMANDS):
-            module = importlib.import_module(MODULES.get(command, f"splitbrain.harness.commands.{command}"))
-            says, called, settings = _readable(module.HELP), module.command, getattr(module, "SETTINGS", None)
-        app.command(command, cls=Command, help=says, rich_help_panel=group, context_settings=settings)(called)
+    app.callback(invoke_without_command=True)(_handle_global_options)
+    panel = ""
+    for name, summary in COMMANDS.items():
+        panel = HELP_PANELS.get(name, panel)
+        help_text, function, settings = summary, _placeholder_for_unloaded_command, None
+        if name == requested:
+            module = importlib.import_module(MODULE_OVERRIDES.get(name, f"splitbrain.harness.commands.{name}"))
+            help_text, function = _reflow_help_text(module.HELP), module.command
+            settings = getattr(module, "CONTEXT_SETTINGS", None)
+        register = app.command(
+            name, cls=TidyHelpCommand, help=help_text, rich_help_panel=panel, context_settings=settings
+        )
+        register(function)
     return app
 
 
-def _not_loaded() -> None:
-    """In the place of the commands that are only on the first page of help."""
+def _placeholder_for_unloaded_command() -> None:
     raise AssertionError("this command was called without being loaded")
 
 
-def _readable(text: str) -> str:
-    """Help with paragraphs as wide as the terminal, and examples as they are typed where the user stands."""
+def _reflow_help_text(text: str) -> str:
+    """Joins the lines of each paragraph, and writes the examples with the path by which the user runs Splitbrain."""
     text = re.sub(r"(?<=\S)\n(?=\S)", " ", text)
     return re.sub(r"\n+  splitbrain ", lambda _: f"\n  {escape(PROGRAM)} ", text)
 
 
-def _options(
-    *, version: Annotated[bool, typer.Option("--version", help="Print the version, and exit.")] = False
+def _handle_global_options(
+    *, version: Annotated[bool, typer.Option("--version", help="Print the version and exit.")] = False
 ) -> None:
-    """What the program does without a command."""
-    if version:
-        tree = importlib.import_module("splitbrain.harness.adapters.builtin.builds").working_tree_state()
-        changes = " with changes" if tree["dirty"] else ""
-        code = f", revision {tree['revision'][:12]}{changes}" if tree["revision"] else ""
-        typer.echo(f"{PROGRAM_NAME} {VERSION}{code}")
-        raise typer.Exit
+    if not version:
+        return
+    # This import is slow, and most commands do not need it.
+    from splitbrain.harness.adapters.builtin.builds import working_tree_state
+
+    working_tree = working_tree_state()
+    text = f"{PROGRAM_NAME} {VERSION}"
+    if working_tree["revision"]:
+        text += f", revision {working_tree['revision'][:12]}"
+        if working_tree["dirty"]:
+            text += " with changes"
+    typer.echo(text)
+    raise typer.Exit
 
 
-def _call(arguments: list[str]) -> int:
-    status: Any = build_app(arguments)(arguments, prog_name=PROGRAM, standalone_mode=False)
-    if status == TYPERS_INTERRUPTED:
+def _invoke_typer_app(arguments: list[str]) -> int:
+    status: object = build_app(arguments)(arguments, prog_name=PROGRAM, standalone_mode=False)
+    if status == TYPER_INTERRUPTED_STATUS:
         raise KeyboardInterrupt
     return status if isinstance(status, int) else 0
 
 
-def _say(sentence: str, status: int) -> int:
-    print_to_stderr(escape_for_terminal(f"splitbrain: {sentence}"))
-    return status
+def _print_error(message: str) -> None:
+    print_to_stderr(escape_for_terminal(f"splitbrain: {message}"))
 
 
 if __name__ == "__main__":

@@ -1,10 +1,10 @@
-"""First use: a virtual environment beside the clone, with exactly the locked requirements in it.
+"""Creates the virtual environments of a clone on first use, with exactly the locked requirements in them.
 
-`./splitbrain` calls `prepare` where an environment's stamp is not what it should be, with whatever Python 3.11+ runs it:
-so nothing but the standard library may be imported here, and nothing else of ours.
+`./splitbrain` calls `prepare_environment` when an environment's stamp file is missing or outdated. It does so with any
+Python 3.11 or newer, so this module may import only the standard library.
 
-uv goes first, put there by pip from a lock of its own; it installs in a second what takes pip forty. An environment is
-made whole or made again: its stamp is written last, and without one the folder is not believed.
+pip first installs uv from a separate lock file, because uv installs in one second what takes pip forty. The stamp file
+is written last, so an environment whose setup was interrupted is never used, and is created again.
 """
 
 from __future__ import annotations
@@ -26,268 +26,313 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import NamedTuple
 
-INFRASTRUCTURE, INTERRUPTED = 4, 3
-STAMP = "splitbrain-stamp"
-UNFINISHED = "unfinished\n"
-INSTALLER_LOCK, FIRST_LOCK = "installer.lock", "run.lock"
-FIRST = ".venv"  # the one that has pip and uv; both install into any other from there, and others use its packages
+EXIT_INTERRUPTED = 3
+EXIT_INFRASTRUCTURE = 4
+STAMP_FILE = "splitbrain-stamp"
+UNFINISHED_STAMP = "unfinished\n"
+INSTALLER_LOCK_FILE = "installer.lock"
+BASE_LOCK_FILE = "run.lock"
+# Only the base environment contains pip and uv. They install into the other environments too, and those environments
+# import the packages of the base environment.
+BASE_VENV = ".venv"
 INDEX_UNREACHABLE_PATTERN = re.compile(
     r"connection broken|NewConnectionError|ConnectTimeout|ReadTimeout|Max retries|error sending request|dns error"
     r"|client error \(Connect\)|Connection refused|timed out|Temporary failure in name resolution|ProxyError",
     re.IGNORECASE,
 )
-# What pip is told in its own words by its files and its environment, uv hears in these.
-UV_NAMES = {
+# uv does not read pip's configuration, so pip's settings are passed to uv in these environment variables.
+UV_VARIABLE_BY_PIP_SETTING = {
     "index-url": "UV_DEFAULT_INDEX",
     "extra-index-url": "UV_INDEX",
     "find-links": "UV_FIND_LINKS",
     "cert": "SSL_CERT_FILE",
 }
-# What every run imports, in two halves for two processors. The rest is compiled when it is needed.
+# The other variables of uv separate their values with spaces.
+COMMA_SEPARATED_UV_VARIABLES = {"UV_FIND_LINKS"}
+# Every run imports these modules, so the setup compiles them to bytecode, in two groups that use one CPU each.
 PRECOMPILED_IMPORTS = (
     "pandas, pyarrow.parquet",
     "altair, splitbrain.harness.__main__, splitbrain.harness.commands.run",
 )
 PIP_WRAPPER_SCRIPT = '#!/bin/sh\nexec "$(dirname "$(realpath "$0")")/python" -m pip "$@"\n'
-COMMAS = {"UV_FIND_LINKS"}  # several values stand between commas here, between spaces elsewhere
 
-Stamper = Callable[[str], str]
+StampFunction = Callable[[str], str]
+"""Takes the path of a lock file, and returns the stamp of an environment that is up to date with that file."""
 
 
 class SetupError(Exception):
-    """The environment cannot be made; the sentence says why and what to do."""
+    """The virtual environment cannot be created. The message explains why, and what the user can do."""
 
 
 class Installer(NamedTuple):
-    """A tool that installs packages: how it is called, and with which variables of the environment."""
+    """The command and the environment variables for running pip or uv."""
 
-    command: tuple[str, ...]  # what stands before "install"
+    command: tuple[str, ...]  # These arguments come before "install" on the command line.
     is_uv: bool
     environment: dict[str, str]
 
-    def install(self, *words: str) -> subprocess.CompletedProcess[str]:
-        """Calls the tool; its output, whatever it went to, is in `stdout`."""
-        return _call([*self.command, "install", *words], self.environment)
+    def install(self, *arguments: str) -> subprocess.CompletedProcess[str]:
+        """Runs the installer's `install` command. The result has both stdout and stderr in its field `stdout`."""
+        return _run_tool([*self.command, "install", *arguments], self.environment)
 
 
 def find_installers(root: Path) -> list[Installer]:
-    """What can install packages here, the best first: uv, then pip; [] where there is neither.
+    """Returns the available package installers, uv before pip.
 
-    The first environment of a clone always has both. A package that was installed elsewhere has what its own Python has,
-    or what PATH gives.
+    The base environment of a clone always has both. Outside a clone, they come from the running Python or from PATH.
     """
-    pythons = [python for python in (root / FIRST / "bin" / "python", Path(sys.executable)) if python.exists()]
-    with_pip = next((each for each in pythons if _call([str(each), "-m", "pip", "--version"]).returncode == 0), None)
-    found = []
-    if uv := shutil.which(
-        "uv", path=os.pathsep.join([*(str(each.parent) for each in pythons), os.environ.get("PATH", os.defpath)])
-    ):
-        environment = _uv_environment(with_pip) if with_pip else dict(os.environ)
-        found.append(Installer((uv, "pip"), is_uv=True, environment=environment))
-    if with_pip:
-        found.append(Installer((str(with_pip), "-m", "pip"), is_uv=False, environment=dict(os.environ)))
-    return found
+    pythons = [python for python in (_venv_python(root / BASE_VENV), Path(sys.executable)) if python.exists()]
+    python_with_pip = next(filter(_has_pip, pythons), None)
+    search_path = os.pathsep.join([*(str(python.parent) for python in pythons), os.environ.get("PATH", os.defpath)])
+    installers = []
+    if uv := shutil.which("uv", path=search_path):
+        environment = _build_uv_environment(python_with_pip) if python_with_pip else dict(os.environ)
+        installers.append(Installer((uv, "pip"), is_uv=True, environment=environment))
+    if python_with_pip:
+        installers.append(Installer((str(python_with_pip), "-m", "pip"), is_uv=False, environment=dict(os.environ)))
+    return installers
 
 
-def prepare(root: str, folder: str, lock: str, expected_stamp: Stamper) -> int:
-    """Creates or updates the environment `folder` by `lock`; returns an exit status, 0 once it is ready.
+def prepare_environment(root: str, venv: str, lock_file: str, expected_stamp: StampFunction) -> int:
+    """Creates or updates a virtual environment from a lock file. Returns an exit status, which is 0 on success.
 
-    Safe to interrupt at any point, and to start twice at once: the second start waits for the first.
+    It is safe to interrupt this function at any point. If two processes call it at once, the second one waits.
     """
-    begun = time.monotonic()
+    started = time.monotonic()
     try:
-        with _alone(Path(root)):
-            if _stamp_of(Path(folder)) != expected_stamp(lock):
-                _make(Path(root), Path(folder), Path(lock), expected_stamp)
-                _say(f"splitbrain: {Path(folder).name} is ready after {time.monotonic() - begun:.1f} s\n")
+        with _hold_setup_lock(Path(root)):
+            if _read_stamp(Path(venv)) != expected_stamp(lock_file):
+                _set_up_venv(Path(root), Path(venv), Path(lock_file), expected_stamp)
+                _write_stderr(f"splitbrain: {Path(venv).name} is ready after {time.monotonic() - started:.1f} s\n")
     except SetupError as error:
-        _say(f"splitbrain: {error}\n")
-        return INFRASTRUCTURE
+        _write_stderr(f"splitbrain: {error}\n")
+        return EXIT_INFRASTRUCTURE
     except OSError as error:
-        _say(f"splitbrain: cannot make {folder}: {error.strerror or error}\n")
-        return INFRASTRUCTURE
+        _write_stderr(f"splitbrain: cannot make {venv}: {error.strerror or error}\n")
+        return EXIT_INFRASTRUCTURE
     except KeyboardInterrupt:
-        _say("\nsplitbrain: interrupted; the next start sets up again\n")
-        return INTERRUPTED
+        _write_stderr("\nsplitbrain: interrupted; the next start repeats the setup\n")
+        return EXIT_INTERRUPTED
     return 0
 
 
 @contextlib.contextmanager
-def _alone(root: Path) -> Iterator[None]:
-    """Holds the set-up lock of this clone; the system lets it go if we die, and what we started has ended as well.
+def _hold_setup_lock(root: Path) -> Iterator[None]:
+    """Holds an exclusive flock, so that only one process sets up this clone at a time.
 
-    After a kill -9 an installer goes on writing: its heir must not begin while it does.
+    Child processes inherit the lock. If this process gets SIGKILL, an installer that it started keeps writing to the
+    environment, and the next setup must wait until that installer has exited too.
     """
     with (root / ".venv.lock").open("a", encoding="utf-8") as file:
         os.set_inheritable(file.fileno(), True)
         try:
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            _say("splitbrain: another process is setting up this clone; waiting for it\n")
+            _write_stderr("splitbrain: another process is setting up this clone; waiting for it\n")
             fcntl.flock(file, fcntl.LOCK_EX)
         yield
 
 
-def _stamp_of(folder: Path) -> str:
+def _read_stamp(venv: Path) -> str:
     try:
-        return (folder / STAMP).read_text(encoding="utf-8")
+        return (venv / STAMP_FILE).read_text(encoding="utf-8")
     except OSError:
         return ""
 
 
-def _make(root: Path, folder: Path, lock: Path, expected_stamp: Stamper) -> None:
-    place, rest, digest, _ = expected_stamp(str(lock)).split("\n", 3)
-    python, begins = folder / "bin" / "python", f"{place}\n{rest}\n"
-    works = python.exists() and _call([str(python), "-c", "import encodings"]).returncode == 0
-    stands = works and _stamp_of(folder).startswith(begins)
-    if stands:
-        why = "Splitbrain has changed" if digest in _stamp_of(folder) else f"{lock.name} has changed"
-        _say(f"splitbrain: {why}: updating {folder.name}\n")
-        (folder / STAMP).write_text(UNFINISHED, encoding="utf-8")
+def _set_up_venv(root: Path, venv: Path, lock_file: Path, expected_stamp: StampFunction) -> None:
+    """Updates the environment if it belongs to this clone and its Python works, and creates it anew otherwise."""
+    clone_path, python_path, lock_digest, _ = expected_stamp(str(lock_file)).split("\n", 3)
+    python = _venv_python(venv)
+    python_works = python.exists() and _run_tool([str(python), "-c", "import encodings"]).returncode == 0
+    if python_works and _read_stamp(venv).startswith(f"{clone_path}\n{python_path}\n"):
+        changed = "Splitbrain" if lock_digest in _read_stamp(venv) else lock_file.name
+        _write_stderr(f"splitbrain: {changed} has changed: updating {venv.name}\n")
+        (venv / STAMP_FILE).write_text(UNFINISHED_STAMP, encoding="utf-8")
     else:
-        _say(f"splitbrain: first use: setting up {folder}\n")
-        _make_empty(root, folder)
-    with ThreadPoolExecutor() as beside:  # pip keeps only one processor busy
-        beside.submit(_call, [str(python), "-m", "compileall", "-qq", *map(str, (root / "packaging").glob("*/*"))])
-        _install(root, folder, lock, _find_uv(root))
-    searched = [root / "packaging", *([] if folder.name == FIRST else [_libraries(root / FIRST)])]
-    (_libraries(folder) / "splitbrain.pth").write_text("".join(f"{each}\n" for each in searched), encoding="utf-8")
-    _compile(folder)
-    draft = folder / f"{STAMP}.new"
-    draft.write_text(expected_stamp(str(lock)), encoding="utf-8")
-    draft.replace(folder / STAMP)
+        _write_stderr(f"splitbrain: first use: setting up {venv}\n")
+        _create_empty_venv(root, venv)
+
+    # pip uses only one CPU, so another CPU compiles Splitbrain's source in the meantime.
+    with ThreadPoolExecutor() as executor:
+        sources = [str(path) for path in (root / "packaging").glob("*/*")]
+        executor.submit(_run_tool, [str(python), "-m", "compileall", "-qq", *sources])
+        _install_locked_packages(root, venv, lock_file, _find_or_install_uv(root))
+
+    import_paths = [root / "packaging"]
+    if venv.name != BASE_VENV:
+        import_paths.append(_find_site_packages(root / BASE_VENV))
+    pth_file = _find_site_packages(venv) / "splitbrain.pth"
+    pth_file.write_text("".join(f"{path}\n" for path in import_paths), encoding="utf-8")
+
+    if venv.name == BASE_VENV:
+        _precompile_run_imports(venv)
+    else:
+        _precompile_checker_search(venv)
+
+    temporary_stamp = venv / f"{STAMP_FILE}.new"
+    temporary_stamp.write_text(expected_stamp(str(lock_file)), encoding="utf-8")
+    temporary_stamp.replace(venv / STAMP_FILE)
 
 
-def _libraries(folder: Path) -> Path:
-    return next((folder / "lib").glob("python3*/site-packages"))
+def _venv_python(venv: Path) -> Path:
+    return venv / "bin" / "python"
 
 
-def _make_empty(root: Path, folder: Path) -> None:
-    """A fresh environment; the first one has pip. What was in its place is removed if it is ours, else moved aside."""
+def _has_pip(python: Path) -> bool:
+    return _run_tool([str(python), "-m", "pip", "--version"]).returncode == 0
+
+
+def _find_site_packages(venv: Path) -> Path:
+    return next((venv / "lib").glob("python3*/site-packages"))
+
+
+def _create_empty_venv(root: Path, venv: Path) -> None:
+    """Creates a virtual environment without packages, except that the base environment gets pip."""
     missing = [name for name in ("venv", "ensurepip") if importlib.util.find_spec(name) is None]
     if missing:
         raise SetupError(
-            f"this Python ({sys.executable}) lacks the module {missing[0]}, which makes virtual environments; install it"
-            f" and start again: on Debian and Ubuntu with `apt install python{sysconfig.get_python_version()}-venv`"
+            f"this Python ({sys.executable}) lacks the module {missing[0]}, which creates virtual environments;"
+            " install it and start again: on Debian and Ubuntu with"
+            f" `apt install python{sysconfig.get_python_version()}-venv`"
         )
-    if (folder / STAMP).exists():
-        shutil.rmtree(folder)
-    elif os.path.lexists(folder):
-        aside = root / f"{folder.name}.replaced-{time.time_ns()}"
-        folder.rename(aside)
-        _say(f"  {folder.name} was there already, but not made by this command: moved to {aside.name}\n")
-    folder.mkdir()
-    (folder / STAMP).write_text(UNFINISHED, encoding="utf-8")
-    # The others rest on the Python of the first one, whose compiled packages they use.
-    python, wheel = (sys.executable, _pip_wheel()) if folder.name == FIRST else (root / FIRST / "bin" / "python", None)
-    with _step(f"making a virtual environment with Python {sys.version.split()[0]}"):
-        without = ["--without-pip"] if wheel or folder.name != FIRST else []
-        done = _call([str(python), "-m", "venv", *without, str(folder)])
-    if done.returncode != 0:
-        raise SetupError(f"a virtual environment could not be made in {folder}: {extract_error_line(done.stdout)}")
-    if wheel:
-        shutil.unpack_archive(wheel, _libraries(folder), "zip")
+    _remove_or_rename_old_venv(root, venv)
+    venv.mkdir()
+    (venv / STAMP_FILE).write_text(UNFINISHED_STAMP, encoding="utf-8")
+
+    if venv.name == BASE_VENV:
+        python, pip_wheel = sys.executable, _find_bundled_pip_wheel()
+    else:
+        # This environment imports the base environment's compiled packages, so both need the same Python.
+        python, pip_wheel = str(_venv_python(root / BASE_VENV)), None
+    options = ["--without-pip"] if pip_wheel or venv.name != BASE_VENV else []
+    with _print_timed_step(f"making a virtual environment with Python {sys.version.split()[0]}"):
+        process = _run_tool([python, "-m", "venv", *options, str(venv)])
+    if process.returncode != 0:
+        raise SetupError(f"cannot create a virtual environment in {venv}: {extract_error_line(process.stdout)}")
+    if pip_wheel:
+        shutil.unpack_archive(pip_wheel, _find_site_packages(venv), "zip")
         for name in ("pip", "pip3"):
-            (folder / "bin" / name).write_text(PIP_WRAPPER_SCRIPT, encoding="utf-8")
-            (folder / "bin" / name).chmod(0o755)
+            (venv / "bin" / name).write_text(PIP_WRAPPER_SCRIPT, encoding="utf-8")
+            (venv / "bin" / name).chmod(0o755)
 
 
-def _pip_wheel() -> Path | None:
-    """The pip that comes with this Python. Unpacking it is much faster than to let `venv` install it."""
-    places = (sysconfig.get_config_var("WHEEL_PKG_DIR"), Path(sysconfig.get_path("stdlib"), "ensurepip", "_bundled"))
-    return max((wheel for place in filter(None, places) for wheel in Path(place).glob("pip-*.whl")), default=None)
+def _remove_or_rename_old_venv(root: Path, venv: Path) -> None:
+    """Deletes an environment that this module created. Anything else at that path is renamed, and so preserved."""
+    if (venv / STAMP_FILE).exists():
+        shutil.rmtree(venv)
+    elif os.path.lexists(venv):
+        backup = root / f"{venv.name}.replaced-{time.time_ns()}"
+        venv.rename(backup)
+        _write_stderr(f"  {venv.name} already exists, but this command did not create it: moved to {backup.name}\n")
 
 
-def _find_uv(root: Path) -> Path | None:
-    """The uv of the clone's first environment, installed there if need be; None where it cannot be had for this machine.
+def _find_bundled_pip_wheel() -> Path | None:
+    """Returns the pip wheel that comes with this Python. Unpacking it is much faster than letting `venv` install it."""
+    folders = (sysconfig.get_config_var("WHEEL_PKG_DIR"), Path(sysconfig.get_path("stdlib"), "ensurepip", "_bundled"))
+    return max((wheel for folder in filter(None, folders) for wheel in Path(folder).glob("pip-*.whl")), default=None)
+
+
+def _find_or_install_uv(root: Path) -> Path | None:
+    """Returns the path of uv in the base environment, or None if uv cannot be installed on this machine.
 
     Raises:
-        SetupError: the index cannot be reached.
+        SetupError: The package index cannot be reached.
     """
-    uv = root / FIRST / "bin" / "uv"
-    if uv.exists() and _call([str(uv), "--version"]).returncode == 0:
+    uv = root / BASE_VENV / "bin" / "uv"
+    if uv.exists() and _run_tool([str(uv), "--version"]).returncode == 0:
         return uv
-    with _step("installing uv with pip"):
-        done = _pip(root, root / FIRST, root / "requirements" / INSTALLER_LOCK)
-    if done.returncode == 0:
+    with _print_timed_step("installing uv with pip"):
+        process = _install_with_pip(root, root / BASE_VENV, root / "requirements" / INSTALLER_LOCK_FILE)
+    if process.returncode == 0:
         return uv
-    if INDEX_UNREACHABLE_PATTERN.search(done.stdout):
-        raise SetupError(_unreachable(root))
-    _say(f"  no uv for this machine ({extract_error_line(done.stdout)}): using pip, which takes longer\n")
+    if INDEX_UNREACHABLE_PATTERN.search(process.stdout):
+        raise SetupError(_format_unreachable_index_error(root))
+    _write_stderr(f"  no uv for this machine ({extract_error_line(process.stdout)}): using pip, which takes longer\n")
     return None
 
 
-def _packages(lock: Path) -> dict[str, str]:
-    """The entries of a lock by name and version; the comments in them differ between locks."""
-    entries = re.findall(r"(?ms)^([A-Za-z0-9]\S*==\S+.*?)(?=^[A-Za-z0-9]|\Z)", lock.read_text(encoding="utf-8"))
+def _read_lock_entries(lock_file: Path) -> dict[str, str]:
+    """Maps each `name==version` in a lock file to its whole entry, whose comments can differ between lock files."""
+    text = lock_file.read_text(encoding="utf-8")
+    entries = re.findall(r"(?ms)^([A-Za-z0-9]\S*==\S+.*?)(?=^[A-Za-z0-9]|\Z)", text)
     return {entry.split()[0]: entry for entry in entries}
 
 
-def _beyond_the_first(root: Path, folder: Path, lock: Path) -> Path:
-    """What an environment has to hold itself: it finds in the first one what both lock, which is most of it and the largest."""
-    if folder.name == FIRST:
-        return lock
-    there = _packages(root / "requirements" / FIRST_LOCK)
-    own = folder / lock.name
-    own.write_text("".join(entry for name, entry in _packages(lock).items() if name not in there), encoding="utf-8")
-    return own
+def _write_lock_without_base_packages(root: Path, venv: Path, lock_file: Path) -> Path:
+    """Writes a copy of a lock file without the packages that can be imported from the base environment."""
+    base_entries = _read_lock_entries(root / "requirements" / BASE_LOCK_FILE)
+    entries = [entry for pin, entry in _read_lock_entries(lock_file).items() if pin not in base_entries]
+    reduced_lock_file = venv / lock_file.name
+    reduced_lock_file.write_text("".join(entries), encoding="utf-8")
+    return reduced_lock_file
 
 
-def _install(root: Path, folder: Path, whole: Path, uv: Path | None) -> None:
-    lock = _beyond_the_first(root, folder, whole)
-    # A package may be locked in several versions, for different Pythons.
-    count = len({pin.partition("==")[0] for pin in _packages(lock)})
+def _install_locked_packages(root: Path, venv: Path, lock_file: Path, uv: Path | None) -> None:
+    """Installs the packages of a lock file with uv, and falls back to pip."""
+    requirements = lock_file
+    if venv.name != BASE_VENV:
+        requirements = _write_lock_without_base_packages(root, venv, lock_file)
+    # A lock file may pin several versions of one package, for different versions of Python.
+    package_count = len({pin.partition("==")[0] for pin in _read_lock_entries(requirements)})
     if uv is not None:
-        with _step(f"installing {count} locked packages with uv"):
-            words = ["pip", "sync", "--require-hashes", "--python", str(folder / "bin" / "python"), str(lock)]
-            done = _call([str(uv), *words], _uv_environment(root / FIRST / "bin" / "python"))
-        if done.returncode == 0:
+        with _print_timed_step(f"installing {package_count} locked packages with uv"):
+            arguments = ["pip", "sync", "--require-hashes", "--python", str(_venv_python(venv)), str(requirements)]
+            process = _run_tool([str(uv), *arguments], _build_uv_environment(_venv_python(root / BASE_VENV)))
+        if process.returncode == 0:
             return
-        _say(f"  uv failed ({extract_error_line(done.stdout)}): trying pip\n")
-    with _step(f"installing {count} locked packages with pip"):
-        done = _pip(root, folder, lock)
-    if done.returncode != 0:
-        if INDEX_UNREACHABLE_PATTERN.search(done.stdout):
-            raise SetupError(_unreachable(root))
-        raise SetupError(
-            f"the packages of {whole.relative_to(root)} could not be installed: {extract_error_line(done.stdout)}"
-        )
+        _write_stderr(f"  uv failed ({extract_error_line(process.stdout)}): trying pip\n")
+    with _print_timed_step(f"installing {package_count} locked packages with pip"):
+        process = _install_with_pip(root, venv, requirements)
+    if process.returncode == 0:
+        return
+    if INDEX_UNREACHABLE_PATTERN.search(process.stdout):
+        raise SetupError(_format_unreachable_index_error(root))
+    raise SetupError(
+        f"the packages of {lock_file.relative_to(root)} could not be installed: {extract_error_line(process.stdout)}"
+    )
 
 
-def _compile(folder: Path) -> None:
-    """Compiles what a run imports, or the checker's search, which tests would each compile at once. What fails is compiled later."""
-    python = [str(folder / "bin" / "python"), "-P"]
-    if folder.name == FIRST:
-        with _step("compiling what a run imports"), ThreadPoolExecutor() as halves:
-            halves.map(_call, ([*python, "-c", f"import {names}"] for names in PRECOMPILED_IMPORTS))
-    else:
-        with _step("compiling the checker's search"):
-            done = _call([*python, "-m", "splitbrain.checker.search.precompile"])
-        if done.returncode != 0:
-            _say(f"  that failed ({extract_error_line(done.stdout)}): the first tests compile it\n")
+def _precompile_run_imports(venv: Path) -> None:
+    """Compiles the modules that every run imports. Errors are ignored, because Python compiles modules on import."""
+    commands = [[str(_venv_python(venv)), "-P", "-c", f"import {modules}"] for modules in PRECOMPILED_IMPORTS]
+    with _print_timed_step("compiling the modules that a run imports"), ThreadPoolExecutor() as executor:
+        executor.map(_run_tool, commands)
 
 
-def _pip(root: Path, folder: Path, lock: Path) -> subprocess.CompletedProcess[str]:
-    """The first environment's pip, working on any of them."""
-    other = [] if folder.name == FIRST else ["--python", str(folder / "bin" / "python")]
-    words = ["install", "--no-input", "--disable-pip-version-check", "--retries", "2", "--no-deps", "--require-hashes"]
-    return _call([str(root / FIRST / "bin" / "python"), "-m", "pip", *other, *words, "-r", str(lock)])
+def _precompile_checker_search(venv: Path) -> None:
+    """Compiles the checker's search once, so that parallel test processes do not all compile it at the same time."""
+    with _print_timed_step("compiling the checker's search"):
+        process = _run_tool([str(_venv_python(venv)), "-P", "-m", "splitbrain.checker.search.precompile"])
+    if process.returncode != 0:
+        _write_stderr(f"  that failed ({extract_error_line(process.stdout)}): the first tests compile it\n")
 
 
-def _uv_environment(python: Path) -> dict[str, str]:
-    """Our environment, with what the pip of a Python is configured to in uv's words where uv was told nothing itself."""
-    listed = _call([str(python), "-m", "pip", "config", "list"]).stdout
-    told: dict[str, str] = {}
-    for section in ("global", "install", ":env:"):  # the later ones win, as in pip
-        for name, value in re.findall(rf"(?m)^{section}\.([a-z-]+)=(['\"].*['\"])$", listed):
-            if name in UV_NAMES:
-                uv_name = UV_NAMES[name]
-                told[uv_name] = ("," if uv_name in COMMAS else " ").join(str(ast.literal_eval(value)).split())
-    return {**told, **os.environ}
+def _install_with_pip(root: Path, venv: Path, lock_file: Path) -> subprocess.CompletedProcess[str]:
+    """Installs the packages of a lock file into any environment, using the pip of the base environment."""
+    command = [str(_venv_python(root / BASE_VENV)), "-m", "pip"]
+    if venv.name != BASE_VENV:
+        command += ["--python", str(_venv_python(venv))]
+    options = ["--no-input", "--disable-pip-version-check", "--retries", "2", "--no-deps", "--require-hashes"]
+    return _run_tool([*command, "install", *options, "-r", str(lock_file)])
 
 
-def _call(command: list[str], environment: dict[str, str] | None = None) -> subprocess.CompletedProcess[str]:
-    """Runs a tool to its end. What it compiles is kept, as an installer would keep it."""
+def _build_uv_environment(python: Path) -> dict[str, str]:
+    """Returns `os.environ` with pip's settings added as uv variables. Variables that are already set take priority."""
+    pip_config = _run_tool([str(python), "-m", "pip", "config", "list"]).stdout
+    variables: dict[str, str] = {}
+    # As in pip, a later section overrides an earlier section.
+    for section in ("global", "install", ":env:"):
+        for setting, quoted_value in re.findall(rf"(?m)^{section}\.([a-z-]+)=(['\"].*['\"])$", pip_config):
+            if setting in UV_VARIABLE_BY_PIP_SETTING:
+                variable = UV_VARIABLE_BY_PIP_SETTING[setting]
+                separator = "," if variable in COMMA_SEPARATED_UV_VARIABLES else " "
+                variables[variable] = separator.join(str(ast.literal_eval(quoted_value)).split())
+    return {**variables, **os.environ}
+
+
+def _run_tool(command: list[str], environment: dict[str, str] | None = None) -> subprocess.CompletedProcess[str]:
+    """Runs a command and captures its output. The command writes bytecode even if PYTHONDONTWRITEBYTECODE is set."""
     return subprocess.run(
         command,
         env={**(environment or os.environ), "PYTHONDONTWRITEBYTECODE": ""},
@@ -297,41 +342,42 @@ def _call(command: list[str], environment: dict[str, str] | None = None) -> subp
         text=True,
         errors="replace",
         check=False,
-        close_fds=False,  # hands on the set-up lock, which alone is inheritable
+        # The child must inherit the setup lock, which is the only inheritable file descriptor.
+        close_fds=False,
     )
 
 
-def _unreachable(root: Path) -> str:
-    index = urllib.parse.urlsplit(
-        _uv_environment(root / FIRST / "bin" / "python").get("UV_DEFAULT_INDEX", "https://pypi.org/simple")
-    )
-    where = index.hostname or index.path  # not the whole address, which may hold a password
-    if index.port:
-        where += f":{index.port}"
+def _format_unreachable_index_error(root: Path) -> str:
+    environment = _build_uv_environment(_venv_python(root / BASE_VENV))
+    index_url = urllib.parse.urlsplit(environment.get("UV_DEFAULT_INDEX", "https://pypi.org/simple"))
+    # The message shows only the host and port, because the whole URL may contain a password.
+    address = index_url.hostname or index_url.path
+    if index_url.port:
+        address += f":{index_url.port}"
     return (
-        f"the package index at {where} cannot be reached, and Splitbrain needs packages from it: connect to the network,"
-        " or set PIP_INDEX_URL to an index that answers, and start again"
+        f"the package index at {address} cannot be reached, and Splitbrain needs packages from it: connect to the"
+        " network, or set PIP_INDEX_URL to a reachable index, and start again"
     )
 
 
 def extract_error_line(output: str) -> str:
-    """The line of a tool's output that says what went wrong: its last error, else its last line."""
+    """Returns the last line of a tool's output that mentions an error, or the very last line if none does."""
     lines = [line.strip() for line in output.splitlines() if line.strip()]
     errors = [line for line in lines if re.search(r"error|failed|no solution", line, re.IGNORECASE)]
     return (errors or lines or ["it printed nothing"])[-1]
 
 
 @contextlib.contextmanager
-def _step(what: str) -> Iterator[None]:
-    begun = time.monotonic()
-    _say(f"  {what} ... ")
+def _print_timed_step(description: str) -> Iterator[None]:
+    started = time.monotonic()
+    _write_stderr(f"  {description} ... ")
     try:
         yield
     finally:
-        _say(f"{time.monotonic() - begun:.1f} s\n")
+        _write_stderr(f"{time.monotonic() - started:.1f} s\n")
 
 
-def _say(words: str) -> None:
-    """Progress goes to standard error, so that what `--json` answers stays alone on standard output."""
-    sys.stderr.write(words)
+def _write_stderr(text: str) -> None:
+    """Writes progress to stderr, because stdout must contain only the command's result, for example with `--json`."""
+    sys.stderr.write(text)
     sys.stderr.flush()

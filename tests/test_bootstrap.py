@@ -1,8 +1,7 @@
-"""`./splitbrain` on a bare clone: it makes `.venv` from the locked requirements, shows what it does, and runs the command.
+"""Tests `./splitbrain` in a fresh clone: it creates `.venv` from the locked requirements, and then runs the command.
 
-It needs the standard library alone, and says what is wrong where it cannot go on.
-
-The clones here have few requirements and a command line of three lines, so that a set-up takes seconds.
+The clones in these tests have only a few requirements and a three-line main module, so that a setup takes seconds.
+Tests that create an environment are thorough tests. The gate covers the normal setup, because it runs in its result.
 """
 
 from __future__ import annotations
@@ -23,136 +22,140 @@ import pytest
 from splitbrain.harness import bootstrap
 from tests.support.source_tree import ROOT
 
-ECHO = """import json, sys, idna
+FAKE_MAIN_MODULE = """import json, sys, idna
 print(json.dumps({"arguments": sys.argv[1:], "prefix": sys.prefix, "path": sys.path}))
 sys.exit(len(sys.argv) - 1)
 """
 LAUNCHER = runpy.run_path(str(ROOT / "splitbrain"))
-NEEDED = "splitbrain: Python 3.11 or newer is needed"
-CANNOT_BE_REACHED = "cannot be reached"
+TOO_OLD_MESSAGE = "splitbrain: Python 3.11 or newer is needed"
+UNREACHABLE_MESSAGE = "cannot be reached"
 
 
-def clone(folder: Path) -> Path:
-    """A clone with the real executable, the real bootstrap and two small locks taken from the real ones."""
+def make_small_clone(folder: Path) -> Path:
+    """Creates a clone with the real launcher and bootstrap module, and with excerpts of the real lock files."""
     (folder / "harness").mkdir(parents=True)
     (folder / "requirements").mkdir()
     shutil.copy(ROOT / "splitbrain", folder)
     for name in ("__init__", "bootstrap"):
         shutil.copy(ROOT / "harness" / f"{name}.py", folder / "harness")
     (folder / "packaging" / "splitbrain").mkdir(parents=True)
-    (folder / "packaging" / "splitbrain" / "__main__.py").write_text(ECHO)
+    (folder / "packaging" / "splitbrain" / "__main__.py").write_text(FAKE_MAIN_MODULE)
     shutil.copy(ROOT / "requirements" / "installer.lock", folder / "requirements")
-    (folder / "requirements" / "run.lock").write_text(pins("idna"))
+    (folder / "requirements" / "run.lock").write_text(extract_lock_entries("idna"))
     (folder / "requirements" / "test.lock").write_text(
-        pins("idna", "pytest", "iniconfig", "packaging", "pluggy", "pygments")
+        extract_lock_entries("idna", "pytest", "iniconfig", "packaging", "pluggy", "pygments")
     )
     return folder
 
 
-def pins(*names: str) -> str:
+def extract_lock_entries(*names: str) -> str:
     lock = (ROOT / "requirements" / "test.lock").read_text(encoding="utf-8")
     blocks = re.split(r"\n(?=[A-Za-z0-9])", lock)
     return "\n".join(block for block in blocks if block.split("==")[0] in names) + "\n"
 
 
-def start(
+def run_launcher(
     folder: Path, *arguments: str, environment: dict[str, str] | None = None, cwd: Path | None = None
 ) -> subprocess.CompletedProcess[str]:
     command = [sys.executable, str(folder / "splitbrain"), *arguments]
-    done = subprocess.run(
+    result = subprocess.run(
         command, cwd=cwd, env={**os.environ, **(environment or {})}, capture_output=True, text=True, check=False
     )
-    if not environment and CANNOT_BE_REACHED in done.stderr:
+    if not environment and UNREACHABLE_MESSAGE in result.stderr:
         pytest.skip("no package index can be reached from here")
-    return done
+    return result
 
 
-def pretending(code: str, folder: Path, *arguments: str, path: str = os.defpath) -> subprocess.CompletedProcess[str]:
-    """Starts the executable in a Python in which `code` has changed something first."""
+def run_launcher_after(
+    code: str, folder: Path, *arguments: str, path: str = os.defpath
+) -> subprocess.CompletedProcess[str]:
+    """Runs `code`, which patches the interpreter, and then the launcher in the same Python process."""
     script = str(folder / "splitbrain")
-    words = f"import sys, runpy; {code}; sys.argv = {[script, *arguments]!r}; runpy.run_path({script!r}, run_name='__main__')"
+    script_text = (
+        f"import sys, runpy; {code}; sys.argv = {[script, *arguments]!r};"
+        f" runpy.run_path({script!r}, run_name='__main__')"
+    )
     environment = {**os.environ, "PATH": path, "PYTHONPATH": str(folder)}
-    return subprocess.run([sys.executable, "-c", words], env=environment, capture_output=True, text=True, check=False)
+    return subprocess.run(
+        [sys.executable, "-c", script_text], env=environment, capture_output=True, text=True, check=False
+    )
 
 
 @pytest.fixture(scope="module")
-def ready(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A clone that has been set up; its folder has a space in its name."""
-    folder = clone(tmp_path_factory.mktemp("set-up") / "a clone")
-    done = start(folder)
-    assert done.returncode == 0, done.stderr
+def ready_clone(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Returns a clone that has been set up. Its folder's name contains a space."""
+    folder = make_small_clone(tmp_path_factory.mktemp("set-up") / "a clone")
+    result = run_launcher(folder)
+    assert result.returncode == 0, result.stderr
     return folder
 
 
-def one_sentence(stderr: str) -> str:
-    """The sentence that the user reads last; fails on a traceback."""
+def find_last_error_message(stderr: str) -> str:
+    """Returns the launcher's last message, and asserts that there is no traceback."""
     assert "Traceback" not in stderr
     lines = [line for line in stderr.splitlines() if line.startswith("splitbrain: ")]
     return lines[-1]
 
 
-SLOW = pytest.mark.thorough
-"""Each makes an environment. The gate itself is started in one that was made before its first test."""
-
-
-class TestWhatIsTooOldOrMissing:
-    def test_any_python_since_2_7_can_read_the_executable(self) -> None:
+class TestUnsuitablePython:
+    def test_launcher_uses_only_syntax_that_python_2_7_can_parse(self) -> None:
         text = (ROOT / "splitbrain").read_text(encoding="ascii")
         tree = ast.parse(text, feature_version=(3, 4))
-        younger = (ast.JoinedStr, ast.AnnAssign, ast.NamedExpr, ast.AsyncFunctionDef, ast.Starred, ast.Match)
-        assert [node.lineno for node in ast.walk(tree) if isinstance(node, younger)] == []
+        newer_syntax = (ast.JoinedStr, ast.AnnAssign, ast.NamedExpr, ast.AsyncFunctionDef, ast.Starred, ast.Match)
+        assert [node.lineno for node in ast.walk(tree) if isinstance(node, newer_syntax)] == []
         functions = [node for node in ast.walk(tree) if isinstance(node, ast.FunctionDef)]
-        assert [each.name for each in functions if each.returns or each.args.kwonlyargs] == []
+        assert [function.name for function in functions if function.returns or function.args.kwonlyargs] == []
 
-    def test_a_python_that_is_too_old_gets_one_sentence(self, tmp_path: Path) -> None:
+    def test_old_python_prints_a_one_line_error(self, tmp_path: Path) -> None:
         old = [*Path.home().glob(".pyenv/versions/*/bin/python"), Path("/usr/bin/python2"), Path("/usr/bin/python3.9")]
-        old = [python for python in old if python.exists() and _version(python) < (3, 11)]
+        old = [python for python in old if python.exists() and query_python_version(python) < (3, 11)]
         if not old:
             pytest.skip("no Python older than 3.11 is installed here")
         for python in old:
-            done = subprocess.run(
+            result = subprocess.run(
                 [python, ROOT / "splitbrain", "run"],
                 env={"PATH": str(tmp_path)},
                 capture_output=True,
                 text=True,
                 check=False,
             )
-            assert done.returncode == 4
-            assert done.stderr.startswith(NEEDED)
-            assert done.stderr.count("\n") == 1
+            assert result.returncode == 4
+            assert result.stderr.startswith(TOO_OLD_MESSAGE)
+            assert result.stderr.count("\n") == 1
 
-    def test_the_sentence_names_the_version_and_what_to_install(self, tmp_path: Path) -> None:
-        done = pretending("sys.version_info = (3, 8, 2)", ROOT, "run", path=str(tmp_path))
-        assert done.returncode == 4
-        assert "this is 3.8.2" in done.stderr
-        assert "apt install python3.11" in done.stderr
-        assert done.stdout == ""
+    def test_error_for_an_old_python_names_its_version_and_the_package_to_install(self, tmp_path: Path) -> None:
+        result = run_launcher_after("sys.version_info = (3, 8, 2)", ROOT, "run", path=str(tmp_path))
+        assert result.returncode == 4
+        assert "this is 3.8.2" in result.stderr
+        assert "apt install python3.11" in result.stderr
+        assert result.stdout == ""
 
-    @SLOW
-    def test_a_newer_python_on_path_is_taken_instead(self, ready: Path, tmp_path: Path) -> None:
+    @pytest.mark.thorough
+    def test_old_python_restarts_with_a_newer_one_from_path(self, ready_clone: Path, tmp_path: Path) -> None:
         (tmp_path / f"python3.{sys.version_info.minor}").symlink_to(sys.executable)
-        done = pretending("sys.version_info = (3, 8, 2)", ready, "kv", "get", path=str(tmp_path))
-        assert done.returncode == 2, done.stderr
-        assert '"arguments": ["kv", "get"]' in done.stdout
+        result = run_launcher_after("sys.version_info = (3, 8, 2)", ready_clone, "kv", "get", path=str(tmp_path))
+        assert result.returncode == 2, result.stderr
+        assert '"arguments": ["kv", "get"]' in result.stdout
 
     @pytest.mark.parametrize("module", ["venv", "ensurepip"])
-    def test_a_missing_venv_module_gets_one_sentence_that_names_the_package(self, tmp_path: Path, module: str) -> None:
-        folder = clone(tmp_path / "clone")
-        done = pretending(f"sys.modules[{module!r}] = None", folder, "run")
-        assert done.returncode == 4
-        assert f"lacks the module {module}" in one_sentence(done.stderr)
-        assert f"apt install python{sys.version_info.major}.{sys.version_info.minor}-venv" in done.stderr
+    def test_missing_venv_module_prints_the_package_to_install(self, tmp_path: Path, module: str) -> None:
+        folder = make_small_clone(tmp_path / "clone")
+        result = run_launcher_after(f"sys.modules[{module!r}] = None", folder, "run")
+        assert result.returncode == 4
+        assert f"lacks the module {module}" in find_last_error_message(result.stderr)
+        assert f"apt install python{sys.version_info.major}.{sys.version_info.minor}-venv" in result.stderr
         assert not (folder / ".venv").exists()
 
-    def test_a_folder_that_cannot_be_written_is_named(self, tmp_path: Path) -> None:
-        folder = clone(tmp_path / "clone")
-        (folder / ".venv.lock").mkdir()  # root may write anywhere, but not open a folder as a file
-        done = start(folder)
-        assert done.returncode == 4
-        assert "cannot make" in one_sentence(done.stderr)
+    def test_unwritable_clone_exits_4_with_a_message(self, tmp_path: Path) -> None:
+        folder = make_small_clone(tmp_path / "clone")
+        # File permissions do not stop root, but even root cannot open a folder as a file.
+        (folder / ".venv.lock").mkdir()
+        result = run_launcher(folder)
+        assert result.returncode == 4
+        assert "cannot make" in find_last_error_message(result.stderr)
 
 
-def fake_python(folder: Path, minor: int, *, works: bool = True) -> Path:
+def write_fake_python(folder: Path, minor: int, *, works: bool = True) -> Path:
     """Writes a python3.N that passes the launcher's version test if it `works`, and otherwise prints its name."""
     python = folder / f"python3.{minor}"
     python.write_text(f'#!/bin/sh\n[ "$1" = -c ] && exit {int(not works)}\necho {python.name}\n')
@@ -162,27 +165,34 @@ def fake_python(folder: Path, minor: int, *, works: bool = True) -> Path:
 
 class TestChoiceOfPython:
     @pytest.mark.parametrize("running", [(3, 8, 2), (3, 29, 0)], ids=["too old", "too new"])
-    def test_the_newest_working_supported_python_is_preferred(self, running: tuple[int, ...], tmp_path: Path) -> None:
+    def test_newest_working_supported_python_is_preferred(self, running: tuple[int, ...], tmp_path: Path) -> None:
         for minor in (11, 12, 28):
-            fake_python(tmp_path, minor)
-        fake_python(tmp_path, 13, works=False)
-        done = pretending(f"sys.version_info = {running}", clone(tmp_path / "clone"), "run", path=str(tmp_path))
-        assert done.stdout == "python3.12\n"
+            write_fake_python(tmp_path, minor)
+        write_fake_python(tmp_path, 13, works=False)
+        result = run_launcher_after(
+            f"sys.version_info = {running}", make_small_clone(tmp_path / "clone"), "run", path=str(tmp_path)
+        )
+        assert result.stdout == "python3.12\n"
 
-    def test_a_python_that_is_too_new_is_better_than_one_that_is_too_old(self, tmp_path: Path) -> None:
-        fake_python(tmp_path, 28)
-        done = pretending("sys.version_info = (3, 8, 2)", clone(tmp_path / "clone"), "run", path=str(tmp_path))
-        assert done.stdout == "python3.28\n"
+    def test_too_new_python_is_preferred_to_a_too_old_one(self, tmp_path: Path) -> None:
+        write_fake_python(tmp_path, 28)
+        result = run_launcher_after(
+            "sys.version_info = (3, 8, 2)", make_small_clone(tmp_path / "clone"), "run", path=str(tmp_path)
+        )
+        assert result.stdout == "python3.28\n"
 
-    def test_a_python_that_is_too_new_warns_and_tries_the_set_up(self, tmp_path: Path) -> None:
-        code = "from harness import bootstrap; bootstrap.prepare = lambda *_: 77; sys.version_info = (3, 29, 0)"
-        done = pretending(code, clone(tmp_path / "clone"), "run", path=str(tmp_path))
-        assert done.returncode == 77
-        assert "Python 3.29 is newer than the newest supported version" in done.stderr
+    def test_too_new_python_warns_and_tries_the_setup(self, tmp_path: Path) -> None:
+        code = (
+            "from harness import bootstrap; bootstrap.prepare_environment = lambda *_: 77;"
+            " sys.version_info = (3, 29, 0)"
+        )
+        result = run_launcher_after(code, make_small_clone(tmp_path / "clone"), "run", path=str(tmp_path))
+        assert result.returncode == 77
+        assert "Python 3.29 is newer than the newest supported version" in result.stderr
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("minor", range(LAUNCHER["NEEDED"][1], LAUNCHER["NEWEST_SUPPORTED"][1] + 1))
+@pytest.mark.parametrize("minor", range(LAUNCHER["OLDEST_SUPPORTED"][1], LAUNCHER["NEWEST_SUPPORTED"][1] + 1))
 def test_every_locked_package_has_a_wheel_for_every_supported_python(minor: int) -> None:
     installer = next((tool for tool in bootstrap.find_installers(ROOT) if tool.is_uv), None)
     if installer is None:
@@ -190,47 +200,47 @@ def test_every_locked_package_has_a_wheel_for_every_supported_python(minor: int)
     target = ["--python-version", f"3.{minor}", "--python-platform", "x86_64-manylinux_2_28", "--only-binary", ":all:"]
     options = ["--no-deps", "--no-python-downloads", "--python", sys.executable]
     command = [*installer.command, "compile", *options, *target, str(ROOT / "requirements" / "test.lock")]
-    done = subprocess.run(command, env=installer.environment, capture_output=True, text=True, check=False)
-    if done.returncode != 0 and bootstrap.INDEX_UNREACHABLE_PATTERN.search(done.stderr):
+    result = subprocess.run(command, env=installer.environment, capture_output=True, text=True, check=False)
+    if result.returncode != 0 and bootstrap.INDEX_UNREACHABLE_PATTERN.search(result.stderr):
         pytest.skip("no package index can be reached from here")
-    assert done.returncode == 0, done.stderr
+    assert result.returncode == 0, result.stderr
 
 
-def _version(python: Path) -> tuple[int, ...]:
-    question = "import sys; print('%d %d' % sys.version_info[:2])"
-    done = subprocess.run([python, "-c", question], capture_output=True, text=True, check=False)
-    return tuple(int(part) for part in done.stdout.split()) or (99,)
+def query_python_version(python: Path) -> tuple[int, ...]:
+    script = "import sys; print('%d %d' % sys.version_info[:2])"
+    result = subprocess.run([python, "-c", script], capture_output=True, text=True, check=False)
+    return tuple(int(part) for part in result.stdout.split()) or (99,)
 
 
-@SLOW
-class TestAnIndexThatDoesNotAnswer:
-    def test_it_gets_one_sentence_and_the_next_start_goes_on(self, tmp_path: Path) -> None:
-        folder = clone(tmp_path / "clone")
-        nowhere = {"PIP_INDEX_URL": "http://127.0.0.1:9/simple", "PIP_NO_CACHE_DIR": "1"}
-        done = start(folder, "run", environment=nowhere)
-        assert done.returncode == 4
-        assert "the package index at 127.0.0.1:9 cannot be reached" in one_sentence(done.stderr)
-        assert done.stdout == ""
-        again = start(folder)
-        assert again.returncode == 0, again.stderr
+@pytest.mark.thorough
+class TestUnreachableIndex:
+    def test_unreachable_index_prints_a_message_and_the_next_start_succeeds(self, tmp_path: Path) -> None:
+        folder = make_small_clone(tmp_path / "clone")
+        unreachable_index = {"PIP_INDEX_URL": "http://127.0.0.1:9/simple", "PIP_NO_CACHE_DIR": "1"}
+        result = run_launcher(folder, "run", environment=unreachable_index)
+        assert result.returncode == 4
+        assert "the package index at 127.0.0.1:9 cannot be reached" in find_last_error_message(result.stderr)
+        assert result.stdout == ""
+        second_result = run_launcher(folder)
+        assert second_result.returncode == 0, second_result.stderr
 
-    def test_uv_is_told_what_pip_is_configured_to(self, ready: Path, tmp_path: Path) -> None:
-        """A changed lock with an index that is only pip's: uv, too, must go there and nowhere else."""
+    def test_uv_uses_the_index_that_pip_is_configured_with(self, ready_clone: Path, tmp_path: Path) -> None:
+        """After a lock file has changed, uv must use the index that is configured only for pip, and no other."""
         folder = tmp_path / "clone"
-        shutil.copytree(ready, folder, symlinks=True)
-        assert start(folder).returncode == 0
-        (folder / "requirements" / "run.lock").write_text(pins("idna", "iniconfig"))
-        nowhere = {"PIP_INDEX_URL": "http://127.0.0.1:9/simple", "UV_NO_CACHE": "1", "PIP_NO_CACHE_DIR": "1"}
-        done = start(folder, environment={**nowhere, "UV_HTTP_RETRIES": "0"})
-        assert done.returncode == 4
-        assert CANNOT_BE_REACHED in one_sentence(done.stderr)
+        shutil.copytree(ready_clone, folder, symlinks=True)
+        assert run_launcher(folder).returncode == 0
+        (folder / "requirements" / "run.lock").write_text(extract_lock_entries("idna", "iniconfig"))
+        unreachable_index = {"PIP_INDEX_URL": "http://127.0.0.1:9/simple", "UV_NO_CACHE": "1", "PIP_NO_CACHE_DIR": "1"}
+        result = run_launcher(folder, environment={**unreachable_index, "UV_HTTP_RETRIES": "0"})
+        assert result.returncode == 4
+        assert UNREACHABLE_MESSAGE in find_last_error_message(result.stderr)
 
 
-@SLOW
-class TestSetUp:
-    def test_it_shows_what_it_does_and_leaves_standard_output_to_the_command(self, tmp_path: Path) -> None:
-        done = start(clone(tmp_path / "clone"))
-        assert done.returncode == 0, done.stderr
+@pytest.mark.thorough
+class TestEnvironmentSetup:
+    def test_setup_prints_its_steps_only_to_standard_error(self, tmp_path: Path) -> None:
+        result = run_launcher(make_small_clone(tmp_path / "clone"))
+        assert result.returncode == 0, result.stderr
         for step in (
             "setting up",
             "making a virtual environment",
@@ -238,172 +248,178 @@ class TestSetUp:
             "installing 1 locked",
             "is ready after",
         ):
-            assert step in done.stderr
-        assert done.stdout.startswith('{"arguments"')
-        assert done.stdout.count("\n") == 1
+            assert step in result.stderr
+        assert result.stdout.startswith('{"arguments"')
+        assert result.stdout.count("\n") == 1
 
-    @pytest.mark.usefixtures("ready")  # skips without an index
-    def test_what_a_run_imports_is_compiled_even_where_python_would_keep_nothing(self, tmp_path: Path) -> None:
-        folder = clone(tmp_path / "clone")
+    @pytest.mark.usefixtures("ready_clone")  # The fixture skips the test if there is no package index.
+    def test_imports_of_a_run_are_compiled_even_with_pythondontwritebytecode(self, tmp_path: Path) -> None:
+        folder = make_small_clone(tmp_path / "clone")
         (folder / "packaging" / "altair.py").write_text("import idna")
-        done = start(folder, environment={"PYTHONDONTWRITEBYTECODE": "1"})
-        assert done.returncode == 0, done.stderr
+        result = run_launcher(folder, environment={"PYTHONDONTWRITEBYTECODE": "1"})
+        assert result.returncode == 0, result.stderr
         compiled = {path.name.partition(".")[0] for path in folder.glob(".venv/lib/*/*/idna/__pycache__/*")}
         assert ("core" in compiled, "codec" in compiled) == (True, False)
         assert list(folder.glob("packaging/splitbrain/__pycache__/__main__.*.pyc"))
 
-    def test_the_environment_has_a_pip_of_its_own(self, ready: Path, tmp_path: Path) -> None:
-        (tmp_path / "pip").symlink_to(ready / ".venv" / "bin" / "pip")
-        done = subprocess.run([tmp_path / "pip", "--version"], capture_output=True, text=True, check=True)
-        assert str(ready / ".venv") in done.stdout
+    def test_environment_has_its_own_pip(self, ready_clone: Path, tmp_path: Path) -> None:
+        (tmp_path / "pip").symlink_to(ready_clone / ".venv" / "bin" / "pip")
+        result = subprocess.run([tmp_path / "pip", "--version"], capture_output=True, text=True, check=True)
+        assert str(ready_clone / ".venv") in result.stdout
 
-    @pytest.mark.usefixtures("ready")
-    def test_a_python_whose_pip_is_not_found_installs_it_itself(self, tmp_path: Path) -> None:
-        folder = clone(tmp_path / "clone")
-        done = pretending("from harness import bootstrap; bootstrap._pip_wheel = lambda: None", folder)
-        assert done.returncode == 0, done.stderr
+    @pytest.mark.usefixtures("ready_clone")
+    def test_venv_installs_pip_if_no_bundled_wheel_is_found(self, tmp_path: Path) -> None:
+        folder = make_small_clone(tmp_path / "clone")
+        result = run_launcher_after(
+            "from harness import bootstrap; bootstrap._find_bundled_pip_wheel = lambda: None", folder
+        )
+        assert result.returncode == 0, result.stderr
         assert (folder / ".venv" / "bin" / "pip").read_text() != bootstrap.PIP_WRAPPER_SCRIPT
 
-    def test_a_first_run_does_not_wait_for_the_compiled_search(self, tmp_path: Path) -> None:
-        done = start(clone(tmp_path / "clone"))
-        assert (done.returncode, "search" in done.stderr) == (0, False)
+    def test_setup_for_a_run_does_not_compile_the_checker_search(self, tmp_path: Path) -> None:
+        result = run_launcher(make_small_clone(tmp_path / "clone"))
+        assert (result.returncode, "search" in result.stderr) == (0, False)
 
-    def test_later_starts_say_nothing_and_pass_on_arguments_and_exit_status(self, ready: Path) -> None:
-        done = start(ready, "run", "--time", "30")
-        assert (done.returncode, done.stderr) == (3, "")
-        assert '"arguments": ["run", "--time", "30"]' in done.stdout
-        assert f'"prefix": "{ready / ".venv"}"' in done.stdout
+    def test_later_starts_are_silent_and_pass_on_arguments_and_exit_status(self, ready_clone: Path) -> None:
+        result = run_launcher(ready_clone, "run", "--time", "30")
+        assert (result.returncode, result.stderr) == (3, "")
+        assert '"arguments": ["run", "--time", "30"]' in result.stdout
+        assert f'"prefix": "{ready_clone / ".venv"}"' in result.stdout
 
-    def test_it_runs_through_a_symlink_and_from_anywhere(self, ready: Path, tmp_path: Path) -> None:
+    def test_launcher_works_through_a_symlink_and_ignores_modules_in_the_working_directory(
+        self, ready_clone: Path, tmp_path: Path
+    ) -> None:
         (tmp_path / "idna.py").write_text("raise SystemExit('the working directory was imported from')")
-        (tmp_path / "splitbrain").symlink_to(ready / "splitbrain")
-        done = start(tmp_path, cwd=tmp_path)
-        assert (done.returncode, done.stderr) == (0, "")
-        assert str(ready) in done.stdout
+        (tmp_path / "splitbrain").symlink_to(ready_clone / "splitbrain")
+        result = run_launcher(tmp_path, cwd=tmp_path)
+        assert (result.returncode, result.stderr) == (0, "")
+        assert str(ready_clone) in result.stdout
 
-    def test_a_changed_lock_is_noticed(self, ready: Path) -> None:
-        lock = ready / "requirements" / "run.lock"
+    def test_changed_lock_file_updates_the_environment(self, ready_clone: Path) -> None:
+        lock = ready_clone / "requirements" / "run.lock"
         before = lock.read_text()
         try:
-            lock.write_text(pins("idna", "iniconfig"))
-            done = start(ready)
-            assert done.returncode == 0, done.stderr
-            assert "run.lock has changed" in done.stderr
-            assert list((ready / ".venv").glob("lib/python3*/site-packages/iniconfig"))
+            lock.write_text(extract_lock_entries("idna", "iniconfig"))
+            result = run_launcher(ready_clone)
+            assert result.returncode == 0, result.stderr
+            assert "run.lock has changed" in result.stderr
+            assert list((ready_clone / ".venv").glob("lib/python3*/site-packages/iniconfig"))
         finally:
             lock.write_text(before)
-        assert start(ready).returncode == 0
-        assert not list((ready / ".venv").glob("lib/python3*/site-packages/iniconfig")), "what is not locked goes"
+        assert run_launcher(ready_clone).returncode == 0
+        assert not list((ready_clone / ".venv").glob("lib/python3*/site-packages/iniconfig")), (
+            "packages that are no longer locked are removed"
+        )
 
-    def test_a_clone_that_was_moved_is_set_up_again(self, ready: Path, tmp_path: Path) -> None:
+    def test_moved_clone_is_set_up_again(self, ready_clone: Path, tmp_path: Path) -> None:
         moved = tmp_path / "moved"
-        shutil.copytree(ready, moved, symlinks=True)
-        done = start(moved)
-        assert done.returncode == 0, done.stderr
-        assert "setting up" in done.stderr
-        assert f'"prefix": "{moved / ".venv"}"' in done.stdout
+        shutil.copytree(ready_clone, moved, symlinks=True)
+        result = run_launcher(moved)
+        assert result.returncode == 0, result.stderr
+        assert "setting up" in result.stderr
+        assert f'"prefix": "{moved / ".venv"}"' in result.stdout
 
-    def test_an_environment_whose_python_is_gone_is_made_again(self, tmp_path: Path) -> None:
-        folder = clone(tmp_path / "clone")
-        assert start(folder).returncode == 0
+    def test_environment_without_its_python_is_created_again(self, tmp_path: Path) -> None:
+        folder = make_small_clone(tmp_path / "clone")
+        assert run_launcher(folder).returncode == 0
         (folder / ".venv" / "bin" / "python").unlink()
-        done = start(folder)
-        assert done.returncode == 0, done.stderr
+        result = run_launcher(folder)
+        assert result.returncode == 0, result.stderr
 
-    def test_a_half_made_environment_of_a_killed_set_up_is_repaired(self, tmp_path: Path) -> None:
-        folder = clone(tmp_path / "clone")
+    def test_incomplete_environment_of_a_killed_setup_is_repaired(self, tmp_path: Path) -> None:
+        folder = make_small_clone(tmp_path / "clone")
         command = [sys.executable, str(folder / "splitbrain")]
         with subprocess.Popen(command, stderr=subprocess.PIPE, text=True, start_new_session=True) as process:
             assert process.stderr is not None
             assert "setting up" in process.stderr.readline()
-            process.stderr.read(len("  making"))  # the environment's folder is there, and nothing is in it yet
+            # At this point the environment's folder exists, but is still empty.
+            process.stderr.read(len("  making"))
             os.killpg(process.pid, signal.SIGKILL)
         assert (folder / ".venv").is_dir()
-        done = start(folder)
-        assert done.returncode == 0, done.stderr
+        result = run_launcher(folder)
+        assert result.returncode == 0, result.stderr
 
-    def test_a_folder_that_is_not_ours_is_moved_aside_and_not_deleted(self, tmp_path: Path) -> None:
-        folder = clone(tmp_path / "clone")
+    def test_foreign_venv_folder_is_renamed_and_not_deleted(self, tmp_path: Path) -> None:
+        folder = make_small_clone(tmp_path / "clone")
         (folder / ".venv" / "bin").mkdir(parents=True)
         (folder / ".venv" / "bin" / "mine").write_text("keep me")
-        done = start(folder)
-        assert done.returncode == 0, done.stderr
+        result = run_launcher(folder)
+        assert result.returncode == 0, result.stderr
         assert [path.read_text() for path in folder.glob(".venv.replaced-*/bin/mine")] == ["keep me"]
 
-    def test_two_first_starts_at_once_wait_for_each_other(self, tmp_path: Path) -> None:
-        folder = clone(tmp_path / "clone")
+    def test_two_simultaneous_first_starts_set_up_only_once(self, tmp_path: Path) -> None:
+        folder = make_small_clone(tmp_path / "clone")
         command = [sys.executable, str(folder / "splitbrain")]
-        both = [subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) for _ in "ab"]
-        outputs = [process.communicate() for process in both]
-        assert [process.returncode for process in both] == [0, 0], outputs
+        processes = [subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) for _ in "ab"]
+        outputs = [process.communicate() for process in processes]
+        assert [process.returncode for process in processes] == [0, 0], outputs
         assert sum("first use" in stderr for _, stderr in outputs) == 1
         assert all(stdout.startswith('{"arguments"') for stdout, _ in outputs)
 
-    def test_a_start_after_a_kill_in_the_middle_of_the_set_up_gets_it_done(self, tmp_path: Path) -> None:
-        """What was killed leaves an installer behind that goes on writing; the next start must not meet it."""
-        folder = clone(tmp_path / "clone")
+    def test_start_after_a_killed_setup_waits_for_the_orphaned_installer(self, tmp_path: Path) -> None:
+        """A killed setup leaves an installer that keeps writing, and the next setup must not run at the same time."""
+        folder = make_small_clone(tmp_path / "clone")
         command = [sys.executable, str(folder / "splitbrain")]
         with subprocess.Popen(command, stderr=subprocess.PIPE, start_new_session=True) as first:
-            while not list(folder.glob(".venv/lib/*/site-packages/pip/__pycache__")):  # until pip runs
+            # This folder appears once pip is running.
+            while not list(folder.glob(".venv/lib/*/site-packages/pip/__pycache__")):
                 assert first.poll() is None
             os.killpg(first.pid, signal.SIGSTOP)
             first.kill()
         with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as second:
-            said = second.stderr.readline()
+            stderr = second.stderr.readline()
             os.killpg(first.pid, signal.SIGCONT)
-            said += second.stderr.read()
-        assert second.returncode == 0, said
-        assert "waiting for it" in said
+            stderr += second.stderr.read()
+        assert second.returncode == 0, stderr
+        assert "waiting for it" in stderr
 
-    def test_pip_does_the_work_where_uv_cannot_be_had(self, tmp_path: Path) -> None:
-        folder = clone(tmp_path / "clone")
+    def test_pip_installs_the_packages_if_uv_is_unavailable(self, tmp_path: Path) -> None:
+        folder = make_small_clone(tmp_path / "clone")
         (folder / "requirements" / "installer.lock").write_text(f"uv==0.0.0 --hash=sha256:{64 * '0'}\n")
-        done = start(folder)
-        assert done.returncode == 0, done.stderr
-        assert "no uv for this machine" in done.stderr
-        assert "locked packages with pip" in done.stderr
+        result = run_launcher(folder)
+        assert result.returncode == 0, result.stderr
+        assert "no uv for this machine" in result.stderr
+        assert "locked packages with pip" in result.stderr
 
-    def test_what_does_not_have_the_locked_digest_is_refused(self, tmp_path: Path) -> None:
-        folder = clone(tmp_path / "clone")
+    def test_package_with_a_wrong_hash_is_rejected(self, tmp_path: Path) -> None:
+        folder = make_small_clone(tmp_path / "clone")
         lock = folder / "requirements" / "run.lock"
         lock.write_text(re.sub(r"sha256:[0-9a-f]{64}", "sha256:" + 64 * "0", lock.read_text()))
-        done = start(folder)
-        assert done.returncode == 4
-        assert "requirements/run.lock could not be installed" in one_sentence(done.stderr)
+        result = run_launcher(folder)
+        assert result.returncode == 4
+        assert "requirements/run.lock could not be installed" in find_last_error_message(result.stderr)
 
 
-@SLOW
+@pytest.mark.thorough
 class TestSelftest:
-    def test_its_arguments_go_to_pytest_and_its_exit_status_is_pytests(self, ready: Path) -> None:
-        (ready / "tests").mkdir(exist_ok=True)
-        (ready / "tests" / "pytest.toml").write_text("[pytest]\n")
-        (ready / "tests" / "test_two.py").write_text("def test_right(): pass\ndef test_wrong(): assert False\n")
-        chosen = start(ready, "selftest", "-q", "-k", "right", "tests")
+    def test_selftest_passes_its_arguments_to_pytest_and_returns_its_exit_status(self, ready_clone: Path) -> None:
+        (ready_clone / "tests").mkdir(exist_ok=True)
+        (ready_clone / "tests" / "pytest.toml").write_text("[pytest]\n")
+        (ready_clone / "tests" / "test_two.py").write_text("def test_right(): pass\ndef test_wrong(): assert False\n")
+        chosen = run_launcher(ready_clone, "selftest", "-q", "-k", "right", "tests")
         assert chosen.returncode == 0, chosen.stderr + chosen.stdout
         assert "1 passed, 1 deselected" in chosen.stdout
-        assert start(ready, "selftest", "-q", "tests").returncode == 1
-        assert start(ready, "selftest", "-q", "-k", "neither", "tests").returncode == 5
+        assert run_launcher(ready_clone, "selftest", "-q", "tests").returncode == 1
+        assert run_launcher(ready_clone, "selftest", "-q", "-k", "neither", "tests").returncode == 5
 
-    def test_what_only_tests_need_stays_out_of_the_environment_of_runs_and_the_rest_is_there_once(
-        self, ready: Path
-    ) -> None:
-        assert start(ready, "selftest", "--version").returncode == 0
-        assert list((ready / ".venv-selftest").glob("lib/python3*/site-packages/pytest"))
-        assert not list((ready / ".venv").glob("lib/python3*/site-packages/pytest"))
-        assert not list((ready / ".venv-selftest").glob("lib/python3*/site-packages/idna"))
-        subprocess.run([ready / ".venv-selftest" / "bin" / "python", "-c", "import idna"], check=True)
+    def test_each_package_is_installed_in_only_one_of_the_two_environments(self, ready_clone: Path) -> None:
+        assert run_launcher(ready_clone, "selftest", "--version").returncode == 0
+        assert list((ready_clone / ".venv-selftest").glob("lib/python3*/site-packages/pytest"))
+        assert not list((ready_clone / ".venv").glob("lib/python3*/site-packages/pytest"))
+        assert not list((ready_clone / ".venv-selftest").glob("lib/python3*/site-packages/idna"))
+        subprocess.run([ready_clone / ".venv-selftest" / "bin" / "python", "-c", "import idna"], check=True)
 
 
 @pytest.mark.parametrize("names", bootstrap.PRECOMPILED_IMPORTS)
-def test_what_is_compiled_for_a_run_exists(names: str) -> None:
-    """The set-up would not say so."""
+def test_precompiled_modules_exist(names: str) -> None:
+    """The setup ignores import errors, so only this test notices a module that was renamed."""
     assert all(importlib.import_module(name) for name in names.split(", "))
 
 
 class TestInstallers:
-    """What later installs packages, such as those of a node's image: the first environment's tools, else what there is."""
+    """Tests the choice of installers for later packages, such as those of a node's image."""
 
-    def test_tests_have_no_installer_of_their_own_and_take_those_of_the_first_environment(self) -> None:
+    def test_clone_uses_the_installers_of_its_base_environment(self) -> None:
         if not (ROOT / ".venv").exists():
             pytest.skip("these tests were not started by ./splitbrain selftest: there is no .venv")
         uv, pip = bootstrap.find_installers(ROOT)
@@ -413,7 +429,7 @@ class TestInstallers:
         assert "Usage" in uv.install("--help").stdout
         assert "Usage" in pip.install("--help").stdout
 
-    def test_uv_hears_where_pip_is_sent(self, monkeypatch: pytest.MonkeyPatch) -> None:
+    def test_uv_receives_the_index_settings_of_pip(self, monkeypatch: pytest.MonkeyPatch) -> None:
         if not (ROOT / ".venv").exists():
             pytest.skip("these tests were not started by ./splitbrain selftest: there is no .venv")
         monkeypatch.setenv("PIP_INDEX_URL", "http://127.0.0.1:9/simple")
@@ -425,20 +441,20 @@ class TestInstallers:
         assert uv.environment["UV_FIND_LINKS"] == "/first,/second"
         assert pip.environment["PIP_INDEX_URL"] == "http://127.0.0.1:9/simple"
 
-    @pytest.mark.parametrize("there", [{"pip"}, {"uv"}, {"pip", "uv"}, set()])
-    def test_outside_a_clone_the_pip_and_the_uv_that_are_there_are_taken(
-        self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, there: set[str]
+    @pytest.mark.parametrize("available", [{"pip"}, {"uv"}, {"pip", "uv"}, set()])
+    def test_outside_a_clone_the_available_pip_and_uv_are_used(
+        self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, available: set[str]
     ) -> None:
         python = tmp_path / "of this program" / "python"
-        elsewhere = tmp_path / "on path" / "uv"
-        for tool, words in ((python, "exit 0" if "pip" in there else "exit 1"), (elsewhere, "exit 0")):
+        uv_on_path = tmp_path / "on path" / "uv"
+        for tool, script_text in ((python, "exit 0" if "pip" in available else "exit 1"), (uv_on_path, "exit 0")):
             tool.parent.mkdir()
-            tool.write_text(f"#!/bin/sh\n{words}\n")
-            tool.chmod(0o755 if tool is python or "uv" in there else 0o644)
+            tool.write_text(f"#!/bin/sh\n{script_text}\n")
+            tool.chmod(0o755 if tool is python or "uv" in available else 0o644)
         monkeypatch.setattr(sys, "executable", str(python))
-        monkeypatch.setenv("PATH", str(elsewhere.parent))
-        found = [tool.command for tool in bootstrap.find_installers(tmp_path)]
-        assert found == [
-            *([(str(elsewhere), "pip")] if "uv" in there else []),
-            *([(str(python), "-m", "pip")] if "pip" in there else []),
+        monkeypatch.setenv("PATH", str(uv_on_path.parent))
+        commands = [tool.command for tool in bootstrap.find_installers(tmp_path)]
+        assert commands == [
+            *([(str(uv_on_path), "pip")] if "uv" in available else []),
+            *([(str(python), "-m", "pip")] if "pip" in available else []),
         ]

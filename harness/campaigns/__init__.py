@@ -1,1 +1,1 @@
-"""Many runs: campaigns, comparisons of two builds, and their summaries."""
+"""Runs many tests and summarizes their results: campaigns, seed searches, comparisons of two builds, and bisection."""

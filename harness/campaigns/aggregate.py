@@ -1,4 +1,4 @@
-"""What a campaign has found so far: a tally for each cell, and failures of one cause as one group."""
+"""Aggregates a campaign's job results: counts the outcomes of each cell, and groups failures by their likely cause."""
 
 from __future__ import annotations
 
@@ -8,238 +8,263 @@ from pathlib import Path
 
 import msgspec
 import numpy as np
+from msgspec.structs import replace
 from scipy.cluster.hierarchy import fcluster, linkage
 from scipy.spatial.distance import pdist
 
 from splitbrain.harness.adapters.catalog import BUILTIN
-from splitbrain.harness.analysis.findings import OUTCOMES, worst_outcome
+from splitbrain.harness.analysis.findings import worst_outcome
 from splitbrain.harness.analysis.node_role import RESTARTED
 from splitbrain.harness.campaigns.jobs import JobResult, SeedResult
-from splitbrain.harness.campaigns.known_failures import id_of
+from splitbrain.harness.campaigns.known_failures import compute_group_id
 from splitbrain.harness.campaigns.matrix import Cell
 from splitbrain.harness.failures.replay import repeat_command
+from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.stats import Estimate, wilson_interval
 from splitbrain.harness.util.text import format_count
 
-MOST_REASONS = 20  # why runs were inconclusive or could not be made, of each cell
-APART = 0.7  # between two causes, from 0 (they show in the same ways) to 1 (in no common one): see benchmarks/triage.py
+# A cell keeps at most this many different reasons for runs that were inconclusive or could not start.
+MAX_NO_RESULT_REASONS = 20
+# Failures that are further apart than this cosine distance have different causes. A distance of 0 means that they show
+# the same signatures, and 1 that they share none. `benchmarks/triage.py` measures how well this threshold works.
+MAX_DISTANCE_WITHIN_CAUSE = 0.7
 
 
 class FailureExample(msgspec.Struct, frozen=True):
-    """One failing run of a group; `run`: its folder, "" while there is none."""
+    """One failing run that serves as the example of a failure."""
 
     cell: int
     seed: int
     build: str
-    reason: str  # of this failure: the run may have others
-    size: int  # operations
+    reason: str  # This reason describes only this failure. The run may have other failures too.
+    operation_count: int
     command: str
-    run: str = ""
-    scenario: str = ""  # the file of what is left of it when all is taken away that the failure does not need
+    run: str = ""  # This is the path of the run's folder, or "" if the run has no folder yet.
+    scenario: str = ""  # This is the path of the shrunk scenario, or "" if the run was not shrunk.
     story: tuple[str, ...] = ()
 
 
 class FailureBucket(msgspec.Struct):
-    """Failures of one cell that look the same."""
+    """The failures of one cell that have the same signature, with the smallest of them as the example."""
 
     signature: str
     cell: int
-    example: FailureExample  # the smallest one
+    example: FailureExample
     runs: int = 0
-    variant_signatures: Counter[str] = msgspec.field(default_factory=Counter)  # in which it shows elsewhere, too
+    # This counts the signatures that the same scenarios produced in simulations with other delays, disks and clocks.
+    variant_signatures: Counter[str] = msgspec.field(default_factory=Counter)
 
 
 class FailureGroup(msgspec.Struct):
-    """Failures of one cause. It is named by how they look most often."""
+    """The failures that probably have the same cause. The group is named after its most frequent signature."""
 
     buckets: list[FailureBucket]
 
     @property
     def signatures(self) -> list[str]:
-        """The most frequent one first."""
+        """Returns the group's signatures, the most frequent one first."""
         counts: Counter[str] = Counter()
-        for strain in self.buckets:
-            counts[strain.signature] += strain.runs
+        for bucket in self.buckets:
+            counts[bucket.signature] += bucket.runs
         return sorted(counts, key=lambda signature: (-counts[signature], signature))
 
     @property
     def id(self) -> str:
-        return id_of(self.signatures[0])
+        return compute_group_id(self.signatures[0])
 
     @property
-    def runs(self) -> int:
-        return sum(strain.runs for strain in self.buckets)
+    def run_count(self) -> int:
+        return sum(bucket.runs for bucket in self.buckets)
 
     @property
-    def cells(self) -> list[int]:
-        return sorted({strain.cell for strain in self.buckets})
+    def cell_indexes(self) -> list[int]:
+        return sorted({bucket.cell for bucket in self.buckets})
 
     @property
-    def builds(self) -> dict[str, int]:
-        """In how many runs of each, the most frequent one first."""
+    def runs_by_build(self) -> dict[str, int]:
+        """Returns the number of failing runs of each build, the highest number first."""
         counts: Counter[str] = Counter()
-        for strain in self.buckets:
-            counts[strain.example.build] += strain.runs
+        for bucket in self.buckets:
+            counts[bucket.example.build] += bucket.runs
         return dict(counts.most_common())
 
     @property
     def build_signatures(self) -> list[tuple[str, str]]:
-        """Builds with the signatures that each had."""
-        return sorted({(strain.example.build, strain.signature) for strain in self.buckets})
+        """Returns each combination of build and signature that occurs in the group."""
+        return sorted({(bucket.example.build, bucket.signature) for bucket in self.buckets})
 
     @property
     def best_bucket(self) -> FailureBucket:
-        """The strain with the example to look at: one that has a folder, of the usual look, and small."""
-        usual = self.signatures[0]
-        return min(self.buckets, key=lambda each: (not each.example.run, each.signature != usual, each.example.size))
+        """Returns the bucket with the best example: one that has a folder, has the usual signature, and is small."""
+        usual_signature = self.signatures[0]
+        return min(
+            self.buckets,
+            key=lambda bucket: (
+                not bucket.example.run,
+                bucket.signature != usual_signature,
+                bucket.example.operation_count,
+            ),
+        )
 
 
 class CellTally(msgspec.Struct):
-    """What the runs of one cell came to."""
+    """The totals over all runs of one cell."""
 
     outcomes: Counter[str] = msgspec.field(default_factory=Counter)
-    idle: int = 0  # of those that were inconclusive: nothing came to pass in them
-    operations: int = 0  # that were answered ok
+    idle_runs: int = 0  # These runs were inconclusive only because too little happened in them.
+    ok_operations: int = 0
     wall_seconds: float = 0.0
     simulated_seconds: float = 0.0
-    violations: Counter[str] = msgspec.field(default_factory=Counter)  # by signature
-    retries: int = 0  # runs that were made once more, for lack of infrastructure
-    no_result_reasons: Counter[str] = msgspec.field(default_factory=Counter)  # what proved nothing, by its first reason
+    violations: Counter[str] = msgspec.field(default_factory=Counter)  # The keys are failure signatures.
+    retries: int = 0  # This counts the runs that were repeated after an infrastructure error.
+    # This counts the runs that were inconclusive or had an infrastructure error, by the first reason of each run.
+    no_result_reasons: Counter[str] = msgspec.field(default_factory=Counter)
 
     @property
-    def runs(self) -> int:
+    def run_count(self) -> int:
         return sum(self.outcomes.values())
 
-    def outcome(self, cell: Cell, known: Container[str]) -> str:
-        """The worst of all runs, but for known failures. Of many seeds those say nothing in which nothing came to pass."""
-        found = [name for name in OUTCOMES if self.outcomes[name] and name != "violation"]
-        if any(signature not in known for signature in self.violations):
-            found.append("violation")
-        proved = self.outcomes["pass"] + self.outcomes["violation"]
-        if (cell.in_memory or cell.fresh) and self.outcomes["inconclusive"] == self.idle and 2 * proved > self.runs:
-            found = [name for name in found if name != "inconclusive"]
-        return worst_outcome(found) if found else "pass"
+    def decide_outcome(self, cell: Cell, known_signatures: Container[str]) -> Outcome:
+        """Returns the worst outcome of the cell's runs, ignoring known failures.
+
+        A cell with many seeds also ignores idle runs, as long as more than half of its runs were conclusive.
+        """
+        outcomes = {outcome for outcome in Outcome if self.outcomes[outcome]} - {Outcome.VIOLATION}
+        if any(signature not in known_signatures for signature in self.violations):
+            outcomes.add(Outcome.VIOLATION)
+        conclusive_runs = self.outcomes[Outcome.PASS] + self.outcomes[Outcome.VIOLATION]
+        all_inconclusive_are_idle = self.outcomes[Outcome.INCONCLUSIVE] == self.idle_runs
+        if (cell.in_memory or cell.fresh) and all_inconclusive_are_idle and 2 * conclusive_runs > self.run_count:
+            outcomes.discard(Outcome.INCONCLUSIVE)
+        return worst_outcome(outcomes) if outcomes else Outcome.PASS
 
 
 class CampaignResults:
-    """Grows with each errand that has come to its end."""
+    """Accumulates the results of a campaign's finished jobs."""
 
     def __init__(self, cells: Sequence[Cell], folder: Path) -> None:
         self.cells = cells
         self.folder = folder
         self.tallies = [CellTally() for _ in cells]
-        self.buckets: dict[tuple[int, str], FailureBucket] = {}
+        self.buckets: dict[tuple[int, str], FailureBucket] = {}  # The key is the cell's index and the signature.
         self.records: list[RunResult] = []
         self.records_by_cell: list[list[RunResult]] = [[] for _ in cells]
-        self.probe_counts: Counter[str] = Counter()  # situations of the simulator
-        self.seconds = 0.0  # that the campaign has spent
+        self.probe_counts: Counter[str] = Counter()  # This counts the runs that hit each simulator coverage probe.
+        self.elapsed_seconds = 0.0
 
     @property
-    def runs(self) -> int:
-        """Each seed is one."""
-        return sum(tally.runs for tally in self.tallies)
+    def run_count(self) -> int:
+        """Returns the number of finished runs. Each seed counts as one run, also if a job has many seeds."""
+        return sum(tally.run_count for tally in self.tallies)
 
     @property
-    def violations(self) -> int:
-        """How many runs failed, known or not."""
-        return sum(tally.outcomes["violation"] for tally in self.tallies)
+    def violation_count(self) -> int:
+        """Returns the number of runs with a violation, including known failures."""
+        return sum(tally.outcomes[Outcome.VIOLATION] for tally in self.tallies)
 
     @property
     def progress_text(self) -> str:
-        """How many runs are done, and of how many, if that is known."""
-        asked = 0 if any(cell.unlimited for cell in self.cells) else sum(cell.count for cell in self.cells)
-        return f"{self.runs:,} of {format_count(asked, 'run')}" if asked else format_count(self.runs, "run")
+        """Returns a text such as "3 of 20 runs", or "3 runs" if the total is unknown."""
+        planned_runs = sum(cell.count for cell in self.cells)
+        if not planned_runs or any(cell.unlimited for cell in self.cells):
+            return format_count(self.run_count, "run")
+        return f"{self.run_count:,} of {format_count(planned_runs, 'run')}"
 
-    def add_job_result(self, done: JobResult) -> None:
-        self.seconds = max(self.seconds, done.elapsed_seconds)
-        if done.is_rerun:
-            self._witnessed(done)
+    def add_job_result(self, result: JobResult) -> None:
+        self.elapsed_seconds = max(self.elapsed_seconds, result.elapsed_seconds)
+        if result.is_rerun:
+            self._attach_rerun_folder(result)
             return
-        self.records.append(done.record)
-        self.records_by_cell[done.cell].append(done.record)
-        self.probe_counts.update(done.probe_counts)
-        tally = self.tallies[done.cell]
-        tally.retries += done.tries - 1
-        tally.wall_seconds += done.record.wall_seconds
-        for row in done.rows:
+        self.records.append(result.record)
+        self.records_by_cell[result.cell].append(result.record)
+        self.probe_counts.update(result.probe_counts)
+        tally = self.tallies[result.cell]
+        tally.retries += result.tries - 1
+        tally.wall_seconds += result.record.wall_seconds
+        for row in result.rows:
             tally.outcomes[row.outcome] += 1
-            tally.idle += row.idle
-            tally.operations += row.operations[0]
+            tally.idle_runs += row.is_idle
+            tally.ok_operations += row.operations[0]
             tally.simulated_seconds += row.simulated_seconds
-            for signature, reason in row.failures.items():
-                self._failed(done, row, signature, reason)
-            if row.outcome in {"violation", "pass"}:
+            for signature, reason in row.reasons_by_signature.items():
+                self._add_failure(result, row, signature, reason)
+            if row.outcome in {Outcome.VIOLATION, Outcome.PASS}:
                 continue
-            if len(tally.no_result_reasons) < MOST_REASONS or row.reasons[0] in tally.no_result_reasons:
+            if len(tally.no_result_reasons) < MAX_NO_RESULT_REASONS or row.reasons[0] in tally.no_result_reasons:
                 tally.no_result_reasons[row.reasons[0]] += 1
 
-    def _failed(self, done: JobResult, row: SeedResult, found: str, reason: str) -> None:
-        """A run that failed so; it may have failed in other ways, too."""
-        signature = self.qualify_signature(done.cell, found)
-        self.tallies[done.cell].violations[signature] += 1
-        run = str(self.folder / row.run) if row.run else ""
-        command = repeat_command(self.cells[done.cell].plan, Path(run), done.record.command) if run else ""
-        example = FailureExample(done.cell, row.seed, done.record.build, reason, sum(row.operations), command, run)
-        strain = self.buckets.setdefault((done.cell, signature), FailureBucket(signature, done.cell, example))
-        strain.runs += 1
-        strain.variant_signatures.update(
-            done.variant_signatures.get(found, {signature: 1})
-        )  # other stores are not simulated, and have none
-        if run and (not strain.example.run or example.size < strain.example.size):
-            strain.example = example
+    def _add_failure(self, result: JobResult, row: SeedResult, plain_signature: str, reason: str) -> None:
+        """Adds one failure of a run to its bucket. A run with several signatures goes into several buckets."""
+        signature = self.qualify_signature(result.cell, plain_signature)
+        self.tallies[result.cell].violations[signature] += 1
+        run_folder = command = ""
+        if row.run:
+            run_folder = str(self.folder / row.run)
+            command = repeat_command(self.cells[result.cell].plan, Path(run_folder), result.record.command)
+        example = FailureExample(
+            result.cell, row.seed, result.record.build, reason, sum(row.operations), command, run_folder
+        )
+        bucket = self.buckets.setdefault((result.cell, signature), FailureBucket(signature, result.cell, example))
+        bucket.runs += 1
+        # Only simulated failures have variants. Any other failure counts as its own single variant.
+        bucket.variant_signatures.update(result.variant_signatures.get(plain_signature, {signature: 1}))
+        if run_folder and (not bucket.example.run or example.operation_count < bucket.example.operation_count):
+            bucket.example = example
 
-    def qualify_signature(self, place: int, found: str) -> str:
-        """That of a failure in a cell. The same one of another store is another failure."""
-        system = self.cells[place].plan.system
-        return found if system == BUILTIN else f"{Path(system).stem}: {found}"
+    def qualify_signature(self, cell_index: int, signature: str) -> str:
+        """Prefixes a signature with the cell's store, unless that is the built-in one, to keep stores apart."""
+        system = self.cells[cell_index].plan.system
+        return signature if system == BUILTIN else f"{Path(system).stem}: {signature}"
 
-    def _witnessed(self, done: JobResult) -> None:
-        """A failure that was found in memory has a folder now, and its block shows that."""
-        for records in (self.records, self.records_by_cell[done.cell]):
-            for place, record in enumerate(records):
-                same = record.seed == done.number and record.build == done.record.build and not record.run
-                if same and record.outcome == "violation" == done.record.outcome:
-                    records[place] = done.record
-        for strain in self.buckets.values():
-            example = strain.example
-            if not example.run and (example.cell, example.seed) == (done.cell, done.number):
-                strain.example = msgspec.structs.replace(example, run=done.record.run, command=done.record.command)
+    def _attach_rerun_folder(self, rerun: JobResult) -> None:
+        """Links the results of a seed that failed in memory to the folder that the rerun of that seed has written."""
+        for records in (self.records, self.records_by_cell[rerun.cell]):
+            for index, record in enumerate(records):
+                is_same_run = record.seed == rerun.number and record.build == rerun.record.build and not record.run
+                if is_same_run and record.outcome == Outcome.VIOLATION == rerun.record.outcome:
+                    records[index] = rerun.record
+        for bucket in self.buckets.values():
+            example = bucket.example
+            if not example.run and (example.cell, example.seed) == (rerun.cell, rerun.number):
+                bucket.example = replace(example, run=rerun.record.run, command=rerun.record.command)
 
     def group_failures(self) -> list[FailureGroup]:
-        """Failures by their causes, the most frequent cause first.
-
-        What any node does needs no other cause if in some runs only restarted nodes did it.
-        """
-        strains = [self.buckets[key] for key in sorted(self.buckets)]
-        names = {strain.signature for strain in strains}
-        by_any = [each.signature.removesuffix(f"/{RESTARTED}") for each in strains]
-        same = [name if name in names else each.signature for each, name in zip(strains, by_any, strict=True)]
-        ways = [
-            each.variant_signatures if len(each.variant_signatures) > 1 else {name: 1}
-            for each, name in zip(strains, same, strict=True)
-        ]
-        by_cause: dict[int, list[FailureBucket]] = {}
-        for strain, cause in zip(strains, cluster_by_cause(ways), strict=True):
-            by_cause.setdefault(cause, []).append(strain)
-        return sorted(map(FailureGroup, by_cause.values()), key=lambda group: (-group.runs, group.id))
+        """Groups the failures by cause, and returns the group with the most runs first."""
+        buckets = [self.buckets[key] for key in sorted(self.buckets)]
+        all_signatures = {bucket.signature for bucket in buckets}
+        signature_counts: list[Mapping[str, int]] = []
+        for bucket in buckets:
+            general_signature = bucket.signature.removesuffix(f"/{RESTARTED}")
+            if len(bucket.variant_signatures) > 1:
+                signature_counts.append(bucket.variant_signatures)
+            elif general_signature in all_signatures:
+                # If any node can show a failure, then some runs show it only on restarted nodes by chance. Those runs
+                # do not indicate a second cause.
+                signature_counts.append({general_signature: 1})
+            else:
+                signature_counts.append({bucket.signature: 1})
+        buckets_by_cause: dict[int, list[FailureBucket]] = {}
+        for bucket, cause in zip(buckets, cluster_by_cause(signature_counts), strict=True):
+            buckets_by_cause.setdefault(cause, []).append(bucket)
+        return sorted(map(FailureGroup, buckets_by_cause.values()), key=lambda group: (-group.run_count, group.id))
 
     def estimate_failure_rate(self, group: FailureGroup) -> Estimate:
-        """How often a run of the cells in which it was seen fails so."""
-        tries = sum(self.tallies[place].runs for place in group.cells)
-        return wilson_interval(min(group.runs, tries), tries)  # one run may show it in two ways
+        """Estimates the share of runs that show the group's failure, among the cells in which it occurred."""
+        total_runs = sum(self.tallies[index].run_count for index in group.cell_indexes)
+        # A run with two signatures of the group is counted twice, so the group's count can exceed the total.
+        return wilson_interval(min(group.run_count, total_runs), total_runs)
 
 
 def cluster_by_cause(failures: Sequence[Mapping[str, int]]) -> list[int]:
-    """For each failure, given by how often it showed in which way, the number of its cause: those that show in the same ways have one.
+    """Returns a cluster number for each failure. Failures that show similar signatures get the same number.
 
-    Hierarchical clustering by average linkage of cosine distances.
+    Each failure is given as the counts of its signatures. The method is hierarchical clustering with average linkage
+    and cosine distance.
     """
     if len(failures) < 2:
         return [0] * len(failures)
-    columns = {name: place for place, name in enumerate(sorted({name for ways in failures for name in ways}))}
-    table = np.zeros((len(failures), len(columns)))
-    for row, ways in zip(table, failures, strict=True):
-        for name, count in ways.items():
-            row[columns[name]] = count
-    return [int(number) for number in fcluster(linkage(pdist(table, "cosine"), "average"), APART, "distance")]
+    signatures = sorted({signature for counts in failures for signature in counts})
+    matrix = np.array([[counts.get(signature, 0) for signature in signatures] for counts in failures], dtype=float)
+    clusters = fcluster(linkage(pdist(matrix, "cosine"), "average"), MAX_DISTANCE_WITHIN_CAUSE, "distance")
+    return [int(cluster) for cluster in clusters]

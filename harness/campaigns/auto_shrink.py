@@ -1,13 +1,13 @@
-"""The smallest example of each new group of failures, where the simulator can find it."""
+"""Shrinks the example of each new group of simulated failures at the end of a campaign."""
 
 from __future__ import annotations
 
 from pathlib import Path
 
-import msgspec
+from msgspec.structs import replace
 
 from splitbrain.harness.campaigns.aggregate import FailureExample, FailureGroup
-from splitbrain.harness.campaigns.failure_groups import KNOWN
+from splitbrain.harness.campaigns.failure_groups import GroupStatus
 from splitbrain.harness.campaigns.report import CampaignReport
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.driver.scenario import decode_scenario, encode_scenario
@@ -15,43 +15,45 @@ from splitbrain.harness.failures.shrink_sim import shrink_simulated_run
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import ProgressReporter, SilentProgress
 
-SHARE = 0.1  # of the time that the campaign has taken
-LEAST_SECONDS, MOST_SECONDS = 5.0, 60.0  # for each group
-SCENARIO = "smallest.json"
+SHRINK_TIME_FRACTION = 0.1  # Shrinking gets about this fraction of the time that the campaign has taken.
+MIN_SECONDS_PER_GROUP = 5.0
+MAX_SECONDS_PER_GROUP = 60.0
+SHRUNK_SCENARIO_FILE = "smallest.json"
 
 
-def shrink_new_failures(night: CampaignReport, progress: ProgressReporter) -> None:
-    """Takes from each example all that its failure does not need. Ctrl-C ends that and nothing else."""
-    groups = [group for group in night.groups if _can_shrink(night, group)]
+def shrink_new_failures(report: CampaignReport, progress: ProgressReporter) -> None:
+    """Adds a minimal scenario to each group's example. Ctrl-C stops the shrinking, but not the campaign."""
+    groups = [group for group in report.groups if _should_shrink_group(report, group)]
     if not groups:
         return
-    seconds = min(MOST_SECONDS, max(LEAST_SECONDS, SHARE * night.results.seconds / len(groups)))
+    budget_seconds = SHRINK_TIME_FRACTION * report.results.elapsed_seconds / len(groups)
+    budget_seconds = min(MAX_SECONDS_PER_GROUP, max(MIN_SECONDS_PER_GROUP, budget_seconds))
     for number, group in enumerate(groups, 1):
         progress.print_message(f"minimal scenario {number} of {len(groups)}: {group.signatures[0]}")
-        strain = group.best_bucket
+        bucket = group.best_bucket
         try:
-            strain.example = _shrunk(strain.example, seconds)
+            bucket.example = _shrink_example(bucket.example, budget_seconds)
         except KeyboardInterrupt:
-            progress.print_message("interrupted: the other failures keep their whole scenarios")
+            progress.print_message("interrupted: the remaining failures are not shrunk")
             return
 
 
-def _can_shrink(night: CampaignReport, group: FailureGroup) -> bool:
+def _should_shrink_group(report: CampaignReport, group: FailureGroup) -> bool:
     example = group.best_bucket.example
-    simulated = night.metadata.cells[example.cell].plan.cluster == "sim"
-    return bool(simulated and example.run and night.status(group) != KNOWN)
+    is_simulated = report.metadata.cells[example.cell].plan.cluster == "sim"
+    return bool(is_simulated and example.run and report.classify_group(group) != GroupStatus.KNOWN)
 
 
-def _shrunk(example: FailureExample, seconds: float) -> FailureExample:
-    place = Path(example.run)
+def _shrink_example(example: FailureExample, budget_seconds: float) -> FailureExample:
+    folder = Path(example.run)
     try:
-        scenario = decode_scenario((place / "scenario.json").read_bytes())
+        scenario = decode_scenario((folder / "scenario.json").read_bytes())
         if scenario.failure is None:
             return example
-        found = shrink_simulated_run(scenario, seconds, SilentProgress()).scenario
+        shrunk = shrink_simulated_run(scenario, budget_seconds, SilentProgress()).scenario
     except (OSError, UsageError, ClusterError):
-        return (
-            example  # it does not fail often enough elsewhere, or is of another revision: the whole run is the example
-        )
-    (place / SCENARIO).write_bytes(encode_scenario(found))
-    return msgspec.structs.replace(example, scenario=str(place / SCENARIO), story=found.summary)
+        # The failure is too rare in other simulations, or the run tested another revision. The whole run then remains
+        # the example.
+        return example
+    (folder / SHRUNK_SCENARIO_FILE).write_bytes(encode_scenario(shrunk))
+    return replace(example, scenario=str(folder / SHRUNK_SCENARIO_FILE), story=shrunk.summary)

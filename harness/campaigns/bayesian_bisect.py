@@ -1,107 +1,125 @@
-"""Which commit is the first bad one, when the failure shows in some runs only: a search that weighs all commits at once.
+"""Estimates which commit is the first bad one when a failure occurs in only some of the runs.
 
-A run that fails proves that the first bad commit is that one or an earlier one. A run that passes only makes it less likely, by how seldom the failure shows,
-which is learned on the way. So every commit keeps a probability; the next run is made where it will tell most; and the search ends when one commit is certain
-enough. R. Waeber, P. Frazier and S. Henderson, "Bisection search with noisy responses" (2013), is about the same idea.
+A failing run proves that the first bad commit is the tested commit or an earlier one. A passing run only makes that
+less likely, depending on the failure rate, which is estimated during the search. So every commit keeps a posterior
+probability, the next run tests the commit with the highest expected information gain, and the search ends when one
+commit is likely enough. R. Waeber, P. Frazier and S. Henderson describe a similar method in "Bisection search with
+noisy responses" (2013).
 """
 
 from __future__ import annotations
-
-from collections.abc import Collection
 
 import numpy as np
 from numpy.typing import NDArray
 from scipy import special
 
-RATES = np.geomspace(0.005, 1.0, 50)  # how often a bad commit may fail; each is as likely as the others at first
-CHANGING = 0.1  # how likely it is that a later commit changed how often: then each bad one has a rate of its own
-CHANCE = 1e-9  # that a good commit fails all the same
-LEAST_NEWS = 1e-4  # bits; a run that tells less is not worth making
+# The prior gives the same probability to all of these failure rates of a bad commit.
+FAILURE_RATES = np.geomspace(0.005, 1.0, 50)
+# This is the prior probability that later commits changed the failure rate, so that each bad commit has a separate one.
+VARYING_RATE_PRIOR = 0.1
+GOOD_COMMIT_FAILURE_RATE = 1e-9
+MIN_INFORMATION_GAIN_BITS = 1e-4
 
 
 class CommitPosterior:
-    """Commits by their places, 0 first: a good one, as people believe. That the last one is bad is known."""
+    """Tracks the probability that each commit is the first bad one.
 
-    def __init__(self, commits: int) -> None:
-        self.fails = np.zeros(commits, dtype=int)
-        self.passes = np.zeros(commits, dtype=int)
-        self.closed: set[int] = set()  # places that cannot be tested
+    Commits are identified by their index. The user believes that commit 0 is good, and the last one is known to be bad.
+    """
 
-    def saw(self, place: int, fails: int, passes: int) -> None:
-        """What runs of a commit came to."""
-        self.fails[place] += fails
-        self.passes[place] += passes
+    def __init__(self, commit_count: int) -> None:
+        self.failures = np.zeros(commit_count, dtype=int)
+        self.passes = np.zeros(commit_count, dtype=int)
+        self.untestable: set[int] = set()
 
-    def probabilities(self) -> NDArray[np.float64]:
-        """For each commit, that it is the first bad one."""
-        whole: NDArray[np.float64] = self._joint().sum(axis=1)
-        return whole
+    def record_runs(self, index: int, failures: int, passes: int) -> None:
+        self.failures[index] += failures
+        self.passes[index] += passes
 
-    def certainty(self) -> float:
-        """How likely the likeliest commit is, with those right before it that cannot be tested: no run tells them apart."""
-        best = together = 0.0
-        for place, chance in enumerate(self.probabilities()):
-            together += float(chance)
-            if place not in self.closed:
-                best, together = max(best, together), 0.0
-        return best
+    def first_bad_probabilities(self) -> NDArray[np.float64]:
+        """Returns, for each commit, the probability that it is the first bad one."""
+        probabilities: NDArray[np.float64] = self._compute_joint_posterior().sum(axis=1)
+        return probabilities
 
-    def _joint(self) -> NDArray[np.float64]:
-        """By commit and rate, and last for rates that change. Of a first bad commit all before it are good, and never fail."""
-        bad = np.column_stack([self._with_rates(0), self._with_any_rate(0)])
-        good = self.fails[:, None] * np.log(CHANCE)
-        from_here = np.cumsum(bad[::-1], axis=0)[::-1]
-        before = np.cumsum(np.vstack([np.zeros((1, 1)), good[:-1]]), axis=0)
-        weight: NDArray[np.float64] = from_here + before
-        weight += np.log([*np.full(len(RATES), (1 - CHANGING) / len(RATES)), CHANGING])
-        weight = np.exp(weight - weight.max())
-        weight /= weight.sum()
-        return weight
+    def highest_probability(self) -> float:
+        """Returns the probability of the most likely commit.
 
-    def _with_rates(self, more: int) -> NDArray[np.float64]:
-        """How likely what was seen is by commit and rate, had it also passed so many more runs; the logarithm."""
-        passing = np.log(np.maximum(1 - RATES, CHANCE))
-        whole: NDArray[np.float64] = self.fails[:, None] * np.log(RATES) + (self.passes + more)[:, None] * passing
-        return whole
-
-    def _with_any_rate(self, more: int) -> NDArray[np.float64]:
-        whole: NDArray[np.float64] = special.logsumexp(self._with_rates(more), axis=1) - np.log(len(RATES))
-        return whole
-
-    def next(self, runs: int) -> int | None:
-        """The commit whose next `runs` runs will tell most; None if none tells anything any more."""
-        joint = self._joint()
-        alone = np.exp(self._with_any_rate(runs) - self._with_any_rate(0))
-        now = joint.sum(axis=1)
-        best, most = None, LEAST_NEWS
-        for place in range(len(now)):
-            if place in self.closed:
-                continue
-            never = np.append((1 - RATES) ** runs, alone[place])  # that a bad commit passes all of them
-            passing = np.where(np.arange(len(now))[:, None] <= place, joint * never, joint).sum(axis=1)
-            failing = now - passing
-            parts = [part for part in (passing, failing) if part.sum() > 0]
-            news = _entropy(now) - sum(part.sum() * _entropy(part / part.sum()) for part in parts)
-            if news > most:
-                best, most = place, news
-        return best
-
-    def likely(self, certainty: float) -> Collection[int]:
-        """The fewest commits that have the first bad one among them with that probability, the likeliest first.
-
-        Of two that cannot be told apart the one comes first that can be tested: it is not broken in another way, too.
+        Untestable commits count together with the next testable commit, because no run can distinguish them from it.
         """
-        chances = self.probabilities()
-        closed = np.isin(np.arange(len(chances)), list(self.closed))
-        found, whole = [], 0.0
-        for place in np.lexsort((closed, -np.round(chances, 6))):
-            found.append(int(place))
-            whole += chances[place]
-            if whole >= certainty:
+        highest = accumulated = 0.0
+        for index, probability in enumerate(self.first_bad_probabilities()):
+            accumulated += float(probability)
+            if index not in self.untestable:
+                highest, accumulated = max(highest, accumulated), 0.0
+        return highest
+
+    def choose_next_commit(self, runs: int) -> int | None:
+        """Returns the commit for which `runs` more runs have the highest expected information gain.
+
+        Returns None if further runs would add almost no information.
+        """
+        joint = self._compute_joint_posterior()
+        all_pass_with_varying_rate = np.exp(self._log_likelihood_any_rate(runs) - self._log_likelihood_any_rate(0))
+        current = joint.sum(axis=1)
+        best_index, best_gain = None, MIN_INFORMATION_GAIN_BITS
+        for index in range(len(current)):
+            if index in self.untestable:
+                continue
+            # For each failure rate, this is the probability that a bad commit passes all of the runs.
+            all_pass = np.append((1 - FAILURE_RATES) ** runs, all_pass_with_varying_rate[index])
+            after_passing = np.where(np.arange(len(current))[:, None] <= index, joint * all_pass, joint).sum(axis=1)
+            after_failing = current - after_passing
+            cases = [case for case in (after_passing, after_failing) if case.sum() > 0]
+            gain = _entropy_bits(current) - sum(case.sum() * _entropy_bits(case / case.sum()) for case in cases)
+            if gain > best_gain:
+                best_index, best_gain = index, gain
+        return best_index
+
+    def find_credible_set(self, confidence: float) -> list[int]:
+        """Returns the fewest commits that include the first bad one with this probability, the most likely first.
+
+        Of two equally likely commits, a testable one comes first, because an untestable one is broken in another way.
+        """
+        probabilities = self.first_bad_probabilities()
+        is_untestable = np.isin(np.arange(len(probabilities)), list(self.untestable))
+        indexes, total = [], 0.0
+        for index in np.lexsort((is_untestable, -np.round(probabilities, 6))):
+            indexes.append(int(index))
+            total += probabilities[index]
+            if total >= confidence:
                 break
-        return found
+        return indexes
+
+    def _compute_joint_posterior(self) -> NDArray[np.float64]:
+        """Returns the posterior with one row per first bad commit and one column per failure rate.
+
+        The last column is for rates that vary between commits. All commits before the first bad one count as good.
+        """
+        if_bad = np.column_stack([self._log_likelihood_by_rate(0), self._log_likelihood_any_rate(0)])
+        if_good = self.failures[:, None] * np.log(GOOD_COMMIT_FAILURE_RATE)
+        bad_from_here = np.cumsum(if_bad[::-1], axis=0)[::-1]
+        good_before_here = np.cumsum(np.vstack([np.zeros((1, 1)), if_good[:-1]]), axis=0)
+        fixed_rate_priors = np.full(len(FAILURE_RATES), (1 - VARYING_RATE_PRIOR) / len(FAILURE_RATES))
+        log_weights = bad_from_here + good_before_here + np.log([*fixed_rate_priors, VARYING_RATE_PRIOR])
+        weights: NDArray[np.float64] = np.exp(log_weights - log_weights.max())
+        weights /= weights.sum()
+        return weights
+
+    def _log_likelihood_by_rate(self, extra_passes: int) -> NDArray[np.float64]:
+        """Returns the log-likelihood of each commit's runs plus `extra_passes` passing runs, for each failure rate."""
+        log_pass = np.log(np.maximum(1 - FAILURE_RATES, GOOD_COMMIT_FAILURE_RATE))
+        likelihoods: NDArray[np.float64] = (
+            self.failures[:, None] * np.log(FAILURE_RATES) + (self.passes + extra_passes)[:, None] * log_pass
+        )
+        return likelihoods
+
+    def _log_likelihood_any_rate(self, extra_passes: int) -> NDArray[np.float64]:
+        """Returns the log-likelihood of each commit's runs, averaged over all failure rates."""
+        by_rate = self._log_likelihood_by_rate(extra_passes)
+        likelihoods: NDArray[np.float64] = special.logsumexp(by_rate, axis=1) - np.log(len(FAILURE_RATES))
+        return likelihoods
 
 
-def _entropy(chances: NDArray[np.float64]) -> float:
-    some = chances[chances > 0]
-    return float(-(some * np.log2(some)).sum())
+def _entropy_bits(probabilities: NDArray[np.float64]) -> float:
+    positive = probabilities[probabilities > 0]
+    return float(-(positive * np.log2(positive)).sum())

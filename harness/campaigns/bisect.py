@@ -1,7 +1,7 @@
-"""Finds the commit that brought a failure, also one that shows in some runs only.
+"""Finds the commit that introduced a failure, even if the failure occurs in only some of the runs.
 
-The run is replayed on the nodes of revisions between a good and a bad one: in the simulator in other worlds each time, on real clusters once more. Which
-revision is next, and when it is certain, `bayesian_bisect.py` decides.
+The failing run is replayed on revisions between a good and a bad one. The simulator uses another salt for each replay,
+and so other delays, disks and clocks. `bayesian_bisect.py` chooses the next revision and decides when to stop.
 """
 
 from __future__ import annotations
@@ -18,152 +18,169 @@ from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import ProgressReporter, SilentProgress
 from splitbrain.harness.util.text import format_count
 
-LEAST = 2  # runs by which a revision is given up
-AT_ONCE = {"sim": 10}  # runs of a revision; a process of the simulator takes as long to start as ten runs
-MOST_AT_FIRST = 60  # times as many of the bad revision until the failure shows once
+MIN_RUNS_BEFORE_SKIPPING = 2
+# Starting a simulator process takes as long as ten simulated runs, so each process gets ten runs.
+SIMULATED_BATCH_SIZE = 10
+# The search gives up if the bad revision does not fail in this many batches of runs.
+MAX_BATCHES_UNTIL_FIRST_FAILURE = 60
 
-Replays = Callable[[str, int, int], ReplayStatistics]
-"""Replays a revision (its id, the first world, how many times)."""
+CommitReplayer = Callable[[str, int, int], ReplayStatistics]
+"""Replays the failing run on a commit. The arguments are the commit's hash, the first salt, and the number of runs."""
 
 
 class TestedCommit(msgspec.Struct, frozen=True):
-    """A commit, and what its runs came to."""
+    """A commit with the results of its runs, and the probability that it is the first bad commit."""
 
     commit: str
     title: str
-    fails: int
+    failures: int = msgspec.field(name="fails")
     passes: int
-    probability: float  # that it is the first bad one
-    skipped: str = ""  # why it could not be tested
+    probability: float
+    skip_reason: str = msgspec.field(default="", name="skipped")
 
 
 class BisectResult(msgspec.Struct, frozen=True):
-    """What was found; `suspects` has the first bad commit with the probability `certainty`, the likeliest one first."""
+    """The result of a bisection. `bisect --json` prints it."""
 
     message: str = msgspec.field(name="sentence")
-    suspects: list[TestedCommit]
-    certainty: float
+    suspects: list[TestedCommit]  # The most likely commit comes first.
+    certainty: float  # This is the probability that the first bad commit is among the suspects.
     runs: int
     commits: list[TestedCommit]
     interrupted: bool = False
 
 
-def make_commit_replayer(original: ReplaySource, cluster: str, out: Path, progress: ProgressReporter) -> Replays:
-    """How revisions are tried. On real nodes nobody looks at the report of a run."""
+def make_commit_replayer(source: ReplaySource, cluster: str, out: Path, progress: ProgressReporter) -> CommitReplayer:
+    """Returns a function that replays `source` on any commit. The replays write no reports, which nobody would read."""
 
-    def replayed(commit: str, first: int, times: int) -> ReplayStatistics:
+    def replay_on_commit(commit: str, first_salt: int, times: int) -> ReplayStatistics:
         build = f"git:{commit}"
         if cluster == "sim":
-            return replay_with_salts(original, first, times, out, build, SilentProgress())
-        return replay_on_real_cluster(original, cluster, times, out, build, progress, [], with_reports=False)
+            return replay_with_salts(source, first_salt, times, out, build, SilentProgress())
+        return replay_on_real_cluster(source, cluster, times, out, build, progress, [], with_reports=False)
 
-    return replayed
+    return replay_on_commit
 
 
 def bisect_commits(
     good: str,
     commits: list[tuple[str, str]],
     cluster: str,
-    replays: Replays,
-    error: float,
+    replay: CommitReplayer,
+    error_probability: float,
     progress: ProgressReporter,
-    known: tuple[int, int] = (0, 0),
+    earlier_recurrence: tuple[int, int] = (0, 0),
 ) -> BisectResult:
-    """The first bad one of the commits after `good`; `error`: how often a wrong one may be named.
+    """Finds the first bad commit among `commits`, which are the hashes and titles of the commits after `good`.
 
-    `known`: in how many of how many runs the failure came before, as `shrink` has measured it.
+    The result names a wrong commit with at most `error_probability`. `earlier_recurrence` has the number of failing
+    runs and the total number of runs, if `shrink` has measured them.
 
     Raises:
-        UsageError: the failure does not show at the last one, or it does at `good`.
+        UsageError: The failure does not occur at the last commit, or it already occurs at `good`.
     """
-    search = _BisectSearch([(good, "the good one"), *commits], replays, AT_ONCE.get(cluster, 1), progress)
+    batch_size = SIMULATED_BATCH_SIZE if cluster == "sim" else 1
+    search = _BisectSearch([(good, "the good one"), *commits], replay, batch_size, progress)
     interrupted = False
     try:
-        search.confirm(known)
-        search.narrow(error)
+        search.verify_first_and_last_commit(earlier_recurrence)
+        search.narrow_down_suspects(error_probability)
     except KeyboardInterrupt:
         interrupted = True
-    return search.result(error, interrupted=interrupted)
+    return search.build_bisect_result(error_probability, interrupted=interrupted)
 
 
 class _BisectSearch:
-    """Of revisions, the good one first and the bad one last."""
+    """The state of a bisection over a list of commits that starts with the good one and ends with the bad one."""
 
     def __init__(
-        self, commits: list[tuple[str, str]], replays: Replays, at_once: int, progress: ProgressReporter
+        self, commits: list[tuple[str, str]], replay: CommitReplayer, batch_size: int, progress: ProgressReporter
     ) -> None:
         self._commits = commits
-        self._replays = replays
-        self._at_once = at_once
+        self._replay = replay
+        self._batch_size = batch_size
         self._progress = progress
-        self._suspects = CommitPosterior(len(commits))
-        self._skipped: dict[int, str] = {}
-        self._runs = 0
+        self._posterior = CommitPosterior(len(commits))
+        self._skip_reasons: dict[int, str] = {}
+        self._run_count = 0
 
-    def confirm(self, known: tuple[int, int]) -> None:
-        """Both ends can be tested, and the bad one fails now and then; if it does, what is `known` of the rate holds for it."""
-        good, last = 0, len(self._commits) - 1
-        self._try(good)
-        while not self._suspects.fails[last] and self._runs <= MOST_AT_FIRST * self._at_once and not self._skipped:
-            self._try(last)
-        for place, why in self._skipped.items():
-            which = f"the {'bad' if place else 'good'} revision {self._commits[place][0][:12]}"
-            raise UsageError(f"{which} cannot be tested: {why}")
-        if not self._suspects.fails[last]:
-            runs = f"{format_count(self._runs - self._at_once, 'run')} of {self._commits[last][0][:12]}"
+    def verify_first_and_last_commit(self, earlier_recurrence: tuple[int, int]) -> None:
+        """Raises `UsageError` unless both ends can be tested and the bad commit fails at least once."""
+        bad_index = len(self._commits) - 1
+        self._test_commit(0)
+        max_runs = MAX_BATCHES_UNTIL_FIRST_FAILURE * self._batch_size
+        while not self._posterior.failures[bad_index] and self._run_count <= max_runs and not self._skip_reasons:
+            self._test_commit(bad_index)
+        for index, reason in self._skip_reasons.items():
+            role = "bad" if index else "good"
+            raise UsageError(f"the {role} revision {self._commits[index][0][:12]} cannot be tested: {reason}")
+        if not self._posterior.failures[bad_index]:
+            runs = f"{format_count(self._run_count - self._batch_size, 'run')} of {self._commits[bad_index][0][:12]}"
             raise UsageError(f"the failure did not occur in {runs}: is that the revision that the run tested?")
-        self._suspects.saw(last, known[0], known[1] - known[0])
+        # The bad commit has the failure, so the runs that `shrink` made earlier count as runs of that commit.
+        earlier_failures, earlier_runs = earlier_recurrence
+        self._posterior.record_runs(bad_index, earlier_failures, earlier_runs - earlier_failures)
 
-    def narrow(self, error: float) -> None:
-        """Until one commit is certain enough, or no run tells anything more."""
-        while self._suspects.certainty() < 1 - error:
-            place = self._suspects.next(self._at_once)
-            if place is None:
+    def narrow_down_suspects(self, error_probability: float) -> None:
+        """Tests commits until one of them is likely enough, or until further runs would add no information."""
+        while self._posterior.highest_probability() < 1 - error_probability:
+            index = self._posterior.choose_next_commit(self._batch_size)
+            if index is None:
                 break
-            self._try(place)
-        if not self._suspects.probabilities().argmax():
+            self._test_commit(index)
+        if self._posterior.first_bad_probabilities().argmax() == 0:
             raise UsageError(f"{self._commits[0][0]} fails in the same way: choose an earlier revision as the good one")
 
-    def _try(self, place: int) -> None:
-        """Until runs say something of this revision: this machine may have been too busy for the first."""
-        commit, title = self._commits[place]
-        why = ""
-        for _ in range(0, max(self._at_once, LEAST), self._at_once):
-            self._runs += self._at_once
+    def _test_commit(self, index: int) -> None:
+        """Replays one batch on a commit, or marks the commit as untestable.
+
+        A single run without a result is repeated, because the machine may just have been too busy.
+        """
+        commit, title = self._commits[index]
+        skip_reason = ""
+        for _ in range(0, max(self._batch_size, MIN_RUNS_BEFORE_SKIPPING), self._batch_size):
+            first_salt = self._run_count + 1
+            self._run_count += self._batch_size
             try:
-                found = self._replays(commit, self._runs - self._at_once + 1, self._at_once)
+                replays = self._replay(commit, first_salt, self._batch_size)
             except (ClusterError, UsageError) as error:
-                why = str(error)
+                skip_reason = str(error)
                 break
-            if found.interrupted:
-                raise KeyboardInterrupt  # such runs say nothing
-            if found.same or found.passed:
-                self._suspects.saw(place, found.same, found.passed)
-                chance = self._suspects.probabilities().max()
+            if replays.interrupted:
+                # Interrupted runs must count neither as passes nor as failures.
+                raise KeyboardInterrupt
+            if replays.same or replays.passed:
+                self._posterior.record_runs(index, replays.same, replays.passed)
+                probability = self._posterior.first_bad_probabilities().max()
                 self._progress.print_message(
-                    f"{commit[:12]} {title}: fails in {found.same} of {self._at_once}; the likeliest commit has a probability of {chance:.0%}"
+                    f"{commit[:12]} {title}: fails in {replays.same} of {self._batch_size};"
+                    f" the likeliest commit has a probability of {probability:.0%}"
                 )
                 return
-            why = found.runs[0].reasons[0]
-        self._skipped[place] = why
-        self._suspects.closed.add(place)
-        self._progress.print_message(f"{commit[:12]} {title}: skipped: {why}")
+            skip_reason = replays.runs[0].reasons[0]
+        self._skip_reasons[index] = skip_reason
+        self._posterior.untestable.add(index)
+        self._progress.print_message(f"{commit[:12]} {title}: skipped: {skip_reason}")
 
-    def result(self, error: float, *, interrupted: bool) -> BisectResult:
-        seen, chances = self._suspects, self._suspects.probabilities().tolist()
-        fails, passes = seen.fails.tolist(), seen.passes.tolist()
+    def build_bisect_result(self, error_probability: float, *, interrupted: bool) -> BisectResult:
+        probabilities = self._posterior.first_bad_probabilities().tolist()
+        failures, passes = self._posterior.failures.tolist(), self._posterior.passes.tolist()
         tested = [
-            TestedCommit(commit, title, fails[place], passes[place], chances[place], self._skipped.get(place, ""))
-            for place, (commit, title) in enumerate(self._commits)
+            TestedCommit(commit, title, failures[i], passes[i], probabilities[i], self._skip_reasons.get(i, ""))
+            for i, (commit, title) in enumerate(self._commits)
         ]
-        suspects = [tested[place] for place in seen.likely(1 - error) if place]
-        first = suspects[0]
-        certainty = sum(each.probability for each in suspects)
-        if interrupted:
-            sentence = f"interrupted: the likeliest commit so far is {first.commit[:12]} ({first.title}), with {first.probability:.0%}"
-        elif len(suspects) == 1:
-            sentence = f"{first.commit[:12]} ({first.title}) introduced the failure; such an answer is wrong in less than {1 - certainty + 0.0005:.1%} of searches"
-        else:
-            others = ", ".join(each.commit[:12] for each in suspects[1:])
-            sentence = f"{first.commit[:12]} ({first.title}) introduced the failure, or one of these, which no run can rule out: {others}"
-        return BisectResult(sentence, suspects, certainty, self._runs, tested[1:], interrupted)
+        suspects = [tested[index] for index in self._posterior.find_credible_set(1 - error_probability) if index]
+        certainty = sum(suspect.probability for suspect in suspects)
+        message = _format_bisect_message(suspects, certainty, interrupted=interrupted)
+        return BisectResult(message, suspects, certainty, self._run_count, tested[1:], interrupted)
+
+
+def _format_bisect_message(suspects: list[TestedCommit], certainty: float, *, interrupted: bool) -> str:
+    likeliest = f"{suspects[0].commit[:12]} ({suspects[0].title})"
+    if interrupted:
+        return f"interrupted: the likeliest commit so far is {likeliest}, with {suspects[0].probability:.0%}"
+    if len(suspects) == 1:
+        error_bound = 1 - certainty + 0.0005  # Adding half of the last printed digit rounds the bound up.
+        return f"{likeliest} introduced the failure; such an answer is wrong in less than {error_bound:.1%} of searches"
+    others = ", ".join(suspect.commit[:12] for suspect in suspects[1:])
+    return f"{likeliest} introduced the failure, or one of these, which no run can rule out: {others}"

@@ -1,4 +1,4 @@
-"""What a campaign's file may say, and what is said of one that is wrong."""
+"""Defines the schema of a campaign's TOML file, reads such files, and explains mistakes in them."""
 
 from __future__ import annotations
 
@@ -13,87 +13,91 @@ from msgspec import UNSET, UnsetType
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.util.errors import UsageError
 
-NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")
-DEFAULTS = Plan()
-UNITS = {"s": 1, "m": 60, "h": 3600, "d": 86400}
-DURATION = re.compile(r"(\d+(?:\.\d+)?)\s*([smhd])")
-EXAMPLE = "campaigns/smoke.toml of the repository shows what is expected"
+NAME_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")
+DEFAULT_PLAN = Plan()
+SECONDS_PER_UNIT = {"s": 1, "m": 60, "h": 3600, "d": 86400}
+DURATION_PATTERN = re.compile(r"(\d+(?:\.\d+)?)\s*([smhd])")
+EXAMPLE_HINT = "campaigns/smoke.toml of the repository shows what is expected"
 
-Count = Annotated[int, msgspec.Meta(ge=0)]
+NonNegativeInt = Annotated[int, msgspec.Meta(ge=0)]
 
 
 class Matrix(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """One `[[matrix]]` of a campaign's file: every combination is a cell, which is run with every seed.
+    """One `[[matrix]]` table. Every combination of its lists is a cell, and every cell runs with every seed.
 
-    An entry of `workloads`, `faults` or `settings` is what one run has of them: "register,append" is one run with both.
+    One entry of `workloads`, `faults` or `settings` describes one run: "register,append" is a run with both workloads.
     """
 
-    # "1..20", [1, 5], "fresh 20" (others each time), or "fresh" (as many as the budget gives)
+    # The seeds are a range ("1..20"), a list ([1, 5]), a number of seeds that differ in each campaign ("fresh 20"),
+    # or as many such seeds as the budget allows ("fresh").
     seeds: str | tuple[int, ...]
-    systems: tuple[str, ...] = (DEFAULTS.system,)
-    builds: tuple[str, ...] = (DEFAULTS.build,)
-    clusters: tuple[str, ...] = (DEFAULTS.cluster,)
-    # UNSET: the file does not name it, so it has the default of `run`, or is fitted to the adapter, or drawn by chaos.
+    systems: tuple[str, ...] = (DEFAULT_PLAN.system,)
+    builds: tuple[str, ...] = (DEFAULT_PLAN.build,)
+    clusters: tuple[str, ...] = (DEFAULT_PLAN.cluster,)
+    # A field that the file does not mention is UNSET. It then gets the default of `splitbrain run`, a value that suits
+    # the adapter, or a random value from chaos.
     workloads: tuple[str, ...] | UnsetType = UNSET
     faults: tuple[str, ...] | UnsetType = UNSET
-    settings: tuple[str, ...] = ("",)  # of the adapter, as "flush=1,cache=off"
+    settings: tuple[str, ...] = ("",)  # Each entry has adapter settings, such as "flush=1,cache=off".
     time: float | UnsetType = UNSET
     nodes: int | UnsetType = UNSET
     rate: float | UnsetType = UNSET
     concurrency: int | UnsetType = UNSET
-    # Of chaos in the simulator: how many seeds are one run, which leaves a folder only where it fails.
-    block: Annotated[int, msgspec.Meta(ge=1)] = DEFAULTS.block
-    weight: Annotated[float, msgspec.Meta(gt=0)] = 1.0  # its share of the budget, against that of other cells
-    least: Count = 1  # runs that each cell gets before weights count
-    enough: Count = 0  # violations after which a cell gets no more runs; 0: it goes on
-    against: str = ""  # a build that those of the cells are compared with at the end, as the last release
-    limit: str = ""  # by how much they may be worse than that one, as "p99=20%"
+    # With chaos in the simulator, one job runs this many seeds in memory, and only failing seeds get a folder.
+    block: Annotated[int, msgspec.Meta(ge=1)] = DEFAULT_PLAN.block
+    weight: Annotated[float, msgspec.Meta(gt=0)] = 1.0  # Cells share the time budget in proportion to their weights.
+    least: NonNegativeInt = 1  # Each cell gets this many runs before the weights apply.
+    enough: NonNegativeInt = 0  # A cell gets no more runs after this many violations. 0 means no limit.
+    against: str = ""  # At the end, each cell's build is compared with this build, such as the last release.
+    limit: str = ""  # This limits how much worse than `against` a cell's build may be, for example "p99=20%".
     skip_adapter_check: bool = False
 
 
 class ScenarioEntry(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """One `[[scenario]]`: a file that `shrink` has written, and how often it is run."""
+    """One `[[scenario]]` table, which names a scenario file from `shrink` and the number of times to run it."""
 
     file: str
     times: Annotated[int, msgspec.Meta(ge=1)] = 1
 
 
 class Retention(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """`[keep]`: what stays of earlier campaigns with the same name. Failures stay, until there is room for passes no more."""
+    """The `[keep]` table, which limits the run folders of all campaigns with the same name. 0 means no limit."""
 
-    days: Annotated[float, msgspec.Meta(ge=0)] = 0.0  # for how long folders of runs that passed stay; 0: for ever
-    gigabytes: Annotated[float, msgspec.Meta(ge=0)] = 0.0  # 0: as many as there are
+    days: Annotated[float, msgspec.Meta(ge=0)] = 0.0  # The folders of passing runs are deleted after this many days.
+    gigabytes: Annotated[float, msgspec.Meta(ge=0)] = 0.0
 
 
 class Campaign(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A campaign's file, checked."""
+    """The contents of a campaign's TOML file."""
 
     name: str
     matrix: tuple[Matrix, ...] = ()
     scenario: tuple[ScenarioEntry, ...] = ()
-    time: str = ""  # the budget, as in "6h"; "": until all is run
-    runs: Count = 0  # the same as a number of runs; 0: no limit
-    regressions: str = ""  # the file of failures that were kept, which are run first
-    known: str = "known.toml"  # the list of known failures, beside this file
-    retries: Count = 0  # how often a run is made again that failed for lack of infrastructure
-    timeout: str = ""  # after which a run is ended; "": by its length
-    stop_after: Count = 0  # violations in all; 0: it goes on
+    time: str = ""  # This is the time budget, such as "6h". Without one, the campaign runs all of its seeds.
+    runs: NonNegativeInt = 0  # The campaign stops after this many runs. 0 means no limit.
+    regressions: str = ""  # This names a file of regression tests from `splitbrain keep`, which run first.
+    known: str = "known.toml"  # This is the path of the list of known failures, relative to the campaign's file.
+    retries: NonNegativeInt = 0  # A run with an infrastructure error is retried up to this many times.
+    timeout: str = ""  # A run is killed after this duration. By default, the timeout depends on the run's length.
+    stop_after: NonNegativeInt = 0  # The campaign stops after this many violations in total. 0 means no limit.
     keep: Retention = Retention()
 
 
 def parse_duration_seconds(text: str, option: str) -> float:
-    """A duration such as 90s, 10m, 6h or 1d; 0 for "". Raises `UsageError`."""
-    found = DURATION.fullmatch(text.strip())
-    if text and not (found and float(found[1])):
+    """Parses a duration such as 90s, 10m, 6h or 1d, and returns 0 for "". Raises a `UsageError` that names `option`."""
+    if not text:
+        return 0.0
+    match = DURATION_PATTERN.fullmatch(text.strip())
+    if match is None or not float(match[1]):
         raise UsageError(f"{option} must be like 90s, 10m or 6h, not {text!r}")
-    return float(found[1]) * UNITS[found[2]] if found else 0.0
+    return float(match[1]) * SECONDS_PER_UNIT[match[2]]
 
 
 def read_campaign(path: Path) -> Campaign:
-    """A campaign from its TOML file.
+    """Reads and validates a campaign's TOML file.
 
     Raises:
-        UsageError: the file cannot be read, is no TOML, or does not say what a campaign says.
+        UsageError: The file cannot be read, is not TOML, or does not match the schema.
     """
     try:
         campaign = msgspec.toml.decode(path.read_bytes(), type=Campaign)
@@ -102,27 +106,40 @@ def read_campaign(path: Path) -> Campaign:
     except UnicodeDecodeError as error:
         raise UsageError(f"{path} is not text: {error}") from error
     except msgspec.ValidationError as error:
-        raise UsageError(f"{path}{_explained(str(error), path.read_text(encoding='utf-8'))}") from error
+        raise UsageError(_explain_validation_error(path, str(error))) from error
     except RecursionError as error:
         raise UsageError(f"{path} is nested too deeply to be a campaign") from error
     except msgspec.DecodeError as error:
-        raise UsageError(f"{path}: {error}; {EXAMPLE}") from error
-    if not NAME.fullmatch(campaign.name):
+        raise UsageError(f"{path}: {error}; {EXAMPLE_HINT}") from error
+    if not NAME_PATTERN.fullmatch(campaign.name):
         raise UsageError(f"{path}: the name {campaign.name!r} must be letters, digits, dots, dashes and underscores")
-    for option in ("time", "timeout"):
-        parse_duration_seconds(getattr(campaign, option), f"{path}: {option}")
+    parse_duration_seconds(campaign.time, f"{path}: time")
+    parse_duration_seconds(campaign.timeout, f"{path}: timeout")
     return campaign
 
 
-def _explained(words: str, text: str) -> str:
-    """What a campaign's file has that it should not have: in which line, and what was perhaps meant."""
-    matrix = re.search(r"\$\.matrix\[(\d+)\]", words)
-    field = re.search(r"unknown field `(.+?)`", words) or re.search(r"\$(?:\.matrix\[\d+\])?\.(\w+)", words)
-    tables = [0, *(match.start() for match in re.finditer(r"(?m)^\s*\[\[\s*matrix\s*\]\]", text))]
-    start = tables[min(int(matrix[1]) + 1, len(tables) - 1)] if matrix else 0
-    found = re.compile(rf"(?m)^[ \t]*{re.escape(field[1])}[ \t]*=").search(text, start) if field else None
-    place = f", line {text.count(chr(10), 0, found.start()) + 1}" if found else ""
-    names = (Matrix if matrix else Campaign).__struct_fields__
-    near = difflib.get_close_matches(field[1], names, n=3, cutoff=0.5) if field and "unknown" in words else []
-    hint = f"did you mean {' or '.join(near)}?" if near else EXAMPLE
-    return f"{place}: {words}; {hint}"
+def _explain_validation_error(path: Path, message: str) -> str:
+    """Adds a line number to msgspec's error message, and suggests a correction for a misspelled field."""
+    matrix_match = re.search(r"\$\.matrix\[(\d+)\]", message)
+    field_match = re.search(r"unknown field `(.+?)`", message) or re.search(r"\$(?:\.matrix\[\d+\])?\.(\w+)", message)
+    if field_match is None:
+        return f"{path}: {message}; {EXAMPLE_HINT}"
+    field = field_match[1]
+    matrix_index = int(matrix_match[1]) if matrix_match else None
+    line = _find_line_of_field(path.read_text(encoding="utf-8"), field, matrix_index)
+    location = f"{path}, line {line}" if line else str(path)
+    valid_fields = (Matrix if matrix_match else Campaign).__struct_fields__
+    hint = EXAMPLE_HINT
+    if "unknown" in message and (suggestions := difflib.get_close_matches(field, valid_fields, n=3, cutoff=0.5)):
+        hint = f"did you mean {' or '.join(suggestions)}?"
+    return f"{location}: {message}; {hint}"
+
+
+def _find_line_of_field(text: str, field: str, matrix_index: int | None) -> int | None:
+    """Returns the first line that assigns `field`, searching from the given `[[matrix]]` table or from the top."""
+    table_offsets = [match.start() for match in re.finditer(r"(?m)^\s*\[\[\s*matrix\s*\]\]", text)]
+    offset = 0
+    if matrix_index is not None and table_offsets:
+        offset = table_offsets[min(matrix_index, len(table_offsets) - 1)]
+    assignment = re.compile(rf"(?m)^[ \t]*{re.escape(field)}[ \t]*=").search(text, offset)
+    return text.count("\n", 0, assignment.start()) + 1 if assignment else None

@@ -1,4 +1,4 @@
-"""Combines the coverage of a campaign's runs, for each store that has a search memory of its own."""
+"""Combines the coverage of a campaign's runs, for each store that has its own search memory."""
 
 from __future__ import annotations
 
@@ -27,43 +27,43 @@ def coverage_by_store(results: CampaignResults) -> dict[str, CoverageMap]:
 
 
 def combine_run_coverage(runs: Sequence[RunResult]) -> CoverageMap:
-    """Returns the coverage after all of these runs, in which they together take the place of "this run"."""
+    """Returns the coverage after all of these runs. The fields for a single run contain the sum over these runs."""
     coverages = [run.coverage for run in runs if run.coverage is not None]
-    kinds = _combine_kinds(coverages)
-    allowed_families = {kind.fault_type for kind in kinds}
-    ruled_out = dict.fromkeys(family for coverage in coverages for family in coverage.ruled_out)
+    kinds = _combine_fault_kind_counts(coverages)
+    allowed_fault_types = {kind.fault_type for kind in kinds}
+    ruled_out = dict.fromkeys(name for coverage in coverages for name in coverage.ruled_out)
     allowed_names = {kind.kind for kind in kinds}
     on_request = dict.fromkeys(kind for coverage in coverages for kind in coverage.on_request)
     combined = SearchCoverage(
         this_run=sum((coverage.this_run for coverage in coverages), SearchTotals()),
-        so_far=_combine_totals(coverages),
+        so_far=_combine_search_totals(coverages),
         kinds=kinds,
-        ruled_out=[family for family in ruled_out if family not in allowed_families],
+        ruled_out=[name for name in ruled_out if name not in allowed_fault_types],
         failed_points=[point for coverage in coverages for point in coverage.failed_points],
         on_request=[kind for kind in on_request if kind not in allowed_names],
     )
-    return map_coverage(combined, _combine_points(runs))
+    return map_coverage(combined, _combine_crash_point_counts(runs))
 
 
-def _total_after_all(counts: Sequence[tuple[float, float]]) -> float:
+def _compute_total_after_all_runs(counts: Sequence[tuple[float, float]]) -> float:
     """Takes each run's own count and the total that it reported, and returns the total after all of the runs.
 
-    The largest total is not enough: runs that are made side by side on other machines do not include each other.
+    The largest total is not enough: runs that happen in parallel on other machines do not count each other.
     """
     before_campaign = min(total - own for own, total in counts)
     return max(before_campaign + sum(own for own, _ in counts), *(total for _, total in counts))
 
 
-def _combine_totals(coverages: Sequence[SearchCoverage]) -> SearchTotals:
-    def combine(field: str) -> float:
-        return _total_after_all(
+def _combine_search_totals(coverages: Sequence[SearchCoverage]) -> SearchTotals:
+    def combine_counter(field: str) -> float:
+        return _compute_total_after_all_runs(
             [(getattr(coverage.this_run, field), getattr(coverage.so_far, field)) for coverage in coverages]
         )
 
-    return msgspec.convert({field: combine(field) for field in SearchTotals.__struct_fields__}, SearchTotals)
+    return msgspec.convert({field: combine_counter(field) for field in SearchTotals.__struct_fields__}, SearchTotals)
 
 
-def _combine_kinds(coverages: Sequence[SearchCoverage]) -> list[FaultKindSummary]:
+def _combine_fault_kind_counts(coverages: Sequence[SearchCoverage]) -> list[FaultKindSummary]:
     by_name: dict[str, list[FaultKindSummary]] = defaultdict(list)
     for coverage in coverages:
         for summary in coverage.kinds:
@@ -72,20 +72,22 @@ def _combine_kinds(coverages: Sequence[SearchCoverage]) -> list[FaultKindSummary
         FaultKindSummary(
             kind=name,
             tries=sum(summary.tries for summary in summaries),
-            total_tries=int(_total_after_all([(summary.tries, summary.total_tries) for summary in summaries])),
+            total_tries=int(
+                _compute_total_after_all_runs([(summary.tries, summary.total_tries) for summary in summaries])
+            ),
             failures=max(summary.failures for summary in summaries),
         )
         for name, summaries in by_name.items()
     ]
 
 
-def _combine_points(runs: Sequence[RunResult]) -> list[PointSummary]:
+def _combine_crash_point_counts(runs: Sequence[RunResult]) -> list[PointSummary]:
     counts: dict[tuple[NodePhase, str], list[tuple[int, int]]] = defaultdict(list)
     for run in runs:
         for summary in run.crash_points:
             counts[summary.phase, summary.point].append((summary.tries, summary.total_tries))
     points = [
-        PointSummary(phase, point, sum(own for own, _ in pairs), int(_total_after_all(pairs)))
+        PointSummary(phase, point, sum(own for own, _ in pairs), int(_compute_total_after_all_runs(pairs)))
         for (phase, point), pairs in counts.items()
     ]
     return sorted(points, key=lambda summary: list(NodePhase).index(summary.phase))

@@ -1,12 +1,13 @@
-"""The detection table: how soon random schedules of the simulator find each planted bug, as it was measured last.
+"""Reads and formats the measurements of how quickly the simulator's random search finds each planted bug.
 
-`python -m benchmarks.bugs` measures it and writes `measured.json` beside this file, which `list bugs --measured` prints.
-`python -m benchmarks.stories` adds how small the recorded failure can be made, and whether it comes on real clusters.
+`python -m benchmarks.bugs` writes the measurements to `measured.json` in this folder, and `list bugs --measured` prints
+them. `python -m benchmarks.shrink_planted_bugs` adds how far each failure shrinks, and whether it recurs on real
+clusters.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Sequence
 from pathlib import Path
 
 import msgspec
@@ -31,15 +32,15 @@ COLUMN_HEADINGS = (
 
 
 class RealClusterReplays(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The story replayed on a real cluster, keyed to events."""
+    """The result of replaying a shrunk scenario on a real cluster, with its faults triggered by events."""
 
-    same: int  # runs that came to the same sort of failure
+    same: int  # This many of the replays had the same kind of failure.
     times: int
-    by_events: int  # of those: only the nodes' events told, and the clients' histories were linearizable
+    by_events: int  # In this many of the failing replays, the history was linearizable and only node events showed it.
 
 
 class ShrunkFailureStats(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """What is left of the recorded failure when everything is taken away that it does not need."""
+    """The size and the reliability of a planted bug's recorded failure after shrinking."""
 
     faults: int
     operations: int
@@ -47,35 +48,34 @@ class ShrunkFailureStats(msgspec.Struct, frozen=True, forbid_unknown_fields=True
     nodes: int
     lines: int
     minimal: bool
-    thresholds: tuple[tuple[int, int], ...] = msgspec.field(
-        name="asked"
-    )  # of how many worlds a candidate had to fail in how many
-    recurs: tuple[int, int]  # in how many of how many worlds that played no part in the shrinking
-    wall_seconds: float = msgspec.field(name="wall")  # seconds, on all cores
+    # Each pair says in how many of how many simulations a smaller candidate had to fail in order to be accepted.
+    thresholds: tuple[tuple[int, int], ...] = msgspec.field(name="asked")
+    recurs: tuple[int, int]  # These are the failing and the total simulations, with salts that shrinking did not use.
+    wall_seconds: float = msgspec.field(name="wall")  # The shrinking used all cores.
     revision: str
-    real_clusters: dict[str, RealClusterReplays] = msgspec.field(
-        default={}, name="elsewhere"
-    )  # by cluster; none: what the failure needs cannot be done there
+    # A cluster is missing here if it cannot inject the faults that the failure needs.
+    real_clusters: dict[str, RealClusterReplays] = msgspec.field(default_factory=dict, name="elsewhere")
 
 
 class Detection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """What hunts for one bug came to, each on one core from a first seed of its own, ended by the limit or the first failure.
+    """The results of several seed searches for one planted bug.
 
-    The medians are of all hunts: one that found nothing counts with what it spent, so they are too small where not all
-    hunts found the bug. `seed` is the failing one with the fewest events, and `failure` what it comes to.
+    Each search uses one core, starts from a different seed, and ends at the first failure or at the CPU time limit.
+    The medians cover all searches. A search that found nothing counts with what it has spent, so the medians are too
+    low unless every search found the bug.
     """
 
     bug: str
     searches: int = msgspec.field(name="hunts")
-    found: int
-    limit_seconds: float = msgspec.field(name="limit")  # CPU seconds for each hunt
-    seeds: float  # tried, median
-    simulated_seconds: float = msgspec.field(name="simulated")  # seconds, median
-    cpu_seconds: float = msgspec.field(name="cpu")  # seconds, median
-    failures: dict[str, int]  # by which check -> hunts
-    strategies: dict[str, int]  # strategy of the failing seed -> hunts
-    seed: int | None
-    failure: Failure | None
+    found: int  # This many of the searches found the bug.
+    limit_seconds: float = msgspec.field(name="limit")
+    seeds: float  # This is the median number of seeds that a search tried.
+    simulated_seconds: float = msgspec.field(name="simulated")  # This is the median over all searches.
+    cpu_seconds: float = msgspec.field(name="cpu")  # This is the median over all searches.
+    failures: dict[str, int]  # This counts the searches by the check that detected the bug.
+    strategies: dict[str, int]  # This counts the searches by the chaos strategy of the failing seed.
+    seed: int | None  # Of all failing seeds, this one has the fewest events.
+    failure: Failure | None  # This is the failure that `seed` produces.
     revision: str
     date: str
     python: str
@@ -83,53 +83,60 @@ class Detection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def read_detections() -> list[Detection]:
-    """The table as it was measured last, in the order of the library."""
+    """Returns the latest measurements, in the order in which `raftnode/bugs.py` defines the bugs."""
     return msgspec.json.decode(MEASUREMENTS_FILE.read_bytes(), type=list[Detection])
 
 
-def format_detection_row(row: Detection) -> tuple[str, ...]:
-    """A row for people, under `HEAD`."""
+def format_detection_row(detection: Detection) -> tuple[str, ...]:
+    """Returns one text for each of the `COLUMN_HEADINGS`."""
     return (
-        row.bug,
-        f"{row.found} of {row.searches}",
-        f"{row.seeds:g}",
-        _seconds(row.simulated_seconds),
-        _seconds(row.cpu_seconds),
-        _counted(row.failures) or f"not within {row.limit_seconds:g} s",
-        _counted(row.strategies),
-        *_story_cells(row.shrunk),
+        detection.bug,
+        f"{detection.found} of {detection.searches}",
+        f"{detection.seeds:g}",
+        _format_seconds(detection.simulated_seconds),
+        _format_seconds(detection.cpu_seconds),
+        _format_names_by_frequency(detection.failures) or f"not within {detection.limit_seconds:g} s",
+        _format_names_by_frequency(detection.strategies),
+        *_format_shrink_columns(detection.shrunk),
     )
 
 
-def _story_cells(story: ShrunkFailureStats | None) -> tuple[str, ...]:
-    if story is None:
-        return ("", "", *("" for _ in REAL_CLUSTERS))
-    size = f"{format_count(story.faults, 'fault')}, {format_count(story.operations, 'operation')}, {format_count(story.nodes, 'node')}"
-    recurs = f"{story.recurs[0]} of {story.recurs[1]}"
-    return (
-        size if story.minimal else f"{size} (time over)",
-        recurs,
-        *(_real(story.real_clusters.get(name)) for name in REAL_CLUSTERS),
+def _format_shrink_columns(shrunk: ShrunkFailureStats | None) -> tuple[str, ...]:
+    if shrunk is None:
+        return ("",) * (2 + len(REAL_CLUSTERS))
+    size = (
+        f"{format_count(shrunk.faults, 'fault')}, {format_count(shrunk.operations, 'operation')},"
+        f" {format_count(shrunk.nodes, 'node')}"
     )
+    if not shrunk.minimal:
+        size += " (timed out)"
+    replays = [_format_replay_counts(shrunk.real_clusters.get(cluster)) for cluster in REAL_CLUSTERS]
+    return size, f"{shrunk.recurs[0]} of {shrunk.recurs[1]}", *replays
 
 
-def _real(found: RealClusterReplays | None) -> str:
-    if found is None:
+def _format_replay_counts(replays: RealClusterReplays | None) -> str:
+    if replays is None:
         return "-"
-    return f"{found.same} of {found.times}" + (f" ({found.by_events} by events)" if found.by_events else "")
+    if replays.by_events:
+        return f"{replays.same} of {replays.times} ({replays.by_events} by events)"
+    return f"{replays.same} of {replays.times}"
 
 
-def describe_measurement_dates(rows: Iterable[Detection]) -> str:
-    """On which days and with which Python, in words; each row of measured.json also has its revision."""
-    days, pythons = sorted({row.date for row in rows}), sorted({row.python for row in rows})
-    return f"{' to '.join(dict.fromkeys([days[0], days[-1]]))} with Python {', '.join(pythons)}"
+def describe_measurement_dates(detections: Sequence[Detection]) -> str:
+    """Returns a text such as "2026-12-01 to 2026-12-03 with Python 3.11.2"."""
+    dates = sorted({detection.date for detection in detections})
+    pythons = sorted({detection.python for detection in detections})
+    period = dates[0] if len(dates) == 1 else f"{dates[0]} to {dates[-1]}"
+    return f"{period} with Python {', '.join(pythons)}"
 
 
-def _seconds(seconds: float) -> str:
+def _format_seconds(seconds: float) -> str:
     return f"{seconds:.0f} s" if seconds >= 10 else f"{seconds:.2g} s"
 
 
-def _counted(counts: dict[str, int]) -> str:
-    """The most frequent first, without counts where there is one."""
-    order = sorted(counts, key=lambda name: (-counts[name], name))
-    return ", ".join(order if len(order) < 2 else [f"{name} ({counts[name]})" for name in order])
+def _format_names_by_frequency(counts: dict[str, int]) -> str:
+    """Lists the names with their counts, the most frequent name first. A single name is printed without its count."""
+    names = sorted(counts, key=lambda name: (-counts[name], name))
+    if len(names) == 1:
+        return names[0]
+    return ", ".join(f"{name} ({counts[name]})" for name in names)

@@ -1,30 +1,45 @@
-"""What a campaign has found, as later nights, `triage` and the pages read it: a group of failures for each cause."""
+"""Defines and reads the stored summary of a campaign, with one group of failures for each cause.
+
+Later campaigns, `splitbrain triage` and the web pages read this summary.
+"""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Sequence
+from enum import StrEnum
 from pathlib import Path
 
 import msgspec
+from msgspec.structs import replace
 
 from splitbrain.harness.analysis.legacy import upgrade_signature, upgrade_signatures
-from splitbrain.harness.campaigns.known_failures import KnownFailure, lookup_known_status
+from splitbrain.harness.campaigns.known_failures import KnownFailure, TriageStatus, lookup_known_status
 from splitbrain.harness.reports.format_findings import describe_signature
 from splitbrain.harness.util.stats import Estimate
 
-METADATA_FILE = "campaign.json"  # what a campaign is; `journal.py` writes it
-JOURNAL_FILE = "runs.jsonl"  # a line for each errand that has come to its end
-SUMMARY_FILE = "findings.json"  # what later nights read of this one
-COMPARISONS_FOLDER = "compared"  # the folder of its comparisons with other builds
-MOST_NIGHTS = 60  # that are looked back on
-NEW, KNOWN, BACK = "new", "known", "back"
+METADATA_FILE = "campaign.json"
+JOURNAL_FILE = "runs.jsonl"
+SUMMARY_FILE = "findings.json"
+COMPARISONS_FOLDER = "compared"
+MAX_EARLIER_CAMPAIGNS = 60
+
+
+class GroupStatus(StrEnum):
+    """The status of a group of failures according to the list of known failures."""
+
+    NEW = "new"
+    KNOWN = "known"
+    BACK = "back"  # The failure was marked as fixed, but has occurred again.
 
 
 class CampaignOutline(msgspec.Struct, frozen=True):
-    """What others read of a campaign's own file. Those of version 1 had none of this: they are over, or begin anew."""
+    """The fields of campaign.json that `triage` and the web pages need.
 
-    known: str = ""  # the file of known failures
+    The defaults apply to files of version 1, which lack these fields. Such a campaign can never be resumed.
+    """
+
+    known_failures_file: str = msgspec.field(default="", name="known")
     began: str = ""
     planned_jobs: int = msgspec.field(default=0, name="asked")
     budget_seconds: float = msgspec.field(default=0.0, name="seconds")
@@ -32,103 +47,117 @@ class CampaignOutline(msgspec.Struct, frozen=True):
 
 
 def read_campaign_outline(folder: Path) -> CampaignOutline:
-    """Raises OSError or msgspec.DecodeError where it cannot be read."""
+    """Reads the outline from a campaign's folder. Raises `OSError` or `msgspec.DecodeError`."""
     return msgspec.json.decode((folder / METADATA_FILE).read_bytes(), type=CampaignOutline)
 
 
 class GroupSummary(msgspec.Struct, frozen=True):
-    """A group as the pages, `triage` and later nights see it."""
+    """The stored description of a group of failures with the same cause, and of one example run."""
 
     id: str
     signature: str
-    also: list[str]  # signatures of other ways in which it shows
-    status: str  # new, known, or back: it was marked as fixed
+    other_signatures: list[str] = msgspec.field(name="also")
+    status: GroupStatus
     runs: int
-    rate: Estimate  # of the runs of the cells in which it was seen
+    rate: Estimate  # This is the share of failing runs, among the cells in which the failure occurred.
     builds: dict[str, int]
     cells: list[str]
-    reason: str  # of the example
-    during: list[str]  # the faults that stood when that broke
+    reason: str
+    active_faults: list[str] = msgspec.field(name="during")  # These faults were active at the example's violation.
     command: str
-    run: str = ""  # the example's folder, relative to the results
-    scenario: str = ""  # the file with the smallest example, likewise
+    run: str = ""  # This is the example's folder, relative to the results folder.
+    scenario: str = ""  # This is the file of the shrunk example, relative to the results folder.
     story: tuple[str, ...] = ()
-    first_seen: str = ""  # the night, with its revision, since which it was there each time
-    last_without: str = ""  # and the one before that
-    nights: int = 0  # before this one, in which it was there each time
-    shown: list[tuple[str, str]] = []  # builds with the signatures that each had
-    note: str = ""  # what people have written on it in the list of known failures
+    first_seen: str = ""  # The failure has occurred in every campaign since the one with this date and revision.
+    last_without: str = ""  # This is the date and revision of the last campaign without the failure.
+    # The failure also occurred in this many campaigns directly before this one.
+    earlier_campaigns: int = msgspec.field(default=0, name="nights")
+    build_signatures: list[tuple[str, str]] = msgspec.field(default_factory=list, name="shown")
+    note: str = ""  # This is the user's note from the list of known failures.
 
     @property
     def title(self) -> str:
-        """What the failure is called."""
-        during = f", during {' and '.join(self.during)}" if self.during else ""
-        return f"{describe_signature(self.signature)}{during}"
+        """Returns a readable name for the failure, with the faults that were active when it occurred."""
+        if not self.active_faults:
+            return describe_signature(self.signature)
+        return f"{describe_signature(self.signature)}, during {' and '.join(self.active_faults)}"
+
+    @property
+    def all_signatures(self) -> list[str]:
+        return [self.signature, *self.other_signatures]
 
 
 class CampaignSummary(msgspec.Struct, frozen=True):
-    """What is read of a campaign that has ended."""
+    """The contents of findings.json, which a campaign writes when it ends."""
 
     began: str
     revision: str
     runs: int
     groups: list[GroupSummary]
     folder: str = ""
-    without_result: int = 0  # runs that were inconclusive or could not be made, and the first reason for that
-    why: str = ""
-    worse: list[str] = []  # comparisons with other builds that failed, a line each
+    # These two fields describe the runs that were inconclusive or had an infrastructure error.
+    runs_without_result: int = msgspec.field(default=0, name="without_result")
+    first_no_result_reason: str = msgspec.field(default="", name="why")
+    failed_comparisons: list[str] = msgspec.field(default_factory=list, name="worse")
 
 
 def read_campaign_summary(folder: Path) -> CampaignSummary:
-    """What a campaign has found, with signatures as they are written now. Raises OSError or msgspec.DecodeError."""
-    found = msgspec.json.decode((folder / SUMMARY_FILE).read_bytes(), type=CampaignSummary)
+    """Reads a campaign's summary, and converts old signatures. Raises `OSError` or `msgspec.DecodeError`."""
+    summary = msgspec.json.decode((folder / SUMMARY_FILE).read_bytes(), type=CampaignSummary)
     groups = []
-    for each in found.groups:
-        signature, *also = upgrade_signatures([each.signature, *each.also])
-        shown = [(build, upgrade_signature(name)) for build, name in each.shown]
-        groups.append(msgspec.structs.replace(each, signature=signature, also=also, shown=shown))
-    return msgspec.structs.replace(found, groups=groups, folder=folder.name)
+    for group in summary.groups:
+        signature, *others = upgrade_signatures(group.all_signatures)
+        build_signatures = [(build, upgrade_signature(name)) for build, name in group.build_signatures]
+        groups.append(replace(group, signature=signature, other_signatures=others, build_signatures=build_signatures))
+    return replace(summary, groups=groups, folder=folder.name)
 
 
-def status_in(known: Sequence[KnownFailure], shown: Sequence[tuple[str, str]]) -> str:
-    """Whether a failure that was shown so is new, known or back. One that shows in a new way is new, whatever its cause may be."""
-    said = {lookup_known_status(known, signature, build) for build, signature in shown}
-    return BACK if "fixed" in said else NEW if None in said else KNOWN
+def decide_group_status(known: Sequence[KnownFailure], build_signatures: Sequence[tuple[str, str]]) -> GroupStatus:
+    """Returns a group's status. One unlisted signature makes the group new, even if its cause is probably known."""
+    statuses = {lookup_known_status(known, signature, build) for build, signature in build_signatures}
+    if TriageStatus.FIXED in statuses:
+        return GroupStatus.BACK
+    if None in statuses:
+        return GroupStatus.NEW
+    return GroupStatus.KNOWN
 
 
-def note_on(known: Sequence[KnownFailure], shown: Sequence[tuple[str, str]]) -> str:
-    """The notes of the entries that say anything of a failure that was shown so."""
-    found = [
-        each.note for each in known if any(lookup_known_status([each], signature, build) for build, signature in shown)
+def join_matching_notes(known: Sequence[KnownFailure], build_signatures: Sequence[tuple[str, str]]) -> str:
+    """Returns the notes of all known failures that match one of the given builds and signatures."""
+    notes = [
+        entry.note
+        for entry in known
+        if entry.note and any(lookup_known_status([entry], signature, build) for build, signature in build_signatures)
     ]
-    return "; ".join(dict.fromkeys(filter(None, found)))
+    return "; ".join(dict.fromkeys(notes))
 
 
-def when(began: str, revision: str) -> str:
-    """A night in a few words."""
+def format_date_and_revision(began: str, revision: str) -> str:
     return f"{began[:10]} ({revision[:12]})" if revision else began[:10]
 
 
-def folders_of(results: Path, name: str) -> list[Path]:
-    """Those of the campaigns with this name, the first one first."""
+def list_campaign_folders(results: Path, name: str) -> list[Path]:
+    """Returns the folders of all campaigns with this name, the oldest one first."""
     pattern = re.compile(rf"{re.escape(name)}-(\d{{8}}T\d{{6}}Z(?:-\d+)*)")
-    found = [each for each in results.iterdir() if pattern.fullmatch(each.name)]
-    return sorted(found, key=lambda each: [int(part) for part in re.findall(r"\d+", each.name.removeprefix(name))])
+    folders = [path for path in results.iterdir() if pattern.fullmatch(path.name)]
+    return sorted(folders, key=lambda path: [int(part) for part in re.findall(r"\d+", path.name.removeprefix(name))])
 
 
-def earlier(folder: Path, name: str) -> Iterator[CampaignSummary]:
-    """Campaigns of this name that ended before the one in `folder` began, the last one first."""
-    names = [each.name for each in folders_of(folder.parent, name)]
-    for each in names[: names.index(folder.name)][::-1][:MOST_NIGHTS]:
+def read_earlier_summaries(folder: Path, name: str) -> Iterator[CampaignSummary]:
+    """Yields the summaries of the campaigns with this name that started before `folder`, the newest one first."""
+    folder_names = [path.name for path in list_campaign_folders(folder.parent, name)]
+    earlier_names = folder_names[: folder_names.index(folder.name)]
+    for earlier_name in reversed(earlier_names[-MAX_EARLIER_CAMPAIGNS:]):
         try:
-            found = read_campaign_summary(folder.parent / each)
+            summary = read_campaign_summary(folder.parent / earlier_name)
         except (OSError, msgspec.DecodeError):
-            continue  # it was stopped, or is of a version that kept no such file
-        yield found
+            # That campaign never ended, or an older version of Splitbrain ran it and wrote no summary.
+            continue
+        yield summary
 
 
-def share(rate: Estimate) -> str:
-    """A probability with its interval."""
+def format_failure_rate(rate: Estimate) -> str:
+    """Formats a rate with its confidence interval, for example "25 % [11, 47]"."""
     if rate.value is None or rate.low is None or rate.high is None:
         return "-"
     value, low, high = (

@@ -1,6 +1,6 @@
-"""What a campaign has somebody do: one run with a folder, or many seeds in the simulator's memory; and what came of it.
+"""Defines and runs the jobs of a campaign. A job is either one run with a folder, or many seeds simulated in memory.
 
-An errand needs nothing but itself, so that any process on any machine can do it.
+A job contains everything that is needed to run it, so any process on any machine can run it.
 """
 
 from __future__ import annotations
@@ -14,16 +14,16 @@ from functools import partial
 from pathlib import Path
 
 import msgspec
+from msgspec.structs import replace
 
-from splitbrain.harness.analysis import legacy
 from splitbrain.harness.analysis.failure_signature import finding_signature, violation_signatures
 from splitbrain.harness.analysis.findings import Finding, format_tally
-from splitbrain.harness.analysis.legacy import load_stored_findings
-from splitbrain.harness.campaigns.seed_search import is_idle, outcome_of, try_seeds
+from splitbrain.harness.campaigns.seed_search import combine_seed_outcomes, is_idle_run, simulate_seeds
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import Plan, format_standalone_command
 from splitbrain.harness.driver.scenario import Scenario, generate_scenario
 from splitbrain.harness.failures.replay import load_replay_source
+from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.format_findings import format_reason
 from splitbrain.harness.run_dir import ResultsWriteError
 from splitbrain.harness.runner.run import run_plan, run_scenario
@@ -36,198 +36,201 @@ from splitbrain.harness.util.program import PROGRAM
 from splitbrain.harness.util.progress import ProgressReporter, SilentProgress
 from splitbrain.harness.util.text import format_count
 
-log = logging.getLogger("splitbrain")
+logger = logging.getLogger("splitbrain")
 
-MOST_REASONS = 3  # that are kept of a seed without a folder, unless it failed in more ways
-WORLDS = range(1, 7)  # in which a failing seed is made again
+MAX_REASONS_PER_SEED = 3  # A seed without a folder keeps this many reasons, or one per signature if that is more.
+VARIANT_SALTS = range(1, 7)  # A failing seed is simulated again with each of these salts.
 
-
-Key = tuple[int, int, bool]
-"""An errand: its cell, its number there, and whether it is a witness."""
+JobKey = tuple[int, int, bool]
+"""Identifies a job by its cell's index, its number within that cell, and whether it is a rerun."""
 
 
 class Job(msgspec.Struct, frozen=True):
-    """Seeds of one cell. `whole`: one run, with a folder below that of the plan."""
+    """One or more seeds of one cell of a campaign."""
 
-    cell: int  # its place in the campaign
-    number: int  # of this errand in its cell
-    plan: Plan  # with the first seed
+    cell: int  # This is the cell's index in the campaign.
+    number: int  # This is the job's index within its cell. For a rerun, it is the seed.
+    plan: Plan  # The plan contains the job's first seed.
     seeds: tuple[int, ...]
-    keeps_folder: bool = True
-    is_rerun: bool = False  # a seed that has failed in memory, made again with a folder
-    scenario: str = ""  # the file that is run, if not the plan alone says what
-    memory: SearchMemory | None = None  # for a worker that cannot read the results folder
+    keeps_folder: bool = True  # A job that keeps a folder has exactly one seed.
+    is_rerun: bool = False  # A rerun repeats a seed that failed in memory, in order to write a folder for it.
+    scenario: str = ""  # If this is set, the job runs this scenario file instead of generating one from the plan.
+    memory: SearchMemory | None = None  # The search memory is sent to workers that cannot read the results folder.
 
     @property
-    def key(self) -> Key:
+    def key(self) -> JobKey:
         return self.cell, self.number, self.is_rerun
 
 
 class SeedResult(msgspec.Struct, array_like=True, omit_defaults=True):
-    """What one seed came to, as short as it can be kept: there may be a million."""
+    """The result of one seed. It is stored as a compact array, because a campaign may have a million seeds."""
 
     seed: int
-    outcome: str
-    operations: tuple[int, int, int]  # ok, fail, info
+    outcome: Outcome
+    operations: tuple[int, int, int]  # These are the numbers of ok, fail and info operations.
     wall_seconds: float
     simulated_seconds: float = 0.0
-    reasons: tuple[str, ...] = ()  # unless it passed; those of its signatures come first, in their order
-    run: str = ""  # the name of its folder
-    signatures: tuple[str, ...] = ()  # of a violation, the most telling first
-    idle: bool = False  # it proved nothing, since too little came to pass in it
+    reasons: tuple[str, ...] = ()  # A pass has no reasons. The first reasons belong to `signatures`, in the same order.
+    run: str = ""  # This is the name of the run's folder, if it has one.
+    signatures: tuple[str, ...] = ()  # The most specific signature of a violation comes first.
+    is_idle: bool = False  # An idle run is inconclusive only because too little happened in it.
 
     @property
-    def failures(self) -> dict[str, str]:
-        """The signatures with the reason of each, also of a campaign of an earlier release, which kept reasons only."""
-        return dict(zip(self.signatures, self.reasons, strict=False)) or reasons_of(load_stored_findings(self))
+    def reasons_by_signature(self) -> dict[str, str]:
+        return dict(zip(self.signatures, self.reasons, strict=False))
 
 
 class JobResult(msgspec.Struct, frozen=True):
-    """What came of an errand. `record` is the whole as `campaign --json` shows it."""
+    """The result of a job. `record` summarizes the whole job for `campaign --json`, and `rows` has each seed."""
 
     cell: int
     number: int
     record: RunResult
     rows: list[SeedResult]
-    probe_counts: dict[str, int] = msgspec.field(
-        default={}, name="seen"
-    )  # situations of the simulator -> in how many runs
-    variant_signatures: dict[str, dict[str, int]] = msgspec.field(
-        default={}, name="ways"
-    )  # of simulated failures, by signature: see `ways_of`
+    # This counts the simulated runs that hit each coverage probe.
+    probe_counts: dict[str, int] = msgspec.field(default_factory=dict, name="seen")
+    # This maps the signature of each simulated failure to the result of `count_variant_signatures`.
+    variant_signatures: dict[str, dict[str, int]] = msgspec.field(default_factory=dict, name="ways")
     tries: int = 1
     is_rerun: bool = msgspec.field(default=False, name="witness")
-    elapsed_seconds: float = msgspec.field(default=0.0, name="at")  # seconds that the campaign had spent by then
+    elapsed_seconds: float = msgspec.field(default=0.0, name="at")  # The job ended this long into the campaign.
 
     @property
-    def key(self) -> Key:
+    def key(self) -> JobKey:
         return self.cell, self.number, self.is_rerun
 
 
-Runner = Callable[[Plan, ProgressReporter, list[str] | None], RunResult]
+PlanRunner = Callable[[Plan, ProgressReporter, list[str] | None], RunResult]
 
 
-def run_beside(plan: Plan, progress: ProgressReporter, argv: list[str] | None = None) -> RunResult:
-    """One run of many: whoever repeats it by its command leaves the folder of the others alone."""
+def run_campaign_plan(plan: Plan, progress: ProgressReporter, argv: list[str] | None = None) -> RunResult:
+    """Makes one run of a campaign. The recorded command repeats the run without writing to the campaign's folder."""
     return run_plan(plan, progress, argv, format_standalone_command(plan))
 
 
-def run_in_pair(plan: Plan, progress: ProgressReporter, argv: list[str] | None = None) -> RunResult:
-    """Makes one of the two runs of a comparison. Both need the same faults, whatever each build has been through."""
+def run_comparison_plan(plan: Plan, progress: ProgressReporter, argv: list[str] | None = None) -> RunResult:
+    """Makes one of the two runs of a comparison. It ignores the search memory, so that both get the same faults."""
     return run_plan(plan, progress, argv, format_standalone_command(plan), use_search_memory=False)
 
 
-def run_again(file: str, plan: Plan, progress: ProgressReporter, argv: list[str] | None = None) -> RunResult:
-    """A run of a scenario file, with its results where the plan says."""
+def run_scenario_file(file: str, plan: Plan, progress: ProgressReporter, argv: list[str] | None = None) -> RunResult:
+    """Runs a scenario file with the seed and the output folder of `plan`."""
     scenario = load_replay_source(Path(), file).scenario
-    own = msgspec.structs.replace(scenario.plan, seed=plan.seed, out=plan.out, name=plan.name)
-    command = shlex.join([PROGRAM, "replay", file, "--cluster", own.cluster])
-    return run_scenario(msgspec.structs.replace(scenario, plan=own), progress, argv, command)
+    scenario_plan = replace(scenario.plan, seed=plan.seed, out=plan.out, name=plan.name)
+    command = shlex.join([PROGRAM, "replay", file, "--cluster", scenario_plan.cluster])
+    return run_scenario(replace(scenario, plan=scenario_plan), progress, argv, command)
 
 
-def run_job(errand: Job, runner: Runner = run_beside) -> JobResult:
-    """Does it. Raises `StoreError` if results cannot be written; any other failure is what came of it."""
-    if not errand.keeps_folder:
-        return _in_memory(errand)
-    record = _run_one(errand.plan, partial(run_again, errand.scenario) if errand.scenario else runner)
-    rows, drawn = [to_seed_result(record)], errand.plan.cluster == "sim" and not errand.scenario
-    ways = _ways(errand.plan, rows) if drawn and not errand.is_rerun else {}
-    return JobResult(errand.cell, errand.number, record, rows, variant_signatures=ways, is_rerun=errand.is_rerun)
+def run_job(job: Job, runner: PlanRunner = run_campaign_plan) -> JobResult:
+    """Runs a job. Raises `ResultsWriteError` if results cannot be written. Other errors become the job's outcome."""
+    if not job.keeps_folder:
+        return _simulate_seeds_in_memory(job)
+    if job.scenario:
+        runner = partial(run_scenario_file, job.scenario)
+    record = _run_plan_catching_errors(job.plan, runner)
+    rows = [to_seed_result(record)]
+    variants = {}
+    if job.plan.cluster == "sim" and not job.scenario and not job.is_rerun:
+        variants = _find_variants_of_failures(job.plan, rows)
+    return JobResult(job.cell, job.number, record, rows, variant_signatures=variants, is_rerun=job.is_rerun)
 
 
-def _ways(plan: Plan, rows: Sequence[SeedResult]) -> dict[str, dict[str, int]]:
-    """In which other ways the failures show, each looked at once."""
-    found: dict[str, dict[str, int]] = {}
+def _find_variants_of_failures(plan: Plan, rows: Sequence[SeedResult]) -> dict[str, dict[str, int]]:
+    """Counts the variant signatures for each main signature, using the first seed that failed with that signature."""
+    variants: dict[str, dict[str, int]] = {}
     for row in rows:
-        signature = next(iter(row.signatures), "")
-        if signature and signature not in found:
-            found[signature] = count_variant_signatures(
-                generate_scenario(msgspec.structs.replace(plan, seed=row.seed)), signature
-            )
-    return found
+        if row.signatures and row.signatures[0] not in variants:
+            scenario = generate_scenario(replace(plan, seed=row.seed))
+            variants[row.signatures[0]] = count_variant_signatures(scenario, row.signatures[0])
+    return variants
 
 
 def count_variant_signatures(scenario: Scenario, signature: str) -> dict[str, int]:
-    """The signatures of a failing run, here and with other delays, disks and clocks, and how often each came.
+    """Counts a failing scenario's signature, and the signatures that it produces with other delays, disks and clocks.
 
-    A wrong rule can show in several ways, and what breaks first is chance. `causes_of` in `aggregate.py` puts together what turns into one another.
+    One bug can break several rules, and chance decides which rule breaks first. `aggregate.cluster_by_cause` uses these
+    counts to group the failures that turn into one another.
     """
-    return dict(Counter([signature, *(each for salt in WORLDS for each in _signatures_in(scenario, salt)[:1])]))
+    counts = Counter([signature])
+    for salt in VARIANT_SALTS:
+        counts.update(_simulate_signatures_with_salt(scenario, salt)[:1])
+    return dict(counts)
 
 
-def _signatures_in(scenario: Scenario, salt: int) -> tuple[str, ...]:
-    """How it fails in another world; () if it does not, or cannot be run there."""
+def _simulate_signatures_with_salt(scenario: Scenario, salt: int) -> tuple[str, ...]:
+    """Returns the scenario's failure signatures with another salt, or () if it passes or cannot be simulated."""
     try:
-        done = simulate(msgspec.structs.replace(scenario, salt=salt))
-    except Exception:  # noqa: BLE001 - such a world says nothing
+        simulation = simulate(replace(scenario, salt=salt))
+    except Exception:  # noqa: BLE001 - a variant that cannot be simulated says nothing about the failure
         return ()
-    return violation_signatures(done.judgement.findings)
+    return violation_signatures(simulation.judgement.findings)
 
 
-def reasons_of(findings: Sequence[Finding]) -> dict[str, str]:
-    """The signatures of a violation, the most telling first, with the sentence on the first finding of each."""
-    said = {finding_signature(each): format_reason(each) for each in reversed(findings)}
-    return {each: said[each] for each in violation_signatures(findings)}
+def format_reasons_by_signature(findings: Sequence[Finding]) -> dict[str, str]:
+    """Maps each signature of a violation, the most specific first, to the text of its first finding."""
+    reasons = {finding_signature(finding): format_reason(finding) for finding in reversed(findings)}
+    return {signature: reasons[signature] for signature in violation_signatures(findings)}
 
 
 def to_seed_result(record: RunResult) -> SeedResult:
-    """A run with a folder, as a row."""
-    operations, own = record.operations, reasons_of(load_stored_findings(record))
-    others = [each for each in record.reasons if each not in own.values()]
+    failure_reasons = format_reasons_by_signature(record.findings)
+    other_reasons = [reason for reason in record.reasons if reason not in failure_reasons.values()]
+    counts = record.operations
     return SeedResult(
         seed=record.seed,
         outcome=record.outcome,
-        operations=(operations.get("ok", 0), operations.get("fail", 0), operations.get("info", 0)),
+        operations=(counts.get("ok", 0), counts.get("fail", 0), counts.get("info", 0)),
         wall_seconds=record.wall_seconds,
         simulated_seconds=record.simulated_seconds or 0.0,
-        reasons=() if record.outcome == "pass" else (*own.values(), *others),
+        reasons=() if record.outcome == Outcome.PASS else (*failure_reasons.values(), *other_reasons),
         run=record.run.rpartition("/")[2],
-        signatures=tuple(own),
-        idle=is_idle(record),
+        signatures=tuple(failure_reasons),
+        is_idle=is_idle_run(record),
     )
 
 
-def _run_one(plan: Plan, runner: Runner) -> RunResult:
-    """One run; a failure of our own is infrastructure, and the campaign goes on."""
+def _run_plan_catching_errors(plan: Plan, runner: PlanRunner) -> RunResult:
+    """Makes one run. An error in the harness becomes an infrastructure outcome, so that the campaign can continue."""
     try:
         return runner(plan, SilentProgress(), None)
-    except (ResultsWriteError, KeyboardInterrupt):
+    except ResultsWriteError:
         raise
+    except (ClusterError, UsageError) as error:
+        return make_empty_result(plan, str(error))
     except Exception as error:
-        expected = isinstance(error, ClusterError | UsageError)
-        if not expected:
-            log.exception("a run of the campaign failed: %s, seed %s", plan.target_name, plan.seed)
-        return make_empty_result(plan, str(error) if expected else f"internal error: {type(error).__name__}: {error}")
+        logger.exception("a run of the campaign failed: %s, seed %s", plan.target_name, plan.seed)
+        return make_empty_result(plan, f"internal error: {type(error).__name__}: {error}")
 
 
-def make_empty_result(plan: Plan, reason: str, outcome: str = "infrastructure") -> RunResult:
-    """The record of a run that came to nothing."""
+def make_empty_result(plan: Plan, reason: str, outcome: Outcome = Outcome.INFRASTRUCTURE) -> RunResult:
+    """Returns the result for a run that produced neither a history nor a folder."""
     return make_run_result(plan, outcome, [reason])
 
 
-def _in_memory(errand: Job) -> JobResult:
-    """All seeds, whatever the first ones come to: a known failure must not hide what the others show."""
-    begun, coverage = time.monotonic(), Coverage()
-    plan = msgspec.structs.replace(errand.plan, block=1)
-    records = try_seeds(plan, errand.seeds, coverage, stop_at_violation=False)
-    rows = [to_seed_result(each) for each in records]
+def _simulate_seeds_in_memory(job: Job) -> JobResult:
+    """Simulates all seeds of a job. It continues after a violation, so that a known failure cannot hide new ones."""
+    started, coverage = time.monotonic(), Coverage()
+    plan = replace(job.plan, block=1)
+    records = simulate_seeds(plan, job.seeds, coverage, stop_at_violation=False)
+    rows = [to_seed_result(record) for record in records]
     for row in rows:
-        row.reasons = row.reasons[: max(MOST_REASONS, len(row.signatures))]
-    whole = make_run_result(errand.plan, outcome_of([(row.outcome, row.idle) for row in rows]), [])
-    tally = format_tally(row.outcome for row in rows)
-    violation = next((each for each in records if each.outcome == "violation"), None)
-    whole.reasons = violation.reasons if violation else [f"{format_count(len(rows), 'seed')} ({tally})"]
-    whole.seed = violation.seed if violation else errand.plan.seed
-    whole.operations = {
-        name: sum(row.operations[place] for row in rows) for place, name in enumerate(("ok", "fail", "info"))
+        row.reasons = row.reasons[: max(MAX_REASONS_PER_SEED, len(row.signatures))]
+
+    summary = make_run_result(job.plan, combine_seed_outcomes([(row.outcome, row.is_idle) for row in rows]), [])
+    if violation := next((record for record in records if record.outcome == Outcome.VIOLATION), None):
+        summary.seed, summary.reasons = violation.seed, violation.reasons
+        summary.failure, summary.findings = violation.failure, violation.findings
+    else:
+        summary.reasons = [f"{format_count(len(rows), 'seed')} ({format_tally(row.outcome for row in rows)})"]
+    summary.operations = {
+        name: sum(row.operations[index] for row in rows) for index, name in enumerate(("ok", "fail", "info"))
     }
-    whole.simulated_seconds = sum(row.simulated_seconds for row in rows)
-    whole.wall_seconds = round(time.monotonic() - begun, 3)
-    whole.command = format_standalone_command(msgspec.structs.replace(errand.plan, block=len(rows)))
-    whole.failure, whole.findings = (violation.failure, violation.findings) if violation else (None, [])
-    return JobResult(errand.cell, errand.number, whole, rows, coverage.runs_by_probe, _ways(plan, rows))
+    summary.simulated_seconds = sum(row.simulated_seconds for row in rows)
+    summary.wall_seconds = round(time.monotonic() - started, 3)
+    summary.command = format_standalone_command(replace(job.plan, block=len(rows)))
+    variants = _find_variants_of_failures(plan, rows)
+    return JobResult(job.cell, job.number, summary, rows, coverage.runs_by_probe, variants)
 
 
-def is_interrupted(record: RunResult) -> bool:
-    """Whether a run says nothing because somebody stopped it."""
-    return legacy.is_interrupted(record) and record.outcome != "violation"
+def is_interrupted_without_violation(record: RunResult) -> bool:
+    return record.is_interrupted and record.outcome != Outcome.VIOLATION

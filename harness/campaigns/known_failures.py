@@ -1,6 +1,6 @@
-"""The list of known failures, a TOML file that people read, edit and commit.
+"""Reads and updates the list of known failures, a TOML file that users also edit and commit.
 
-A failure that is known does not fail a campaign any more. One that is marked as fixed does, if it comes back.
+A known failure no longer fails a campaign. A failure that is marked as fixed fails the campaign if it occurs again.
 """
 
 from __future__ import annotations
@@ -9,120 +9,128 @@ import datetime as dt
 import re
 from collections.abc import Iterator, Sequence
 from difflib import get_close_matches
+from enum import StrEnum
 from hashlib import blake2b
 from pathlib import Path
-from typing import Literal
 
 import msgspec
+from msgspec.structs import replace
 
 from splitbrain.harness.analysis.failure_signature import signature_matches
 from splitbrain.harness.analysis.legacy import RECOVERY_STEPS, upgrade_signatures
-from splitbrain.harness.reports import format_findings
+from splitbrain.harness.reports.format_findings import NODE_ROLE_PHRASES, RULE_PHRASES
 from splitbrain.harness.reports.rule_descriptions import RULE_DESCRIPTIONS
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.files import write_atomically
 from splitbrain.harness.util.text import format_toml_value
 
-HEAD = """# Failures that are known, written by `splitbrain triage`. A campaign that finds only these does not fail.
-# status = "fixed": it fails if one comes back. Remove an entry, and it is new again.
+KNOWN_FAILURES_HEADER = """\
+# Known failures, written by `splitbrain triage`. A campaign that finds only these does not fail.
+# With status = "fixed", a campaign fails if the failure comes back. Remove an entry to make its failure new again.
 """
-Status = Literal["known", "fixed"]
+
+
+class TriageStatus(StrEnum):
+    """The status that a user has given to a failure."""
+
+    KNOWN = "known"
+    FIXED = "fixed"
 
 
 class KnownFailure(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """One entry. The signatures decide what belongs to it; the rest is for people."""
+    """One `[[failure]]` entry. The fields `since`, `note` and `example` are only for human readers."""
 
     signature: str
-    also: tuple[str, ...] = ()  # other ways in which it shows
-    # If it was seen in builds with a planted bug alone: these. It is known in them only, and so is whatever else they do.
+    also: tuple[str, ...] = ()  # These are further signatures of the same failure.
+    # If the failure occurred only in builds with a planted bug, this lists those builds. The entry then applies only to
+    # them, and every other failure of those builds counts as known too.
     planted: tuple[str, ...] = ()
-    status: Status = "known"
+    status: TriageStatus = TriageStatus.KNOWN
     since: dt.date | None = None
     note: str = ""
     example: str = ""
 
     @property
     def signatures(self) -> set[str]:
-        """All by which it is known, as they are written now."""
-        return {*upgrade_signatures([self.signature, *self.also])}
+        """Returns all signatures of the entry, converted to the current format."""
+        return set(upgrade_signatures([self.signature, *self.also]))
 
-    def replaces(self, other: KnownFailure) -> bool:
-        """Whether both are about the same: a failure of a planted bug says nothing about that of other builds."""
-        same_builds = set(self.planted) & set(other.planted) or not (self.planted or other.planted)
-        return bool(self.signatures & other.signatures and same_builds)
+    def overlaps_with(self, other: KnownFailure) -> bool:
+        """Returns whether both entries cover the same failure. Entries for planted bugs must also share a build."""
+        if (self.planted or other.planted) and not set(self.planted) & set(other.planted):
+            return False
+        return bool(self.signatures & other.signatures)
 
-    def beside(self, other: KnownFailure) -> KnownFailure | None:
-        """What is left of this one where another takes the place of what both say."""
-        if builds := tuple(each for each in self.planted if each not in other.planted):
-            return msgspec.structs.replace(self, planted=builds)
-        left = sorted(self.signatures - other.signatures)
-        return msgspec.structs.replace(self, signature=left[0], also=tuple(left[1:])) if left else None
+    def subtract_entry(self, other: KnownFailure) -> KnownFailure | None:
+        """Returns the part of this entry that `other` does not cover, or None if `other` covers all of it."""
+        if remaining_builds := tuple(build for build in self.planted if build not in other.planted):
+            return replace(self, planted=remaining_builds)
+        if remaining_signatures := sorted(self.signatures - other.signatures):
+            return replace(self, signature=remaining_signatures[0], also=tuple(remaining_signatures[1:]))
+        return None
 
 
-class _File(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class _KnownFailuresFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     failure: tuple[KnownFailure, ...] = ()
 
 
-def id_of(signature: str) -> str:
-    """A short name for a group of failures, the same every night."""
+def compute_group_id(signature: str) -> str:
+    """Returns a short hash of a signature, which identifies a group of failures across campaigns."""
     return blake2b(signature.encode(), digest_size=3).hexdigest()
 
 
-def lookup_known_status(known: Sequence[KnownFailure], signature: str, build: str) -> Status | None:
-    """What people have said of a failure of this build; None: nothing. All that a known planted bug does is known."""
-    if any(each.status == "known" and build in each.planted for each in known):
-        return "known"
-    mine = [each for each in known if not each.planted or build in each.planted]
-    said = {each.status for each in mine if any(signature_matches(entry, signature) for entry in each.signatures)}
-    return "fixed" if "fixed" in said else "known" if said else None
+def lookup_known_status(known: Sequence[KnownFailure], signature: str, build: str) -> TriageStatus | None:
+    """Returns the status of a failure in the list, or None. Every failure of a known planted bug counts as known."""
+    if any(entry.status == TriageStatus.KNOWN and build in entry.planted for entry in known):
+        return TriageStatus.KNOWN
+    statuses = {
+        entry.status
+        for entry in known
+        if (not entry.planted or build in entry.planted)
+        and any(signature_matches(pattern, signature) for pattern in entry.signatures)
+    }
+    if TriageStatus.FIXED in statuses:
+        return TriageStatus.FIXED
+    return TriageStatus.KNOWN if statuses else None
 
 
 def read_known_failures(path: Path) -> tuple[KnownFailure, ...]:
-    """The entries; none if there is no such file. Raises `UsageError`."""
+    """Returns the file's entries, or none if the file does not exist. Raises `UsageError`."""
     try:
-        found = msgspec.toml.decode(path.read_text(encoding="utf-8-sig"), type=_File)
+        return msgspec.toml.decode(path.read_text(encoding="utf-8-sig"), type=_KnownFailuresFile).failure
     except FileNotFoundError:
         return ()
     except OSError as error:
         raise UsageError(f"cannot read the list of known failures {path}: {error.strerror}") from error
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise UsageError(f"{path} is not a list of known failures: {error}") from error
-    return found.failure
 
 
-def misspelt(known: Sequence[KnownFailure]) -> Iterator[str]:
-    """What was perhaps meant by signatures that no failure has."""
-    rules = {*format_findings.RULE_PHRASES, *RULE_DESCRIPTIONS}
-    for each in sorted({signature for entry in known for signature in entry.signatures}):
-        rule, _, part = each.rpartition(": ")[2].partition("/")
-        name, names = (
-            (part, {*format_findings.NODE_ROLE_PHRASES, *RECOVERY_STEPS})
-            if rule in format_findings.RULE_PHRASES
-            else (rule, rules)
-        )
-        near = get_close_matches(name, names, 1, 0.8) if name not in names else ()
-        if near:
-            yield f"no failure has the signature {each!r} in the list of known ones: did you mean {near[0]}?"
+def find_misspelled_signatures(known: Sequence[KnownFailure]) -> Iterator[str]:
+    """Yields a warning for each signature whose rule or node role is unknown, but close to a valid name."""
+    for signature in sorted({signature for entry in known for signature in entry.signatures}):
+        rule, _, role = signature.rpartition(": ")[2].partition("/")
+        if rule in RULE_PHRASES:
+            name, valid_names = role, {*NODE_ROLE_PHRASES, *RECOVERY_STEPS}
+        else:
+            name, valid_names = rule, {*RULE_PHRASES, *RULE_DESCRIPTIONS}
+        if name not in valid_names and (matches := get_close_matches(name, valid_names, n=1, cutoff=0.8)):
+            yield f"no failure has the signature {signature!r} in the list of known ones: did you mean {matches[0]}?"
 
 
 def write_known_failures(path: Path, failures: Sequence[KnownFailure]) -> None:
-    """Adds entries at the end, and puts others in the place of those that they had; all else stays as people wrote it.
+    """Adds or replaces entries in the file, and preserves the user's comments and formatting everywhere else.
 
     Raises:
-        UsageError: the file cannot be written.
+        UsageError: The existing file is invalid, or the file cannot be written.
     """
+    # Reading the file first ensures that an invalid file is reported, and not overwritten.
     read_known_failures(path)
-    text = path.read_text(encoding="utf-8-sig") if path.exists() else HEAD
+    text = path.read_text(encoding="utf-8-sig") if path.exists() else KNOWN_FAILURES_HEADER
     for failure in failures:
-        places = _places_of(text, failure)
-        for start, end, old in reversed(places):
-            first = failure if start == places[0][0] else None
-            entries = [_entry(each) for each in (first, old.beside(failure)) if each is not None]
-            text = text[:start] + "\n".join(entries).rstrip() + (text[end:] if entries else text[end:].lstrip("\n"))
-        if not places:
-            text = f"{text.rstrip()}\n\n{_entry(failure)}"
+        text = _insert_or_replace_entry(text, failure)
     try:
-        msgspec.toml.decode(text, type=_File)
+        msgspec.toml.decode(text, type=_KnownFailuresFile)
     except msgspec.DecodeError as error:
         raise UsageError(
             f"{path} has entries that are not written as [[failure]], and is left as it is: {error}"
@@ -134,30 +142,52 @@ def write_known_failures(path: Path, failures: Sequence[KnownFailure]) -> None:
         raise UsageError(f"cannot write the list of known failures {path}: {error.strerror}") from error
 
 
-def _places_of(text: str, failure: KnownFailure) -> list[tuple[int, int, KnownFailure]]:
-    """Where the entries begin and end that this one replaces, with them; comments behind one belong to the next."""
-    places = []
+def _insert_or_replace_entry(text: str, failure: KnownFailure) -> str:
+    """Puts `failure` in place of the first entry that overlaps with it, or at the end of the file.
+
+    Every overlapping entry keeps only the part that `failure` does not cover.
+    """
+    overlapping = _locate_overlapping_entries(text, failure)
+    if not overlapping:
+        return f"{text.rstrip()}\n\n{_format_toml_entry(failure)}"
+    first_start = overlapping[0][0]
+    # Editing from the end of the text keeps the earlier offsets valid.
+    for start, end, old_entry in reversed(overlapping):
+        entries = [failure] if start == first_start else []
+        if remainder := old_entry.subtract_entry(failure):
+            entries.append(remainder)
+        following_text = text[end:] if entries else text[end:].lstrip("\n")
+        text = text[:start] + "\n".join(map(_format_toml_entry, entries)).rstrip() + following_text
+    return text
+
+
+def _locate_overlapping_entries(text: str, failure: KnownFailure) -> list[tuple[int, int, KnownFailure]]:
+    """Returns the start offset, the end offset and the contents of each entry that overlaps with `failure`."""
+    overlapping = []
     starts = [match.start() for match in re.finditer(r"(?m)^[ \t]*\[\[\s*failure\s*\]\]", text)]
     for start, end in zip(starts, [*starts[1:], len(text)], strict=False):
         try:
-            (found,) = msgspec.toml.decode(text[start:end], type=_File).failure
+            (entry,) = msgspec.toml.decode(text[start:end], type=_KnownFailuresFile).failure
         except (msgspec.DecodeError, ValueError):
             continue
-        if failure.replaces(found):
-            length = len(re.sub(r"(?:\n[ \t]*(?:#[^\n]*)?)+\Z", "", text[start:end]))
-            places.append((start, start + length, found))
-    return places
+        if failure.overlaps_with(entry):
+            # Comment lines after an entry describe the next entry, so they are not part of this one.
+            without_trailing_comments = re.sub(r"(?:\n[ \t]*(?:#[^\n]*)?)+\Z", "", text[start:end])
+            overlapping.append((start, start + len(without_trailing_comments), entry))
+    return overlapping
 
 
-def _entry(failure: KnownFailure) -> str:
+def _format_toml_entry(failure: KnownFailure) -> str:
     lines = ["[[failure]]", f"signature = {format_toml_value(failure.signature)}"]
-    for name in ("also", "planted"):
-        if values := getattr(failure, name):
-            lines.append(f"{name} = {format_toml_value(values)}")
-    lines.append(f"status = {format_toml_value(failure.status)}")
+    if failure.also:
+        lines.append(f"also = {format_toml_value(failure.also)}")
+    if failure.planted:
+        lines.append(f"planted = {format_toml_value(failure.planted)}")
+    lines.append(f"status = {format_toml_value(str(failure.status))}")
     if failure.since is not None:
         lines.append(f"since = {failure.since.isoformat()}")
-    lines += [
-        f"{name} = {format_toml_value(value)}" for name in ("note", "example") if (value := getattr(failure, name))
-    ]
+    if failure.note:
+        lines.append(f"note = {format_toml_value(failure.note)}")
+    if failure.example:
+        lines.append(f"example = {format_toml_value(failure.example)}")
     return "\n".join(lines) + "\n"

@@ -1,7 +1,7 @@
-"""The cells of a campaign: each combination of a matrix, with the seeds that it is to be run with.
+"""Expands a campaign's matrices into cells. A cell is one combination of settings, with the seeds to run it with.
 
-Fresh seeds are drawn from the folder's name, which has the campaign's name and the moment of its start, and from the cell: another night has
-others, and whoever knows the folder finds them again.
+Fresh seeds are derived from the cell and from the name of the campaign's folder, which contains the start time. So each
+campaign gets other seeds, and the folder's name is enough to compute them again.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any
 
 import msgspec
+from msgspec.structs import replace
 
 from splitbrain.harness.adapters.catalog import BUILTIN
 from splitbrain.harness.campaigns.config import Campaign, Matrix, read_campaign
@@ -32,119 +33,131 @@ from splitbrain.harness.run_dir import relative_to_cwd
 from splitbrain.harness.runner.other_revision import is_other_revision
 from splitbrain.harness.util.errors import UsageError
 
-MOST_RUNS = 100_000  # that leave a folder
-MOST_SEEDS = 10_000_000  # of one cell in one campaign: those of two nights lie so far apart
-FRESH = re.compile(r"fresh(?:\s+(\d+))?")
-SETTINGS = re.compile(r",\s*(?=[^,=]+=)")  # between two of them; a value may have commas
-IN_MEMORY_AT_ONCE = 50  # fresh seeds that one process of the simulator gets
+MAX_JOBS = 100_000
+# This limits the fresh seeds of one cell. The first seeds of two campaigns differ by a multiple of this number.
+MAX_FRESH_SEEDS = 10_000_000
+FRESH_SEEDS_PATTERN = re.compile(r"fresh(?:\s+(\d+))?")
+# A comma separates two settings only if NAME= follows it, because a value may contain commas.
+SETTINGS_SEPARATOR = re.compile(r",\s*(?=[^,=]+=)")
+FRESH_SEEDS_PER_SIMULATED_JOB = 50
 
 
 class Cell(msgspec.Struct, frozen=True):
-    """One combination; `plan` has the first seed. The seeds are `listed`, or `count` from the first one on."""
+    """One combination of a matrix. Its seeds are `listed_seeds`, or else `count` seeds starting from `plan.seed`."""
 
     plan: Plan
     count: int
-    listed: tuple[int, ...] = ()
-    fresh: bool = False
-    unlimited: bool = False  # as many seeds as the budget gives
+    listed_seeds: tuple[int, ...] = msgspec.field(default=(), name="listed")
+    fresh: bool = False  # Fresh seeds are different in each campaign.
+    unlimited: bool = False  # An unlimited cell runs as many seeds as the campaign's budget allows.
     weight: float = 1.0
     min_runs: int = msgspec.field(default=1, name="least")
     max_violations: int = msgspec.field(default=0, name="enough")
-    regression: bool = False  # something that failed once
-    scenario: str = ""  # the file that is run again, whatever the seed
-    against: str = ""  # the build that this one is compared with at the end
-    limit: str = ""  # by how much it may be worse
+    regression: bool = False  # A regression cell repeats an earlier failure that `splitbrain keep` has saved.
+    scenario: str = ""  # If this is set, every job of the cell runs this scenario file.
+    against: str = ""  # At the end of the campaign, the cell's build is compared with this build.
+    limit: str = ""  # This limits how much worse than `against` the cell's build may be.
 
     @property
     def in_memory(self) -> bool:
-        """Whether seeds leave a folder only where they fail; not with a node that is in another process."""
-        many = self.fresh or self.plan.block > 1
-        return self.plan.cluster == "sim" and many and not is_other_revision(self.plan.build)
+        """Returns whether the seeds are simulated in memory, so that only failing seeds get a folder.
+
+        This is impossible for the node of another revision, which has to run in a separate process.
+        """
+        has_many_seeds = self.fresh or self.plan.block > 1
+        return self.plan.cluster == "sim" and has_many_seeds and not is_other_revision(self.plan.build)
 
     @property
-    def at_once(self) -> int:
-        """How many seeds one errand has."""
-        return 1 if not self.in_memory else self.plan.block if self.plan.block > 1 else IN_MEMORY_AT_ONCE
+    def seeds_per_job(self) -> int:
+        if not self.in_memory:
+            return 1
+        return self.plan.block if self.plan.block > 1 else FRESH_SEEDS_PER_SIMULATED_JOB
 
     @property
-    def errands(self) -> int:
-        return -(-self.count // self.at_once)
+    def job_count(self) -> int:
+        return (self.count + self.seeds_per_job - 1) // self.seeds_per_job
 
     @property
     def all_seeds(self) -> Sequence[int]:
-        return self.listed or range(self.plan.seed, self.plan.seed + self.count)
+        return self.listed_seeds or range(self.plan.seed, self.plan.seed + self.count)
 
-    def seeds(self, number: int) -> Sequence[int]:
-        """Those of one errand of this cell."""
-        return self.all_seeds[number * self.at_once : (number + 1) * self.at_once]
+    def select_seeds_of_job(self, job_number: int) -> Sequence[int]:
+        return self.all_seeds[job_number * self.seeds_per_job : (job_number + 1) * self.seeds_per_job]
 
-    def with_seed(self, seed: int, out: str = "", folder: str = "runs") -> Plan:
-        """The plan of one run."""
-        return msgspec.structs.replace(self.plan, seed=seed, block=1, out=out or self.plan.out, name=folder)
+    def make_plan_for_seed(self, seed: int, out: str = "", folder_name: str = "runs") -> Plan:
+        return replace(self.plan, seed=seed, block=1, out=out or self.plan.out, name=folder_name)
 
 
-def expand_campaign(campaign: Campaign, file: Path, folder: str) -> tuple[Cell, ...]:
-    """All cells, those of kept regressions first.
+def expand_campaign(campaign: Campaign, file: Path, folder_name: str) -> tuple[Cell, ...]:
+    """Returns all cells of a campaign, starting with its regression tests.
 
     Raises:
-        UsageError: a cell makes no sense, a run is asked for twice, or there are none or too many.
+        UsageError: A cell is invalid, a run is listed twice, or the campaign has no runs or too many.
     """
-    cells = [*_regressions(campaign, file), *_of(campaign, folder, file)]
+    cells = [*_load_regression_cells(campaign, file), *_generate_cells(campaign, folder_name, file)]
     try:
-        for cell in cells:
-            if not cell.scenario:  # else it may be shorter than what people ask for
-                validate_plan(cell.plan)
+        # A shrunk scenario is not validated, because it may be shorter than the shortest run that users can request.
+        cells = [cell if cell.scenario else replace(cell, plan=validate_plan(cell.plan)) for cell in cells]
     except UsageError as error:
         raise UsageError(f"the campaign {campaign.name}: {error}") from error
     if not sum(cell.count for cell in cells):
         raise UsageError(f"the campaign {campaign.name} has no runs: a [[matrix]] with seeds is expected")
     if not (campaign.time or campaign.runs) and any(cell.unlimited for cell in cells):
-        what = 'a budget (time = "6h", or runs = 1000) or a number of fresh seeds (seeds = "fresh 20")'
-        raise UsageError(f"the campaign {campaign.name} would never end: give it {what}")
-    if sum(cell.errands for cell in cells if not cell.unlimited) > MOST_RUNS:
-        raise UsageError(f"the campaign {campaign.name} has more than {MOST_RUNS} runs, which is the limit")
-    _must_differ(campaign.name, cells)
+        raise UsageError(
+            f'the campaign {campaign.name} would never end: give it a budget (time = "6h", or runs = 1000)'
+            ' or a number of fresh seeds (seeds = "fresh 20")'
+        )
+    if sum(cell.job_count for cell in cells if not cell.unlimited) > MAX_JOBS:
+        raise UsageError(f"the campaign {campaign.name} has more than {MAX_JOBS} runs, which is the limit")
+    _reject_duplicate_runs(campaign.name, cells)
     return tuple(cells)
 
 
-def _must_differ(name: str, cells: Iterable[Cell]) -> None:
-    """Raises UsageError for a run that is asked for twice; those of kept failures may be."""
-    seen: dict[Plan, set[int]] = {}
+def _reject_duplicate_runs(campaign_name: str, cells: Iterable[Cell]) -> None:
+    """Raises `UsageError` if the same run is listed twice. Regression tests and scenario files may repeat a run."""
+    seeds_by_plan: dict[Plan, set[int]] = {}
     for cell in cells:
         if cell.regression or cell.scenario:
             continue
-        of_this = seen.setdefault(msgspec.structs.replace(cell.plan, seed=0, explicit_fields=()), set())
-        for seed in (-1,) if cell.fresh else cell.all_seeds:
-            if seed in of_this:
-                runs, which = ("runs", "fresh seeds") if cell.fresh else ("run", f"seed {seed}")
-                raise UsageError(
-                    f"the campaign {name} has the same {runs} twice: {format_cell_label(cell.plan)}, {which}"
-                )
-            of_this.add(seed)
+        earlier_seeds = seeds_by_plan.setdefault(replace(cell.plan, seed=0, explicit_fields=()), set())
+        # Two equal cells get the same fresh seeds, so the placeholder -1 represents all of them.
+        seeds = (-1,) if cell.fresh else cell.all_seeds
+        for seed in seeds:
+            if seed in earlier_seeds:
+                noun, duplicate = ("runs", "fresh seeds") if cell.fresh else ("run", f"seed {seed}")
+                label = format_cell_label(cell.plan)
+                raise UsageError(f"the campaign {campaign_name} has the same {noun} twice: {label}, {duplicate}")
+            earlier_seeds.add(seed)
 
 
-def _regressions(campaign: Campaign, file: Path) -> list[Cell]:
+def _load_regression_cells(campaign: Campaign, file: Path) -> list[Cell]:
     path = file.parent / campaign.regressions
-    kept = _of(read_campaign(path), campaign.name, path) if campaign.regressions and path.exists() else ()
-    return [msgspec.structs.replace(cell, regression=True, min_runs=cell.count, max_violations=1) for cell in kept]
+    if not campaign.regressions or not path.exists():
+        return []
+    cells = _generate_cells(read_campaign(path), campaign.name, path)
+    return [replace(cell, regression=True, min_runs=cell.count, max_violations=1) for cell in cells]
 
 
-def _of(campaign: Campaign, folder: str, file: Path) -> Iterator[Cell]:
-    """The cells of a campaign's file. Paths start beside it; where nothing is there, in the folder where the user is."""
-    for each in campaign.scenario:
-        path = relative_to_cwd(file.parent / each.file)
+def _generate_cells(campaign: Campaign, folder_name: str, file: Path) -> Iterator[Cell]:
+    """Yields a cell for each `[[scenario]]` table, and then for each combination of each `[[matrix]]` table."""
+    for entry in campaign.scenario:
+        path = relative_to_cwd(file.parent / entry.file)
         if not Path(path).is_file():
             raise UsageError(f"{file} names the scenario {path}, and there is no such file")
         plan = load_replay_source(Path(), path).scenario.plan
-        yield Cell(msgspec.structs.replace(plan, out="", block=1), each.times, scenario=path)
+        yield Cell(replace(plan, out="", block=1), entry.times, scenario=path)
     for matrix in campaign.matrix:
         for plan in _expand_matrix(matrix, file.parent):
-            yield _cell(matrix, plan, folder)
+            yield _make_cell_with_seeds(matrix, plan, folder_name)
 
 
 def _expand_matrix(matrix: Matrix, base: Path) -> Iterator[Plan]:
-    """Yields a plan for each combination. `base` is the folder of the campaign's file."""
-    values: dict[str, Any] = {
+    """Yields a plan for each combination.
+
+    Paths of adapters and workloads are relative to `base`, the folder of the campaign's file. If no such file exists
+    there, they are relative to the working directory.
+    """
+    optional_fields: dict[str, Any] = {
         "nodes": matrix.nodes,
         "seconds": matrix.time,
         "rate": matrix.rate,
@@ -152,62 +165,75 @@ def _expand_matrix(matrix: Matrix, base: Path) -> Iterator[Plan]:
         "workloads": matrix.workloads,
         "faults": matrix.faults,
     }
-    named = {field: value for field, value in values.items() if value is not msgspec.UNSET}
-    numbers = {field: named[field] for field in FIELDS_DRAWN_BY_CHAOS if field in named}
-    all_workloads = named.get("workloads", [",".join(Plan().workloads)])
-    all_faults = named.get("faults", [",".join(Plan().faults)])
+    explicit_fields = {field: value for field, value in optional_fields.items() if value is not msgspec.UNSET}
+    numeric_fields = {field: explicit_fields[field] for field in FIELDS_DRAWN_BY_CHAOS if field in explicit_fields}
+    all_workloads = explicit_fields.get("workloads", [",".join(Plan().workloads)])
+    all_faults = explicit_fields.get("faults", [",".join(Plan().faults)])
     for system, build, options, cluster, workloads, faults in itertools.product(
         matrix.systems, matrix.builds, matrix.settings, matrix.clusters, all_workloads, all_faults
     ):
         plan = Plan(
             system=rebase_file_paths(system, base, Path()),
             cluster=cluster,
-            faults=tuple(map(qualify_fault_name, _names(faults))),
+            faults=tuple(map(qualify_fault_name, _split_comma_list(faults))),
             block=matrix.block,
             build=build,
-            options=tuple(filter(None, SETTINGS.split(options))),
+            options=tuple(filter(None, SETTINGS_SEPARATOR.split(options))),
             skip_adapter_check=matrix.skip_adapter_check,
             out="",
-            **numbers,
+            **numeric_fields,
         )
-        yield mark_explicit_fields(with_workloads(plan, _names(rebase_file_paths(workloads, base, Path()))), named)
+        plan = with_workloads(plan, _split_comma_list(rebase_file_paths(workloads, base, Path())))
+        yield mark_explicit_fields(plan, explicit_fields)
 
 
-def _cell(matrix: Matrix, plan: Plan, folder: str) -> Cell:
+def _make_cell_with_seeds(matrix: Matrix, plan: Plan, folder_name: str) -> Cell:
     if matrix.limit and not matrix.against:
         raise UsageError(
             '`limit` needs `against` in the same [[matrix]]: the build to compare with, such as "git:v1.4"'
         )
-    more: dict[str, object] = {}
-    asked = {name: getattr(matrix, name) for name in ("weight", "least", "enough", "against", "limit")}
-    cell = Cell(plan, 0, **asked)
+    cell = Cell(
+        plan,
+        count=0,
+        weight=matrix.weight,
+        min_runs=matrix.least,
+        max_violations=matrix.enough,
+        against=matrix.against,
+        limit=matrix.limit,
+    )
     if isinstance(matrix.seeds, tuple):
-        first, count, more["listed"] = matrix.seeds[0] if matrix.seeds else 0, len(matrix.seeds), matrix.seeds
-    elif fresh := FRESH.fullmatch(matrix.seeds):
-        first, count = drawn(folder, plan), min(int(fresh[1]), MOST_SEEDS) if fresh[1] else MOST_SEEDS
-        more = {"fresh": True, "unlimited": fresh[1] is None}
+        first_seed = matrix.seeds[0] if matrix.seeds else 0
+        cell = replace(cell, count=len(matrix.seeds), listed_seeds=matrix.seeds)
+    elif match := FRESH_SEEDS_PATTERN.fullmatch(matrix.seeds):
+        first_seed = _derive_first_fresh_seed(folder_name, plan)
+        count = min(int(match[1] or MAX_FRESH_SEEDS), MAX_FRESH_SEEDS)
+        cell = replace(cell, count=count, fresh=True, unlimited=match[1] is None)
     else:
         try:
             seeds = parse_seed_range(matrix.seeds, "seeds")
         except UsageError as error:
-            others = 'or a list such as [1, 5], or others each time: "fresh 20", or "fresh"'
-            raise UsageError(f"{error}; {others}") from error
-        first, count = seeds[0], len(seeds)
-    return msgspec.structs.replace(cell, plan=msgspec.structs.replace(plan, seed=first), count=count, **more)
+            raise UsageError(
+                f'{error}; or a list such as [1, 5]; or, for new seeds each time, "fresh 20" or "fresh"'
+            ) from error
+        first_seed = seeds[0]
+        cell = replace(cell, count=len(seeds))
+    return replace(cell, plan=replace(plan, seed=first_seed))
 
 
-def drawn(folder: str, plan: Plan) -> int:
-    """The first of a cell's fresh seeds: a number of twelve digits, from the campaign's folder and the cell."""
-    text = f"{folder} {format_cell_label(plan)}"
-    return int.from_bytes(hashlib.blake2b(text.encode(), digest_size=8).digest()) % 900_000 * MOST_SEEDS + MOST_SEEDS
+def _derive_first_fresh_seed(folder_name: str, plan: Plan) -> int:
+    digest = hashlib.blake2b(f"{folder_name} {format_cell_label(plan)}".encode(), digest_size=8).digest()
+    return (int.from_bytes(digest) % 900_000 + 1) * MAX_FRESH_SEEDS
 
 
-def _names(text: str) -> tuple[str, ...]:
-    return tuple(word.strip() for word in text.split(",") if word.strip() not in {"", "none"})
+def _split_comma_list(text: str) -> tuple[str, ...]:
+    return tuple(name.strip() for name in text.split(",") if name.strip() not in {"", "none"})
 
 
 def format_cell_label(plan: Plan) -> str:
-    """The cell that a run belongs to, in a few words. Workloads that nobody named are those that fit the store."""
-    fitted = plan.system != BUILTIN and plan.workloads == Plan().workloads and "workloads" not in plan.explicit_fields
-    parts = [f"{plan.target_name} on {plan.cluster}", *([] if fitted else ["+".join(plan.workloads)])]
-    return ", ".join([*parts, "+".join(plan.faults) or "no faults"]) + describe_non_default_fields(plan)
+    """Returns a short description of a cell, such as "current on local, register, kill"."""
+    parts = [f"{plan.target_name} on {plan.cluster}"]
+    # The workloads are omitted if the user did not choose any, because the store's adapter then chooses them later.
+    if plan.system == BUILTIN or plan.workloads != Plan().workloads or "workloads" in plan.explicit_fields:
+        parts.append("+".join(plan.workloads))
+    parts.append("+".join(plan.faults) or "no faults")
+    return ", ".join(parts) + describe_non_default_fields(plan)

@@ -1,116 +1,151 @@
-"""Failures that are to be tried again first of all: a campaign's file of their own, which `splitbrain keep` adds to."""
+"""Adds failures to regressions.toml, a campaign file whose runs come first in other campaigns (`splitbrain keep`)."""
 
 from __future__ import annotations
 
 import os
 import shlex
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 
 from splitbrain.checker.printable import escape_single_line
 from splitbrain.harness.analysis.failure_signature import violation_signatures
-from splitbrain.harness.analysis.legacy import load_stored_findings
 from splitbrain.harness.campaigns.config import Campaign, Matrix, ScenarioEntry, read_campaign
-from splitbrain.harness.campaigns.journal import KeptRun, read_campaign_metadata
+from splitbrain.harness.campaigns.journal import read_campaign_metadata
+from splitbrain.harness.campaigns.run_recovery import read_stored_run
 from splitbrain.harness.failures.replay import (
     SCENARIO_FILE,
     encode_portable_scenario,
     load_replay_source,
     rebase_file_paths,
 )
+from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.search.fault_kinds import uses_search_memory
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.files import write_atomically
 from splitbrain.harness.util.stats import DEFAULT_RUNS_TO_REPRODUCE, runs_needed_to_reproduce
 from splitbrain.harness.util.text import format_toml_value
 
-FILE = "regressions.toml"
-HEAD = """# Failures that `splitbrain keep` has added, to be tried again first of all. A campaign with `regressions = "regressions.toml"` runs them before
-# anything else; `splitbrain campaign` with this file runs nothing else.
+REGRESSIONS_FILE = "regressions.toml"
+REGRESSIONS_HEADER = """\
+# Regression tests, added by `splitbrain keep`. A campaign with `regressions = "regressions.toml"` runs them first.
+# `splitbrain campaign` with this file runs only them.
 
 name = "regressions"
 """
-# What a matrix calls the options of `run`; the others cannot be said in a campaign's file.
-LISTS = {f"--{name}": f"{name}s" for name in ("build", "cluster", "workload", "system")} | {"--faults": "faults"}
-NUMBERS = {"--time": "time", "--nodes": "nodes", "--rate": "rate", "--concurrency": "concurrency"}
-TABLES = {"matrix": Matrix, "scenario": ScenarioEntry}
-IGNORED = {"--out", "--name"}  # where its results were kept
+# These two tables map options of `splitbrain run` to the keys of a `[[matrix]]` table.
+LIST_KEY_BY_OPTION = {
+    "--build": "builds",
+    "--cluster": "clusters",
+    "--workload": "workloads",
+    "--system": "systems",
+    "--faults": "faults",
+}
+NUMBER_KEY_BY_OPTION = {"--time": "time", "--nodes": "nodes", "--rate": "rate", "--concurrency": "concurrency"}
+OUTPUT_OPTIONS = {"--out", "--name"}  # These options do not affect the run itself, so a regression test omits them.
+SCHEMA_BY_TABLE = {"matrix": Matrix, "scenario": ScenarioEntry}
+
+
+class _RegressionEntry(NamedTuple):
+    """A `[[matrix]]` or `[[scenario]]` table that repeats one failure."""
+
+    table: str
+    values: dict[str, Any]
+    comment: str
 
 
 def choose_regressions_file(run: Path) -> Path:
-    """Where a run is kept: beside the file of its campaign; without one, in the folder `campaigns` if there is one, else here."""
-    facts, campaigns = read_campaign_metadata(run.parent), Path("campaigns")
-    return Path(facts.known).with_name(FILE) if facts else (campaigns if campaigns.is_dir() else Path()) / FILE
+    """Returns the default regressions file for a run.
+
+    For a run of a campaign, the file is next to that campaign's list of known failures. Otherwise it is in the folder
+    `campaigns` if that exists, or else in the working directory.
+    """
+    if metadata := read_campaign_metadata(run.parent):
+        return Path(metadata.known_failures_file).with_name(REGRESSIONS_FILE)
+    if Path("campaigns").is_dir():
+        return Path("campaigns", REGRESSIONS_FILE)
+    return Path(REGRESSIONS_FILE)
 
 
-def add_regression(run: Path, file: Path) -> str:
-    """Adds a failure to the file, unless it has it; returns what was added, "" if nothing. `run`: the folder of a run or of `shrink`, or a scenario.
+def add_regression(source: Path, file: Path) -> str:
+    """Adds a failure to a regressions file, and returns the added text, or "" if the file already has that failure.
+
+    `source` is the folder of a run, a folder that `shrink` has written, or a scenario file.
 
     Raises:
-        UsageError: the run did not fail, or cannot be read; or the file cannot be written.
+        UsageError: The run did not fail or cannot be read, or the file cannot be written.
     """
-    text = file.read_text(encoding="utf-8") if file.exists() else HEAD
-    known = read_campaign(file) if file.exists() else Campaign("")
+    text, campaign = REGRESSIONS_HEADER, Campaign("")
+    if file.exists():
+        text, campaign = file.read_text(encoding="utf-8"), read_campaign(file)
     try:
         file.parent.mkdir(parents=True, exist_ok=True)
-        if (run / "run.json").is_file():
-            table, values, said = _of_run(run, file)
+        if (source / "run.json").is_file():
+            entry = _make_entry_for_run(source, file)
         else:
-            table, values, said = _of_scenario(run / SCENARIO_FILE if run.is_dir() else run, file)
-        if msgspec.convert(values, TABLES[table]) in getattr(known, table):
+            entry = _make_entry_for_scenario(source / SCENARIO_FILE if source.is_dir() else source, file)
+        if msgspec.convert(entry.values, SCHEMA_BY_TABLE[entry.table]) in (*campaign.matrix, *campaign.scenario):
             return ""
         # A signature may quote a node, and TOML allows no control characters in comments.
-        heading = f"[[{table}]] # {escape_single_line(said)}"
-        entry = "\n".join([heading, *(f"{name} = {format_toml_value(value)}" for name, value in values.items()), ""])
-        write_atomically(file, f"{text.rstrip()}\n\n{entry}")
+        lines = [f"[[{entry.table}]] # {escape_single_line(entry.comment)}"]
+        lines += [f"{key} = {format_toml_value(value)}" for key, value in entry.values.items()]
+        added_text = "\n".join(lines) + "\n"
+        write_atomically(file, f"{text.rstrip()}\n\n{added_text}")
     except OSError as error:
         raise UsageError(f"cannot write {file}: {error.strerror}") from error
-    return entry
+    return added_text
 
 
-def _of_run(run: Path, file: Path) -> tuple[str, dict[str, Any], str]:
-    """The entry of a run: its seed and settings, or, where these do not say all, its scenario in a file beside this one."""
+def _make_entry_for_run(run: Path, file: Path) -> _RegressionEntry:
+    """Describes a run by its seed and settings. If those do not determine it, saves its scenario next to `file`."""
     try:
-        kept = msgspec.json.decode((run / "run.json").read_bytes(), type=KeptRun)
+        stored = read_stored_run(run / "run.json")
     except msgspec.DecodeError as error:
         raise UsageError(f"{run} cannot be kept: {error}") from error
-    if kept.outcome != "violation":
-        raise UsageError(f"{run.name} did not fail ({kept.outcome or 'it was never judged'}): there is nothing to keep")
+    if stored.outcome != Outcome.VIOLATION:
+        outcome = stored.outcome or "it was never checked"
+        raise UsageError(f"{run.name} did not fail ({outcome}): there is nothing to keep")
     # A search chooses its faults by what earlier runs have tried, so the same seed would give another run.
-    if not uses_search_memory(kept.plan) and (matrix := _matrix(shlex.split(kept.command))):
-        for name in {"systems", "workloads"} & matrix.keys():
-            matrix[name] = [rebase_file_paths(value, Path(), file.parent) for value in matrix[name]]
-        return "matrix", matrix, " ".join(violation_signatures(load_stored_findings(kept)))
-    scenario, place = load_replay_source(Path(), str(run)).scenario, file.with_name(f"{run.name}.json")
-    write_atomically(place, encode_portable_scenario(scenario, file.parent).decode())
-    return _of_scenario(place, file)
+    if not uses_search_memory(stored.plan) and (matrix := _convert_command_to_matrix(shlex.split(stored.command))):
+        for key in {"systems", "workloads"} & matrix.keys():
+            matrix[key] = [rebase_file_paths(value, Path(), file.parent) for value in matrix[key]]
+        return _RegressionEntry("matrix", matrix, " ".join(violation_signatures(stored.findings)))
+    scenario = load_replay_source(Path(), str(run)).scenario
+    scenario_file = file.with_name(f"{run.name}.json")
+    write_atomically(scenario_file, encode_portable_scenario(scenario, file.parent).decode())
+    return _make_entry_for_scenario(scenario_file, file)
 
 
-def _of_scenario(path: Path, file: Path) -> tuple[str, dict[str, Any], str]:
-    """The entry of a scenario, with so many runs that it will probably fail in one of them if nothing was repaired."""
-    scenario = load_replay_source(Path(), str(path)).scenario
-    unknown = 1 if scenario.plan.cluster == "sim" else DEFAULT_RUNS_TO_REPRODUCE
-    times = runs_needed_to_reproduce(*scenario.recurrence) if scenario.recurrence[0] else unknown
-    return "scenario", {"file": os.path.relpath(path, file.parent), "times": times}, str(scenario.failure)
+def _make_entry_for_scenario(scenario_file: Path, file: Path) -> _RegressionEntry:
+    """Returns an entry that repeats the scenario often enough to make an unfixed failure likely to occur."""
+    scenario = load_replay_source(Path(), str(scenario_file)).scenario
+    if scenario.recurrence[0]:
+        times = runs_needed_to_reproduce(*scenario.recurrence)
+    elif scenario.plan.cluster == "sim":
+        times = 1
+    else:
+        times = DEFAULT_RUNS_TO_REPRODUCE
+    values = {"file": os.path.relpath(scenario_file, file.parent), "times": times}
+    return _RegressionEntry("scenario", values, str(scenario.failure))
 
 
-def _matrix(words: list[str]) -> dict[str, Any]:
-    """The entry for the run that a command makes; {} if there is more to it than a campaign's file can say."""
+def _convert_command_to_matrix(argv: list[str]) -> dict[str, Any] | None:
+    """Converts a `splitbrain run` command to a `[[matrix]]` table. Returns None if a table cannot express it."""
     matrix: dict[str, Any] = {}
-    if "--skip-adapter-check" in words:  # the only option without a value
-        words = [word for word in words if word != "--skip-adapter-check"]
+    # This is the only option without a value. Once it is removed, options and values alternate.
+    if "--skip-adapter-check" in argv:
+        argv = [argument for argument in argv if argument != "--skip-adapter-check"]
         matrix["skip_adapter_check"] = True
-    for option, value in zip(words[2::2], words[3::2], strict=False):
+    for option, value in zip(argv[2::2], argv[3::2], strict=False):
         if option == "--seed":
             matrix["seeds"] = [int(value)]
-        elif option in LISTS:
-            matrix[LISTS[option]] = [value]
+        elif option in LIST_KEY_BY_OPTION:
+            matrix[LIST_KEY_BY_OPTION[option]] = [value]
         elif option == "--set":
             matrix["settings"] = [",".join([*matrix.get("settings", ()), value])]
-        elif option in NUMBERS:
-            matrix[NUMBERS[option]] = msgspec.json.decode(value)
-        elif option not in IGNORED:
-            return {}
-    return matrix if "seeds" in matrix else {}
+        elif option in NUMBER_KEY_BY_OPTION:
+            matrix[NUMBER_KEY_BY_OPTION[option]] = msgspec.json.decode(value)
+        elif option not in OUTPUT_OPTIONS:
+            return None
+    return matrix if "seeds" in matrix else None

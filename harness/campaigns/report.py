@@ -1,8 +1,9 @@
-"""A campaign as far as it has come, beside the ones before it: what is new, what is known, what is gone."""
+"""Decides a campaign's outcome, and compares its failures with the known ones and with those of earlier campaigns."""
 
 from __future__ import annotations
 
 import functools
+from collections.abc import Sequence
 from pathlib import Path
 
 import msgspec
@@ -12,151 +13,158 @@ from splitbrain.harness.analysis.findings import worst_outcome
 from splitbrain.harness.campaigns.aggregate import CampaignResults, FailureGroup
 from splitbrain.harness.campaigns.compare.result import Comparison
 from splitbrain.harness.campaigns.failure_groups import (
-    KNOWN,
     CampaignSummary,
+    GroupStatus,
     GroupSummary,
-    earlier,
-    note_on,
-    status_in,
-    when,
+    decide_group_status,
+    format_date_and_revision,
+    join_matching_notes,
+    read_earlier_summaries,
 )
 from splitbrain.harness.campaigns.journal import CampaignMetadata
-from splitbrain.harness.campaigns.known_failures import KnownFailure, lookup_known_status
+from splitbrain.harness.campaigns.known_failures import KnownFailure, TriageStatus, lookup_known_status
 from splitbrain.harness.campaigns.matrix import Cell, format_cell_label
 from splitbrain.harness.faults.catalog import LEADERLESS_KIND_NAMES
+from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.counterexample import faults_active_at_violation
 from splitbrain.harness.reports.run_loader import read_run
 
 
-class Compared(msgspec.Struct, frozen=True):
-    """A cell's comparison with another build."""
+class CellComparison(msgspec.Struct, frozen=True):
+    """The comparison of a cell's build with another build."""
 
     cell: Cell
-    found: Comparison
-    page: str  # as seen from the campaign's folder
+    comparison: Comparison
+    page: str  # The path is relative to the campaign's folder.
 
     @property
-    def line(self) -> str:
-        return (
-            f"{format_cell_label(self.cell.plan)}, against {self.found.a}: {self.found.outcome}, {self.found.message}"
-        )
+    def summary_line(self) -> str:
+        comparison = self.comparison
+        label = format_cell_label(self.cell.plan)
+        return f"{label}, against {comparison.a}: {comparison.outcome}, {comparison.message}"
 
 
 class CampaignReport(msgspec.Struct, frozen=True):
-    """A campaign, finished or not."""
+    """The state of a finished or unfinished campaign, from which all of its output files are rendered."""
 
     folder: Path
     metadata: CampaignMetadata
     results: CampaignResults
     ended: bool
-    untried: int  # seeds that were asked for
+    untried_seeds: int
     known: tuple[KnownFailure, ...]
     groups: list[FailureGroup]
-    missing: tuple[str, ...] = ()  # clusters that nobody could run, though there were runs left for them
-    compared: tuple[Comparison, ...] = ()  # of the cells that ask for it, in their order
+    missing_clusters: tuple[str, ...] = ()  # Jobs remained for these types of cluster, but no worker could run them.
+    compared: tuple[Comparison, ...] = ()  # The comparisons are in the order of the cells that have `against`.
 
     @property
-    def comparisons(self) -> list[Compared]:
-        made = zip((cell for cell in self.metadata.cells if cell.against), self.compared, strict=False)
+    def comparisons(self) -> list[CellComparison]:
+        cells = [cell for cell in self.metadata.cells if cell.against]
         return [
-            Compared(cell, each, f"{Path(each.folder).relative_to(self.folder)}/compare.html") for cell, each in made
+            CellComparison(cell, comparison, f"{Path(comparison.folder).relative_to(self.folder)}/compare.html")
+            for cell, comparison in zip(cells, self.compared, strict=False)
         ]
 
     @property
     def failed_comparisons(self) -> list[str]:
-        return [each.line for each in self.comparisons if each.found.outcome == "violation"]
+        return [entry.summary_line for entry in self.comparisons if entry.comparison.outcome == Outcome.VIOLATION]
 
     @property
-    def outcome(self) -> str:
-        """The worst outcome but for known failures; a campaign that has not ended is at best inconclusive."""
-        outcomes = [
-            tally.outcome(cell, self.expected(place))
-            for place, (tally, cell) in enumerate(zip(self.results.tallies, self.metadata.cells, strict=True))
-            if tally.runs
-        ]
-        found = worst_outcome(outcomes + [each.outcome for each in self.compared])
-        return found if self.ended and not self.missing else worst_outcome([found, "inconclusive"])
+    def outcome(self) -> Outcome:
+        """Returns the worst outcome, ignoring known failures. An incomplete campaign is at best inconclusive."""
+        outcomes = [comparison.outcome for comparison in self.compared]
+        for cell_index, (tally, cell) in enumerate(zip(self.results.tallies, self.metadata.cells, strict=True)):
+            if tally.run_count:
+                outcomes.append(tally.decide_outcome(cell, self.find_known_signatures(cell_index)))
+        if not self.ended or self.missing_clusters:
+            outcomes.append(Outcome.INCONCLUSIVE)
+        return worst_outcome(outcomes)
 
-    def expected(self, place: int) -> set[str]:
-        """The signatures of known failures in one cell. All that a known planted bug does is one of them."""
-        build, seen = self.metadata.cells[place].plan.target_name, self.results.tallies[place].violations
-        return {signature for signature in seen if lookup_known_status(self.known, signature, build) == "known"}
+    def find_known_signatures(self, cell_index: int) -> set[str]:
+        """Returns the signatures that occurred in a cell and count as known failures."""
+        build = self.metadata.cells[cell_index].plan.target_name
+        signatures = self.results.tallies[cell_index].violations
+        return {name for name in signatures if lookup_known_status(self.known, name, build) == TriageStatus.KNOWN}
 
-    def status(self, group: FailureGroup) -> str:
-        """Whether a group is new, known or back."""
-        return status_in(self.known, group.build_signatures)
-
-
-def summarize_groups(night: CampaignReport) -> list[GroupSummary]:
-    """All groups, new ones first, the most frequent first."""
-    before = list(earlier(night.folder, night.metadata.campaign))
-    found = [_found(night, group, before) for group in night.groups]
-    return sorted(found, key=lambda each: (each.status == KNOWN, -each.runs, each.signature))
+    def classify_group(self, group: FailureGroup) -> GroupStatus:
+        return decide_group_status(self.known, group.build_signatures)
 
 
-def _found(night: CampaignReport, group: FailureGroup, before: list[CampaignSummary]) -> GroupSummary:
-    example, results = group.best_bucket.example, night.folder.parent
-    signature, *also = group.signatures
-    nights, without, first = 0, "", when(night.metadata.began, night.metadata.revision)
-    for each in before:
-        if not any(
-            signature_matches(name, signature) for other in each.groups for name in (other.signature, *other.also)
-        ):
-            without = when(each.began, each.revision)
+def summarize_groups(report: CampaignReport) -> list[GroupSummary]:
+    """Returns a summary of each group of failures. Known groups come last, and frequent groups before rare ones."""
+    earlier_campaigns = list(read_earlier_summaries(report.folder, report.metadata.campaign))
+    summaries = [_summarize_group(report, group, earlier_campaigns) for group in report.groups]
+    return sorted(summaries, key=lambda group: (group.status == GroupStatus.KNOWN, -group.runs, group.signature))
+
+
+def _summarize_group(
+    report: CampaignReport, group: FailureGroup, earlier_campaigns: list[CampaignSummary]
+) -> GroupSummary:
+    example = group.best_bucket.example
+    signature, *other_signatures = group.signatures
+    first_seen = format_date_and_revision(report.metadata.began, report.metadata.revision)
+    last_without = ""
+    campaigns_with_failure = 0
+    for campaign in earlier_campaigns:
+        earlier_signatures = [name for earlier_group in campaign.groups for name in earlier_group.all_signatures]
+        if not any(signature_matches(name, signature) for name in earlier_signatures):
+            last_without = format_date_and_revision(campaign.began, campaign.revision)
             break
-        nights, first = nights + 1, when(each.began, each.revision)
+        campaigns_with_failure += 1
+        first_seen = format_date_and_revision(campaign.began, campaign.revision)
     return GroupSummary(
         id=group.id,
         signature=signature,
-        also=also,
-        status=night.status(group),
-        runs=group.runs,
-        rate=night.results.estimate_failure_rate(group),
-        builds=group.builds,
-        shown=group.build_signatures,
-        note=note_on(night.known, group.build_signatures),
-        cells=[format_cell_label(night.metadata.cells[place].plan) for place in group.cells],
+        other_signatures=other_signatures,
+        status=report.classify_group(group),
+        runs=group.run_count,
+        rate=report.results.estimate_failure_rate(group),
+        builds=group.runs_by_build,
+        build_signatures=group.build_signatures,
+        note=join_matching_notes(report.known, group.build_signatures),
+        cells=[format_cell_label(report.metadata.cells[index].plan) for index in group.cell_indexes],
         reason=example.reason,
-        during=_during(example.run),
+        active_faults=_read_faults_active_at_violation(example.run),
         command=example.command,
-        run=_below(example.run, results),
-        scenario=_below(example.scenario, results),
+        run=_make_path_relative(example.run, report.folder.parent),
+        scenario=_make_path_relative(example.scenario, report.folder.parent),
         story=example.story,
-        first_seen=first,
-        last_without=without,
-        nights=nights,
+        first_seen=first_seen,
+        last_without=last_without,
+        earlier_campaigns=campaigns_with_failure,
     )
 
 
 @functools.cache
-def _during(run: str) -> list[str]:
-    """What was wrong with the cluster when an example broke, by the names of the faults; [] if nothing was, or nobody knows."""
+def _read_faults_active_at_violation(run_folder: str) -> list[str]:
+    """Returns the names of the faults that were active at a run's violation, or [] if the run cannot be read."""
+    if not run_folder:
+        return []
     try:
-        found = read_run(Path(run)) if run else None
-        called = {} if found is None or found.metadata.get("plan", {}).get("led", True) else LEADERLESS_KIND_NAMES
-        return (
-            sorted({called.get(each.kind, each.kind) or each.family for each in faults_active_at_violation(found)})
-            if found
-            else []
-        )
+        run = read_run(Path(run_folder))
+        faults = faults_active_at_violation(run)
     except (OSError, ValueError):
         return []
+    # The names of some faults mention the leader, so a store without a leader needs other names for them.
+    has_leader = run.metadata.get("plan", {}).get("led", True)
+    aliases = {} if has_leader else LEADERLESS_KIND_NAMES
+    return sorted({aliases.get(fault.kind, fault.kind) or fault.family for fault in faults})
 
 
-def _below(path: str, results: Path) -> str:
-    return str(Path(path).relative_to(results)) if path else ""
+def _make_path_relative(path: str, base: Path) -> str:
+    return str(Path(path).relative_to(base)) if path else ""
 
 
 def find_disappeared_failures(
-    night: CampaignReport, found: list[GroupSummary]
+    report: CampaignReport, groups: Sequence[GroupSummary]
 ) -> list[tuple[GroupSummary, CampaignSummary]]:
-    """What the last night had and this one has not."""
-    last = next(earlier(night.folder, night.metadata.campaign), None)
-    here = {signature for each in found for signature in (each.signature, *each.also)}
-    if last is None:
+    """Returns the previous campaign's failures that did not occur in this one, each with that campaign's summary."""
+    previous = next(read_earlier_summaries(report.folder, report.metadata.campaign), None)
+    if previous is None:
         return []
+    current_signatures = {signature for group in groups for signature in group.all_signatures}
     return [
-        (each, last)
-        for each in last.groups
-        if not any(signature_matches(each.signature, signature) for signature in here)
+        (group, previous)
+        for group in previous.groups
+        if not any(signature_matches(group.signature, signature) for signature in current_signatures)
     ]

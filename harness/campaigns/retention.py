@@ -1,7 +1,7 @@
-"""Makes room: folders of runs that passed go when they are old, or when results take too much of the disk.
+"""Deletes run folders according to a campaign's `[keep]` table, when they are too old or take too much disk space.
 
-Failures stay. Only if there are no passes left to remove, repeated failures of a group go, oldest first, and never the last one of a group. What a campaign
-has found stays in any case: its summary, its tables and its pages.
+Failing runs are deleted only if no passing runs are left to delete. The oldest ones go first, and the last run of each
+signature is never deleted. A campaign's summary, tables and pages are always kept.
 """
 
 from __future__ import annotations
@@ -14,11 +14,11 @@ from pathlib import Path
 import msgspec
 
 from splitbrain.harness.analysis.failure_signature import violation_signatures
-from splitbrain.harness.analysis.legacy import load_stored_findings
 from splitbrain.harness.campaigns.config import Retention
-from splitbrain.harness.campaigns.failure_groups import COMPARISONS_FOLDER, folders_of
-from splitbrain.harness.campaigns.journal import read_kept
+from splitbrain.harness.campaigns.failure_groups import COMPARISONS_FOLDER, METADATA_FILE, list_campaign_folders
 from splitbrain.harness.campaigns.report import CampaignReport
+from splitbrain.harness.campaigns.run_recovery import try_read_stored_run
+from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.run_index import FOLDER_TIME_FORMAT
 from splitbrain.harness.util.files import lock_folder
 from splitbrain.harness.util.progress import ProgressReporter
@@ -27,65 +27,78 @@ from splitbrain.harness.util.text import format_count
 GIGABYTE = 10**9
 
 
-class _Folder(msgspec.Struct, frozen=True):
-    path: Path
-    began: dt.datetime
-    size: int
-    signature: str  # "": it passed, or proved nothing
+class _DeletableRun(msgspec.Struct, frozen=True):
+    folder: Path
+    started: dt.datetime
+    size_bytes: int
+    failure_signature: str | None  # This is None if the run had no violation.
 
 
-def thin_out(night: CampaignReport, keep: Retention, progress: ProgressReporter) -> None:
-    """Removes what the campaign's file says is not kept, from all campaigns of its name."""
-    if not keep.days and not keep.gigabytes:
+def delete_expired_runs(report: CampaignReport, retention: Retention, progress: ProgressReporter) -> None:
+    """Applies the retention limits to the runs of all campaigns that have this campaign's name."""
+    if not retention.days and not retention.gigabytes:
         return
-    runs = sorted(_runs(night), key=lambda run: run.began)
-    oldest = dt.datetime.now(dt.UTC) - dt.timedelta(days=keep.days) if keep.days else None
-    gone = [run for run in runs if oldest is not None and not run.signature and run.began < oldest]
-    left = [run for run in runs if run not in gone]
-    size = sum(run.size for run in left)
-    witnesses = Counter(run.signature for run in left)
-    for run in sorted(left, key=lambda run: bool(run.signature)):  # passes first; both the oldest first
-        if not keep.gigabytes or size <= keep.gigabytes * GIGABYTE:
-            break
-        if run.signature and witnesses[run.signature] == 1:
-            continue
-        witnesses[run.signature] -= 1
-        size -= run.size
-        gone.append(run)
-    for run in gone:
-        shutil.rmtree(run.path, ignore_errors=True)
-    if gone:
+    runs = sorted(_list_deletable_runs(report), key=lambda run: run.started)
+    expired = []
+    if retention.days:
+        cutoff = dt.datetime.now(dt.UTC) - dt.timedelta(days=retention.days)
+        expired = [run for run in runs if run.failure_signature is None and run.started < cutoff]
+    if retention.gigabytes:
+        remaining = [run for run in runs if run not in expired]
+        expired += _select_runs_over_size_limit(remaining, retention.gigabytes * GIGABYTE)
+    for run in expired:
+        shutil.rmtree(run.folder, ignore_errors=True)
+    if expired:
+        gigabytes = sum(run.size_bytes for run in expired) / GIGABYTE
         progress.print_message(
-            f"removed the folders of {format_count(len(gone), 'run')} ({sum(run.size for run in gone) / GIGABYTE:.2g} GB), as the campaign's file says"
+            f"removed the folders of {format_count(len(expired), 'run')} ({gigabytes:.2g} GB),"
+            " as the campaign's [keep] table requests"
         )
 
 
-def _runs(night: CampaignReport) -> list[_Folder]:
-    """The runs of all campaigns of this name, but for those that go on now and what this one shows as examples."""
-    shown = {strain.example.run for strain in night.results.buckets.values()}
-    found = []
-    for campaign in folders_of(night.folder.parent, night.metadata.campaign):
-        if not (campaign / "campaign.json").exists():
+def _select_runs_over_size_limit(runs_oldest_first: list[_DeletableRun], max_bytes: float) -> list[_DeletableRun]:
+    """Returns the runs to delete so that the others fit into `max_bytes`. Runs without a violation go first."""
+    total_bytes = sum(run.size_bytes for run in runs_oldest_first)
+    runs_per_signature = Counter(run.failure_signature for run in runs_oldest_first)
+    selected = []
+    for run in sorted(runs_oldest_first, key=lambda run: run.failure_signature is not None):
+        if total_bytes <= max_bytes:
+            break
+        if run.failure_signature is not None and runs_per_signature[run.failure_signature] == 1:
             continue
-        with lock_folder(campaign, wait=False) as alone:
-            if alone:
-                paths = [*campaign.glob("*/run.json"), *campaign.glob(f"{COMPARISONS_FOLDER}/*/*/run.json")]
-                found += [run for path in paths if str(path.parent) not in shown and (run := _read(path))]
-    return found
+        runs_per_signature[run.failure_signature] -= 1
+        total_bytes -= run.size_bytes
+        selected.append(run)
+    return selected
 
 
-def _read(path: Path) -> _Folder | None:
-    run = read_kept(path)
-    if run is None or not run.outcome:
-        return None  # what cannot be read may be all that there is of a failure
+def _list_deletable_runs(report: CampaignReport) -> list[_DeletableRun]:
+    """Lists the runs of all campaigns with this name, except for running campaigns and this campaign's examples."""
+    example_folders = {bucket.example.run for bucket in report.results.buckets.values()}
+    runs = []
+    for folder in list_campaign_folders(report.folder.parent, report.metadata.campaign):
+        if not (folder / METADATA_FILE).exists():
+            continue
+        with lock_folder(folder, wait=False) as has_lock:
+            if not has_lock:
+                continue
+            for path in [*folder.glob("*/run.json"), *folder.glob(f"{COMPARISONS_FOLDER}/*/*/run.json")]:
+                if str(path.parent) not in example_folders and (run := _inspect_run_folder(path.parent)):
+                    runs.append(run)
+    return runs
+
+
+def _inspect_run_folder(folder: Path) -> _DeletableRun | None:
+    """Returns None for an unreadable or unfinished run, which is kept because it may be the only trace of a failure."""
+    stored = try_read_stored_run(folder / "run.json")
+    if stored is None or not stored.outcome:
+        return None
     try:
-        began = dt.datetime.strptime(path.parent.name.split("-", 1)[0], FOLDER_TIME_FORMAT).replace(tzinfo=dt.UTC)
-        size = sum(each.stat().st_size for each in path.parent.rglob("*") if each.is_file())
+        started = dt.datetime.strptime(folder.name.split("-", 1)[0], FOLDER_TIME_FORMAT).replace(tzinfo=dt.UTC)
+        size_bytes = sum(path.stat().st_size for path in folder.rglob("*") if path.is_file())
     except (OSError, ValueError):
         return None
-    signature = (
-        f"{run.plan.system}: {'; '.join(violation_signatures(load_stored_findings(run)))}"
-        if run.outcome == "violation"
-        else ""
-    )
-    return _Folder(path.parent, began, size, signature)
+    signature = None
+    if stored.outcome == Outcome.VIOLATION:
+        signature = f"{stored.plan.system}: {'; '.join(violation_signatures(stored.findings))}"
+    return _DeletableRun(folder, started, size_bytes, signature)

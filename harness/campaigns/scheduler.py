@@ -1,95 +1,103 @@
-"""Whose turn it is: which cell of a campaign gets the next run.
+"""Chooses which cell of a campaign gets the next job.
 
-Without a budget the cells take turns, so that a campaign that is cut short has seen each of them. With one, each first gets its least number of runs,
-and then they share the time by their weights.
+Without a time budget, the cells take turns, so that a campaign that stops early has still tried each of them. With a
+budget, each cell first gets its minimum number of runs, and then the cells share the time according to their weights.
 """
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Callable, Sequence
 
 from splitbrain.harness.campaigns.jobs import Job, JobResult
 from splitbrain.harness.campaigns.matrix import Cell
+from splitbrain.harness.outcome import Outcome
 
 
 class Scheduler:
-    """Hands out errands, none of them twice."""
+    """Hands out each job of a campaign exactly once."""
 
-    def __init__(self, cells: Sequence[Cell], out: str, folder: str, *, by_time: bool) -> None:
+    def __init__(self, cells: Sequence[Cell], out: str, folder_name: str, *, has_time_budget: bool) -> None:
         self._cells = cells
-        self._place = out, folder
-        self._by_time = by_time
-        self._given: list[set[int]] = [set() for _ in cells]
-        self._next = [0] * len(cells)
-        self._spent = [0.0] * len(cells)  # seconds
-        self._ended = [0] * len(cells)  # errands
-        self._violations: Counter[int] = Counter()
+        self._out = out
+        self._folder_name = folder_name
+        self._has_time_budget = has_time_budget
+        # Each of these lists has one element per cell.
+        self._assigned_job_numbers: list[set[int]] = [set() for _ in cells]
+        self._next_job_number = [0] * len(cells)
+        self._spent_seconds = [0.0] * len(cells)
+        self._finished_job_count = [0] * len(cells)
+        self._violation_count = [0] * len(cells)
 
-    def take(self, done: JobResult) -> None:
-        """What came of an errand, be it one of an earlier attempt."""
-        if done.is_rerun:
+    def record_job_result(self, result: JobResult) -> None:
+        """Counts a finished job, which may also come from the journal of an interrupted campaign."""
+        if result.is_rerun:
             return
-        self._given[done.cell].add(done.number)
-        self._spent[done.cell] += done.record.wall_seconds
-        self._ended[done.cell] += 1
-        self._violations[done.cell] += sum(row.outcome == "violation" for row in done.rows)
+        self._assigned_job_numbers[result.cell].add(result.number)
+        self._spent_seconds[result.cell] += result.record.wall_seconds
+        self._finished_job_count[result.cell] += 1
+        self._violation_count[result.cell] += sum(row.outcome == Outcome.VIOLATION for row in result.rows)
 
-    def next(self, lacks: Callable[[str], bool] = lambda _cluster: False) -> Job | None:
-        """The next errand; None if there is none left that somebody can do. `lacks`: whether nobody runs such clusters."""
-        open_cells, lacking = self.open(), self.lacking(lacks)
-        open_cells = [place for place in open_cells if self._cells[place].plan.cluster not in lacking]
-        if not open_cells:
+    def take_next_job(self, lacks_cluster: Callable[[str], bool]) -> Job | None:
+        """Returns the next job, or None if no job is left for a type of cluster that the workers can run."""
+        missing_clusters = self.find_missing_clusters(lacks_cluster)
+        candidates = [i for i in self.find_unfinished_cells() if self._cells[i].plan.cluster not in missing_clusters]
+        if not candidates:
             return None
-        place = min(open_cells, key=self._rank)
-        cell, number = self._cells[place], self._next[place]
-        self._given[place].add(number)
-        return errand_of(place, cell, number, *self._place)
+        index = min(candidates, key=self._compute_cell_priority)
+        number = self._next_job_number[index]
+        self._assigned_job_numbers[index].add(number)
+        return make_cell_job(index, self._cells[index], number, self._out, self._folder_name)
 
-    def open(self) -> list[int]:
-        """The cells that have errands left."""
-        return [place for place in range(len(self._cells)) if self._is_open(place)]
+    def find_unfinished_cells(self) -> list[int]:
+        """Returns the indexes of the cells that have jobs left to hand out."""
+        return [index for index in range(len(self._cells)) if self._has_jobs_left(index)]
 
-    def lacking(self, lacks: Callable[[str], bool]) -> tuple[str, ...]:
-        """The clusters of these that nobody runs."""
-        return tuple(filter(lacks, dict.fromkeys(self._cells[place].plan.cluster for place in self.open())))
+    def find_missing_clusters(self, lacks_cluster: Callable[[str], bool]) -> tuple[str, ...]:
+        """Returns the types of cluster that unfinished cells need, but that no worker can run."""
+        clusters = dict.fromkeys(self._cells[index].plan.cluster for index in self.find_unfinished_cells())
+        return tuple(filter(lacks_cluster, clusters))
 
-    def put_back(self, errand: Job) -> None:
-        """There was no room for it: by the time that there is, another one may be due."""
-        self._given[errand.cell].discard(errand.number)
-        self._next[errand.cell] = min(self._next[errand.cell], errand.number)
+    def requeue_job(self, job: Job) -> None:
+        """Takes back a job that could not start. By the time that the pool has capacity, another job may be next."""
+        self._assigned_job_numbers[job.cell].discard(job.number)
+        self._next_job_number[job.cell] = min(self._next_job_number[job.cell], job.number)
 
-    def _is_open(self, place: int) -> bool:
-        cell, given = self._cells[place], self._given[place]
-        while self._next[place] in given:
-            self._next[place] += 1
-        enough = cell.max_violations and self._violations[place] >= cell.max_violations
-        return self._next[place] < cell.errands and not enough
+    def _has_jobs_left(self, index: int) -> bool:
+        cell = self._cells[index]
+        while self._next_job_number[index] in self._assigned_job_numbers[index]:
+            self._next_job_number[index] += 1
+        if cell.max_violations and self._violation_count[index] >= cell.max_violations:
+            return False
+        return self._next_job_number[index] < cell.job_count
 
-    def _rank(self, place: int) -> tuple[float, ...]:
-        cell, given = self._cells[place], len(self._given[place])
-        if cell.regression or not self._by_time or given * cell.at_once < cell.min_runs:
-            return not cell.regression, 0, given, place
-        ended = self._ended[place]
-        under_way = (given - ended) * self._spent[place] / ended if ended else 0.0
-        return 1, 1, (self._spent[place] + under_way) / cell.weight, place
+    def _compute_cell_priority(self, index: int) -> tuple[int, float, int]:
+        """Returns a sort key. The cell with the smallest key gets the next job, and regression tests come first."""
+        cell, assigned_jobs = self._cells[index], len(self._assigned_job_numbers[index])
+        if cell.regression:
+            return 0, assigned_jobs, index
+        if not self._has_time_budget or assigned_jobs * cell.seeds_per_job < cell.min_runs:
+            return 1, assigned_jobs, index
+        # Jobs that are still running count with the average duration of the cell's finished jobs.
+        finished_jobs, seconds = self._finished_job_count[index], self._spent_seconds[index]
+        if finished_jobs:
+            seconds += (assigned_jobs - finished_jobs) * seconds / finished_jobs
+        return 2, seconds / cell.weight, index
 
-    def untried(self) -> int:
-        """How many seeds were not tried, of those that were asked for."""
+    def count_untried_seeds(self) -> int:
+        """Returns the number of requested seeds that were never handed out. Unlimited cells do not count."""
         return sum(
-            max(0, cell.count - sum(len(cell.seeds(number)) for number in given))
-            for cell, given in zip(self._cells, self._given, strict=True)
+            max(0, cell.count - sum(len(cell.select_seeds_of_job(number)) for number in job_numbers))
+            for cell, job_numbers in zip(self._cells, self._assigned_job_numbers, strict=True)
             if not cell.unlimited
         )
 
 
-def errand_of(place: int, cell: Cell, number: int, out: str, folder: str) -> Job:
-    """One errand of a cell."""
-    seeds = tuple(cell.seeds(number))
-    plan = cell.with_seed(seeds[0], out, folder)
-    return Job(place, number, plan, seeds, keeps_folder=not cell.in_memory, scenario=cell.scenario)
+def make_cell_job(cell_index: int, cell: Cell, job_number: int, out: str, folder_name: str) -> Job:
+    seeds = tuple(cell.select_seeds_of_job(job_number))
+    plan = cell.make_plan_for_seed(seeds[0], out, folder_name)
+    return Job(cell_index, job_number, plan, seeds, keeps_folder=not cell.in_memory, scenario=cell.scenario)
 
 
-def witness_of(place: int, cell: Cell, seed: int, out: str, folder: str) -> Job:
-    """A seed that has failed in memory, to be made again with a folder: in the simulator it fails again."""
-    return Job(place, seed, cell.with_seed(seed, out, folder), (seed,), is_rerun=True)
+def make_rerun_job(cell_index: int, cell: Cell, seed: int, out: str, folder_name: str) -> Job:
+    """Returns a job that writes a folder for a seed that failed in memory. The simulator repeats the seed exactly."""
+    return Job(cell_index, seed, cell.make_plan_for_seed(seed, out, folder_name), (seed,), is_rerun=True)

@@ -1,8 +1,9 @@
-"""Many seeds in the simulator, on all cores, until the first violation or the end of a budget.
+"""Simulates many seeds on all cores, until the first violation or the end of a time budget.
 
-The result depends on the seeds alone: they are handed out in order, and of several violations the one of the smallest
-seed counts. A storm may wait for moments that never come, and a swarm may cut every node off. Such a run is inconclusive by itself; the
-whole passes if most of its runs do.
+The result depends only on the seeds: they are processed in order, and the violation with the smallest seed counts.
+
+Some chaos strategies produce idle runs. A storm may wait for events that never happen, and a swarm may partition every
+node. Such a run is inconclusive by itself, but the search still passes if most of its runs are conclusive.
 """
 
 from __future__ import annotations
@@ -19,217 +20,231 @@ from multiprocessing import active_children
 from pathlib import Path
 
 import msgspec
+from msgspec.structs import replace
 
 from splitbrain.harness.analysis.findings import INTERRUPTED_MESSAGE, Finding, format_tally, worst_outcome
-from splitbrain.harness.analysis.legacy import load_stored_findings
 from splitbrain.harness.config.plan import Plan, format_run_command
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.failures.worker_pool import create_worker_pool
+from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.runner.run_result import RunResult, make_run_result, result_from_analysis
 from splitbrain.harness.sim.coverage.counters import Coverage
 from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.util.progress import ProgressReporter
 from splitbrain.harness.util.text import format_count
 
-# What a worker process gets at once: so long, as far as is known, and so many seeds.
-CHUNK_SECONDS, LARGEST_CHUNK = 1.0, 64
-AHEAD = 4  # chunks for each worker process: it goes on while an earlier one takes longer
-MOST_REASONS = 6
+# A worker process gets a chunk of seeds that is expected to take this long, up to the maximum number of seeds.
+TARGET_CHUNK_SECONDS = 1.0
+MAX_CHUNK_SEEDS = 64
+# Several chunks are queued for each worker process, so that it keeps working while a slow earlier chunk finishes.
+QUEUED_CHUNKS_PER_PROCESS = 4
+MAX_REASONS_PER_RUN = 6
+PROGRESS_INTERVAL_SECONDS = 0.5
 
-Tried = tuple[list[RunResult], Coverage]
-"""What a chunk of seeds came to."""
+ChunkResult = tuple[list[RunResult], Coverage]
 
 
 class SeedSearchResult(msgspec.Struct):
-    """What a hunt came to. `runs` are in the order of seeds, up to the first violation; none of them has a folder."""
+    """The result of a seed search. `runs` is in the order of the seeds, ends at a violation, and has no folders."""
 
     runs: list[RunResult]
     coverage: Coverage
     wall_seconds: float = 0.0
     interrupted: bool = False
-    infrastructure_error: str = ""  # what of our own ended it early
-    wanted: int = 0  # seeds
+    infrastructure_error: str | None = None
+    requested_seeds: int = 0
 
     @property
     def violation(self) -> RunResult | None:
-        return next((record for record in self.runs if record.outcome == "violation"), None)
+        return next((record for record in self.runs if record.outcome == Outcome.VIOLATION), None)
 
     @property
-    def outcome(self) -> str:
-        """That of all seeds. What ended the hunt early hides it, but never a violation."""
-        if self.violation is None and (self.infrastructure_error or self.interrupted):
-            return "infrastructure" if self.infrastructure_error else "inconclusive"
-        return outcome_of([(record.outcome, is_idle(record)) for record in self.runs])
+    def outcome(self) -> Outcome:
+        """Returns the outcome of the whole search. An error or an interrupt prevents a pass, but hides no violation."""
+        if self.violation is None:
+            if self.infrastructure_error:
+                return Outcome.INFRASTRUCTURE
+            if self.interrupted:
+                return Outcome.INCONCLUSIVE
+        return combine_seed_outcomes([(record.outcome, is_idle_run(record)) for record in self.runs])
 
     @property
     def simulated_seconds(self) -> float:
         return sum(record.simulated_seconds or 0.0 for record in self.runs)
 
-    def take(self, runs: list[RunResult], coverage: Coverage) -> None:
-        """Adds what a chunk of seeds came to."""
+    def add_chunk_result(self, runs: list[RunResult], coverage: Coverage) -> None:
         self.runs += runs
         self.coverage.merge(coverage)
 
     @property
     def summary(self) -> str:
-        """The result in words."""
+        """Returns one line with the number of seeds, their outcomes, and the speed of the simulation."""
         tally = format_tally(record.outcome for record in self.runs)
         speed = self.simulated_seconds / self.wall_seconds if self.wall_seconds else 0.0
-        return (
+        summary = (
             f"{format_count(len(self.runs), 'seed')} in {self.wall_seconds:.1f} s ({tally}):"
             f" {format_count(round(self.simulated_seconds), 'simulated second')}, {speed:.0f} per second"
-            + (f"; {INTERRUPTED_MESSAGE}" if self.interrupted else "")
-            + (f"; {self.infrastructure_error}" if self.infrastructure_error else "")
         )
+        if self.interrupted:
+            summary += f"; {INTERRUPTED_MESSAGE}"
+        if self.infrastructure_error:
+            summary += f"; {self.infrastructure_error}"
+        return summary
 
 
-def outcome_of(seeds: Sequence[tuple[str, bool]]) -> str:
-    """The worst outcome of many seeds, each with whether it is idle: those say nothing if most others proved something.
+def combine_seed_outcomes(seeds: Sequence[tuple[Outcome, bool]]) -> Outcome:
+    """Returns the worst outcome of many seeds, each given as its outcome and whether it was idle.
 
-    A storm waits for moments that may not come, a swarm may cut everybody off: such a seed is inconclusive by itself.
+    Idle seeds are ignored if more than half of all seeds were conclusive.
     """
-    proved = sum(outcome in {"pass", "violation"} for outcome, _ in seeds)
-    return worst_outcome(outcome for outcome, idle in seeds if 2 * proved <= len(seeds) or not idle)
+    conclusive_count = sum(outcome in {Outcome.PASS, Outcome.VIOLATION} for outcome, _ in seeds)
+    if 2 * conclusive_count > len(seeds):
+        return worst_outcome(outcome for outcome, is_idle in seeds if not is_idle)
+    return worst_outcome(outcome for outcome, _ in seeds)
 
 
-def is_idle(result: RunResult) -> bool:
-    """Whether a seed was inconclusive for nothing but that too little came to pass in it."""
-    return result.outcome == "inconclusive" and all(
-        each.check == "requirement" for each in load_stored_findings(result)
-    )
+def is_idle_run(result: RunResult) -> bool:
+    """Returns whether a run was inconclusive only because too little happened in it to meet the pass criteria."""
+    has_only_unmet_criteria = all(finding.check == Check.PASS_CRITERION for finding in result.findings)
+    return result.outcome == Outcome.INCONCLUSIVE and has_only_unmet_criteria
 
 
-def reconcile_rerun(found: RunResult, again: RunResult) -> RunResult:
-    """The run of a seed that failed in a hunt, made again with a folder: whatever that came to, what was found stands."""
-    if again.outcome == "violation":
-        return again
-    sentence = (
-        f"the search found: {found.reasons[0]}; repeated, the same seed was {again.outcome} ({again.reasons[0]}):"
+def reconcile_rerun(original: RunResult, rerun: RunResult) -> RunResult:
+    """Returns the rerun of a failing seed. If the rerun did not fail, the original violation is copied into it."""
+    if rerun.outcome == Outcome.VIOLATION:
+        return rerun
+    message = (
+        f"the search found: {original.reasons[0]}; repeated, the same seed was {rerun.outcome} ({rerun.reasons[0]}):"
         " the same seed must give the same run, so this is also an internal error"
     )
-    return msgspec.structs.replace(
-        again,
-        outcome="violation",
-        reasons=[*found.reasons, sentence],
-        failure=found.failure,
-        findings=[*found.findings, Finding("violation", "trouble", evidence=sentence)],
+    return replace(
+        rerun,
+        outcome=Outcome.VIOLATION,
+        reasons=[*original.reasons, message],
+        failure=original.failure,
+        findings=[*original.findings, Finding(Outcome.VIOLATION, Check.INFRASTRUCTURE_ERROR, evidence=message)],
     )
 
 
 def simulate_seed(plan: Plan, coverage: Coverage | None = None) -> RunResult:
-    """Runs the plan of one seed in memory; `coverage` counts what it gets to see."""
-    begun = time.perf_counter()
+    """Simulates one seed in memory, and adds the probes that it hits to `coverage`."""
+    started = time.perf_counter()
     scenario = generate_scenario(plan)
-    done = simulate(scenario, coverage=coverage)
-    result = result_from_analysis(scenario, done.log, done.judgement, format_run_command(plan))
-    result.reasons, result.findings = result.reasons[:MOST_REASONS], result.findings[:MOST_REASONS]
-    result.wall_seconds = round(time.perf_counter() - begun, 4)
+    simulation = simulate(scenario, coverage=coverage)
+    result = result_from_analysis(scenario, simulation.log, simulation.judgement, format_run_command(plan))
+    result.reasons, result.findings = result.reasons[:MAX_REASONS_PER_RUN], result.findings[:MAX_REASONS_PER_RUN]
+    result.wall_seconds = round(time.perf_counter() - started, 4)
     return result
 
 
-def _tried(plan: Plan, coverage: Coverage) -> RunResult:
-    """One seed; a mistake of our own costs that seed and no other."""
+def _simulate_seed_catching_errors(plan: Plan, coverage: Coverage) -> RunResult:
+    """Simulates one seed. A bug in the harness becomes that seed's infrastructure outcome, and affects no other."""
     try:
         return simulate_seed(plan, coverage)
-    except Exception as error:  # noqa: BLE001 - whatever it is, it is told with the seed that shows it
-        place = traceback.extract_tb(error.__traceback__)[-1]
-        reason = f"{type(error).__name__}: {error} ({Path(place.filename).name}, line {place.lineno})"
-        return make_run_result(plan, "infrastructure", [reason], format_run_command(plan))
+    except Exception as error:  # noqa: BLE001 - every error is reported together with the seed that reproduces it
+        frame = traceback.extract_tb(error.__traceback__)[-1]
+        reason = f"{type(error).__name__}: {error} ({Path(frame.filename).name}, line {frame.lineno})"
+        return make_run_result(plan, Outcome.INFRASTRUCTURE, [reason], format_run_command(plan))
 
 
-def try_seeds(plan: Plan, seeds: Iterable[int], coverage: Coverage, *, stop_at_violation: bool) -> list[RunResult]:
-    """Seeds in order, in this process."""
-    tried: list[RunResult] = []
+def simulate_seeds(plan: Plan, seeds: Iterable[int], coverage: Coverage, *, stop_at_violation: bool) -> list[RunResult]:
+    """Simulates the seeds one after the other, in this process."""
+    results: list[RunResult] = []
     for seed in seeds:
-        tried.append(_tried(msgspec.structs.replace(plan, seed=seed), coverage))
-        if stop_at_violation and tried[-1].outcome == "violation":
+        results.append(_simulate_seed_catching_errors(replace(plan, seed=seed), coverage))
+        if stop_at_violation and results[-1].outcome == Outcome.VIOLATION:
             break
-    return tried
+    return results
 
 
-def _simulate_chunk(plan: Plan, seeds: list[int]) -> Tried:
-    """What a worker process does."""
+def _simulate_chunk(plan: Plan, seeds: list[int]) -> ChunkResult:
     coverage = Coverage()
-    return try_seeds(plan, seeds, coverage, stop_at_violation=True), coverage
+    return simulate_seeds(plan, seeds, coverage, stop_at_violation=True), coverage
 
 
 def search_seeds(
-    plan: Plan, seeds: Sequence[int], budget: float | None, progress: ProgressReporter, processes: int = 0
+    plan: Plan, seeds: Sequence[int], budget_seconds: float | None, progress: ProgressReporter, processes: int = 0
 ) -> SeedSearchResult:
-    """Tries seeds until the first violation, or until `budget` seconds of wall clock are over; `processes` 0: one a core."""
-    begun = time.monotonic()
-    found = SeedSearchResult([], Coverage(), wanted=len(seeds))
+    """Simulates seeds until the first violation or the end of the budget. By default, it uses one process per core."""
+    started = time.monotonic()
+    search = SeedSearchResult([], Coverage(), requested_seeds=len(seeds))
     try:
-        _fill(found, plan, seeds, budget, processes or os.cpu_count() or 1, progress)
+        _simulate_chunks_in_parallel(search, plan, seeds, budget_seconds, processes or os.cpu_count() or 1, progress)
     except KeyboardInterrupt:
-        found.interrupted = True
+        search.interrupted = True
     except BrokenProcessPool:
-        found.infrastructure_error = (
+        search.infrastructure_error = (
             "a worker process was killed, perhaps for lack of memory: the results of its last seeds are lost"
         )
-    found.wall_seconds = time.monotonic() - begun
-    return found
+    search.wall_seconds = time.monotonic() - started
+    return search
 
 
-def _fill(
-    found: SeedSearchResult,
+def _simulate_chunks_in_parallel(
+    search: SeedSearchResult,
     plan: Plan,
     seeds: Iterable[int],
-    budget: float | None,
+    budget_seconds: float | None,
     processes: int,
     progress: ProgressReporter,
 ) -> None:
-    """Hands out chunks of seeds and takes what they come to in the order of their seeds, whichever ends first.
+    """Submits chunks of seeds to worker processes, and adds their results to `search` in the order of the seeds.
 
-    So what a hunt gets to see depends on its seeds alone, and not on what else was under way when one of them failed.
+    That order makes the result independent of which other chunks happened to be running when a seed failed.
     """
-    begun, chunks, under_way = time.monotonic(), _chunks(seeds, found), deque[Future[Tried]]()
+    started = time.monotonic()
+    chunks = _split_seeds_into_chunks(seeds, search)
+    pending: deque[Future[ChunkResult]] = deque()
     with create_worker_pool(processes) as pool:
         try:
-            while found.violation is None:
-                if budget is None or time.monotonic() - begun < budget:
-                    for chunk in islice(chunks, AHEAD * processes - len(under_way)):
-                        under_way.append(pool.submit(_simulate_chunk, plan, chunk))
+            while search.violation is None:
+                if budget_seconds is None or time.monotonic() - started < budget_seconds:
+                    for chunk in islice(chunks, QUEUED_CHUNKS_PER_PROCESS * processes - len(pending)):
+                        pending.append(pool.submit(_simulate_chunk, plan, chunk))
                 else:
-                    while under_way and under_way[-1].cancel():  # what has not begun need not
-                        under_way.pop()
-                if not under_way:
+                    # The budget is spent, so the chunks that have not started yet are cancelled.
+                    while pending and pending[-1].cancel():
+                        pending.pop()
+                if not pending:
                     break
-                if wait([under_way[0]], timeout=0.5).done:
-                    found.take(*under_way[0].result())
-                    under_way.popleft()
-                _report_search_progress(progress, found, time.monotonic() - begun, budget)
+                if wait([pending[0]], timeout=PROGRESS_INTERVAL_SECONDS).done:
+                    search.add_chunk_result(*pending[0].result())
+                    pending.popleft()
+                _report_search_progress(progress, search, time.monotonic() - started, budget_seconds)
         except KeyboardInterrupt:
-            for worker in active_children():  # the pool would wait for the seeds that they are at
+            # The workers are killed, because closing the pool would otherwise wait for their current chunks.
+            for worker in active_children():
                 worker.kill()
             raise
         finally:
-            for future in under_way:  # what has ended stands, also behind seeds that were lost
-                if found.violation is None and future.done() and not (future.cancelled() or future.exception()):
-                    found.take(*future.result())
-        for future in under_way:  # that the first violation made needless
+            # Finished chunks still count after an interrupt or a crash, even if an earlier chunk was lost.
+            for future in pending:
+                if search.violation is None and future.done() and not (future.cancelled() or future.exception()):
+                    search.add_chunk_result(*future.result())
+        # After a violation, the chunks with later seeds are no longer needed.
+        for future in pending:
             future.cancel()
 
 
-def _chunks(seeds: Iterable[int], found: SeedSearchResult) -> Iterator[list[int]]:
-    """Few seeds at once while nothing is known of them or where each takes long: nobody waits for much more than a seed."""
-    source = iter(seeds)
+def _split_seeds_into_chunks(seeds: Iterable[int], search: SeedSearchResult) -> Iterator[list[int]]:
+    """Yields chunks whose size adapts to the speed so far. Chunks have one seed at first, and while seeds are slow."""
+    remaining_seeds = iter(seeds)
     while True:
-        spent = sum(record.wall_seconds for record in found.runs)
-        size = int(CHUNK_SECONDS * len(found.runs) / spent) if spent else 1
-        chunk = list(islice(source, max(1, min(size, LARGEST_CHUNK))))
+        spent_seconds = sum(record.wall_seconds for record in search.runs)
+        size = int(TARGET_CHUNK_SECONDS * len(search.runs) / spent_seconds) if spent_seconds else 1
+        chunk = list(islice(remaining_seeds, max(1, min(size, MAX_CHUNK_SEEDS))))
         if not chunk:
             return
         yield chunk
 
 
 def _report_search_progress(
-    progress: ProgressReporter, found: SeedSearchResult, seconds: float, budget: float | None
+    progress: ProgressReporter, search: SeedSearchResult, elapsed_seconds: float, budget_seconds: float | None
 ) -> None:
-    seeds, simulated = (
-        format_count(len(found.runs), "seed"),
-        format_count(round(found.simulated_seconds), "simulated second"),
-    )
-    state = f"{seeds}, {simulated}, {format_count(int(found.violation is not None), 'violation')}"
-    whole = seconds * found.wanted / max(1, len(found.runs))
-    progress.update_progress(seconds, min(whole, budget or whole), state)
+    counts = [
+        format_count(len(search.runs), "seed"),
+        format_count(round(search.simulated_seconds), "simulated second"),
+        format_count(int(search.violation is not None), "violation"),
+    ]
+    total_seconds = elapsed_seconds * search.requested_seeds / max(1, len(search.runs))
+    progress.update_progress(elapsed_seconds, min(total_seconds, budget_seconds or total_seconds), ", ".join(counts))

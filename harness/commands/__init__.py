@@ -1,1 +1,1 @@
-"""One module per command of the command line; a module is loaded when its command is named."""
+"""Has one module for each `splitbrain` command, and their shared helpers. Only the requested command is imported."""

@@ -1,4 +1,4 @@
-"""`splitbrain bisect`: which commit introduced a failure."""
+"""Implements `splitbrain bisect`, which finds the commit that introduced a failure."""
 
 from __future__ import annotations
 
@@ -6,70 +6,72 @@ from pathlib import Path
 from typing import Annotated
 
 import typer
-from rich.markup import escape
 
 from splitbrain.harness.adapters.catalog import list_store_commits
-from splitbrain.harness.campaigns.bisect import bisect_commits, make_commit_replayer
-from splitbrain.harness.commands.output import Json, Results, as_json, console
-from splitbrain.harness.config.plan import CLUSTER_TYPES
+from splitbrain.harness.campaigns.bisect import BisectResult, bisect_commits, make_commit_replayer
+from splitbrain.harness.commands.output import EXIT_INTERRUPTED, JsonOption, ResultsOption, print_json, print_plain
+from splitbrain.harness.config.plan import parse_cluster_type
 from splitbrain.harness.failures.replay import load_replay_source
 from splitbrain.harness.failures.validate_scenario import require_builtin_store
-from splitbrain.harness.util.errors import UsageError, require_known_name
+from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import make_progress_reporter
 from splitbrain.harness.util.text import format_count
 
 HELP = """Find the commit that introduced a failure, even an intermittent one.
 
-It repeats the run on revisions between a good and a bad one: on real nodes as it was, in the simulator with other delays, disks and clocks each time.
-It skips revisions that cannot be built or do not start. On real nodes it takes a fraction of the time for what `shrink` has written. Your own store needs an adapter with `repository`: see docs/systems.md.
+The failing run is repeated on revisions between a good and a bad one. On real nodes it is repeated as it was; in the
+simulator, each repetition has different delays, disks and clocks. Revisions that do not build or start are skipped. On
+real nodes, a scenario from `shrink` takes only a fraction of the time. To bisect your own store, give its adapter a
+`repository`: see docs/systems.md.
 
-Exit status: 0 found, 2 wrong usage, or the bad revision does not fail either, 3 after Ctrl-C.
+Exit status: 0 found, 2 usage error or the bad revision does not fail, 3 interrupted.
 
 Examples:
   splitbrain bisect --good HEAD~20 --bad HEAD --run latest-violation
   splitbrain bisect --good v1.2 --bad main --run my_store-stale-read/scenario.json
 """
-INTERRUPTED = 3
 
 
 def command(
     good: Annotated[str, typer.Option(help="A revision without the failure, such as HEAD~20.")],
-    bad: Annotated[str, typer.Option(help="A later revision that has it, such as HEAD.")],
+    bad: Annotated[str, typer.Option(help="A later revision with the failure, such as HEAD.")],
     run: Annotated[
         str, typer.Option(help="The run that failed: its folder or name, `latest-violation`, or a scenario file.")
     ],
     cluster: Annotated[
         str,
         typer.Option(
-            help="Where to repeat it: sim, local or docker. Default: where the run was made.", show_default=False
+            help="Where to repeat the run: sim, local or docker. Default: the run's own cluster.", show_default=False
         ),
     ] = "",
     error: Annotated[float, typer.Option(help="The accepted probability of naming the wrong commit.")] = 0.01,
-    out: Results = "results",
-    json: Json = False,
+    out: ResultsOption = "results",
+    json: JsonOption = False,
 ) -> None:
     if not 0 < error < 0.5:
         raise UsageError(f"--error must be between 0 and 0.5, not {error:g}")
-    original = load_replay_source(Path(out), run)
-    plan = original.scenario.plan
-    if original.scenario.failure is None:
+    source = load_replay_source(Path(out), run)
+    plan = source.scenario.plan
+    if source.scenario.failure is None:
         raise UsageError(f"{run} did not fail: name a run that ended as a violation")
-    cluster = require_known_name("cluster", cluster or plan.cluster, CLUSTER_TYPES)
+    cluster = parse_cluster_type(cluster or plan.cluster)
     if cluster == "sim":
-        require_builtin_store(original.scenario, run)
-    replays = make_commit_replayer(original, cluster, Path(out).absolute(), make_progress_reporter())
+        require_builtin_store(source.scenario, run)
+    replay = make_commit_replayer(source, cluster, Path(out).absolute(), make_progress_reporter())
     commits = list_store_commits(plan.system, good, bad, make_progress_reporter().print_message)
     if not commits:
         raise UsageError(f"no commit between {good} and {bad} changes the store of {run}")
-    found = bisect_commits(
-        good, commits, cluster, replays, error, make_progress_reporter(), original.scenario.recurrence
-    )
+    result = bisect_commits(good, commits, cluster, replay, error, make_progress_reporter(), source.scenario.recurrence)
     if json:
-        as_json(found)
+        print_json(result)
     else:
-        screen = console()
-        screen.print(escape(found.message))
-        skipped = sum(bool(each.skipped) for each in found.commits)
-        untested = f", {skipped} of which could not be tested" if skipped else ""
-        screen.print(f"{format_count(found.runs, 'run')} of {format_count(len(found.commits), 'commit')}{untested}")
-    raise typer.Exit(INTERRUPTED if found.interrupted else 0)
+        _print_bisect_result(result)
+    raise typer.Exit(EXIT_INTERRUPTED if result.interrupted else 0)
+
+
+def _print_bisect_result(result: BisectResult) -> None:
+    print_plain(result.message)
+    totals = f"{format_count(result.runs, 'run')} of {format_count(len(result.commits), 'commit')}"
+    if skipped := sum(bool(commit.skip_reason) for commit in result.commits):
+        totals += f", {skipped} of which could not be tested"
+    print_plain(totals)

@@ -1,4 +1,4 @@
-"""Parses the option `--budget`."""
+"""Parses the time limit that `run` and `shrink` accept in their option `--budget`."""
 
 from __future__ import annotations
 

@@ -1,40 +1,42 @@
-"""`splitbrain campaign`: a matrix of runs from a TOML file."""
+"""Implements `splitbrain campaign`, which runs a matrix of tests from a TOML file."""
 
 from __future__ import annotations
 
 import os
 import sys
-from contextlib import closing, nullcontext
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Annotated
 
 import typer
-from rich.markup import escape
 
 from splitbrain.harness.analysis.findings import EXIT_STATUS, worst_outcome
 from splitbrain.harness.campaigns.campaign import run_campaign
 from splitbrain.harness.campaigns.config import parse_duration_seconds, read_campaign
 from splitbrain.harness.campaigns.coverage import coverage_by_store
 from splitbrain.harness.campaigns.executors.dask import DaskPool
-from splitbrain.harness.campaigns.failure_groups import KNOWN, GroupSummary
+from splitbrain.harness.campaigns.failure_groups import GroupStatus, GroupSummary
 from splitbrain.harness.campaigns.output.markdown import format_github_annotations
 from splitbrain.harness.campaigns.report import CampaignReport, summarize_groups
-from splitbrain.harness.campaigns.upload import check_writable, upload_campaign
-from splitbrain.harness.commands.output import COLOURS, Json, Results, as_json, console, print_coverage
+from splitbrain.harness.campaigns.upload import check_destination_writable, upload_campaign
+from splitbrain.harness.commands.output import JsonOption, ResultsOption, print_json, print_labelled, print_verdict
+from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.coverage_text import coverage_headline
 from splitbrain.harness.run_dir import ResultsWriteError, relative_to_cwd
 from splitbrain.harness.util.program import PROGRAM
 from splitbrain.harness.util.progress import make_progress_reporter
 from splitbrain.harness.util.text import format_count
 
-HELP = """Run many combinations of builds, clusters, workloads, faults and seeds, as a TOML file lists them.
+HELP = """Run many combinations of builds, clusters, workloads, faults and seeds, as listed in a TOML file.
 
-Failures with the same cause form one group, with a minimal example. Mark groups as known with `splitbrain triage`: then only new failures make the campaign fail.
-After Ctrl-C or a crash, the same command continues where the campaign stopped.
+Failures with the same cause form one group, with a minimal example. Mark groups as known with `splitbrain triage`, so
+that only new failures make the campaign fail. After Ctrl-C or a crash, the same command resumes the campaign.
 
-The campaign's folder gets index.html, summary.md, junit.xml and runs.parquet. The index.html above it lists all runs.
+The campaign's folder gets index.html, summary.md, junit.xml and runs.parquet. The index.html in its parent folder lists
+all runs.
 
-Exit status: that of the worst outcome (as for `run`): violation, then infrastructure, inconclusive, pass. Known failures do not count.
+Exit status: as for `run`, by the worst outcome: violation, then infrastructure, inconclusive, pass. Known failures do
+not count.
 
 Examples:
   splitbrain campaign campaigns/smoke.toml
@@ -44,93 +46,106 @@ Examples:
 
 
 def command(
-    file: Annotated[
-        Path, typer.Argument(metavar="FILE", help="The file of the campaign, such as campaigns/smoke.toml.")
-    ],
-    out: Results = "results",
+    file: Annotated[Path, typer.Argument(metavar="FILE", help="The campaign's file, such as campaigns/smoke.toml.")],
+    out: ResultsOption = "results",
     fresh: Annotated[
-        bool, typer.Option("--fresh", help="Start from the beginning instead of continuing an interrupted campaign.")
+        bool, typer.Option("--fresh", help="Start from the beginning instead of resuming an interrupted campaign.")
     ] = False,
     workers: Annotated[
         str,
         typer.Option(
-            metavar="tcp://HOST:PORT", help="Run it on other machines, through this scheduler: see `worker --help`."
+            metavar="tcp://HOST:PORT", help="Run on other machines, through this scheduler. See `worker --help`."
         ),
     ] = "",
     store: Annotated[
         str,
         typer.Option(
             metavar="URL",
-            help="Also copy the results to a folder or to an s3://, gs://, az:// or sftp:// address. A bucket must exist.",
+            help="Also copy the results to a folder, or to an s3://, gs://, az:// or sftp:// address."
+            " A bucket must already exist.",
         ),
     ] = "",
     github: Annotated[
-        bool,
-        typer.Option(
-            "--github", help="In a job of GitHub Actions: also print annotations, and write the summary of the job."
-        ),
+        bool, typer.Option("--github", help="For GitHub Actions: also print annotations, and write the job summary.")
     ] = False,
-    json: Json = False,
+    json: JsonOption = False,
 ) -> None:
-    campaign, place, screen = read_campaign(file), Path(out).absolute(), make_progress_reporter()
+    campaign = read_campaign(file)
+    progress = make_progress_reporter()
+    results_folder = Path(out).absolute()
     if store:
-        check_writable(store, screen.print_message)
-    timeout = parse_duration_seconds(campaign.timeout, "timeout")
-    elsewhere = closing(DaskPool(workers, place, screen.print_message, timeout)) if workers else nullcontext()
-    with elsewhere as crew:
-        night = run_campaign(campaign, file, place, screen, fresh=fresh, pool=crew)
-    found = summarize_groups(night)
-    # Ctrl-C: 1 if something new was proved, else 3, whatever else there was.
-    outcome = night.outcome if night.ended or night.outcome == "violation" else "inconclusive"
-    copied = ""
-    try:
-        copied = upload_campaign(night.folder, store, screen.print_message) if store else ""
-    except ResultsWriteError as error:  # the campaign's findings still count
-        screen.print_message(str(error))
-        outcome = worst_outcome([outcome, "infrastructure"])
+        check_destination_writable(store, progress.print_message)
+    with ExitStack() as cleanup:
+        pool = None
+        if workers:
+            timeout_seconds = parse_duration_seconds(campaign.timeout, "timeout")
+            pool = DaskPool(workers, results_folder, progress.print_message, timeout_seconds)
+            cleanup.callback(pool.close)
+        report = run_campaign(campaign, file, results_folder, progress, fresh=fresh, pool=pool)
+    groups = summarize_groups(report)
+    outcome = report.outcome
+    # An interrupted campaign is inconclusive, unless it has already found a new violation.
+    if not report.ended and outcome != Outcome.VIOLATION:
+        outcome = Outcome.INCONCLUSIVE
+    uploaded_to = ""
+    if store:
+        try:
+            uploaded_to = upload_campaign(report.folder, store, progress.print_message)
+        except ResultsWriteError as error:
+            # The error is not raised, because a failed upload must not hide the campaign's findings.
+            progress.print_message(str(error))
+            outcome = worst_outcome([outcome, Outcome.INFRASTRUCTURE])
     if github:
-        _annotate(night, found)
+        _write_github_output(report, groups)
     if json:
-        as_json(
-            {
-                "outcome": outcome,
-                "campaign": str(night.folder),
-                "ended": night.ended,
-                "asked": night.metadata.planned_jobs or len(night.results.records),
-                "groups": found,
-                "seeds": night.results.runs,
-                "runs": night.results.records,
-                "compared": night.compared,
-                "store": copied,
-            }
-        )
+        _print_campaign_json(report, groups, outcome, uploaded_to)
     else:
-        _tell(night, found, outcome)
+        _print_campaign_summary(report, groups, outcome)
     raise typer.Exit(EXIT_STATUS[outcome])
 
 
-def _tell(night: CampaignReport, found: list[GroupSummary], outcome: str) -> None:
-    screen = console()
-    screen.print(f"[{COLOURS[outcome]}]{outcome}[/]  {night.results.progress_text} done")
-    for each in found:
-        screen.print(f"{each.status:<11} {each.id}  {escape(each.title)}  ({format_count(each.runs, 'run')})")
-    for compared in night.comparisons:
-        screen.print(f"compared    {escape(compared.line)}")
-    stores = coverage_by_store(night.results)
-    print_coverage(f"{store}: {coverage_headline(coverage)}" for store, coverage in stores.items())
-    if night.ended and any(each.status != KNOWN for each in found):
-        screen.print(f"triage      {PROGRAM} triage {escape(relative_to_cwd(night.folder))}")
-    if not night.ended:
-        screen.print("to go on    type the same command again")
-    screen.print(f"page        {escape(str(night.folder / 'index.html'))}")
-    screen.print(f"summary     {escape(str(night.folder / 'summary.md'))}")
-    screen.print(f"all runs    {escape(str(night.folder.parent / 'index.html'))}")
+def _print_campaign_json(
+    report: CampaignReport, groups: list[GroupSummary], outcome: Outcome, uploaded_to: str
+) -> None:
+    print_json(
+        {
+            "outcome": outcome,
+            "campaign": str(report.folder),
+            "ended": report.ended,
+            "asked": report.metadata.planned_jobs or len(report.results.records),
+            "groups": groups,
+            "seeds": report.results.run_count,
+            "runs": report.results.records,
+            "compared": report.compared,
+            "store": uploaded_to,
+        }
+    )
 
 
-def _annotate(night: CampaignReport, found: list[GroupSummary]) -> None:
-    """Annotations go to standard error: GitHub reads both, and standard output may be one JSON object."""
-    for line in format_github_annotations(night, found):
-        sys.stderr.write(f"{line}\n")
-    if place := os.environ.get("GITHUB_STEP_SUMMARY"):
-        with Path(place).open("a", encoding="utf-8") as file:
-            file.write((night.folder / "summary.md").read_text(encoding="utf-8"))
+def _print_campaign_summary(report: CampaignReport, groups: list[GroupSummary], outcome: Outcome) -> None:
+    print_verdict(outcome, f"{report.results.progress_text} done")
+    for group in groups:
+        print_labelled(group.status, f"{group.id}  {group.title}  ({format_count(group.runs, 'run')})")
+    for comparison in report.comparisons:
+        print_labelled("compared", comparison.summary_line)
+    coverage_maps = coverage_by_store(report.results)
+    print_labelled(
+        "coverage", *(f"{store}: {coverage_headline(coverage)}" for store, coverage in coverage_maps.items())
+    )
+    if not report.ended:
+        print_labelled("to resume", "run the same command again")
+    elif any(group.status != GroupStatus.KNOWN for group in groups):
+        print_labelled("triage", f"{PROGRAM} triage {relative_to_cwd(report.folder)}")
+    print_labelled("page", str(report.folder / "index.html"))
+    print_labelled("summary", str(report.folder / "summary.md"))
+    print_labelled("all runs", str(report.folder.parent / "index.html"))
+
+
+def _write_github_output(report: CampaignReport, groups: list[GroupSummary]) -> None:
+    """Prints annotations for GitHub Actions, and appends the campaign's summary to the job summary."""
+    # GitHub reads annotations from both streams. They go to stderr, because with --json stdout must be valid JSON.
+    for annotation in format_github_annotations(report, groups):
+        sys.stderr.write(f"{annotation}\n")
+    if job_summary := os.environ.get("GITHUB_STEP_SUMMARY"):
+        with Path(job_summary).open("a", encoding="utf-8") as file:
+            file.write((report.folder / "summary.md").read_text(encoding="utf-8"))

@@ -1,4 +1,4 @@
-"""`splitbrain compare`: the same seeds and schedules on two builds, and one table."""
+"""Implements `splitbrain compare`, which runs two builds with the same seeds and faults, and compares their metrics."""
 
 from __future__ import annotations
 
@@ -15,23 +15,35 @@ from splitbrain.harness.campaigns.compare.result import METRIC_KEYS, Comparison,
 from splitbrain.harness.campaigns.compare.run import (
     DEFAULT_SEEDS,
     DEFAULT_TARGET_DIFFERENCE,
-    PERCENT,
+    PERCENT_PATTERN,
     ComparisonSpec,
+    builds_take_turns,
     compare_builds,
     parse_limits,
-    takes_turns,
 )
-from splitbrain.harness.commands import run
-from splitbrain.harness.commands.output import COLOURS, Json, Results, as_json, console, say, split
-from splitbrain.harness.commands.run import (
-    Clients,
-    Faults,
-    Nodes,
-    Set,
-    SkipAdapterCheck,
-    System,
-    Workloads,
-    named_fields,
+from splitbrain.harness.commands.output import (
+    JsonOption,
+    ResultsOption,
+    make_stdout_console,
+    print_json,
+    print_labelled,
+    print_notice,
+    print_plain,
+    print_verdict,
+    split_comma_option,
+)
+from splitbrain.harness.commands.run_options import (
+    DEFAULT_FAULTS,
+    DEFAULT_PLAN,
+    DEFAULT_WORKLOADS,
+    ConcurrencyOption,
+    FaultsOption,
+    NodesOption,
+    SetOption,
+    SkipAdapterCheckOption,
+    SystemOption,
+    WorkloadOption,
+    find_explicit_plan_fields,
 )
 from splitbrain.harness.config.plan import (
     ADAPTER_CHECK_SKIPPED_WARNING,
@@ -41,16 +53,19 @@ from splitbrain.harness.config.plan import (
     with_workloads,
 )
 from splitbrain.harness.faults.catalog import qualify_fault_name
+from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import make_progress_reporter
 
 HELP = """Compare two builds of a store under the same load and faults.
 
-Both builds run at the same time, with the same seeds and faults; before the faults their clients take turns. One sentence says which build is better, and how
-small a difference the runs could have shown. A table has outcomes, latencies, throughput, processor time and more, each with its interval; in 19 of 20
-comparisons all intervals are right.
+Both builds run at the same time, with the same seeds and faults. Before the faults start, their clients take turns. The
+verdict says which build is better, and how small a difference the runs could have detected. A table lists outcomes,
+latencies, throughput, CPU time and more, each with a confidence interval. In 19 of 20 comparisons, all intervals
+contain the true value.
 
-Exit status: 0 B keeps every limit and has no new violation, 1 B has a violation that A does not have, or is worse than --limit allows, 3 the runs do not decide it, or Ctrl-C.
+Exit status: 0 B is within every limit and has no new violation, 1 B has a violation that A does not have or is worse
+than --limit allows, 3 undecided or interrupted.
 
 Examples:
   splitbrain compare current bug:read-without-quorum
@@ -59,94 +74,103 @@ Examples:
   splitbrain compare image:store:1.4 image:store:1.5 --cluster docker --json
 """
 
-DEFAULTS = Plan()
-
-Limit = Annotated[
+LimitOption = Annotated[
     str,
     typer.Option(
         metavar="P%|FIGURE=P%,...",
-        help=f"Exit with 1 if B is worse than A by more than this, in any figure or in the named ones: {', '.join(METRIC_KEYS)}.",
+        help="Exit with 1 if B is worse than A by more than this, in any figure or in the named ones:"
+        f" {', '.join(METRIC_KEYS)}.",
     ),
+]
+ComparisonClusterOption = Annotated[
+    str, typer.Option(help="Where the nodes run: local, docker, or sim (only for the built-in Raft store).")
+]
+ComparisonRateOption = Annotated[
+    float | None,
+    typer.Option(help="Operations per second under faults.", show_default="a quarter of each build's throughput"),
+]
+ComparisonTimeOption = Annotated[
+    float, typer.Option("--time", help="Length of each run in seconds.", show_default="15, and more for a slow store")
+]
+ComparisonSeedsOption = Annotated[
+    str | None,
+    typer.Option(
+        help="Number of seeds (N means 1..N), or a range A..B. All of them are run, unless --see is given too.",
+        show_default="up to 12",
+    ),
+]
+TargetDifferenceOption = Annotated[
+    str | None,
+    typer.Option(metavar="P%", help="Stop once the runs could detect a difference of this size.", show_default="5%"),
 ]
 
 
 def command(
     context: typer.Context,
-    a: Annotated[str, typer.Argument(metavar="A", help="The build to compare with, as in `run --build`.")],
+    a: Annotated[str, typer.Argument(metavar="A", help="The baseline build, as in `run --build`.")],
     b: Annotated[str, typer.Argument(metavar="B", help="The build that may be better or worse.")],
-    system: System = DEFAULTS.system,
-    options: Set = [],  # noqa: B006
-    skip_adapter_check: SkipAdapterCheck = False,
-    cluster: Annotated[
-        str,
-        typer.Option(help="Where the nodes run: local, docker, or sim, which is for the built-in Raft store only."),
-    ] = DEFAULTS.cluster,
-    nodes: Nodes = DEFAULTS.nodes,
-    workload: Workloads = run.USUAL_WORKLOADS,
-    rate: Annotated[
-        float | None,
-        typer.Option(help="Operations per second under faults.", show_default="a quarter of what a build can answer"),
-    ] = None,
-    concurrency: Clients = DEFAULTS.concurrency,
-    seconds: Annotated[
-        float, typer.Option("--time", help="Seconds of each run.", show_default="15, and more for a slow store")
-    ] = 0.0,
-    faults: Faults = run.USUAL_FAULTS,
-    seeds: Annotated[
-        str | None,
-        typer.Option(
-            help="Number of seeds (N means 1..N), or a range A..B. All of them are run, unless --see is given, too.",
-            show_default="up to 12",
-        ),
-    ] = None,
-    see: Annotated[
-        str | None,
-        typer.Option(metavar="P%", help="Stop once a difference of this size would show.", show_default="5%"),
-    ] = None,
+    system: SystemOption = DEFAULT_PLAN.system,
+    options: SetOption = [],  # noqa: B006
+    skip_adapter_check: SkipAdapterCheckOption = False,
+    cluster: ComparisonClusterOption = DEFAULT_PLAN.cluster,
+    nodes: NodesOption = DEFAULT_PLAN.nodes,
+    workload: WorkloadOption = DEFAULT_WORKLOADS,
+    rate: ComparisonRateOption = None,
+    concurrency: ConcurrencyOption = DEFAULT_PLAN.concurrency,
+    seconds: ComparisonTimeOption = 0.0,
+    faults: FaultsOption = DEFAULT_FAULTS,
+    seeds: ComparisonSeedsOption = None,
+    see: TargetDifferenceOption = None,
     until_clear: Annotated[bool, typer.Option("--until-clear", help="The same as --see 5%.")] = False,
-    limit: Limit = "",
-    out: Results = DEFAULTS.out,
-    json: Json = False,
+    limit: LimitOption = "",
+    out: ResultsOption = DEFAULT_PLAN.out,
+    json: JsonOption = False,
 ) -> None:
     plan = Plan(
         system=system,
         options=tuple(options),
         cluster=cluster,
         nodes=nodes,
-        faults=tuple(map(qualify_fault_name, split(faults))),
+        faults=tuple(map(qualify_fault_name, split_comma_option(faults))),
         seconds=seconds,
         concurrency=concurrency,
         out=str(Path(out).absolute()),
         skip_adapter_check=skip_adapter_check,
     )
-    plan = mark_explicit_fields(with_workloads(plan, split(workload)), named_fields(context))
-    usual_rate = 0.0 if takes_turns(plan) else DEFAULTS.rate
-    question = ComparisonSpec(
-        plan=replace(plan, rate=usual_rate if rate is None else rate),
+    plan = mark_explicit_fields(with_workloads(plan, split_comma_option(workload)), find_explicit_plan_fields(context))
+    if rate is None:
+        # A rate of 0 derives the rate from the throughput, which is measured only if the builds take turns.
+        rate = 0.0 if builds_take_turns(plan) else DEFAULT_PLAN.rate
+    spec = ComparisonSpec(
+        plan=replace(plan, rate=rate),
         a=a,
         b=b,
-        seeds=DEFAULT_SEEDS if seeds is None else _chosen(seeds),
+        seeds=DEFAULT_SEEDS if seeds is None else _parse_seed_count_or_range(seeds),
         limits=parse_limits(limit),
-        target_difference=DEFAULT_TARGET_DIFFERENCE if see is None else _size(see),
+        target_difference=DEFAULT_TARGET_DIFFERENCE if see is None else _parse_target_difference(see),
         stop_early=seeds is None or see is not None or until_clear,
     )
-    result = compare_builds(question, make_progress_reporter())
-    as_json(result) if json else _tell(result)
+    comparison = compare_builds(spec, make_progress_reporter())
+    if json:
+        print_json(comparison)
+    else:
+        _print_comparison(comparison)
     if skip_adapter_check:
-        say(ADAPTER_CHECK_SKIPPED_WARNING)
-    # Ctrl-C: 1 if B was already shown to be worse, else 3.
-    outcome = "inconclusive" if result.interrupted and result.outcome != "violation" else result.outcome
-    raise typer.Exit(EXIT_STATUS[outcome])
+        print_notice(ADAPTER_CHECK_SKIPPED_WARNING)
+    # An interrupted comparison is inconclusive, unless it has already shown that B is worse.
+    if comparison.interrupted and comparison.outcome != Outcome.VIOLATION:
+        raise typer.Exit(EXIT_STATUS[Outcome.INCONCLUSIVE])
+    raise typer.Exit(EXIT_STATUS[comparison.outcome])
 
 
-def _size(text: str) -> float:
-    number = PERCENT.fullmatch(text.strip())
-    if number is None or not float(number[1]):
+def _parse_target_difference(text: str) -> float:
+    match = PERCENT_PATTERN.fullmatch(text.strip())
+    if match is None or not float(match[1]):
         raise UsageError(f"--see must be a difference like 5%, above 0, not {text!r}")
-    return float(number[1]) / 100
+    return float(match[1]) / 100
 
 
-def _chosen(text: str) -> range:
+def _parse_seed_count_or_range(text: str) -> range:
     if ".." in text:
         return parse_seed_range(text)
     if not text.isdecimal() or int(text) < 1:
@@ -154,15 +178,18 @@ def _chosen(text: str) -> range:
     return parse_seed_range(f"1..{text}")
 
 
-def _tell(result: Comparison) -> None:
-    screen = console()
-    (_, a, b, *head), *rows = format_comparison_table(result, brief=True)
-    screen.print(escape(f"{a}\n{b}"))
-    table = Table("", *(Column(word, no_wrap=True) for word in ("A", "B", *head)), box=None, pad_edge=False)
+def _print_comparison(comparison: Comparison) -> None:
+    (_, build_a, build_b, *other_headings), *rows = format_comparison_table(comparison, brief=True)
+    # The builds' names get their own lines, because the table would truncate long names.
+    print_plain(f"{build_a}\n{build_b}")
+    columns = [Column(heading, no_wrap=True) for heading in ("A", "B", *other_headings)]
+    table = Table("", *columns, box=None, pad_edge=False)
     for row in rows:
-        table.add_row(*(escape(word) for word in row))
-    screen.print(table)
-    screen.print(f"[{COLOURS[result.outcome]}]{result.outcome}[/]  {escape(result.message)}")
-    if not result.same_schedules:
-        screen.print("in some pairs the two builds did not get the same faults")
-    screen.print(f"report      {escape(result.folder)}/compare.html")
+        table.add_row(*map(escape, row))
+    make_stdout_console().print(table)
+    # The message has the form "headline: detail; detail". On a terminal, each detail gets its own line.
+    headline, _, details = comparison.message.partition(": ")
+    print_verdict(comparison.outcome, headline, filter(None, details.split("; ")))
+    if not comparison.same_schedules:
+        print_plain("in some pairs the two builds did not get the same faults")
+    print_labelled("report", f"{comparison.folder}/compare.html")

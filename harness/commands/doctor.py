@@ -1,4 +1,4 @@
-"""`splitbrain doctor`: what this machine can do, cluster by cluster and fault by fault, found by trying."""
+"""Implements `splitbrain doctor`, which tries each type of cluster and fault to see which work on this machine."""
 
 from __future__ import annotations
 
@@ -6,140 +6,157 @@ import os
 import platform
 import shutil
 import tempfile
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import msgspec
 import typer
+from msgspec.structs import replace
 from rich.markup import escape
 from rich.table import Table
 
 from splitbrain.harness.adapters.catalog import BUILTIN, SHIPPED_ADAPTERS, find_missing_programs, prepare_adapter
+from splitbrain.harness.analysis.findings import EXIT_STATUS
 from splitbrain.harness.cluster import Cluster, ClusterError
-from splitbrain.harness.commands.output import Json, as_json, console
+from splitbrain.harness.commands.output import JsonOption, make_stdout_console, print_json, print_plain
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.faults.catalog import SCHEDULABLE_TYPES
+from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.process.orphans import temp_folder_prefix
 from splitbrain.harness.runner.cluster_lifecycle import CLUSTER_OPENERS
 from splitbrain.harness.util.program import PROGRAM
-from splitbrain.harness.util.progress import SilentProgress, make_progress_reporter
+from splitbrain.harness.util.progress import ProgressReporter, SilentProgress, make_progress_reporter
 from splitbrain.harness.util.signals import defer_interrupts
 
 HELP = """Show which clusters and faults work on this machine.
 
-It starts three nodes on each kind of cluster, tries every family of faults on them, and removes everything again. Where something does not work, it says why.
+The command starts three nodes on each type of cluster, tries every type of fault on them, and removes everything again.
+It gives the reason for anything that does not work.
 
-Exit status: 0 if `splitbrain run` works here without options, else 4.
+Exit status: 0 if `splitbrain run` works here without options, otherwise 4.
 
 Examples:
   splitbrain doctor
   splitbrain doctor --json
 """
 
-INFRASTRUCTURE = 4
-
 
 class DoctorCheck(msgspec.Struct, frozen=True):
-    """One thing that was tried."""
+    """The result of trying one program, store, cluster or fault."""
 
-    what: str
+    subject: str = msgspec.field(name="what")
     works: bool
     message: str = msgspec.field(name="says")
-    cluster: str = ""  # of a family of faults there
-    family: str = ""
+    # These two fields are set only for the check of a fault type on a cluster.
+    cluster: str = ""
+    fault_type: str = msgspec.field(default="", name="family")
 
 
-def command(json: Json = False) -> None:
-    say = (SilentProgress() if json else make_progress_reporter()).print_message
-    findings = [
+def command(json: JsonOption = False) -> None:
+    progress = SilentProgress() if json else make_progress_reporter()
+    checks = [
         DoctorCheck("python", works=True, message=f"{platform.python_version()}, {os.cpu_count()} processors"),
-        _program("git", "needed for --build git:REVISION"),
-        _program("chromium", "needed only for Splitbrain's own tests"),
-        *(
-            DoctorCheck(f"sim {family}", works=True, message="works", cluster="sim", family=family)
-            for family in SCHEDULABLE_TYPES
-        ),
-        *(finding for name in CLUSTER_OPENERS for finding in _cluster(name, say)),
+        _check_program_on_path("git", "needed for --build git:REVISION"),
+        _check_program_on_path("chromium", "needed only for Splitbrain's own tests"),
     ]
-    stores = {
-        each.file: name for name, each in reversed(SHIPPED_ADAPTERS.items()) if each.required_packages
-    }  # one for each file
-    findings += [_store(name) for name in reversed(stores.values())]
-    works = _can_run_with_defaults(findings)
+    for fault_type in SCHEDULABLE_TYPES:
+        checks.append(
+            DoctorCheck(f"sim {fault_type}", works=True, message="works", cluster="sim", fault_type=fault_type)
+        )
+    for cluster_type in CLUSTER_OPENERS:
+        checks += _check_cluster_and_its_faults(cluster_type, progress)
+    checks += [_check_store_installed(name) for name in _list_stores_that_need_packages()]
+    works = _can_run_with_defaults(checks)
     if json:
-        as_json({"works": works, "findings": findings})
+        print_json({"works": works, "findings": checks})
     else:
-        table = Table(box=None, pad_edge=False, show_header=False, padding=(0, 3, 0, 0))
-        for finding in findings:
-            if not finding.family:
-                table.add_row(finding.what, _word(works=finding.works), escape(finding.message))
-        console().print(table)
-        _print_faults([finding for finding in findings if finding.family])
-        works_not = "does not work on this machine: the lines for local that say `no` have the reason"
-        console().print(f"\n`{PROGRAM} run` {'works on this machine' if works else works_not}.")
-    raise typer.Exit(0 if works else INFRASTRUCTURE)
+        _print_general_checks([check for check in checks if not check.fault_type])
+        _print_fault_checks([check for check in checks if check.fault_type])
+        conclusion = "works on this machine"
+        if not works:
+            conclusion = "does not work on this machine: the lines for local that say `no` have the reason"
+        print_plain(f"\n`{PROGRAM} run` {conclusion}.")
+    raise typer.Exit(0 if works else EXIT_STATUS[Outcome.INFRASTRUCTURE])
 
 
-def _can_run_with_defaults(findings: Sequence[DoctorCheck]) -> bool:
-    """Ignores faults that a run uses only on request: a machine without namespaces lacks some of them."""
+def _list_stores_that_need_packages() -> list[str]:
+    """Returns the shipped stores that need system packages. Of stores with the same adapter file, the first counts."""
+    name_by_file = {store.file: name for name, store in reversed(SHIPPED_ADAPTERS.items()) if store.required_packages}
+    return list(reversed(name_by_file.values()))
+
+
+def _can_run_with_defaults(checks: Sequence[DoctorCheck]) -> bool:
+    """Returns whether the default cluster and faults work. Other faults may fail, for example without namespaces."""
     plan = Plan()
     required = {f"{plan.cluster} {part}" for part in ("cluster", *plan.faults)}
-    return all(finding.works for finding in findings if finding.what in required)
+    return all(check.works for check in checks if check.subject in required)
 
 
-def _word(*, works: bool) -> str:
-    return "[green]yes[/]" if works else "[red]no[/]"
+def _format_yes_or_no(check: DoctorCheck) -> str:
+    return "[green]yes[/]" if check.works else "[red]no[/]"
 
 
-def _print_faults(findings: Sequence[DoctorCheck]) -> None:
-    """A table of faults and clusters, and the reason for each `no`."""
-    cells = {(finding.family, finding.cluster): _word(works=finding.works) for finding in findings}
-    clusters = list(dict.fromkeys(finding.cluster for finding in findings))
+def _print_general_checks(checks: Sequence[DoctorCheck]) -> None:
+    table = Table(box=None, pad_edge=False, show_header=False, padding=(0, 3, 0, 0))
+    for check in checks:
+        table.add_row(check.subject, _format_yes_or_no(check), escape(check.message))
+    make_stdout_console().print(table)
+
+
+def _print_fault_checks(checks: Sequence[DoctorCheck]) -> None:
+    """Prints a table of fault types and clusters, and then the reason for each combination that does not work."""
+    cells = {(check.fault_type, check.cluster): _format_yes_or_no(check) for check in checks}
+    clusters = list(dict.fromkeys(check.cluster for check in checks))
     table = Table("faults", *clusters, box=None, pad_edge=False, padding=(0, 3, 0, 0))
-    for family in SCHEDULABLE_TYPES:
-        table.add_row(family, *(cells.get((family, cluster), "") for cluster in clusters))
-    console().print()
-    console().print(table)
-    for finding in findings:
-        if not finding.works:
-            console().print(f"{finding.family} on {finding.cluster}: {escape(finding.message)}", soft_wrap=True)
+    for fault_type in SCHEDULABLE_TYPES:
+        table.add_row(fault_type, *(cells.get((fault_type, cluster), "") for cluster in clusters))
+    print_plain()
+    make_stdout_console().print(table)
+    for check in checks:
+        if not check.works:
+            print_plain(f"{check.fault_type} on {check.cluster}: {check.message}")
 
 
-def _program(name: str, purpose: str) -> DoctorCheck:
-    found = shutil.which(name)
-    return DoctorCheck(name, works=found is not None, message=f"{purpose}: {found or 'not on PATH'}")
+def _check_program_on_path(name: str, purpose: str) -> DoctorCheck:
+    path = shutil.which(name)
+    return DoctorCheck(name, works=path is not None, message=f"{purpose}: {path or 'not on PATH'}")
 
 
-def _store(name: str) -> DoctorCheck:
-    """Whether nodes of another store can be started as processes."""
-    lacking = find_missing_programs(name)
-    says = f"installed: {', '.join(SHIPPED_ADAPTERS[name].required_packages)}"
-    if lacking:
-        says = f"{', '.join(lacking)} missing: on Debian and Ubuntu, type `apt install {' '.join(lacking.values())}`"
-    return DoctorCheck(f"--system {name}", works=not lacking, message=says)
+def _check_store_installed(name: str) -> DoctorCheck:
+    """Checks that the programs are installed that a shipped adapter needs to start its store as local processes."""
+    missing = find_missing_programs(name)
+    message = f"installed: {', '.join(SHIPPED_ADAPTERS[name].required_packages)}"
+    if missing:
+        message = f"{', '.join(missing)} missing: on Debian and Ubuntu, type `apt install {' '.join(missing.values())}`"
+    return DoctorCheck(f"--system {name}", works=not missing, message=message)
 
 
-def _cluster(name: str, say: Callable[[str], None]) -> Iterator[DoctorCheck]:
-    """Starts a small cluster and asks it for each family of faults."""
+def _check_cluster_and_its_faults(cluster_type: str, progress: ProgressReporter) -> Iterator[DoctorCheck]:
+    """Starts a small cluster of the built-in store, and checks whether it supports each type of fault."""
     cluster: Cluster | None = None
     with tempfile.TemporaryDirectory(prefix=temp_folder_prefix()) as folder:
         try:
-            adapter = prepare_adapter(BUILTIN, "current", {"cluster": name, "seed": 1}, say)
-            cluster = CLUSTER_OPENERS[name](
+            adapter = prepare_adapter(BUILTIN, "current", {"cluster": cluster_type, "seed": 1}, progress.print_message)
+            cluster = CLUSTER_OPENERS[cluster_type](
                 node_ids=("n1", "n2", "n3"),
-                adapter=msgspec.structs.replace(adapter, other_build=adapter),
+                adapter=replace(adapter, other_build=adapter),
                 folder=Path(folder),
                 workers=3,
-                say=say,
+                say=progress.print_message,
                 families=SCHEDULABLE_TYPES,
             )
-            yield DoctorCheck(f"{name} cluster", works=True, message="three nodes answered")
-            for family in SCHEDULABLE_TYPES:
-                refusal = cluster.check_fault_support(family)
-                says = refusal.reason if refusal else "works"
-                yield DoctorCheck(f"{name} {family}", refusal is None, says, cluster=name, family=family)
+            yield DoctorCheck(f"{cluster_type} cluster", works=True, message="three nodes responded")
+            for fault_type in SCHEDULABLE_TYPES:
+                unsupported = cluster.check_fault_support(fault_type)
+                yield DoctorCheck(
+                    f"{cluster_type} {fault_type}",
+                    works=unsupported is None,
+                    message=unsupported.reason if unsupported else "works",
+                    cluster=cluster_type,
+                    fault_type=fault_type,
+                )
         except ClusterError as error:
-            yield DoctorCheck(f"{name} cluster", works=False, message=str(error))
+            yield DoctorCheck(f"{cluster_type} cluster", works=False, message=str(error))
         finally:
             if cluster is not None:
                 with defer_interrupts():

@@ -1,4 +1,4 @@
-"""`splitbrain export RUN`: a failing simulated run as a scenario for processes or containers."""
+"""Implements `splitbrain export`, which saves a failing run as a scenario that others can replay on real nodes."""
 
 from __future__ import annotations
 
@@ -8,10 +8,16 @@ from typing import Annotated
 
 import msgspec
 import typer
-from rich.markup import escape
 
-from splitbrain.harness.commands.output import Json, Results, as_json, console
-from splitbrain.harness.commands.shrink import pack
+from splitbrain.harness.commands.output import (
+    FailingRunArgument,
+    JsonOption,
+    ResultsOption,
+    print_json,
+    print_labelled,
+    print_plain,
+)
+from splitbrain.harness.commands.shrink import write_bug_report_and_exit
 from splitbrain.harness.driver.scenario import encode_scenario
 from splitbrain.harness.failures.export_scenario import NODE_START_NS, ExportResult, export_scenario
 from splitbrain.harness.failures.replay import load_replay_source
@@ -20,15 +26,18 @@ from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.program import PROGRAM
 from splitbrain.harness.util.progress import make_progress_reporter
 
-HELP = """Write down a failing run so that others can repeat it on real nodes.
+HELP = """Export a failing run, so that others can reproduce it on real nodes.
 
-A run on real nodes becomes a folder that you can send, as `shrink` writes it: a scenario that `replay` repeats, a test for pytest, a report, and a text for an issue.
-Some runs measure first how often it fails.
+A run on real nodes becomes a folder that you can share, like the one that `shrink` writes. It has a scenario for
+`replay`, a test for pytest, a report, and the text for an issue. A few runs first measure how often the failure occurs.
 
-A simulated run becomes a scenario for --cluster local or docker. In it, faults follow events instead of times. Faults that the cluster cannot do are translated or left out, and listed. Then simulations that resemble the
-cluster measure how often the failure occurs. `replay` runs the scenario. For a smaller one, shrink the result and export it once more.
+A simulated run becomes a scenario for --cluster local or docker, in which faults are triggered by events instead of
+times. Faults that the cluster does not support are translated or left out, and listed. Simulations that resemble the
+cluster then measure how often the failure occurs. Run the scenario with `replay`. To get a smaller one, shrink the
+result and export it again.
 
-Exit status: 0 written, 2 wrong usage, or the run does not fail, 3 written, but the failure did not occur in any such simulation, or interrupted.
+Exit status: 0 written, 2 usage error or the run does not fail, 3 interrupted, or written although the failure did not
+occur in any of those simulations.
 
 Examples:
   splitbrain export latest-violation tests/lost-update
@@ -38,58 +47,61 @@ Examples:
   splitbrain replay final.json --cluster docker --times 10
 """
 
-NO_LONGER = 3
-SECONDS = 240.0  # for measuring how often a run on real nodes fails
+EXIT_NOT_REPRODUCED = 3
+MEASUREMENT_BUDGET_SECONDS = 240.0  # This limits the runs that measure how often a failure occurs on real nodes.
 
 
 def command(
-    run: Annotated[
-        str, typer.Argument(metavar="RUN", help="The run's folder or name, `latest-violation`, or a scenario file.")
-    ],
+    run: FailingRunArgument,
     file: Annotated[
         str,
         typer.Argument(
             metavar="PLACE",
-            help="The folder or the scenario file to write. Default: a new folder beside the adapter; of a simulated run a file in its folder.",
+            help="The folder or scenario file to write. Default: a new folder next to the adapter or, for a simulated"
+            " run, a file in the run's folder.",
         ),
     ] = "",
-    cluster: Annotated[str, typer.Option(metavar="docker|local", help="Where it is to run.")] = "",
+    cluster: Annotated[str, typer.Option(metavar="docker|local", help="The cluster that will run the scenario.")] = "",
     docker: Annotated[bool, typer.Option("--docker", help="The same as --cluster docker.")] = False,
     local: Annotated[bool, typer.Option("--local", help="The same as --cluster local.")] = False,
-    out: Results = "results",
-    json: Json = False,
+    out: ResultsOption = "results",
+    json: JsonOption = False,
 ) -> None:
-    chosen = {cluster, "docker" if docker else "", "local" if local else ""} - {""}
-    original = load_replay_source(Path(out), run)
-    if (plan := original.scenario.plan).cluster != "sim" and chosen <= {plan.cluster}:
-        pack(original, SECONDS, Path(out), file, json=json, as_it_is=True)
-    if len(chosen) != 1:
+    requested_clusters = {name for name, is_given in {"docker": docker, "local": local}.items() if is_given}
+    if cluster:
+        requested_clusters.add(cluster)
+    source = load_replay_source(Path(out), run)
+    original_cluster = source.scenario.plan.cluster
+    if original_cluster != "sim" and requested_clusters <= {original_cluster}:
+        write_bug_report_and_exit(source, MEASUREMENT_BUDGET_SECONDS, Path(out), file, json=json, only_measure=True)
+    if len(requested_clusters) != 1:
         raise UsageError("choose a cluster: --cluster local or --cluster docker")
-    cluster = require_known_name("cluster", chosen.pop(), NODE_START_NS)
-    require_builtin_store(original.scenario, run)
-    target = Path(file) if file else original.scenario_path.with_name(f"{original.scenario_path.stem}-{cluster}.json")
+    cluster = require_known_name("cluster", requested_clusters.pop(), NODE_START_NS)
+    require_builtin_store(source.scenario, run)
+    target = Path(file) if file else source.scenario_path.with_name(f"{source.scenario_path.stem}-{cluster}.json")
     if not target.absolute().parent.is_dir():
         raise UsageError(f"{target} cannot be written: there is no folder {target.absolute().parent}")
-    found = export_scenario(original.scenario, cluster, make_progress_reporter())
-    target.write_bytes(encode_scenario(found.scenario))
-    facts = {**msgspec.to_builtins(found), "scenario": str(target)}
-    as_json(facts) if json else _tell(found, target, cluster)
-    raise typer.Exit(0 if found.is_reproduced else NO_LONGER)
+    result = export_scenario(source.scenario, cluster, make_progress_reporter())
+    target.write_bytes(encode_scenario(result.scenario))
+    if json:
+        print_json({**msgspec.to_builtins(result), "scenario": str(target)})
+    else:
+        _print_export_result(result, target, cluster)
+    raise typer.Exit(0 if result.is_reproduced else EXIT_NOT_REPRODUCED)
 
 
-def _tell(found: ExportResult, target: Path, cluster: str) -> None:
-    screen = console()
-    for sentence in found.fault_timings:
-        screen.print(escape(sentence))
-    for sentence in found.changed:
-        screen.print(f"changed: {escape(sentence)}")
-    for sentence in found.left_out:
-        screen.print(f"left out: {escape(sentence)}")
-    if not found.is_reproduced:
-        screen.print(f"the failure did not occur in any simulation like {cluster}: try another run")
-    screen.print(
-        f"in worlds like {cluster}, by what can be judged there: in {found.rate_with_triggers}, at its times in {found.rate_with_fixed_times}"
+def _print_export_result(result: ExportResult, target: Path, cluster: str) -> None:
+    for timing in result.fault_timings:
+        print_plain(timing)
+    for change in result.changed:
+        print_plain(f"changed: {change}")
+    for omission in result.left_out:
+        print_plain(f"left out: {omission}")
+    if not result.is_reproduced:
+        print_plain(f"the failure did not occur in any simulation like {cluster}: try another run")
+    print_plain(
+        f"in simulations like {cluster}, with only the checks that work there, it fails in {result.rate_with_triggers}"
+        f" (with fixed fault times: {result.rate_with_fixed_times})"
     )
-    screen.print(f"scenario    {escape(str(target))}")
-    again = shlex.join([PROGRAM, "replay", str(target), "--cluster", cluster, "--times", "10"])
-    screen.print(f"again       {escape(again)}")
+    print_labelled("scenario", str(target))
+    print_labelled("again", shlex.join([PROGRAM, "replay", str(target), "--cluster", cluster, "--times", "10"]))

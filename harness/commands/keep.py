@@ -1,4 +1,4 @@
-"""`splitbrain keep RUN`: a failure that campaigns try again first."""
+"""Implements `splitbrain keep`, which saves a failure as a regression test that campaigns run first."""
 
 from __future__ import annotations
 
@@ -6,19 +6,19 @@ from pathlib import Path
 from typing import Annotated
 
 import typer
-from rich.markup import escape
 
 from splitbrain.harness.campaigns.regressions import add_regression, choose_regressions_file
-from splitbrain.harness.commands.output import Json, Results, as_json, console
+from splitbrain.harness.commands.output import JsonOption, ResultsOption, print_json, print_plain
 from splitbrain.harness.failures.replay import SCENARIO_FILE
 from splitbrain.harness.run_dir import find_run_folder, relative_to_cwd
 
 HELP = """Keep a failure as a regression test.
 
-It adds the run to a campaign file: its seed and settings, or its scenario. Campaigns that name this file run it first. What `shrink` has written is
-repeated as often as it takes to see the failure again.
+The command adds the run to a campaign file, either as its seed and settings or as its scenario. Campaigns that name
+this file run it first. A scenario from `shrink` is repeated often enough to show the failure again.
 
-The test has the build of the run. For a failure of your own tree that is `current`: the tree as it is when the campaign runs.
+The test uses the build of the run. For a failure in your own working tree, that build is `current`, which means the
+tree as it is when the campaign runs.
 
 Examples:
   splitbrain keep my_store-stale-read
@@ -30,31 +30,32 @@ Examples:
 def command(
     run: Annotated[
         str,
-        typer.Argument(
-            metavar="RUN", help="The run's folder or name, `latest-violation`, or what `shrink` has written."
-        ),
+        typer.Argument(metavar="RUN", help="The run's folder or name, `latest-violation`, or the output of `shrink`."),
     ],
     to: Annotated[
         Path | None,
         typer.Option(
             metavar="FILE",
-            help="The campaign file to add it to. Default: regressions.toml beside the file of the run's campaign; without one, in the folder `campaigns` if there is one, else here.",
+            help="The campaign file to add the test to. Default: regressions.toml next to the file of the run's"
+            " campaign, otherwise in the folder `campaigns` if it exists, otherwise in the working directory.",
         ),
     ] = None,
-    results: Results = "results",
-    json: Json = False,
+    results: ResultsOption = "results",
+    json: JsonOption = False,
 ) -> None:
-    written = (place := Path(run)).is_file() or (
-        (place / SCENARIO_FILE).is_file() and not (place / "run.json").is_file()
-    )
-    found = place if written else find_run_folder(Path(results), run)
-    to = to or choose_regressions_file(found)
-    entry = add_regression(found, to)
+    source = Path(run) if _is_shrink_output(Path(run)) else find_run_folder(Path(results), run)
+    file = to or choose_regressions_file(source)
+    added_text = add_regression(source, file)
     if json:
-        as_json({"file": str(to), "added": entry})
+        print_json({"file": str(file), "added": added_text})
         return
-    screen = console()
-    shown = relative_to_cwd(to)
-    screen.print(escape(f"added to {shown}:\n\n{entry}" if entry else f"{shown} has it already"))
-    line = f'regressions = "{to.name}"'
-    screen.print(escape(f"campaigns in the same folder run it first if their file has this line: {line}"))
+    if added_text:
+        print_plain(f"added to {relative_to_cwd(file)}:\n\n{added_text}")
+    else:
+        print_plain(f"{relative_to_cwd(file)} has it already")
+    print_plain(f'campaigns in the same folder run it first if their file has this line: regressions = "{file.name}"')
+
+
+def _is_shrink_output(path: Path) -> bool:
+    """Returns whether the path is a scenario file, or a folder that has a scenario but is not the folder of a run."""
+    return path.is_file() or ((path / SCENARIO_FILE).is_file() and not (path / "run.json").is_file())

@@ -1,62 +1,75 @@
-"""`splitbrain kv`: reads, writes, changes of members and the state of the nodes, from the shell."""
+"""Implements `splitbrain kv`, a shell client for the built-in store: reads, writes, membership, and node status."""
 
 from __future__ import annotations
 
 import math
 import os
 from contextlib import suppress
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any, NamedTuple, TypeVar
 
 import msgspec
 import typer
-from rich.markup import escape
 
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.clusters.dev_cluster import DevClusterAccess, read_dev_cluster_access
-from splitbrain.harness.commands.output import Json, as_json, console
+from splitbrain.harness.commands.output import JsonOption, print_json, print_plain
 from splitbrain.harness.util.errors import UsageError, require_known_name
+from splitbrain.harness.util.units import MILLISECOND
 from splitbrain.raftnode.access import read_token
 from splitbrain.raftnode.bodies import PAGE_ITEMS, BatchBody, ChangeBody, Status, TxnBody
 from splitbrain.raftnode.client import Attempt, CasMismatchError, Client, KvError, NodeBody, Step
 
-COMMANDS = {  # name -> its arguments, and what it does
-    "get": ("KEY", "read a value"),
-    "put": ("KEY VALUE", "write a value"),
-    "cas": ("KEY OLD NEW", "write NEW if the value is OLD"),
-    "append": ("KEY ELEMENT", "append to a list"),
-    "delete": ("KEY", "delete a key"),
-    "scan": ("PREFIX", "list the keys that begin so, with their values"),
-    "txn": ("JSON", "compare values, then write all or nothing"),
-    "batch": ("JSON", "send several operations in one request"),
-    "status": ("", "show each node's role, log and disk"),
-    "log": ("NODE", "show the last entries of a node's log"),
-    "snapshot": ("NODE", "make a node write a snapshot"),
-    "transfer": ("NODE", "make a node the leader"),
-    "members": ("NODE", "list the members, as a node knows them"),
-    "join": ("NODE", "add a node to the members"),
-    "leave": ("NODE", "remove a node from the members"),
-    "change": ("JSON", "add and remove several members at once"),
+
+class _KvSubcommand(NamedTuple):
+    arguments: str
+    description: str
+
+
+SUBCOMMANDS = {
+    "get": _KvSubcommand("KEY", "read a value"),
+    "put": _KvSubcommand("KEY VALUE", "write a value"),
+    "cas": _KvSubcommand("KEY OLD NEW", "write NEW if the value is OLD"),
+    "append": _KvSubcommand("KEY ELEMENT", "append to a list"),
+    "delete": _KvSubcommand("KEY", "delete a key"),
+    "scan": _KvSubcommand("PREFIX", "list the keys with this prefix, and their values"),
+    "txn": _KvSubcommand("JSON", "compare values, then write all or nothing"),
+    "batch": _KvSubcommand("JSON", "send several operations in one request"),
+    "status": _KvSubcommand("", "show each node's role, log and disk"),
+    "log": _KvSubcommand("NODE", "show the last entries of a node's log"),
+    "snapshot": _KvSubcommand("NODE", "make a node write a snapshot"),
+    "transfer": _KvSubcommand("NODE", "make a node the leader"),
+    "members": _KvSubcommand("NODE", "list the members that a node knows of"),
+    "join": _KvSubcommand("NODE", "add a node to the members"),
+    "leave": _KvSubcommand("NODE", "remove a node from the members"),
+    "change": _KvSubcommand("JSON", "add and remove several members at once"),
 }
-TABLE = "\n".join(f"  {f'{name} {arguments}':<20}{says}" for name, (arguments, says) in COMMANDS.items())
+SUBCOMMAND_HELP = "\n".join(
+    f"  {f'{name} {subcommand.arguments}':<20}{subcommand.description}" for name, subcommand in SUBCOMMANDS.items()
+)
 HELP = f"""Read and write in a cluster of the built-in Raft store, and change its members.
 
-It uses the cluster that `splitbrain node` runs, or the one given by --endpoints. A value is JSON if it can be read as JSON, else a string.
+The command uses the cluster that `splitbrain node` runs, or the one given by --endpoints. A value is treated as JSON if
+it is valid JSON, and as a string otherwise.
 
-{TABLE}
+{SUBCOMMAND_HELP}
 
-Exit status: 0 done, 1 the value is missing or not the expected one, 2 wrong usage, 4 failed, or the outcome is unknown (the message says which).
+Exit status: 0 done, 1 the value is missing or not the expected one, 2 usage error, 4 the request failed or its outcome
+is unknown (the message says which).
 
 Examples:
   splitbrain kv put x 5
   splitbrain kv get x --explain
   splitbrain kv scan user/ --limit 10
   splitbrain kv batch '{{"operations": [{{"op": "put", "key": "a", "value": 1}}, {{"op": "get", "key": "b"}}]}}'
-  splitbrain kv txn '{{"compare": [{{"key": "a", "op": ">=", "value": 1}}], "then": [{{"op": "put", "key": "a", "value": 0}}]}}'
-  splitbrain kv change '{{"voters": [{{"id": "n4", "peer": "10.0.0.4:7002", "client": "http://10.0.0.4:7001"}}], "remove": ["n1"]}}'
+  splitbrain kv txn '{{"compare": [{{"key": "a", "op": ">=", "value": 1}}], \
+"then": [{{"op": "put", "key": "a", "value": 0}}]}}'
+  splitbrain kv change '{{"voters": [{{"id": "n4", "peer": "10.0.0.4:7002", "client": "http://10.0.0.4:7001"}}], \
+"remove": ["n1"]}}'
   splitbrain kv get x --endpoints n1=http://127.0.0.1:7600,n2=http://127.0.0.1:7601
 """
-NOT_AS_EXPECTED = 1
-STEPS = {  # what a node did with a request, as --explain says it; other steps are called by their names
+EXIT_UNEXPECTED_VALUE = 1
+# --explain prints a traced step of a request with one of these templates, or by its name if it has no template.
+TRACE_STEP_TEMPLATES = {
     "appended": "appended to its log at index {0.index}, term {0.term}",
     "sent": "sent it to {0.to}",
     "asked": "asked for a read index: {0.to}",
@@ -71,239 +84,267 @@ STEPS = {  # what a node did with a request, as --explain says it; other steps a
     "answered": "answered with status {0.status}",
 }
 
-T = TypeVar("T")
+Body = TypeVar("Body")
+
+
+class _UnreachableNode(msgspec.Struct):
+    """Takes the place of a node's status if the status request failed."""
+
+    error: str
 
 
 def command(
-    what: Annotated[str, typer.Argument(metavar="COMMAND", help="One of the commands above.")],
-    words: Annotated[list[str] | None, typer.Argument(metavar="ARGUMENT", help="Its arguments.")] = None,
+    subcommand: Annotated[str, typer.Argument(metavar="COMMAND", help="One of the commands above.")],
+    arguments: Annotated[list[str] | None, typer.Argument(metavar="ARGUMENT", help="The command's arguments.")] = None,
     endpoints: Annotated[str | None, typer.Option(metavar="n1=URL,...", help="The addresses of the nodes.")] = None,
     token_file: Annotated[str, typer.Option(metavar="FILE", help="With --endpoints: the cluster's access token.")] = "",
     authority: Annotated[
-        str,
-        typer.Option(metavar="FILE", help="With --endpoints: the certificate that signed those of the nodes."),
+        str, typer.Option(metavar="FILE", help="With --endpoints: the CA certificate that signed those of the nodes.")
     ] = "",
     stale: Annotated[
-        bool, typer.Option("--stale", help="With get, scan: read the local state of any node, which may be stale.")
+        bool, typer.Option("--stale", help="With get or scan: read the local state of any node, which may be stale.")
     ] = False,
-    after: Annotated[str, typer.Option(help="With scan: only keys after this one.")] = "",
-    limit: Annotated[int, typer.Option(help="With scan, log: the largest number of keys or entries.")] = PAGE_ITEMS,
+    after: Annotated[str, typer.Option(help="With scan: list only the keys after this one.")] = "",
+    limit: Annotated[int, typer.Option(help="With scan or log: the maximum number of keys or entries.")] = PAGE_ITEMS,
     seconds: Annotated[float, typer.Option("--timeout", help="Give up after this many seconds.")] = 10.0,
     explain: Annotated[
         bool, typer.Option("--explain", help="Print each step of the request, with its node and time.")
     ] = False,
-    json: Json = False,
+    json: JsonOption = False,
 ) -> None:
-    require_known_name("kv command", what, COMMANDS)
-    arguments = words or []
-    if len(arguments) != len(COMMANDS[what][0].split()):
-        wanted, given = COMMANDS[what][0] or "nothing", " ".join(arguments) or "nothing"
-        raise UsageError(f"kv {what} takes {wanted}, not {given}; see `splitbrain kv --help`")
-    _require_text(*arguments, after)
+    arguments = arguments or []
+    _validate_subcommand(subcommand, arguments)
+    _require_utf8(*arguments, after)
     if not 0 < seconds < math.inf:
         raise UsageError(f"--timeout must be a number of seconds above 0, not {seconds:g}")
-    found = read_dev_cluster_access()
-    urls = _parse(endpoints) if endpoints else found.urls
+    access = read_dev_cluster_access()
     if endpoints:
-        found = DevClusterAccess(urls, _token(token_file), authority)
-    if not urls:
+        access = DevClusterAccess(_parse_endpoints(endpoints), _read_token_file(token_file), authority)
+    if not access.urls:
         raise UsageError("no cluster runs here; start one with `splitbrain node`, or give --endpoints")
     attempts: list[Attempt] = []
-    told = attempts.append if explain else None
+    on_attempt = attempts.append if explain else None
     try:
-        client = Client(urls, deadline_seconds=seconds, on_attempt=told, token=found.token, authority=found.authority)
-        with client:
-            answer = _do(client, what, arguments, list(urls), stale=stale, after=after, limit=limit)
+        with Client(
+            access.urls, deadline_seconds=seconds, on_attempt=on_attempt, token=access.token, authority=access.authority
+        ) as client:
+            result = _run_data_subcommand(client, subcommand, arguments, stale=stale, after=after, limit=limit)
+            if result is None:
+                result = _run_admin_subcommand(client, subcommand, arguments, list(access.urls), limit=limit)
     except CasMismatchError as error:
-        answer = {"swapped": False, "actual": error.actual}
+        result = {"swapped": False, "actual": error.actual}
     except KvError as error:
         if error.code.startswith("bad-") or error.code == "too-large":
             raise UsageError(str(error)) from error
         if explain and not json:
-            _tell_lives(attempts)
+            _print_request_traces(attempts)
         raise ClusterError("; ".join([str(error), *getattr(error, "__notes__", ())])) from error
-    lives = [attempt for attempt in attempts if attempt.path != "/sessions"]
+    # The client opens a session by itself, so that request is not part of what the user wants explained.
+    attempts = [attempt for attempt in attempts if attempt.path != "/sessions"]
     if json:
-        as_json({**answer, "attempts": lives} if explain else answer)
+        print_json({**result, "attempts": attempts} if explain else result)
     else:
-        _tell(answer)
-        _tell_lives(lives)
-    if False in [answer.get(name) for name in ("found", "existed", "swapped", "succeeded")]:
-        raise typer.Exit(NOT_AS_EXPECTED)
+        _print_result_fields(result)
+        _print_request_traces(attempts)
+    if any(result.get(field) is False for field in ("found", "existed", "swapped", "succeeded")):
+        raise typer.Exit(EXIT_UNEXPECTED_VALUE)
 
 
-def _require_text(*words: str) -> None:
-    """Raises UsageError for bytes that are no UTF-8: Python hands them on as halves of surrogate pairs (PEP 383)."""
-    for word in words:
+def _validate_subcommand(subcommand: str, arguments: list[str]) -> None:
+    expected = SUBCOMMANDS[require_known_name("kv command", subcommand, SUBCOMMANDS)].arguments
+    if len(arguments) != len(expected.split()):
+        given = " ".join(arguments) or "nothing"
+        raise UsageError(f"kv {subcommand} takes {expected or 'nothing'}, not {given}; see `splitbrain kv --help`")
+
+
+def _require_utf8(*arguments: str) -> None:
+    """Raises `UsageError` for bytes that are not UTF-8, which Python passes on as lone surrogates (PEP 383)."""
+    for argument in arguments:
         try:
-            word.encode()
+            argument.encode()
         except UnicodeEncodeError:
-            raise UsageError(f"keys and values are text in UTF-8, not {os.fsencode(word)!r}") from None
+            raise UsageError(f"keys and values are text in UTF-8, not {os.fsencode(argument)!r}") from None
 
 
-def _token(path: str) -> str:
+def _read_token_file(path: str) -> str:
     try:
         return read_token(path).decode() if path else ""
     except (OSError, ValueError) as error:
         raise UsageError(f"--token-file: {error}") from error
 
 
-def _parse(text: str) -> dict[str, str]:
+def _parse_endpoints(text: str) -> dict[str, str]:
     urls = {}
-    for part in text.split(","):
-        name, sign, url = part.strip().partition("=")
-        if not (name and sign and url.startswith(("http://", "https://"))):
-            raise UsageError(f"--endpoints must be n1=http://HOST:PORT,n2=..., not {part!r}")
-        urls[name] = url
+    for endpoint in text.split(","):
+        node, equals_sign, url = endpoint.strip().partition("=")
+        if not (node and equals_sign and url.startswith(("http://", "https://"))):
+            raise UsageError(f"--endpoints must be n1=http://HOST:PORT,n2=..., not {endpoint!r}")
+        urls[node] = url
     return urls
 
 
-def _do(
-    client: Client, what: str, words: list[str], nodes: list[str], *, stale: bool, after: str, limit: int
-) -> dict[str, Any]:
-    if what in {"members", "snapshot", "join", "log"}:
-        require_known_name("node", words[0], nodes)
-    match what:
-        case "get":
-            found = client.get(words[0], stale=stale)
-            return {"found": False} if found is None else {"value": found.value, "index": found.index}
-        case "put":
-            return {"index": client.put(words[0], _value(words[1]))}
-        case "cas":
-            return {"swapped": True, "index": client.cas(words[0], _value(words[1]), _value(words[2]))}
-        case "append":
-            return {"length": client.append(words[0], _value(words[1]))}
-        case "delete":
-            return {"existed": client.delete(words[0])}
-        case "scan":
-            page = client.scan(words[0], after=after, limit=limit, stale=stale)
+def _run_data_subcommand(
+    client: Client, subcommand: str, arguments: list[str], *, stale: bool, after: str, limit: int
+) -> dict[str, object] | None:
+    """Runs a subcommand that reads or writes keys, and returns the fields to print. Returns None for any other."""
+    match subcommand, arguments:
+        case "get", [key]:
+            item = client.get(key, stale=stale)
+            return {"found": False} if item is None else {"value": item.value, "index": item.index}
+        case "put", [key, value]:
+            return {"index": client.put(key, _parse_json_or_string(value))}
+        case "cas", [key, old, new]:
+            return {"swapped": True, "index": client.cas(key, _parse_json_or_string(old), _parse_json_or_string(new))}
+        case "append", [key, element]:
+            return {"length": client.append(key, _parse_json_or_string(element))}
+        case "delete", [key]:
+            return {"existed": client.delete(key)}
+        case "scan", [prefix]:
+            page = client.scan(prefix, after=after, limit=limit, stale=stale)
             return {"items": {item.key: item.value for item in page.items}, "next": page.next}
-        case "txn":
-            body = _body(words[0], TxnBody)
-            done = client.txn(body.compare, body.then, body.otherwise)
-            return {"succeeded": done.succeeded, "results": done.results, "index": done.index}
-        case "members":
-            return msgspec.structs.asdict(client.members(words[0]))
-        case "snapshot":
-            return {"applied": client.snapshot(words[0])}
-        case "leave":
-            client.change(remove=words)
-            return {"changed": True}
-        case "join" | "change":
-            joins = ChangeBody(voters=(NodeBody(words[0]),))
-            _change(client, joins if what == "join" else _body(words[0], ChangeBody), nodes)
-            return {"changed": True}
-        case "log":
-            part = client.log(words[0], limit=limit)
-            shown = {f"{entry.index}@{entry.term}": entry.command for entry in part.entries}
-            return {"commit": part.commit, "applied": part.applied, "durable": part.durable, "entries": shown}
-        case "transfer":
-            return {"leader": client.transfer(words[0])}
-        case "batch":
-            return {"results": client.batch(_body(words[0], BatchBody).operations)}
+        case "txn", [body]:
+            txn = _parse_request_body(body, TxnBody)
+            response = client.txn(txn.compare, txn.then, txn.otherwise)
+            return {"succeeded": response.succeeded, "results": response.results, "index": response.index}
+        case "batch", [body]:
+            return {"results": client.batch(_parse_request_body(body, BatchBody).operations)}
         case _:
-            return {node: _status(client, node) for node in nodes}
+            return None
 
 
-def _change(client: Client, change: ChangeBody, nodes: list[str]) -> None:
-    """Changes the members. Refuses new ones whom nobody would find: the cluster would wait for them, and keep them as learners.
+def _run_admin_subcommand(
+    client: Client, subcommand: str, arguments: list[str], nodes: list[str], *, limit: int
+) -> dict[str, object]:
+    """Runs a subcommand that inspects nodes or changes the membership, and returns the fields to print."""
+    if subcommand in {"members", "snapshot", "join", "log"}:
+        require_known_name("node", arguments[0], nodes)
+    match subcommand, arguments:
+        case "members", [node]:
+            return msgspec.structs.asdict(client.members(node))
+        case "snapshot", [node]:
+            return {"applied": client.snapshot(node)}
+        case "leave", [node]:
+            client.change(remove=[node])
+            return {"changed": True}
+        case "join", [node]:
+            _change_membership(client, ChangeBody(voters=(NodeBody(node),)), nodes)
+            return {"changed": True}
+        case "change", [body]:
+            _change_membership(client, _parse_request_body(body, ChangeBody), nodes)
+            return {"changed": True}
+        case "log", [node]:
+            log = client.log(node, limit=limit)
+            entries = {f"{entry.index}@{entry.term}": entry.command for entry in log.entries}
+            return {"commit": log.commit, "applied": log.applied, "durable": log.durable, "entries": entries}
+        case "transfer", [node]:
+            return {"leader": client.transfer(node)}
+        case _:
+            return {node: _fetch_node_status(client, node) for node in nodes}
 
-    Those of `nodes` may be known to each other without an address in the change, as in the cluster of `splitbrain node`.
+
+def _change_membership(client: Client, change: ChangeBody, nodes: list[str]) -> None:
+    """Changes the members, but rejects a new member that has no peer address.
+
+    The cluster could never reach such a member, and would keep it as a learner forever. The nodes in `nodes` need no
+    address, because they may already know each other, as in the cluster of `splitbrain node`.
     """
-    unplaced = [each.id for each in (*change.voters, *change.learners) if not each.peer and each.id not in nodes]
-    if unplaced and (votes := _votes(client, nodes)) and (new := [id_ for id_ in unplaced if id_ not in votes]):
-        body = f'{{"id": "{new[0]}", "peer": "HOST:PORT"}}'
-        raise UsageError(f"{new[0]} is new: give the address at which its peers reach it, as {body}")
+    without_address = [node.id for node in (*change.voters, *change.learners) if not node.peer and node.id not in nodes]
+    if without_address and (is_voter := _fetch_voter_flags(client, nodes)):
+        for node_id in without_address:
+            if node_id not in is_voter:
+                example = f'{{"id": "{node_id}", "peer": "HOST:PORT"}}'
+                raise UsageError(f"{node_id} is new: give the address at which its peers reach it, as {example}")
     try:
         client.change(change.voters, change.learners, change.remove)
     except KvError as error:
-        votes = _votes(client, nodes)
-        for learner in [each.id for each in change.voters if votes.get(each.id) is False]:
-            until = "is still a learner, and becomes a voter only once it has caught up"
-            error.add_note(f"{learner} {until}; `splitbrain kv leave {learner}` removes it")
+        is_voter = _fetch_voter_flags(client, nodes)
+        for node in change.voters:
+            if is_voter.get(node.id) is False:
+                error.add_note(
+                    f"{node.id} is still a learner, and becomes a voter only once it has caught up;"
+                    f" `splitbrain kv leave {node.id}` removes it"
+                )
         raise
 
 
-def _votes(client: Client, nodes: list[str]) -> dict[str, bool]:
-    """Who is a member, and whether with a vote, by the newest configuration that a node tells; {}: none tells one."""
-    told = []
+def _fetch_voter_flags(client: Client, nodes: list[str]) -> dict[str, bool]:
+    """Maps each member of the newest reported configuration to whether it votes. Returns {} if no node responds."""
+    configurations = []
     for node in nodes:
         with suppress(KvError):
-            told.append(client.members(node))
-    newest = max(told, key=lambda each: each.index, default=None)
+            configurations.append(client.members(node))
+    newest = max(configurations, key=lambda configuration: configuration.index, default=None)
     return {member.id: member.vote for member in newest.members} if newest else {}
 
 
-class _Silent(msgspec.Struct):
-    """In the place of the status of a node that tells none."""
-
-    error: str
-
-
-def _status(client: Client, node: str) -> Status | _Silent:
+def _fetch_node_status(client: Client, node: str) -> Status | _UnreachableNode:
     try:
         return client.status(node)
     except KvError as error:
-        return _Silent(str(error))
+        return _UnreachableNode(str(error))
 
 
-def _body(word: str, kind: type[T]) -> T:
+def _parse_request_body(text: str, body_type: type[Body]) -> Body:
     try:
-        return msgspec.json.decode(word, type=kind)
+        return msgspec.json.decode(text, type=body_type)
     except msgspec.DecodeError as error:
-        raise UsageError(f"{word} is not valid here: {error}; see `splitbrain kv --help`") from error
+        raise UsageError(f"{text} is not valid here: {error}; see `splitbrain kv --help`") from error
 
 
-def _value(word: str) -> Any:
+def _parse_json_or_string(text: str) -> Any:
     try:
-        return msgspec.json.decode(word)
+        return msgspec.json.decode(text)
     except msgspec.DecodeError:
-        return word
+        return text
 
 
-def _tell(answer: dict[str, Any]) -> None:
-    for name, value in answer.items():
-        match value:
-            case Status():
-                shown = _standing(value)
-            case _Silent():
-                shown = value.error
-            case _:
-                shown = msgspec.json.encode(value).decode()
-        console().print(f"{name}: {escape(shown)}")
+def _print_result_fields(result: dict[str, object]) -> None:
+    for name, value in result.items():
+        if isinstance(value, Status):
+            text = _format_node_status(value)
+        elif isinstance(value, _UnreachableNode):
+            text = value.error
+        else:
+            text = msgspec.json.encode(value).decode()
+        print_plain(f"{name}: {text}")
 
 
-def _standing(status: Status) -> str:
-    """What a person wants to know of a node; --json has the rest."""
-    leader = f"{status.leader} leads" if status.leader else "knows no leader"
-    role = f"{status.role} in term {status.term}, {leader}"
+def _format_node_status(status: Status) -> str:
+    """Returns the most important fields of a node's status in one line. `--json` prints all of them."""
     if status.leader_since_ms is not None:
         role = f"leader of term {status.term} for {status.leader_since_ms / 1000:.1f} s"
-    log = f"log up to {status.last}, committed up to {status.commit}, applied up to {status.applied}"
-    disk = f"disk {status.disk}{f' ({status.disk_error})' if status.disk_error else ''}"
-    lost_disk = "; {0} has lost its disk and is ignored: `splitbrain kv leave {0}`, then `kv join {0}`"
-    lost = "".join(map(lost_disk.format, status.ignored))
-    problems = "".join(f"; {problem}" for problem in status.problems)
-    return f"{role}; members {', '.join(status.members)}; {log}; {disk}; process {status.pid}{lost}{problems}"
+    elif status.leader:
+        role = f"{status.role} in term {status.term}, {status.leader} leads"
+    else:
+        role = f"{status.role} in term {status.term}, knows no leader"
+    parts = [
+        role,
+        f"members {', '.join(status.members)}",
+        f"log up to {status.last}, committed up to {status.commit}, applied up to {status.applied}",
+        f"disk {status.disk} ({status.disk_error})" if status.disk_error else f"disk {status.disk}",
+        f"process {status.pid}",
+    ]
+    for node in status.ignored:
+        parts.append(f"{node} has lost its disk and is ignored: `splitbrain kv leave {node}`, then `kv join {node}`")
+    return "; ".join([*parts, *status.problems])
 
 
-# --- the life of a request ---------------------------------------------------------------------------------------------------
-
-
-def _tell_lives(attempts: list[Attempt]) -> None:
-    """Each attempt with the steps that its node told, a line each: milliseconds since it came, where, and what."""
+def _print_request_traces(attempts: list[Attempt]) -> None:
+    """Prints the traced steps of each attempt, with the milliseconds since the request arrived, and the node."""
     for attempt in attempts:
-        screen = console()
-        screen.print(escape(f"{attempt.method} {attempt.path} at {attempt.node}, by its clock (ms):"))
+        print_plain(f"{attempt.method} {attempt.path} at {attempt.node}, by its clock (ms):")
         for step in attempt.trace:
-            screen.print(escape(f"{step.ns / 1e6:10.3f}  {step.node:<4} {_sentence(step)}"))
+            print_plain(f"{step.ns / MILLISECOND:10.3f}  {step.node:<4} {_describe_trace_step(step)}")
         if attempt.code and not attempt.trace:
-            screen.print(escape(f"{'':10}  no answer: {attempt.message}" if not attempt.status else attempt.message))
+            print_plain(attempt.message if attempt.status else f"{'':10}  no answer: {attempt.message}")
 
 
-def _sentence(step: Step) -> str:
+def _describe_trace_step(step: Step) -> str:
     if step.step == "redirected":
         return f"does not lead: redirected to {step.to}" if step.to else "knows no leader"
-    if step.by:  # committed or confirmed
+    # Only the steps "committed" and "confirmed" list the nodes of a quorum.
+    if step.by:
         return f"{step.step} by {', '.join(step.by)}: {len(step.by)} of {step.members}"
-    return STEPS[step.step].format(step) if step.step in STEPS else step.step
+    if step.step in TRACE_STEP_TEMPLATES:
+        return TRACE_STEP_TEMPLATES[step.step].format(step)
+    return step.step

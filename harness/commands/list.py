@@ -1,9 +1,9 @@
-"""`splitbrain list`: systems, workloads, faults, bugs and models by name."""
+"""Implements `splitbrain list`, which lists the available systems, workloads, faults, planted bugs and models."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Annotated, Any
+from typing import Annotated
 
 import typer
 from rich.markup import escape
@@ -18,7 +18,7 @@ from splitbrain.harness.campaigns.detection_table import (
     format_detection_row,
     read_detections,
 )
-from splitbrain.harness.commands.output import Json, as_json, console
+from splitbrain.harness.commands.output import JsonOption, make_stdout_console, print_json
 from splitbrain.harness.config.chaos_strategies import STRATEGIES
 from splitbrain.harness.config.plan import CHAOS
 from splitbrain.harness.faults.catalog import FAULT_TYPES, SCHEDULABLE_TYPES, all_variants_of
@@ -28,7 +28,8 @@ from splitbrain.workloads.catalog import WORKLOADS
 
 HELP = """List systems, workloads, faults, planted bugs or models.
 
-Faults have kinds, which you can choose one by one: `run --faults isolate-leader,kill:all`. Planted bugs are in the built-in Raft store; those that ordinary runs show come first.
+Each type of fault has several kinds, which you can select individually: `run --faults isolate-leader,kill:all`. Planted
+bugs are deliberately broken builds of the built-in Raft store. Those that ordinary runs can find are listed first.
 
 Examples:
   splitbrain list bugs
@@ -36,79 +37,91 @@ Examples:
   splitbrain list faults --json
 """
 
-CHAOS_SAYS = (
-    "combines all families, and on real nodes tries first what it has tried least; with --cluster sim the seed also"
-    " draws the cluster, the load and the environment; `chaos,-kill` leaves out a family"
+CHAOS_DESCRIPTION = (
+    "combines all types of fault, and on real nodes starts with those that it has tried least; with --cluster sim, the"
+    " seed also chooses the cluster, the load and the environment; `chaos,-kill` leaves out a type"
 )
+
+ListEntry = dict[str, str | list[str]]
+"""One listed item. Its keys are the keys in `--json`, and the labels in the text output."""
 
 
 def command(
-    what: Annotated[
+    category: Annotated[
         str, typer.Argument(metavar="LIST", help="systems, workloads, faults, bugs or models.", show_default=False)
     ] = "",
     measured: Annotated[
-        bool, typer.Option("--measured", help="With bugs: how soon the simulator finds each one.")
+        bool, typer.Option("--measured", help="With bugs: show how quickly the simulator finds each one.")
     ] = False,
-    json: Json = False,
+    json: JsonOption = False,
 ) -> None:
-    if not what:
-        raise UsageError(f"choose a list: {', '.join(TABLES)}")
-    if measured and what != "bugs":
-        raise UsageError(f"--measured works only with bugs, not with {what}")
+    if not category:
+        raise UsageError(f"choose a list: {', '.join(LISTERS)}")
+    if measured and category != "bugs":
+        raise UsageError(f"--measured works only with bugs, not with {category}")
     if measured:
-        _detections(json=json)
+        _print_detection_table(json=json)
         return
-    rows = TABLES[require_known_name("list", what, TABLES)]()
+    entries = LISTERS[require_known_name("list", category, LISTERS)]()
     if json:
-        as_json({what: rows})
+        print_json({category: entries})
         return
-    screen = console()
-    for row in rows:
-        table = Table(
-            Column(style="dim", min_width=9), "", box=None, show_header=False, pad_edge=False, padding=(0, 2, 0, 0)
-        )
-        screen.print(f"[bold]{row['name']}[/]")
-        for name, value in row.items():
-            if name != "name" and value:
-                text = ", ".join(value) if isinstance(value, list) else str(value)
-                table.add_row(f"  {name.replace('_', ' ')}", escape(text))
-        screen.print(table)
+    for entry in entries:
+        _print_list_entry(entry)
 
 
-def _detections(*, json: bool) -> None:
-    rows = read_detections()
+def _print_list_entry(entry: ListEntry) -> None:
+    labels = Column(style="dim", min_width=9)
+    table = Table(labels, "", box=None, show_header=False, pad_edge=False, padding=(0, 2, 0, 0))
+    for key, value in entry.items():
+        if key != "name" and value:
+            text = ", ".join(value) if isinstance(value, list) else str(value)
+            table.add_row(f"  {key.replace('_', ' ')}", escape(text))
+    console = make_stdout_console()
+    console.print(f"[bold]{entry['name']}[/]")
+    console.print(table)
+
+
+def _print_detection_table(*, json: bool) -> None:
+    detections = read_detections()
     if json:
-        as_json({"bugs": rows})
+        print_json({"bugs": detections})
         return
-    screen = console()
     table = Table(*COLUMN_HEADINGS, box=None, pad_edge=False, padding=(0, 2, 0, 0))
     table.columns[0].no_wrap = True
-    for row in rows:
-        table.add_row(*(escape(cell) for cell in format_detection_row(row)))
-    screen.print(table)
-    how = "medians of several searches in the simulator, each on one core"
-    screen.print(f"Measured {describe_measurement_dates(rows)}; {how}.", style="dim")
+    for detection in detections:
+        table.add_row(*map(escape, format_detection_row(detection)))
+    console = make_stdout_console()
+    console.print(table)
+    method = "medians of several searches in the simulator, each on one core"
+    console.print(f"Measured {describe_measurement_dates(detections)}; {method}.", style="dim")
 
 
-def _faults() -> list[dict[str, Any]]:
-    """Those that can be asked for by name, `chaos`, and what it alone has."""
-    families = sorted(FAULT_TYPES.values(), key=lambda family: family.schedule_policy is None)
-    rows = [
-        {
-            "name": family.name,
-            "says": family.description
-            if family.schedule_policy
-            else f"only with --cluster sim --faults chaos: {family.description}",
-            "kinds": list(all_variants_of(family.name) or [family.name]),
-        }
-        for family in families
+def _list_systems() -> list[ListEntry]:
+    return [
+        {"name": name, "says": store.description, "adapter": store.file} for name, store in SHIPPED_ADAPTERS.items()
     ]
-    rows.insert(len(SCHEDULABLE_TYPES), {"name": CHAOS, "says": CHAOS_SAYS, "kinds": list(STRATEGIES)})
-    return rows
 
 
-def _bugs() -> list[dict[str, Any]]:
-    """Those that ordinary runs show come first."""
+def _list_workloads() -> list[ListEntry]:
+    return [{"name": workload.name, "says": workload.says, "model": workload.model} for workload in WORKLOADS.values()]
+
+
+def _list_faults() -> list[ListEntry]:
+    """Lists the fault types that users can request by name, then `chaos`, and then the types that only chaos uses."""
+    entries: list[ListEntry] = []
+    for fault_type in sorted(FAULT_TYPES.values(), key=lambda fault_type: fault_type.schedule_policy is None):
+        description = fault_type.description
+        if not fault_type.schedule_policy:
+            description = f"only with --cluster sim --faults chaos: {description}"
+        kinds = list(all_variants_of(fault_type.name) or [fault_type.name])
+        entries.append({"name": fault_type.name, "says": description, "kinds": kinds})
+    entries.insert(len(SCHEDULABLE_TYPES), {"name": CHAOS, "says": CHAOS_DESCRIPTION, "kinds": list(STRATEGIES)})
+    return entries
+
+
+def _list_planted_bugs() -> list[ListEntry]:
+    """Lists the planted bugs, starting with those that ordinary runs can find."""
     return [
         {
             "name": bug.name,
@@ -124,12 +137,14 @@ def _bugs() -> list[dict[str, Any]]:
     ]
 
 
-TABLES: dict[str, Callable[[], list[dict[str, Any]]]] = {
-    "systems": lambda: [
-        {"name": name, "says": each.description, "adapter": each.file} for name, each in SHIPPED_ADAPTERS.items()
-    ],
-    "workloads": lambda: [{"name": each.name, "says": each.says, "model": each.model} for each in WORKLOADS.values()],
-    "faults": _faults,
-    "bugs": _bugs,
-    "models": lambda: [{"name": name, "says": (each.__doc__ or "").splitlines()[0]} for name, each in MODELS.items()],
+def _list_models() -> list[ListEntry]:
+    return [{"name": name, "says": (model.__doc__ or "").splitlines()[0]} for name, model in MODELS.items()]
+
+
+LISTERS: dict[str, Callable[[], list[ListEntry]]] = {
+    "systems": _list_systems,
+    "workloads": _list_workloads,
+    "faults": _list_faults,
+    "bugs": _list_planted_bugs,
+    "models": _list_models,
 }

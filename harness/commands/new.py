@@ -1,4 +1,4 @@
-"""`splitbrain new`: writes an adapter, and a small store, for a user to change."""
+"""Implements `splitbrain new`, which creates a starter adapter and a small example store for the user to edit."""
 
 from __future__ import annotations
 
@@ -8,16 +8,16 @@ from pathlib import Path
 from typing import Annotated
 
 import typer
-from rich.markup import escape
 
 from splitbrain.harness.adapters.catalog import ADAPTERS_FOLDER
-from splitbrain.harness.commands.output import console
+from splitbrain.harness.commands.output import print_plain
 from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.program import PROGRAM
 
-HELP = """Write an adapter for your own store, to start from.
+HELP = """Create a starter adapter for your own store.
 
-Beside the adapter, it writes a small replicated store. So you can see a run find a stale read, before you put your own store in its place.
+A small replicated store is written next to the adapter. It lets you watch a run find a stale read, before you replace
+it with your own store.
 
 Examples:
   splitbrain new system my_store
@@ -25,36 +25,44 @@ Examples:
   splitbrain run --system my_store.py --nodes 3 --faults partition
 """
 
-KINDS = ("system",)
+TEMPLATE_KINDS = ("system",)
+SKELETON_FOLDER = ADAPTERS_FOLDER / "skeleton"
 
 
 def command(
-    what: Annotated[str, typer.Argument(metavar="system", help="What to write: the adapter of a system.")],
+    kind: Annotated[str, typer.Argument(metavar="system", help="What to create: the adapter of a system.")],
     name: Annotated[str, typer.Argument(metavar="NAME", help="The name of the file, without .py.")],
 ) -> None:
-    require_known_name("kind of file", what, KINDS)
-    path = Path(name if name.endswith(".py") else f"{name}.py")
-    if not re.fullmatch(r"[A-Za-z_]\w*", path.stem):
-        must = "must have the name of a Python module (letters, digits and _)"
-        raise UsageError(f"{path.name} {must}, not {path.stem!r}")
-    server = path.with_name(f"{path.stem}_server.py")
-    if there := next((each for each in (path, server) if each.exists()), None):
-        raise UsageError(f"{there} exists already: choose another name")
-    name_of_class = "".join(part.title() for part in path.stem.split("_") if part) or "MyStore"
-    adapter, store = (
-        (ADAPTERS_FOLDER / "skeleton" / file).read_text(encoding="utf-8") for file in ("adapter.py", "store.py")
-    )
-    adapter = adapter.replace('"store.py"', f'"{server.name}"').replace("MyStore", name_of_class)
-    adapter = adapter.replace("splitbrain try FILE ", f"{PROGRAM} try {path.name} ")
-    adapter = adapter.replace("splitbrain run --system FILE ", f"{PROGRAM} run --system {path.name} ")
+    require_known_name("kind of file", kind, TEMPLATE_KINDS)
+    adapter_path = Path(name if name.endswith(".py") else f"{name}.py")
+    if not re.fullmatch(r"[A-Za-z_]\w*", adapter_path.stem):
+        raise UsageError(
+            f"{adapter_path.name} must have the name of a Python module (letters, digits and _),"
+            f" not {adapter_path.stem!r}"
+        )
+    server_path = adapter_path.with_name(f"{adapter_path.stem}_server.py")
+    for path in (adapter_path, server_path):
+        if path.exists():
+            raise UsageError(f"{path} exists already: choose another name")
+    adapter_source = _fill_in_adapter_skeleton(adapter_path, server_path)
+    server_source = (SKELETON_FOLDER / "store.py").read_text(encoding="utf-8")
     try:
-        path.parent.mkdir(parents=True, exist_ok=True)
-        path.write_text(adapter, encoding="utf-8")
-        server.write_text(store, encoding="utf-8")
+        adapter_path.parent.mkdir(parents=True, exist_ok=True)
+        adapter_path.write_text(adapter_source, encoding="utf-8")
+        server_path.write_text(server_source, encoding="utf-8")
     except OSError as error:
-        raise UsageError(f"{path} cannot be written: {error.strerror}") from error
-    screen = console()
-    screen.print(escape(f"{path} is the adapter: it starts the nodes of a store, and sends them operations."))
-    screen.print(escape(f"{server} is a small store to begin with. It has a stale read to be found. Type:"))
-    for words in (["try", str(path)], ["run", "--system", str(path), "--nodes", "3", "--faults", "partition"]):
-        screen.print(escape(f"  {shlex.join([PROGRAM, *words])}"))
+        raise UsageError(f"{adapter_path} cannot be written: {error.strerror}") from error
+    print_plain(f"{adapter_path} is the adapter: it starts the nodes of a store, and sends them operations.")
+    print_plain(f"{server_path} is a small store to begin with. It has a stale read to be found. Type:")
+    try_command = [PROGRAM, "try", str(adapter_path)]
+    run_command = [PROGRAM, "run", "--system", str(adapter_path), "--nodes", "3", "--faults", "partition"]
+    print_plain(f"  {shlex.join(try_command)}")
+    print_plain(f"  {shlex.join(run_command)}")
+
+
+def _fill_in_adapter_skeleton(adapter_path: Path, server_path: Path) -> str:
+    class_name = "".join(part.title() for part in adapter_path.stem.split("_") if part) or "MyStore"
+    source = (SKELETON_FOLDER / "adapter.py").read_text(encoding="utf-8")
+    source = source.replace('"store.py"', f'"{server_path.name}"').replace("MyStore", class_name)
+    source = source.replace("splitbrain try FILE ", f"{PROGRAM} try {adapter_path.name} ")
+    return source.replace("splitbrain run --system FILE ", f"{PROGRAM} run --system {adapter_path.name} ")

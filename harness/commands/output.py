@@ -1,10 +1,10 @@
-"""What commands have in common: some options, and how they answer, with one JSON object or with prose for a person."""
+"""Defines the options that many commands share, and prints their results as JSON or as text for the terminal."""
 
 from __future__ import annotations
 
 import sys
 from collections.abc import Iterable
-from typing import Annotated, Any
+from typing import Annotated
 
 import msgspec
 import typer
@@ -13,71 +13,89 @@ from rich.markup import escape
 
 from splitbrain.checker import printable
 from splitbrain.harness.analysis.client_errors import ClientError, errors_to_show
+from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import EscapingConsole
 from splitbrain.harness.util.signals import redirect_to_devnull
 from splitbrain.harness.util.text import escape_for_terminal
 
-NONE = "none"
-JSON_HELP = "Print the result as one JSON object; messages go to standard error."
+EXIT_INTERRUPTED = 3
+LABEL_WIDTH = 12
+VERDICT_STYLES = {
+    **dict.fromkeys((Outcome.PASS, "valid"), "bold green"),
+    **dict.fromkeys((Outcome.VIOLATION, "invalid"), "bold red"),
+    **dict.fromkeys((Outcome.INCONCLUSIVE, "unknown"), "bold yellow"),
+    Outcome.INFRASTRUCTURE: "bold",
+}
 
-Json = Annotated[bool, typer.Option("--json", help=JSON_HELP)]
-Results = Annotated[str, typer.Option("--out", "--results", help="The folder with all results.")]
-AnyRun = Annotated[str, typer.Argument(metavar="RUN", help="The run's folder or name, `latest` or `latest-violation`.")]
+JsonOption = Annotated[
+    bool, typer.Option("--json", help="Print the result as one JSON object. Messages go to standard error.")
+]
+ResultsOption = Annotated[str, typer.Option("--out", "--results", help="The folder with all results.")]
+RunArgument = Annotated[
+    str, typer.Argument(metavar="RUN", help="The run's folder or name, `latest` or `latest-violation`.")
+]
+FailingRunArgument = Annotated[
+    str, typer.Argument(metavar="RUN", help="The run's folder or name, `latest-violation`, or a scenario file.")
+]
 
 
-def as_json(value: Any) -> None:
-    """Writes one JSON object, and nothing else, to standard output."""
+def print_json(value: object) -> None:
+    """Writes a value to standard output as JSON."""
+    text = printable.escape_json_controls(msgspec.json.format(msgspec.json.encode(value), indent=2).decode())
+    # GitHub Actions would interpret "##[" in the output as a command, so the second character is escaped.
+    text = text.replace("##[", "#\\u0023[")
     try:
-        text = msgspec.json.format(msgspec.json.encode(value), indent=2).decode()
-        text = printable.escape_json_controls(text).replace("##[", "#\\u0023[")  # else a command for GitHub Actions
         sys.stdout.write(f"{text}\n")
-    except BrokenPipeError:  # whoever read it has seen enough; the exit status still counts
+    except BrokenPipeError:
+        # A reader such as `head` has closed the pipe. The command still exits with the status of its outcome.
         redirect_to_devnull(1)
 
 
-def say(sentence: str) -> None:
-    """Writes a sentence about the command to standard error."""
-    printable.print_to_stderr(escape_for_terminal(f"splitbrain: {sentence}"))
+def print_notice(message: str) -> None:
+    """Writes a message to standard error, prefixed with the program's name."""
+    printable.print_to_stderr(escape_for_terminal(f"splitbrain: {message}"))
 
 
-def console() -> Console:
-    """Where prose goes: standard output, in colour on a terminal."""
+def make_stdout_console() -> Console:
+    """Returns a console for standard output, which escapes control characters and uses colours on a terminal."""
     return EscapingConsole(soft_wrap=True, highlight=False)
 
 
-def tell_causes(found: Iterable[str]) -> None:
-    """Writes what led to a violation, in a line each."""
-    for place, each in enumerate(found):
-        console().print(f"{'' if place else 'led to it':<12}{escape(each)}")
+def print_plain(text: str = "") -> None:
+    """Prints text to standard output without interpreting rich's markup in it."""
+    make_stdout_console().print(escape(text))
 
 
-def print_client_errors(errors: Iterable[ClientError], outcome: str) -> None:
+def print_verdict(verdict: str, headline: str, details: Iterable[str] = ()) -> None:
+    """Prints an outcome or a verdict in colour with a short headline, and then each detail on its own line."""
+    make_stdout_console().print(f"[{VERDICT_STYLES[verdict]}]{verdict}[/]  {escape(headline)}")
+    for detail in details:
+        print_plain(f"    {detail}")
+
+
+def print_labelled(label: str, *lines: str) -> None:
+    """Prints lines in a column, with the label to the left of the first line."""
+    for index, line in enumerate(lines):
+        print_plain(f"{label if index == 0 else '':<{LABEL_WIDTH}}{line}")
+
+
+def print_client_errors(errors: Iterable[ClientError], outcome: Outcome) -> None:
     """Prints the most frequent errors of a run's clients, one per line."""
     for index, error in enumerate(errors_to_show(errors, outcome)):
         label = "errors" if index == 0 else ""
         source = "adapter bug: " if error.in_adapter else ""
         operations = ", ".join(error.operations)
-        console().print(f"{label:<12}{error.count} x {source}{escape(error.message)} [dim]in {escape(operations)}[/]")
+        make_stdout_console().print(
+            f"{label:<{LABEL_WIDTH}}{error.count} x {source}{escape(error.message)} [dim]in {escape(operations)}[/]"
+        )
 
 
-def print_coverage(lines: Iterable[str]) -> None:
-    for index, line in enumerate(lines):
-        label = "coverage" if index == 0 else ""
-        console().print(f"{label:<12}{escape(line)}")
-
-
-COLOURS = {
-    **dict.fromkeys(("pass", "valid"), "bold green"),
-    **dict.fromkeys(("violation", "invalid"), "bold red"),
-    **dict.fromkeys(("inconclusive", "unknown"), "bold yellow"),
-    "infrastructure": "bold",
-}
-
-
-def split(text: str) -> tuple[str, ...]:
-    """A comma-separated option; `none` and the empty text are no names at all. Raises `UsageError` for `none` together with others."""
-    words = tuple(word.strip() for word in text.split(",") if word.strip())
-    if NONE in words and len(words) > 1:
+def split_comma_option(text: str) -> tuple[str, ...]:
+    """Splits a comma-separated option. `none` means no names, and raises `UsageError` if it is combined with a name."""
+    names = tuple(name.strip() for name in text.split(",") if name.strip())
+    if "none" not in names:
+        return names
+    if len(names) > 1:
         raise UsageError(f"{text!r} has both none and a name: give one of the two")
-    return () if words == (NONE,) else words
+    return ()

@@ -1,4 +1,4 @@
-"""`splitbrain repeat REPORT`: what a published report claims of a store, tried on this machine."""
+"""Implements `splitbrain repeat`, which tries to reproduce the claims of a published report, such as Jepsen's."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterable
+from enum import StrEnum
 from pathlib import Path
 from typing import Annotated
 
@@ -17,9 +18,10 @@ import typer
 from rich.markup import escape
 
 from splitbrain.harness.analysis.findings import EXIT_STATUS
-from splitbrain.harness.commands.output import Json, Results, as_json, console
-from splitbrain.harness.commands.run import Seeds, Set, Where
+from splitbrain.harness.commands.output import JsonOption, ResultsOption, make_stdout_console, print_json, print_plain
+from splitbrain.harness.commands.run_options import ClusterOption, SeedsOption, SetOption
 from splitbrain.harness.config.plan import parse_seed_range
+from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.process import pdeathsig
 from splitbrain.harness.run_dir import relative_to_cwd
 from splitbrain.harness.runner.run_result import RunResult
@@ -29,12 +31,14 @@ from splitbrain.harness.util.progress import make_progress_reporter
 from splitbrain.harness.util.signals import defer_interrupts
 from splitbrain.harness.util.text import format_count
 
-HELP = """Try what a published report claims of a store: on your version, with your settings.
+HELP = """Try to reproduce the claims of a published report, with your version of the store and your settings.
 
-Each claim is a `splitbrain run`, repeated with other seeds until it shows. Without a name, the command lists the reports. A TOML file of your own may describe another one: those in
-harness/published/ show how.
+Each claim is a `splitbrain run` that is repeated with different seeds until the claimed failure occurs. Without a name,
+the command lists the available reports. You can describe another report in a TOML file: see harness/published/ for
+examples.
 
-Exit status: 1 if a claim was seen, 0 if none was, 3 if all runs of a claim were inconclusive, or after Ctrl-C.
+Exit status: 0 no claim was reproduced, 1 a claim was reproduced, 3 all runs of a claim were inconclusive, or
+interrupted.
 
 Examples:
   splitbrain repeat
@@ -42,46 +46,59 @@ Examples:
   splitbrain repeat jepsen:mariadb-galera-12.1.2 --set sync=1
 """
 
-FOLDER = Path(__file__).resolve().parents[1] / "published"
-SEEN, NOT_SEEN, NOT_TRIED = "seen", "not seen", "not tried"
-COLOURS = {SEEN: "red", NOT_SEEN: "green", NOT_TRIED: "dim"}
+PUBLISHED_REPORTS_FOLDER = Path(__file__).resolve().parents[1] / "published"
+
+
+class ClaimStatus(StrEnum):
+    """Whether the runs have reproduced a claim."""
+
+    SEEN = "seen"
+    NOT_SEEN = "not seen"
+    NOT_TRIED = "not tried"
+
+
+STATUS_STYLES = {ClaimStatus.SEEN: "red", ClaimStatus.NOT_SEEN: "green", ClaimStatus.NOT_TRIED: "dim"}
 
 
 class Claim(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """`run`: options of `splitbrain run` that show it, or `untried`: why there are none. Files are looked for beside the report first."""
+    """One `[[claim]]` table of a report's TOML file."""
 
-    says: str
-    run: str = ""
-    shows: tuple[str, ...] = ()  # the rules of findings that confirm it
-    runs: Annotated[int, msgspec.Meta(ge=1)] = 10  # after which it counts as not seen
-    untried: str = ""
-    # Settings, as NAME=VALUE, without which the same finding would have another cause than the published one.
-    # The user's --set may replace a setting in `run`, but none of these.
-    requires: tuple[str, ...] = ()
+    statement: str = msgspec.field(name="says")
+    # These are options for `splitbrain run`. A file name among them is first looked up next to the report's file.
+    run_options: str = msgspec.field(default="", name="run")
+    # A finding with one of these rules confirms the claim.
+    confirming_rules: tuple[str, ...] = msgspec.field(default=(), name="shows")
+    max_runs: Annotated[int, msgspec.Meta(ge=1)] = msgspec.field(default=10, name="runs")
+    # A claim that Splitbrain cannot test has this reason instead of options and rules.
+    untestable_reason: str = msgspec.field(default="", name="untried")
+    # Without these settings, given as NAME=VALUE, the same finding would have another cause than the published one.
+    # The user's --set may replace a setting in `run_options`, but none of these.
+    required_settings: tuple[str, ...] = msgspec.field(default=(), name="requires")
 
     def __post_init__(self) -> None:
-        if bool(self.untried) == bool(shlex.split(self.run) and self.shows):
+        is_testable = bool(shlex.split(self.run_options) and self.confirming_rules)
+        if is_testable == bool(self.untestable_reason):
             raise ValueError("a claim has either `run` and `shows`, or `untried`")
 
 
 class PublishedReport(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """What somebody has published about a store."""
+    """A published analysis of a store, as described in a TOML file."""
 
     title: str
     url: str
     published: dt.date
-    claim: Annotated[tuple[Claim, ...], msgspec.Meta(min_length=1)]
+    claims: Annotated[tuple[Claim, ...], msgspec.Meta(min_length=1)] = msgspec.field(name="claim")
 
 
-class Answer(msgspec.Struct):
-    """What came of a claim."""
+class ClaimResult(msgspec.Struct):
+    """The result of trying to reproduce one claim."""
 
     claim: str
-    result: str
-    why: str = ""
+    status: ClaimStatus = msgspec.field(name="result")
+    reason: str = msgspec.field(default="", name="why")
     runs: int = 0
     seconds: float = 0.0
-    run: str = ""  # the folder of the run that showed it
+    run: str = ""  # This is the folder of the run that reproduced the claim.
     command: str = ""
 
 
@@ -89,123 +106,149 @@ def command(
     report: Annotated[
         str, typer.Argument(metavar="REPORT", help="The name of a report, or a TOML file.", show_default=False)
     ] = "",
-    options: Set = [],  # noqa: B006
-    cluster: Where = "",
-    seeds: Seeds = None,
-    out: Results = "results",
-    json: Json = False,
+    options: SetOption = [],  # noqa: B006
+    cluster: ClusterOption = "",
+    seeds: SeedsOption = None,
+    out: ResultsOption = "results",
+    json: JsonOption = False,
 ) -> None:
-    reports = {path.stem.replace("-", ":", 1): path for path in sorted(FOLDER.glob("*.toml"))}
+    shipped = {path.stem.replace("-", ":", 1): path for path in sorted(PUBLISHED_REPORTS_FOLDER.glob("*.toml"))}
     if not report:
-        for name, path in reports.items():
-            console().print(f"{name:<32} {escape(read_report(path).title)}")
+        for name, path in shipped.items():
+            print_plain(f"{name:<32} {read_published_report(path).title}")
         return
-    path = Path(report) if report.endswith(".toml") else reports[require_known_name("report", report, reports)]
-    published, answers = read_report(path), []
+    path = Path(report) if report.endswith(".toml") else shipped[require_known_name("report", report, shipped)]
+    published = read_published_report(path)
     if not json:
-        console().print(f"[bold]{escape(published.title)}[/], {published.published}: {escape(published.url)}")
-    common = [f"--out={out}", *([f"--cluster={cluster}"] if cluster else [])]
+        heading = f"[bold]{escape(published.title)}[/], {published.published}: {escape(published.url)}"
+        make_stdout_console().print(heading)
+    common_options = [f"--out={out}"]
+    if cluster:
+        common_options.append(f"--cluster={cluster}")
+    results = []
     try:
-        for number, claim in enumerate(published.claim, 1):
-            make_progress_reporter().print_message(f"claim {number} of {len(published.claim)}: {claim.says}")
-            if reason := _reason_to_skip(claim, options):
-                answers.append(Answer(claim.says, NOT_TRIED, reason))
+        for number, claim in enumerate(published.claims, 1):
+            make_progress_reporter().print_message(f"claim {number} of {len(published.claims)}: {claim.statement}")
+            if reason := _find_reason_to_skip_claim(claim, options):
+                results.append(ClaimResult(claim.statement, ClaimStatus.NOT_TRIED, reason))
             else:
-                run_options = [*_build_run_options(claim, path.parent, options), *common]
-                answers.append(
-                    _try_claim(claim, run_options, parse_seed_range(seeds) if seeds else range(1, claim.runs + 1))
-                )
+                run_options = [*_build_run_options(claim, path.parent, options), *common_options]
+                seed_range = parse_seed_range(seeds) if seeds else range(1, claim.max_runs + 1)
+                results.append(_try_claim(claim, run_options, seed_range))
             if not json:
-                _tell(answers[-1])
-    finally:  # after Ctrl-C, what was found so far
-        if json and answers:
-            as_json({"report": published, "claims": answers})
-    seen, vain = (any(each.result == result and each.runs for each in answers) for result in (SEEN, NOT_TRIED))
-    raise typer.Exit(EXIT_STATUS["violation" if seen else "inconclusive" if vain else "pass"])
+                _print_claim_result(results[-1])
+    finally:
+        # After Ctrl-C, the results of the finished claims are still printed.
+        if json and results:
+            print_json({"report": published, "claims": results})
+    raise typer.Exit(EXIT_STATUS[_decide_overall_outcome(results)])
 
 
-def read_report(path: Path) -> PublishedReport:
+def _decide_overall_outcome(results: list[ClaimResult]) -> Outcome:
+    statuses = {result.status for result in results if result.runs}
+    if ClaimStatus.SEEN in statuses:
+        return Outcome.VIOLATION
+    if ClaimStatus.NOT_TRIED in statuses:
+        return Outcome.INCONCLUSIVE
+    return Outcome.PASS
+
+
+def read_published_report(path: Path) -> PublishedReport:
     try:
         return msgspec.toml.decode(path.read_bytes(), type=PublishedReport)
     except (OSError, msgspec.DecodeError) as error:
-        raise UsageError(f"{path} does not describe a report: {error}; those in {FOLDER} show how") from error
+        raise UsageError(
+            f"{path} does not describe a report: {error}; see {PUBLISHED_REPORTS_FOLDER} for examples"
+        ) from error
 
 
-def _reason_to_skip(claim: Claim, settings: list[str]) -> str | None:
+def _find_reason_to_skip_claim(claim: Claim, user_settings: list[str]) -> str | None:
     """Returns why the claim cannot be tried with the user's settings, or None if it can."""
-    if claim.untried:
-        return claim.untried
-    required = _by_name(claim.requires)
-    for name, setting in _by_name(settings).items():
+    if claim.untestable_reason:
+        return claim.untestable_reason
+    required = _index_settings_by_name(claim.required_settings)
+    for name, setting in _index_settings_by_name(user_settings).items():
         if name in required and setting != required[name]:
             return f"the report used {required[name]}; with {setting}, the same finding can have another cause"
     return None
 
 
-def _build_run_options(claim: Claim, folder: Path, settings: list[str]) -> list[str]:
+def _build_run_options(claim: Claim, report_folder: Path, user_settings: list[str]) -> list[str]:
     """Returns the claim's options for `run`. The user's settings replace the claim's settings of the same name."""
     options: list[str] = []
     claim_settings: list[str] = []
-    words = iter(shlex.split(claim.run))
-    for word in words:
-        if word == "--set":
-            claim_settings.append(next(words, ""))
-        elif word.startswith("--set="):
-            claim_settings.append(word.removeprefix("--set="))
-        elif (folder / word).is_file():
-            options.append(str(folder / word))
+    arguments = iter(shlex.split(claim.run_options))
+    for argument in arguments:
+        if argument == "--set":
+            claim_settings.append(next(arguments, ""))
+        elif argument.startswith("--set="):
+            claim_settings.append(argument.removeprefix("--set="))
+        elif (report_folder / argument).is_file():
+            options.append(str(report_folder / argument))
         else:
-            options.append(word)
-    defaults = _by_name([*claim_settings, *claim.requires])
-    kept = [setting for name, setting in defaults.items() if name not in _by_name(settings)]
-    return [*options, *(f"--set={setting}" for setting in [*kept, *settings])]
+            options.append(argument)
+    defaults = _index_settings_by_name([*claim_settings, *claim.required_settings])
+    overridden = _index_settings_by_name(user_settings)
+    settings = [setting for name, setting in defaults.items() if name not in overridden] + user_settings
+    return [*options, *(f"--set={setting}" for setting in settings)]
 
 
-def _by_name(settings: Iterable[str]) -> dict[str, str]:
-    """Maps each NAME to its NAME=VALUE."""
+def _index_settings_by_name(settings: Iterable[str]) -> dict[str, str]:
+    """Maps the NAME of each setting to its whole text, NAME=VALUE."""
     return {setting.partition("=")[0]: setting for setting in settings}
 
 
-def _try_claim(claim: Claim, options: list[str], seeds: range) -> Answer:
+def _try_claim(claim: Claim, options: list[str], seeds: range) -> ClaimResult:
     """Runs one seed after another until the claim is seen. If all runs are inconclusive, it counts as not tried."""
-    answer = Answer(claim.says, NOT_TRIED)
-    answer.command = shlex.join([PROGRAM, "run", *options])
-    began = time.monotonic()
+    result = ClaimResult(claim.statement, ClaimStatus.NOT_TRIED, command=shlex.join([PROGRAM, "run", *options]))
+    started = time.monotonic()
     for seed in seeds:
-        result = _run([*options, f"--seed={seed}"])
-        answer.runs, answer.seconds = answer.runs + 1, round(time.monotonic() - began, 1)
-        if any(finding.rule in claim.shows for finding in result.findings):
-            answer.result, answer.run, answer.command = SEEN, result.run, result.command
+        run = _run_in_subprocess([*options, f"--seed={seed}"])
+        result.runs += 1
+        result.seconds = round(time.monotonic() - started, 1)
+        if any(finding.rule in claim.confirming_rules for finding in run.findings):
+            result.status, result.run, result.command = ClaimStatus.SEEN, run.run, run.command
             break
-        if result.outcome in {"pass", "violation"}:
-            answer.result = NOT_SEEN
-        if result.outcome != "pass":
-            rules = sorted({finding.rule for finding in result.findings if finding.outcome == "violation"} - {""})
-            answer.why = f"{', '.join(rules)}{': ' if rules else ''}{result.reasons[0]}"
-    return answer
+        if run.outcome in {Outcome.PASS, Outcome.VIOLATION}:
+            result.status = ClaimStatus.NOT_SEEN
+        if run.outcome != Outcome.PASS:
+            rules = sorted({finding.rule for finding in run.findings if finding.outcome == Outcome.VIOLATION} - {""})
+            result.reason = f"{', '.join(rules)}: {run.reasons[0]}" if rules else run.reasons[0]
+    return result
 
 
-def _run(options: list[str]) -> RunResult:
-    """One run in a process of its own. Raises `typer.Exit` if it could not be made, which it has explained, and KeyboardInterrupt after Ctrl-C."""
-    words = [sys.executable, "-P", "-m", "splitbrain", "run", *options, "--json"]
-    words = [sys.executable, "-I", "-S", pdeathsig.__file__, str(os.getpid()), *words]  # ends if we are killed
-    with defer_interrupts():  # the run hears Ctrl-C as well, and ends its cluster
-        done = subprocess.run(words, stdout=subprocess.PIPE, check=False)
-    if not done.stdout:
-        raise typer.Exit(done.returncode)
-    return msgspec.json.decode(done.stdout, type=RunResult)
+def _run_in_subprocess(options: list[str]) -> RunResult:
+    """Runs `splitbrain run` with the given options, and returns its result.
+
+    Raises:
+        typer.Exit: The run could not start, and has already printed the reason.
+        KeyboardInterrupt: The user has pressed Ctrl-C.
+    """
+    # The wrapper makes the kernel kill the run if this process is killed.
+    wrapper = [sys.executable, "-I", "-S", pdeathsig.__file__, str(os.getpid())]
+    argv = [*wrapper, sys.executable, "-P", "-m", "splitbrain", "run", *options, "--json"]
+    # Ctrl-C reaches the run too. This process waits until the run has shut down its cluster.
+    with defer_interrupts():
+        process = subprocess.run(argv, stdout=subprocess.PIPE, check=False)
+    if not process.stdout:
+        raise typer.Exit(process.returncode)
+    return msgspec.json.decode(process.stdout, type=RunResult)
 
 
-def _tell(answer: Answer) -> None:
-    """The result, and below the claim how it was seen, or why not."""
-    if answer.result == SEEN:
-        details = [f"after {answer.seconds:.0f} s, in run {answer.runs}: {answer.command}"]
-        details += [f"report: {relative_to_cwd(Path(answer.run) / 'report.html')}"]
-    elif answer.result == NOT_SEEN:
-        details = [f"in {format_count(answer.runs, 'run')}: {answer.command}"]
-        details += [f"one run ended so: {answer.why}"] if answer.why else []
+def _print_claim_result(result: ClaimResult) -> None:
+    if result.status == ClaimStatus.SEEN:
+        details = [
+            f"after {result.seconds:.0f} s, in run {result.runs}: {result.command}",
+            f"report: {relative_to_cwd(Path(result.run) / 'report.html')}",
+        ]
+    elif result.status == ClaimStatus.NOT_SEEN:
+        details = [f"in {format_count(result.runs, 'run')}: {result.command}"]
+        if result.reason:
+            details.append(f"one run ended with: {result.reason}")
     else:
-        details = [f"because {answer.why}", *([answer.command] if answer.command else [])]
-    console().print(f"[{COLOURS[answer.result]}]{answer.result:<11}[/]{escape(answer.claim)}")
-    for line in details:
-        console().print(f"{'':11}{escape(line)}")
+        details = [f"because {result.reason}"]
+        if result.command:
+            details.append(result.command)
+    make_stdout_console().print(f"[{STATUS_STYLES[result.status]}]{result.status:<11}[/]{escape(result.claim)}")
+    for detail in details:
+        print_plain(f"{'':11}{detail}")

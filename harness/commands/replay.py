@@ -1,20 +1,21 @@
-"""`splitbrain replay RUN`: a run made again, in the simulator exactly or on a real cluster so many times."""
+"""Implements `splitbrain replay`, which repeats a run exactly in the simulator, or several times on any cluster."""
 
 from __future__ import annotations
 
 import sys
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, NoReturn
 
 import msgspec
 import typer
-from rich.markup import escape
+from msgspec.structs import replace
 
 from splitbrain.harness.adapters.catalog import BUILTIN
 from splitbrain.harness.analysis.findings import EXIT_STATUS
-from splitbrain.harness.commands.output import Json, Results, as_json, console
-from splitbrain.harness.commands.run import SkipAdapterCheck, exit_status, print_run_result
-from splitbrain.harness.config.plan import CLUSTER_TYPES
+from splitbrain.harness.commands.output import JsonOption, ResultsOption, print_json, print_plain
+from splitbrain.harness.commands.run_options import SkipAdapterCheckOption
+from splitbrain.harness.commands.run_output import exit_status_for_runs, print_run_result
+from splitbrain.harness.config.plan import parse_cluster_type
 from splitbrain.harness.failures.exclusive_faults import has_exclusive_faults
 from splitbrain.harness.failures.replay import (
     ReplayStatistics,
@@ -27,16 +28,20 @@ from splitbrain.harness.failures.replay import (
 )
 from splitbrain.harness.failures.shrink_passes import replace_scenario_fields
 from splitbrain.harness.failures.validate_scenario import require_builtin_store
-from splitbrain.harness.util.errors import UsageError, require_known_name
+from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import make_progress_reporter
 from splitbrain.harness.util.text import format_count
 
-HELP = """Repeat a run, or a scenario file, once or many times.
+HELP = """Repeat a run or a scenario file, once or many times.
 
-In the simulator, every event is identical as long as the node, the simulator and Python are the same. On real nodes, the run gets the same operations, and the same faults after the
-same events. With crash, compound or maintenance faults it gets new operations, because their steps take another time in each run. It first lists what the cluster cannot do, and at the end how often the failure occurred.
+In the simulator, every event is identical as long as the node, the simulator and Python are the same. On real nodes,
+the run gets the same operations, and the same faults after the same events. With crash, compound or maintenance faults
+it gets new operations, because the steps of those faults take a different time in each run. The command first lists
+what the cluster does not support, and at the end prints how often the failure occurred.
 
-Exit status: as for `run`, the worst of several runs; 4 also if a simulated replay of the same build diverged.
+Exit status: as for `run`, by the worst outcome of all runs. It is also 4 if a simulated replay of the same build
+diverged.
 
 Examples:
   splitbrain replay latest-violation
@@ -56,105 +61,100 @@ def command(
     cluster: Annotated[
         str,
         typer.Option(
-            help="Where to repeat it: local, docker or sim. Default: where the run was made, but sim for the built-in"
-            " Raft store, unless the run has crash, compound or maintenance faults.",
+            help="Where to repeat the run: local, docker or sim. Default: the run's own cluster, but sim for the"
+            " built-in Raft store, unless the run has crash, compound or maintenance faults.",
             show_default=False,
         ),
     ] = "",
     times: Annotated[
-        int, typer.Option(help="Number of runs. In the simulator, each has other delays, disks and clocks.")
+        int, typer.Option(help="Number of runs. In the simulator, each has different delays, disks and clocks.")
     ] = 1,
-    build: Annotated[str, typer.Option(help="Test another build. Default: that of the run.")] = "",
-    skip_adapter_check: SkipAdapterCheck = False,
-    out: Results = "results",
-    world: Annotated[int, typer.Option(hidden=True, help="The first world of --times in the simulator.")] = 0,
-    json: Json = False,
+    build: Annotated[str, typer.Option(help="Test another build. Default: the run's own build.")] = "",
+    skip_adapter_check: SkipAdapterCheckOption = False,
+    out: ResultsOption = "results",
+    world: Annotated[int, typer.Option(hidden=True, help="The simulator's salt for the first run of --times.")] = 0,
+    json: JsonOption = False,
 ) -> None:
     if cluster:
-        require_known_name("cluster", cluster, CLUSTER_TYPES)
+        cluster = parse_cluster_type(cluster)
     if times < 1:
         raise UsageError(f"--times must be 1 or more, not {times}")
-    original = load_replay_source(Path(out), run)
+    source = load_replay_source(Path(out), run)
     if skip_adapter_check:
-        original = msgspec.structs.replace(
-            original, scenario=replace_scenario_fields(original.scenario, skip_adapter_check=True)
-        )
-    plan = original.scenario.plan
+        source = replace(source, scenario=replace_scenario_fields(source.scenario, skip_adapter_check=True))
+    plan = source.scenario.plan
     if not cluster:
-        # Simulated nodes have no crash points, and other scripts run differently there.
-        cluster = "sim" if plan.system == BUILTIN and not has_exclusive_faults(original.scenario) else plan.cluster
-    folder = Path(out).absolute()
-    if cluster == "sim":
-        require_builtin_store(original.scenario, run)
-        if times > 1 or world:
-            _conclude(
-                replay_with_salts(original, world or 1, times, folder, build, make_progress_reporter()), json=json
-            )
-        _finish(replay_simulated(original, folder, build, make_progress_reporter(), sys.argv[1:]), json=json)
-    _conclude(
-        replay_on_real_cluster(original, cluster, times, folder, build, make_progress_reporter(), sys.argv[1:]),
-        json=json,
-    )
+        # Simulated nodes have no crash points, and compound and maintenance faults behave differently on them.
+        cluster = "sim" if plan.system == BUILTIN and not has_exclusive_faults(source.scenario) else plan.cluster
+    folder, progress = Path(out).absolute(), make_progress_reporter()
+    if cluster != "sim":
+        statistics = replay_on_real_cluster(source, cluster, times, folder, build, progress, sys.argv[1:])
+        _print_statistics_and_exit(statistics, json=json)
+    require_builtin_store(source.scenario, run)
+    if times > 1 or world:
+        _print_statistics_and_exit(replay_with_salts(source, world or 1, times, folder, build, progress), json=json)
+    _print_exact_replay_and_exit(replay_simulated(source, folder, build, progress, sys.argv[1:]), json=json)
 
 
-def _finish(replay: SimulatedReplay, *, json: bool) -> None:
+def _print_exact_replay_and_exit(replay: SimulatedReplay, *, json: bool) -> NoReturn:
     if json:
-        as_json({**msgspec.to_builtins(replay), "nondeterministic": replay.nondeterministic})
+        print_json({**msgspec.to_builtins(replay), "nondeterministic": replay.nondeterministic})
     else:
-        screen = console()
         for line in format_run_timeline(Path(replay.run.run)):
-            screen.print(escape(line))
+            print_plain(line)
         print_run_result(replay.run)
-        for sentence in _sentences(replay):
-            screen.print(escape(sentence))
-    raise typer.Exit(EXIT_STATUS["infrastructure" if replay.nondeterministic else replay.outcome])
+        for line in _compare_replay_with_original(replay):
+            print_plain(line)
+    raise typer.Exit(EXIT_STATUS[Outcome.INFRASTRUCTURE if replay.nondeterministic else replay.outcome])
 
 
-def _sentences(replay: SimulatedReplay) -> list[str]:
-    """What a replay says about the run that it repeats."""
-    told = []
-    if replay.outcome == "infrastructure" and replay.run.failure is None:
+def _compare_replay_with_original(replay: SimulatedReplay) -> list[str]:
+    """Returns lines that say whether the replay had the same failure and the same events as the original run."""
+    if replay.outcome == Outcome.INFRASTRUCTURE and replay.run.failure is None:
         return ["the replay could not run, so nothing is known about the failure"]
-    if replay.same_failure is not None:
-        got = replay.run.failure or "no failure"
-        told.append(
-            f"the same failure: {got}" if replay.same_failure else f"{got}, and not {replay.expected} as before"
-        )
-    told += [f"different: {sentence}" for sentence in replay.differences]
+    lines = []
+    failure = replay.run.failure or "no failure"
+    if replay.same_failure:
+        lines.append(f"the same failure: {failure}")
+    elif replay.same_failure is not None:
+        lines.append(f"{failure}, and not {replay.expected} as before")
+    lines += [f"different: {difference}" for difference in replay.differences]
     if replay.same_trace:
-        told.append("every event was identical")
+        lines.append("every event was identical")
     elif replay.nondeterministic:
-        told.append(
+        lines.append(
             "the replay diverged, although node, simulator and Python are the same:"
             " an internal error; please report it with the run's folder"
         )
     elif replay.same_trace is False:
-        told.append("the replay diverged, which is expected with these differences")
-    return told
+        lines.append("the replay diverged, which is expected with these differences")
+    return lines
 
 
-def _conclude(found: ReplayStatistics, *, json: bool) -> None:
+def _print_statistics_and_exit(statistics: ReplayStatistics, *, json: bool) -> NoReturn:
     if json:
-        as_json(found)
+        print_json(statistics)
     else:
-        screen = console()
-        for record in found.runs if found.cluster != "sim" else ():
-            screen.print(f"{record.outcome:14}  {escape(record.reasons[0])}\n                {escape(record.run)}")
-        screen.print(escape(_format_recurrence(found)))
-    raise typer.Exit(exit_status(found.runs))
+        if statistics.cluster != "sim":
+            for record in statistics.runs:
+                print_plain(f"{record.outcome:14}  {record.reasons[0]}\n{'':16}{record.run}")
+        print_plain(_format_recurrence(statistics))
+    raise typer.Exit(exit_status_for_runs(statistics.runs))
 
 
-def _format_recurrence(found: ReplayStatistics) -> str:
-    """How often the failure came, in a sentence."""
-    expected = found.expected or "a failure"
-    rate = found.rate
+def _format_recurrence(statistics: ReplayStatistics) -> str:
+    """Returns a line that says how often the same failure occurred, followed by indented lines on the other runs."""
+    expected, rate = statistics.expected or "a failure", statistics.rate
     if rate.low is None or rate.high is None:
-        return f"{expected}: no run on {found.cluster} gave a result; {found.could_not_run} could not run"
-    kinds = ", ".join(f"{name} {count}" for name, count in found.failures.items())
-    vague = [record.reasons[0] for record in found.runs if record.outcome == "inconclusive"]
-    told = f" ({len(vague)} of them inconclusive: {vague[0]})" if vague else ""
-    return (
-        f"{expected}: the same in {found.same} of {format_count(found.times, 'run')} on {found.cluster}"
-        f" (95 %: {rate.low:.0%} to {rate.high:.0%}), another failure in {found.another}, none in {found.passed}{told};"
-        f" {found.could_not_run} could not run{f'; {kinds}' if kinds else ''}"
+        return f"{expected}: no run on {statistics.cluster} gave a result; {statistics.could_not_run} could not run"
+    headline = (
+        f"{expected}: the same in {statistics.same} of {format_count(statistics.times, 'run')} on {statistics.cluster}"
+        f" (95 %: {rate.low:.0%} to {rate.high:.0%})"
     )
+    other_runs = f"another failure in {statistics.another}, none in {statistics.passed}"
+    if inconclusive := [record for record in statistics.runs if record.outcome == Outcome.INCONCLUSIVE]:
+        other_runs += f" ({len(inconclusive)} of them inconclusive: {inconclusive[0].reasons[0]})"
+    details = [f"{other_runs}; {statistics.could_not_run} could not run"]
+    if statistics.failures:
+        details.append(", ".join(f"{failure} {count}" for failure, count in statistics.failures.items()))
+    return "\n    ".join([headline, *details])

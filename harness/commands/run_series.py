@@ -6,43 +6,46 @@ import sys
 import time
 from collections.abc import Sequence
 
-import msgspec
+from msgspec.structs import replace
 
 from splitbrain.harness.analysis.failure_signature import violation_signatures
-from splitbrain.harness.analysis.legacy import is_interrupted
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.process.fork_client import FORK_SERVER
 from splitbrain.harness.runner.run import ReportPolicy, run_plan
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.progress import make_progress_reporter
 
-LAST_RUN_MARGIN = 1.2  # a run may take longer than those before it
+# To predict which run is the last one, the next run is assumed to take this many times the average so far.
+RUN_DURATION_MARGIN = 1.2
 
 
 @FORK_SERVER.keep_alive()
-def run_series(plan: Plan, seeds: range, budget_s: float | None, *, keep_going: bool = False) -> list[RunResult]:
+def run_series(plan: Plan, seeds: range, budget_seconds: float | None, *, keep_going: bool = False) -> list[RunResult]:
     """Runs each seed until the budget is spent, the user interrupts, or, unless `keep_going`, a run has a violation."""
     started = time.monotonic()
     results: list[RunResult] = []
     for seed in seeds:
-        elapsed_s = time.monotonic() - started
-        if budget_s is not None and results and elapsed_s >= budget_s:
+        elapsed_seconds = time.monotonic() - started
+        if budget_seconds is not None and results and elapsed_seconds >= budget_seconds:
             break
-        # Reports take time from the search. Of the passes only the last needs one, which shows the whole coverage.
-        expected_s = elapsed_s / len(results) if results else plan.seconds
-        may_be_last = budget_s is None or seed == seeds[-1] or elapsed_s + LAST_RUN_MARGIN * expected_s >= budget_s
-        draw: ReportPolicy = True if may_be_last else "unless-pass"
+        # Writing reports takes time from the search. So only the last passing run gets one, with the total coverage.
+        expected_seconds = elapsed_seconds / len(results) if results else plan.seconds
+        expected_end = elapsed_seconds + RUN_DURATION_MARGIN * expected_seconds
+        may_be_last = budget_seconds is None or seed == seeds[-1] or expected_end >= budget_seconds
+        report: ReportPolicy = True if may_be_last else "unless-pass"
         progress = make_progress_reporter()
-        result = run_plan(msgspec.structs.replace(plan, seed=seed), progress, sys.argv[1:], report=draw)
+        result = run_plan(replace(plan, seed=seed), progress, sys.argv[1:], report=report)
         results.append(result)
-        if is_interrupted(result) or (result.outcome == "violation" and not keep_going):
+        if result.is_interrupted or (result.outcome == Outcome.VIOLATION and not keep_going):
             break
-        if budget_s is None:
+        if budget_seconds is None:
             continue
-        if result.outcome == "infrastructure" and not any(sum(other.operations.values()) for other in results):
-            break  # the store does not even start, and further runs would fail in the same way
-        spent_s = time.monotonic() - started
-        progress.print_message(f"run {len(results)}: {result.outcome}; {spent_s:.0f} of {budget_s:g} s are spent")
+        if result.outcome == Outcome.INFRASTRUCTURE and not any(sum(run.operations.values()) for run in results):
+            # The store has never started, so further runs would fail in the same way.
+            break
+        spent = f"{time.monotonic() - started:.0f} of {budget_seconds:g} s are spent"
+        progress.print_message(f"run {len(results)}: {result.outcome}; {spent}")
     return results
 
 

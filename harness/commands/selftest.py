@@ -1,11 +1,11 @@
-"""`splitbrain selftest` outside of `./splitbrain`, which runs the tests itself: an installation has none."""
+"""Rejects `splitbrain selftest` in an installed package, which has no tests. In a clone, `./splitbrain` runs them."""
 
 from __future__ import annotations
 
 from splitbrain.harness.util.errors import UsageError
 
-HELP = "Run the tests of Splitbrain itself; needs a clone. Arguments go to pytest."
-SETTINGS = {"ignore_unknown_options": True, "allow_extra_args": True}  # of typer
+HELP = "Run the tests of Splitbrain itself; needs a clone. The arguments are passed to pytest."
+CONTEXT_SETTINGS = {"ignore_unknown_options": True, "allow_extra_args": True}
 
 
 def command() -> None:

@@ -1,4 +1,4 @@
-"""`splitbrain serve`: pages over all runs, live."""
+"""Implements `splitbrain serve`, which serves live web pages for all runs in a results folder."""
 
 from __future__ import annotations
 
@@ -8,14 +8,15 @@ from typing import Annotated
 
 import typer
 
-from splitbrain.harness.commands.output import Results
+from splitbrain.harness.commands.output import ResultsOption
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.web.app import create_results_app
 from splitbrain.harness.web.server import serve_until_interrupted
 
-HELP = """Show all runs in the browser, live: filters, kinds of violations, builds over time, comparisons, and what runs at the moment.
+HELP = """Show all runs in the browser, live.
 
-Only this machine can open the page. To let others see it, give an address and a password.
+The pages have filters, kinds of violations, builds over time, comparisons, and the runs that are in progress. By
+default, only this machine can open them. To give others access, set an address and a password.
 
 Examples:
   splitbrain serve
@@ -25,22 +26,22 @@ Examples:
 
 
 def command(
-    out: Results = "results",
-    host: Annotated[str, typer.Option(help="The address on which to listen.")] = "127.0.0.1",
-    port: Annotated[int, typer.Option(min=0, max=65535, help="The port; 0: any free one.")] = 8800,
+    out: ResultsOption = "results",
+    host: Annotated[str, typer.Option(help="The address to listen on.")] = "127.0.0.1",
+    port: Annotated[int, typer.Option(min=0, max=65535, help="The port to listen on. 0 means any free port.")] = 8800,
     token: Annotated[
-        str, typer.Option(envvar="SPLITBRAIN_TOKEN", help="The password for others who may see the runs.")
+        str, typer.Option(envvar="SPLITBRAIN_TOKEN", help="The password that others need to see the runs.")
     ] = "",
 ) -> None:
-    place = Path(out)
-    if not place.is_dir():
+    folder = Path(out)
+    if not folder.is_dir():
         raise UsageError(f"there is no folder {out}: make a run first, or name another folder with --out")
-    if not token and not _is_loopback(host):
+    if not token and not _is_loopback_host(host):
         raise UsageError(f"{host} can be reached from other machines: give a --token, the password for them")
-    serve_until_interrupted(create_results_app(place, token, host), host, port, "all runs: {} (Ctrl-C ends it)")
+    serve_until_interrupted(create_results_app(folder, token, host), host, port, "all runs: {} (Ctrl-C ends it)")
 
 
-def _is_loopback(host: str) -> bool:
+def _is_loopback_host(host: str) -> bool:
     try:
         return host == "localhost" or ipaddress.ip_address(host).is_loopback
     except ValueError:

@@ -1,4 +1,4 @@
-"""`splitbrain show RUN`: a summary of a run in the terminal, with the operations that matter."""
+"""Implements `splitbrain show`, which prints a summary of a stored run, with the operations of its counterexample."""
 
 from __future__ import annotations
 
@@ -6,19 +6,20 @@ import shlex
 from pathlib import Path
 
 from rich.markup import escape
-from rich.table import Table
+from rich.table import Column, Table
 
 from splitbrain.harness.commands.output import (
-    COLOURS,
-    AnyRun,
-    Json,
-    Results,
-    as_json,
-    console,
+    JsonOption,
+    ResultsOption,
+    RunArgument,
+    make_stdout_console,
     print_client_errors,
-    print_coverage,
-    tell_causes,
+    print_json,
+    print_labelled,
+    print_plain,
+    print_verdict,
 )
+from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.counterexample import CounterexampleRow, counterexample_rows, describe_violation_context
 from splitbrain.harness.reports.coverage_text import describe_coverage_map
 from splitbrain.harness.reports.headline import explain_outcome, recorded_outcome
@@ -32,7 +33,8 @@ from splitbrain.harness.util.program import PROGRAM
 
 HELP = """Print a summary of a run.
 
-It has the reason for the outcome, the rule that was broken, the operations that matter, and the commands for a closer look.
+The summary has the reason for the outcome, the rule that was broken, the relevant operations, and commands for
+investigating further.
 
 Examples:
   splitbrain show
@@ -40,75 +42,71 @@ Examples:
   splitbrain show results/sample --json
 """
 
-MOST_ROWS = 12
+MAX_PRINTED_OPERATIONS = 12
 
 
-def command(
-    run: AnyRun = "latest",
-    out: Results = "results",
-    json: Json = False,
-) -> None:
+def command(run: RunArgument = "latest", out: ResultsOption = "results", json: JsonOption = False) -> None:
     folder = find_run_folder(Path(out), run)
     try:
-        found = read_run(folder)
+        files = read_run(folder)
     except JSON_DECODE_ERRORS as error:
         raise UsageError(f"{folder / 'run.json'} is damaged: {error}") from error
-    outcome, rule = recorded_outcome(found), find_violated_rule(found.findings)
+    outcome = recorded_outcome(files)
+    rule = find_violated_rule(files.findings) if outcome == Outcome.VIOLATION else None
     if json:
-        as_json(
+        print_json(
             {
                 "run": str(folder),
                 "outcome": outcome,
-                "reasons": found.metadata.get("reasons") or [],
-                "rule": rule if outcome == "violation" else None,
-                "causes": explain_violation_causes(found),
-                "client_errors": found.client_errors,
-                "operations": counterexample_rows(found),
-                "surroundings": describe_violation_context(found),
-                "next": next_commands(found),
+                "reasons": files.metadata.get("reasons") or [],
+                "rule": rule,
+                "causes": explain_violation_causes(files),
+                "client_errors": files.client_errors,
+                "operations": counterexample_rows(files),
+                "surroundings": describe_violation_context(files),
+                "next": _suggest_next_commands(files),
             }
         )
         return
-    screen = console()
-    first, *more = explain_outcome(found)
-    screen.print(f"[{COLOURS[outcome]}]{outcome}[/]  {escape(first)}")
-    for sentence in more:
-        screen.print(f"    {escape(sentence)}")
-    tell_causes(explain_violation_causes(found))
-    if outcome == "violation" and rule:
-        screen.print(f"the rule    {escape(rule.statement)} ({escape(rule.source)})")
-    print_client_errors(found.client_errors, outcome)
-    if coverage := found.coverage:
-        print_coverage(describe_coverage_map(coverage))
-    _print_rows(counterexample_rows(found))
-    for fact in describe_violation_context(found):
-        screen.print(f"{escape(fact.name.lower()):<18}  {escape(fact.description)}")
-    for says, words in next_commands(found):
-        screen.print(f"{says:<18}  {escape(words)}")
+    headline, *details = explain_outcome(files)
+    print_verdict(outcome, headline, details)
+    print_labelled("led to it", *explain_violation_causes(files))
+    if rule:
+        print_labelled("the rule", f"{rule.statement} ({rule.source})")
+    print_client_errors(files.client_errors, outcome)
+    if coverage := files.coverage:
+        print_labelled("coverage", *describe_coverage_map(coverage))
+    _print_counterexample(counterexample_rows(files))
+    for fact in describe_violation_context(files):
+        print_plain(f"{fact.name.lower():<18}  {fact.description}")
+    for label, command_line in _suggest_next_commands(files):
+        print_plain(f"{label:<18}  {command_line}")
 
 
-def _print_rows(found: list[CounterexampleRow]) -> None:
-    """The operations of the counterexample, the last ones if there are many: what cannot be is among them."""
-    if not found:
+def _print_counterexample(rows: list[CounterexampleRow]) -> None:
+    """Prints the last operations of a counterexample, which include the impossible operation."""
+    if not rows:
         return
-    shown = Table(box=None, pad_edge=False, padding=(0, 2, 0, 0))
-    for heading in ("at, s", "client", "operation", "answer", "node"):
-        shown.add_column(heading, justify="right" if heading == "at, s" else "left")
-    for row in found[-MOST_ROWS:]:
-        mark = ("[bold red]", "[/]") if row.impossible else ("", "")
-        cells = (f"{row.start_ms / 1000:.4f}", row.process, row.operation, row.result, row.node)
-        shown.add_row(*(f"{mark[0]}{escape(cell)}{mark[1]}" for cell in cells))
-    console().print(shown)
-    if len(found) > MOST_ROWS:
-        console().print(f"    and {len(found) - MOST_ROWS} earlier operations, in counterexample/explain.md")
+    time_column = Column("at, s", justify="right")
+    table = Table(time_column, "client", "operation", "answer", "node", box=None, pad_edge=False, padding=(0, 2, 0, 0))
+    for row in rows[-MAX_PRINTED_OPERATIONS:]:
+        cells = [
+            escape(cell) for cell in (f"{row.start_ms / 1000:.4f}", row.process, row.operation, row.result, row.node)
+        ]
+        if row.impossible:
+            cells = [f"[bold red]{cell}[/]" for cell in cells]
+        table.add_row(*cells)
+    make_stdout_console().print(table)
+    if len(rows) > MAX_PRINTED_OPERATIONS:
+        print_plain(f"    and {len(rows) - MAX_PRINTED_OPERATIONS} earlier operations, in counterexample/explain.md")
 
 
-def next_commands(run: RunFiles) -> list[tuple[str, str]]:
-    """What one does next with such a run."""
-    place = relative_to_cwd(run.folder)
-    found = [("step by step", shlex.join([PROGRAM, "visualise", place]))]
-    if again := run.metadata.get("command"):
-        found.append(("again", str(again)))
-    if recorded_outcome(run) == "violation" and not run.imported_from:
-        found += [(words, shlex.join([PROGRAM, words, place])) for words in ("replay", "shrink")]
-    return found
+def _suggest_next_commands(files: RunFiles) -> list[tuple[str, str]]:
+    """Returns a label and a command line for each way to investigate the run further."""
+    folder = relative_to_cwd(files.folder)
+    commands = [("step by step", shlex.join([PROGRAM, "visualise", folder]))]
+    if original_command := files.metadata.get("command"):
+        commands.append(("again", str(original_command)))
+    if recorded_outcome(files) == Outcome.VIOLATION and not files.imported_from:
+        commands += [(name, shlex.join([PROGRAM, name, folder])) for name in ("replay", "shrink")]
+    return commands

@@ -1,4 +1,4 @@
-"""`splitbrain shrink RUN`: what the failure of a run needs."""
+"""Implements `splitbrain shrink`, which reduces a failing run to a minimal scenario with the same failure."""
 
 from __future__ import annotations
 
@@ -6,14 +6,13 @@ import os
 import shlex
 import shutil
 from pathlib import Path
-from typing import Annotated, Any, NoReturn
+from typing import Annotated, NoReturn
 
 import msgspec
 import typer
-from rich.markup import escape
 
 from splitbrain.harness.commands.budget import parse_budget_seconds
-from splitbrain.harness.commands.output import Json, as_json, console
+from splitbrain.harness.commands.output import EXIT_INTERRUPTED, FailingRunArgument, JsonOption, print_json, print_plain
 from splitbrain.harness.driver.scenario import encode_scenario
 from splitbrain.harness.failures.bug_report import adapter_folder, write_bug_report
 from splitbrain.harness.failures.replay import SCENARIO_FILE, ReplaySource, load_replay_source
@@ -27,15 +26,18 @@ from splitbrain.harness.util.program import PROGRAM
 from splitbrain.harness.util.progress import make_progress_reporter
 from splitbrain.harness.util.text import format_count
 
-HELP = """Reduce a failing run to what its failure needs.
+HELP = """Reduce a failing run to a minimal scenario with the same failure.
 
-On real nodes, it makes many short runs: with the faults that were in force when it failed, with fewer clients, nodes and operations. What still fails often is written into a folder
-that you can send: a scenario that `replay` repeats, a test for pytest, a report, and a text for an issue. It says first what that costs.
+On real nodes, the command first estimates how long it will take. It then makes many short runs, with only the faults
+that were active at the failure, and with fewer clients, nodes and operations. The smallest scenario that still fails
+often is written to a folder that you can share. That folder has a scenario for `replay`, a test for pytest, a report,
+and the text for an issue.
 
-Of a simulated run (`run --cluster sim`) it removes everything that the failure does not need. A smaller scenario counts only if it fails in the same way, and with other delays, disks,
-clocks and timeouts at least as often as the run did. Then it prints the scenario step by step.
+For a simulated run (`run --cluster sim`), the command removes everything that the failure does not need, and prints the
+scenario step by step. A smaller scenario is accepted only if it fails in the same way, and at least as often as the
+original when delays, disks, clocks and timeouts vary.
 
-Exit status: 0 shrunk, 2 wrong usage, or the run did not fail, 3 interrupted: the smallest scenario so far is written.
+Exit status: 0 shrunk, 2 usage error or the run did not fail, 3 interrupted (the smallest scenario so far is written).
 
 Examples:
   splitbrain shrink latest-violation
@@ -43,21 +45,22 @@ Examples:
   splitbrain shrink figure-8.json --budget 600 --json
 """
 
-MINIMAL = "1-minimal: without any one of its faults, operations, clients or nodes, it fails less often or not at all"
-WHY_NOT = {"budget": "the time limit was reached (--budget)", "interrupt": "interrupted"}
-INTERRUPTED = 3
-REAL_SECONDS, SIMULATED_SECONDS = 600.0, 120.0
+MINIMAL_MESSAGE = (
+    "1-minimal: without any one of its faults, operations, clients or nodes, it fails less often or not at all"
+)
+EARLY_STOP_MESSAGES = {"budget": "the time limit was reached (--budget)", "interrupt": "interrupted"}
+DEFAULT_REAL_BUDGET_SECONDS = 600.0
+DEFAULT_SIMULATED_BUDGET_SECONDS = 120.0
 
 
 def command(
-    run: Annotated[
-        str, typer.Argument(metavar="RUN", help="The run's folder or name, `latest-violation`, or a scenario file.")
-    ],
+    run: FailingRunArgument,
     out: Annotated[
         str,
         typer.Option(
             metavar="PLACE",
-            help="What to write. Default: a new folder beside the adapter; of a simulated run the file shrunk.json in its folder.",
+            help="The folder or file to write. Default: a new folder next to the adapter or, for a simulated run,"
+            " shrunk.json in the run's folder.",
         ),
     ] = "",
     budget: Annotated[
@@ -70,85 +73,94 @@ def command(
         ),
     ] = None,
     results: Annotated[str, typer.Option(help="The folder with all results.")] = "results",
-    json: Json = False,
+    json: JsonOption = False,
 ) -> None:
-    budget_s = parse_budget_seconds(budget)
-    original = load_replay_source(Path(results), run)
-    if original.scenario.plan.cluster != "sim":
-        pack(original, budget_s or REAL_SECONDS, Path(results), out, json=json)
-    if original.scenario.failure is None:
+    budget_seconds = parse_budget_seconds(budget)
+    source = load_replay_source(Path(results), run)
+    if source.scenario.plan.cluster != "sim":
+        write_bug_report_and_exit(source, budget_seconds or DEFAULT_REAL_BUDGET_SECONDS, Path(results), out, json=json)
+    if source.scenario.failure is None:
         raise UsageError(f"{run} did not fail: name a run that ended as a violation")
-    require_builtin_store(original.scenario, run)
-    source = original.scenario_path
-    target = (
-        Path(out)
-        if out
-        else source.with_name("shrunk.json" if source.stem == "scenario" else f"{source.stem}-shrunk.json")
-    )
+    require_builtin_store(source.scenario, run)
+    target = Path(out) if out else _choose_shrunk_scenario_path(source.scenario_path)
     if not target.absolute().parent.is_dir():
         raise UsageError(f"--out {target}: there is no folder {target.absolute().parent}")
-    found = shrink_simulated_run(original.scenario, budget_s or SIMULATED_SECONDS, make_progress_reporter())
-    target.write_bytes(encode_scenario(found.scenario))
-    as_json(_facts(found, target)) if json else _tell(found, target)
-    raise typer.Exit(INTERRUPTED if found.ended_by == "interrupt" else 0)
-
-
-def pack(
-    original: ReplaySource, budget: float, results: Path, out: str, *, json: bool, as_it_is: bool = False
-) -> NoReturn:
-    """Makes a failure of real nodes small, unless it is to stay `as_it_is`, and writes the folder that one can send."""
-    require_writable_results_dir(Path(out) if out else adapter_folder(original.scenario.plan))
-    run = obtain_failed_run(original, results, make_progress_reporter())
-    scenario = original.scenario
-    if as_it_is and not original.scenario_path.is_file():  # what its generators drew they draw again
-        plan = scenario.plan
-        scenario = replace_scenario_fields(
-            scenario, operations=None, periods=(plan.baseline_ns, plan.faults_end_ns, plan.faults_end_ns)
-        )
-    trials = results.absolute() / f"shrink-{os.getpid()}"
-    found, shown = shrink_real_run(scenario, run, trials, budget, make_progress_reporter(), only_measure=as_it_is)
-    folder = write_bug_report(found.scenario, shown, Path(out) if out else None)
-    shutil.rmtree(trials, ignore_errors=True)
+    budget_seconds = budget_seconds or DEFAULT_SIMULATED_BUDGET_SECONDS
+    result = shrink_simulated_run(source.scenario, budget_seconds, make_progress_reporter())
+    target.write_bytes(encode_scenario(result.scenario))
     if json:
-        as_json({**_facts(found, folder / SCENARIO_FILE), "folder": str(folder)})
+        print_json(_shrink_result_to_json(result, target))
     else:
-        _tell(found, folder)
-    raise typer.Exit(INTERRUPTED if found.ended_by == "interrupt" else 0)
+        _print_shrink_result(result, target)
+    raise typer.Exit(EXIT_INTERRUPTED if result.ended_by == "interrupt" else 0)
 
 
-def _facts(found: ShrinkResult, scenario: Path) -> dict[str, Any]:
+def _choose_shrunk_scenario_path(scenario_path: Path) -> Path:
+    if scenario_path.stem == "scenario":
+        return scenario_path.with_name("shrunk.json")
+    return scenario_path.with_name(f"{scenario_path.stem}-shrunk.json")
+
+
+def write_bug_report_and_exit(
+    source: ReplaySource, budget_seconds: float, results: Path, out: str, *, json: bool, only_measure: bool = False
+) -> NoReturn:
+    """Shrinks a failure on real nodes, and writes the folder with its bug report.
+
+    With `only_measure`, the scenario is not shrunk, and the runs only measure how often it fails.
+    """
+    scenario, plan = source.scenario, source.scenario.plan
+    require_writable_results_dir(Path(out) if out else adapter_folder(plan))
+    failed_run = obtain_failed_run(source, results, make_progress_reporter())
+    if only_measure and not source.scenario_path.is_file():
+        # The run had no scenario file, so its seed generates the same operations again, and they need not be stored.
+        periods = (plan.baseline_ns, plan.faults_end_ns, plan.faults_end_ns)
+        scenario = replace_scenario_fields(scenario, operations=None, periods=periods)
+    scratch_folder = results.absolute() / f"shrink-{os.getpid()}"
+    result, example_run = shrink_real_run(
+        scenario, failed_run, scratch_folder, budget_seconds, make_progress_reporter(), only_measure=only_measure
+    )
+    folder = write_bug_report(result.scenario, example_run, Path(out) if out else None)
+    shutil.rmtree(scratch_folder, ignore_errors=True)
+    if json:
+        print_json({**_shrink_result_to_json(result, folder / SCENARIO_FILE), "folder": str(folder)})
+    else:
+        _print_shrink_result(result, folder)
+    raise typer.Exit(EXIT_INTERRUPTED if result.ended_by == "interrupt" else 0)
+
+
+def _shrink_result_to_json(result: ShrinkResult, scenario_path: Path) -> dict[str, object]:
     return {
-        **msgspec.structs.asdict(found),
-        "scenario": str(scenario),
-        "failure": found.scenario.failure,
-        "fragile": found.fragile,
-        "wall_seconds": round(found.wall_seconds, 3),
-        "story": found.scenario.summary,
+        **msgspec.to_builtins(result),
+        "scenario": str(scenario_path),
+        "failure": result.scenario.failure,
+        "fragile": result.fragile,
+        "wall_seconds": round(result.wall_seconds, 3),
+        "story": result.scenario.summary,
     }
 
 
-def _tell(found: ShrinkResult, target: Path) -> None:
-    """`target`: the file of a simulated scenario, or the folder with that of real nodes."""
-    screen, simulated = console(), found.scenario.plan.cluster == "sim"
-    screen.print(f"{escape(str(found.scenario.failure))}: {found.before} -> {found.after}")
-    for number, line in enumerate(found.scenario.summary, 1):
-        screen.print(f"  {number:2}  {escape(line)}")
-    if found.ended_by:
-        screen.print(f"not known to be {'1-minimal' if simulated else 'the smallest'}: {WHY_NOT[found.ended_by]}")
-    elif simulated:
-        screen.print(MINIMAL)
-    if found.rate.tried:
-        fragile = ": fragile" if found.fragile else ""
-        asked = f"simulations with other delays and disks (before: {found.asked[-1]})" if simulated else "further runs"
-        screen.print(f"recurs    in {found.rate} {asked}{fragile}")
-    screen.print(
-        f"tried     {format_count(found.candidates, 'candidate')} by {format_count(found.runs, 'run')} in {found.wall_seconds:.0f} s"
-    )
-    if simulated:
-        screen.print(f"scenario  {escape(str(target))}")
+def _print_shrink_result(result: ShrinkResult, target: Path) -> None:
+    """Prints the shrunk scenario. `target` is the scenario file of a simulated run, or else the bug report's folder."""
+    cluster = result.scenario.plan.cluster
+    is_simulated = cluster == "sim"
+    print_plain(f"{result.scenario.failure}: {result.before} -> {result.after}")
+    for number, line in enumerate(result.scenario.summary, 1):
+        print_plain(f"  {number:2}  {line}")
+    if result.ended_by:
+        goal = "1-minimal" if is_simulated else "the smallest"
+        print_plain(f"not known to be {goal}: {EARLY_STOP_MESSAGES[result.ended_by]}")
+    elif is_simulated:
+        print_plain(MINIMAL_MESSAGE)
+    if result.rate.tried:
+        recurrence = f"in {result.rate} further runs"
+        if is_simulated:
+            recurrence = f"in {result.rate} simulations with other delays and disks (before: {result.asked[-1]})"
+        print_plain(f"recurs    {recurrence}{': fragile' if result.fragile else ''}")
+    candidates, runs = format_count(result.candidates, "candidate"), format_count(result.runs, "run")
+    print_plain(f"tried     {candidates} by {runs} in {result.wall_seconds:.0f} s")
+    if is_simulated:
+        print_plain(f"scenario  {target}")
         return
-    screen.print(
-        f"folder    {escape(str(target))}: {escape(', '.join(sorted(each.name for each in target.iterdir())))}"
-    )
-    words = [PROGRAM, "replay", str(target / SCENARIO_FILE), "--cluster", found.scenario.plan.cluster, "--times", "5"]
-    screen.print(f"again     {escape(shlex.join(words))}")
+    print_plain(f"folder    {target}: {', '.join(sorted(path.name for path in target.iterdir()))}")
+    replay_command = [PROGRAM, "replay", str(target / SCENARIO_FILE), "--cluster", cluster, "--times", "5"]
+    print_plain(f"again     {shlex.join(replay_command)}")

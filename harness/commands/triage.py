@@ -1,39 +1,50 @@
-"""`splitbrain triage`: the failures of a campaign, grouped by cause, and which of them are known."""
+"""Implements `splitbrain triage`, which lists a campaign's groups of failures, and marks them as known or fixed."""
 
 from __future__ import annotations
 
 import datetime as dt
+import itertools
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Annotated
 
 import msgspec
 import typer
+from msgspec.structs import replace
 from rich.markup import escape
 
 from splitbrain.harness.campaigns.failure_groups import (
     METADATA_FILE,
-    NEW,
     SUMMARY_FILE,
     CampaignOutline,
     CampaignSummary,
+    GroupStatus,
     GroupSummary,
-    folders_of,
-    note_on,
+    decide_group_status,
+    format_failure_rate,
+    join_matching_notes,
+    list_campaign_folders,
     read_campaign_outline,
     read_campaign_summary,
-    share,
-    status_in,
 )
 from splitbrain.harness.campaigns.known_failures import (
     KnownFailure,
-    Status,
-    id_of,
-    misspelt,
+    TriageStatus,
+    compute_group_id,
+    find_misspelled_signatures,
     read_known_failures,
     write_known_failures,
 )
-from splitbrain.harness.commands.output import Json, Results, as_json, console, say, split
+from splitbrain.harness.commands.output import (
+    JsonOption,
+    ResultsOption,
+    make_stdout_console,
+    print_json,
+    print_labelled,
+    print_notice,
+    print_plain,
+    split_comma_option,
+)
 from splitbrain.harness.run_dir import relative_to_cwd
 from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.program import PROGRAM
@@ -41,7 +52,9 @@ from splitbrain.harness.util.text import format_count
 
 HELP = """Group the failures of a campaign by cause, and mark groups as known or fixed.
 
-The marks go into known.toml beside the campaign's file, or where you are if that folder is gone; edit and commit it. Known failures do not make a campaign fail. A failure that was marked as fixed does if it comes back.
+The marks are written to known.toml next to the campaign's file, or to the working directory if that folder no longer
+exists. You can edit this file, and should commit it. A known failure does not make a campaign fail. A failure that was
+marked as fixed makes a campaign fail if it comes back.
 
 Examples:
   splitbrain triage
@@ -49,87 +62,89 @@ Examples:
   splitbrain triage nightly --fixed 52b768
   splitbrain triage nightly --known all
 """
-ALL = "all"
 
 
 def command(
     campaign: Annotated[
-        str, typer.Argument(metavar="CAMPAIGN", help="The name or folder of a campaign. Default: the last one.")
+        str, typer.Argument(metavar="CAMPAIGN", help="The name or folder of a campaign. Default: the latest one.")
     ] = "",
     known_: Annotated[
         str | None, typer.Option("--known", metavar="ID,...|all", help="Mark these groups as known.")
     ] = None,
     fixed: Annotated[str | None, typer.Option(metavar="ID,...|all", help="Mark these groups as fixed.")] = None,
     note: Annotated[
-        str, typer.Option(help="With --known or --fixed: a note for the file, such as the address of an issue.")
+        str, typer.Option(help="With --known or --fixed: a note for the file, such as the URL of an issue.")
     ] = "",
-    results: Results = "results",
-    json: Json = False,
+    results: ResultsOption = "results",
+    json: JsonOption = False,
 ) -> None:
-    folder = find_campaign(Path(results), campaign)
-    night, place = _ended(folder), Path(_facts(folder).known)
-    groups = night.groups
-    if not place.parent.is_dir():  # the campaign ran on another machine, or its file has moved
-        place = Path(place.name).absolute()
-    listed = read_known_failures(place)
-    marks = [*_marked(groups, known_, "known", note, listed), *_marked(groups, fixed, "fixed", note, listed)]
+    folder = find_campaign_folder(Path(results), campaign)
+    summary = _read_summary_of_ended_campaign(folder)
+    known_file = Path(_read_outline_or_fail(folder).known_failures_file)
+    if not known_file.parent.is_dir():
+        # The campaign ran on another machine, or its file has moved.
+        known_file = Path(known_file.name).absolute()
+    known = read_known_failures(known_file)
+    known_marks = _make_entries_for_groups(summary.groups, known_, TriageStatus.KNOWN, note, known)
+    fixed_marks = _make_entries_for_groups(summary.groups, fixed, TriageStatus.FIXED, note, known)
+    marks = [*known_marks, *fixed_marks]
     if note and not marks:
-        raise UsageError("--note stands beside a mark: add --known ID or --fixed ID")
-    if twice := {each.signature for each in marks if each.status == "known"} & {
-        each.signature for each in marks if each.status == "fixed"
-    }:
-        raise UsageError(f"{id_of(min(twice))} cannot be both known and fixed: give it to one of --known and --fixed")
+        raise UsageError("--note needs a mark: add --known ID or --fixed ID")
+    if conflicts := {mark.signature for mark in known_marks} & {mark.signature for mark in fixed_marks}:
+        group_id = compute_group_id(min(conflicts))
+        raise UsageError(f"{group_id} cannot be both known and fixed: give it to one of --known and --fixed")
     if marks:
-        write_known_failures(place, marks)
-        listed = read_known_failures(place)
-    for sentence in misspelt(listed):
-        say(sentence)
-    groups = [_as_listed(listed, each) for each in groups]
+        write_known_failures(known_file, marks)
+        known = read_known_failures(known_file)
+    for warning in find_misspelled_signatures(known):
+        print_notice(warning)
+    groups = [_update_group_status(group, known) for group in summary.groups]
     if json:
-        as_json({"campaign": str(folder), "known": str(place), "groups": groups})
+        print_json({"campaign": str(folder), "known": str(known_file), "groups": groups})
         return
-    for line in night.worse:
-        console().print(f"[red]compared[/]  {escape(line)}")
-    if not groups and not night.worse:
-        unknown = f", but {format_count(night.without_result, 'run')} of {night.runs:,} gave no result: {night.why}"
-        console().print(escape(f"{folder.name}: nothing failed{unknown if night.without_result else ''}"))
-    _tell(folder, place, groups, marked=len(marks))
+    _print_campaign_failures(summary, groups)
+    new_groups = [group for group in groups if group.status == GroupStatus.NEW]
+    if marks:
+        print_plain(f"{format_count(len(marks), 'mark')} written to {known_file}: commit it")
+    elif new_groups:
+        print_labelled("mark them", f"{PROGRAM} triage {relative_to_cwd(folder)} --known {new_groups[0].id}")
 
 
-def find_campaign(results: Path, text: str) -> Path:
-    """The folder of a campaign that a user named; "": the last one that began.
+def find_campaign_folder(results: Path, name: str) -> Path:
+    """Returns the folder of the campaign with this name or path, or of the latest campaign if `name` is empty.
 
     Raises:
-        UsageError: there is none, or it is of a version that did not group failures.
+        UsageError: There is no such campaign, or it comes from a version that did not group failures.
     """
-    if text:
-        # A campaign may have a name that something else has among the results.
-        last = folders_of(results, text)[-1:] if results.is_dir() else []
-        places = [place for place in (Path(text), results / text, *last) if (place / METADATA_FILE).is_file()]
+    all_folders = [path.parent for path in results.glob(f"*/{METADATA_FILE}")]
+    if name:
+        # The link `results/NAME` is missing if something else has that name, so the latest folder is tried too.
+        latest = list_campaign_folders(results, name)[-1:] if results.is_dir() else []
+        candidates = [path for path in (Path(name), results / name, *latest) if (path / METADATA_FILE).is_file()]
     else:
-        found = (path.parent for path in results.glob(f"*/{METADATA_FILE}") if not path.parent.is_symlink())
-        places = sorted(found, key=lambda place: _facts(place).began)[-1:]
-    if not places:
-        names = {path.parent.name for path in results.glob(f"*/{METADATA_FILE}")}
-        if text and names:
-            require_known_name("campaign", text, names)
+        real_folders = [path for path in all_folders if not path.is_symlink()]
+        candidates = sorted(real_folders, key=lambda path: _read_outline_or_fail(path).began)[-1:]
+    if not candidates:
+        if name and all_folders:
+            require_known_name("campaign", name, {path.name for path in all_folders})
         raise UsageError(
-            f"there is no campaign in {results}: run one with `{PROGRAM} campaign`, or name another folder with --results"
+            f"there is no campaign in {results}: run one with `{PROGRAM} campaign`,"
+            " or name another folder with --results"
         )
-    folder = places[0].resolve()
-    if not _facts(folder).known:
-        raise UsageError(f"{folder} is of an earlier version, which did not group failures: run the campaign again")
+    folder = candidates[0].resolve()
+    if not _read_outline_or_fail(folder).known_failures_file:
+        raise UsageError(f"{folder} is from an earlier version, which did not group failures: run the campaign again")
     return folder
 
 
-def _facts(folder: Path) -> CampaignOutline:
+def _read_outline_or_fail(folder: Path) -> CampaignOutline:
     try:
         return read_campaign_outline(folder)
     except (OSError, msgspec.DecodeError) as error:
         raise UsageError(f"{folder / METADATA_FILE} cannot be read: {error}") from error
 
 
-def _ended(folder: Path) -> CampaignSummary:
+def _read_summary_of_ended_campaign(folder: Path) -> CampaignSummary:
     try:
         return read_campaign_summary(folder)
     except FileNotFoundError as error:
@@ -138,56 +153,63 @@ def _ended(folder: Path) -> CampaignSummary:
         raise UsageError(f"{folder / SUMMARY_FILE} cannot be read: {error}") from error
 
 
-def _marked(
-    groups: list[GroupSummary], text: str | None, status: Status, note: str, listed: Sequence[KnownFailure]
+def _make_entries_for_groups(
+    groups: list[GroupSummary], ids_option: str | None, status: TriageStatus, note: str, known: Sequence[KnownFailure]
 ) -> list[KnownFailure]:
-    """The entries for the failures that were named; a note that one has stays until there is another one."""
-    if text is None:
+    """Returns entries for the groups that --known or --fixed names. Without a new note, an entry keeps its old one."""
+    if ids_option is None:
         return []
-    ids = {each.id: each for each in groups}
-    chosen = list(ids) if text == ALL else [require_known_name("failure", each, ids) for each in split(text)]
-    if not chosen:
-        raise UsageError(f"--{status} names no failure: {', '.join(ids) or 'there is none'}")
-    marks = [_mark(ids[each], status, note) for each in chosen]
-    notes = [next((old.note for old in listed if old.note and mark.replaces(old)), "") for mark in marks]
-    return [msgspec.structs.replace(mark, note=note or old) for mark, old in zip(marks, notes, strict=True)]
+    groups_by_id = {group.id: group for group in groups}
+    if ids_option == "all":
+        ids = list(groups_by_id)
+    else:
+        ids = [require_known_name("failure", group_id, groups_by_id) for group_id in split_comma_option(ids_option)]
+    if not ids:
+        raise UsageError(f"--{status} names no failure: {', '.join(groups_by_id) or 'there is none'}")
+    entries = []
+    for group_id in ids:
+        entry = _make_known_failure(groups_by_id[group_id], status)
+        old_note = next((old.note for old in known if old.note and entry.overlaps_with(old)), "")
+        entries.append(replace(entry, note=note or old_note))
+    return entries
 
 
-def _mark(group: GroupSummary, status: Status, note: str) -> KnownFailure:
+def _make_known_failure(group: GroupSummary, status: TriageStatus) -> KnownFailure:
+    has_only_planted_bugs = all(build.startswith("bug:") for build in group.builds)
     return KnownFailure(
         signature=group.signature,
-        also=tuple(group.also),
-        planted=tuple(group.builds) if all(build.startswith("bug:") for build in group.builds) else (),
+        also=tuple(group.other_signatures),
+        planted=tuple(group.builds) if has_only_planted_bugs else (),
         status=status,
         since=dt.datetime.now(dt.UTC).date(),
-        note=note,
-        example=f"splitbrain {group.command.partition(' ')[2]}",  # wherever a reader has it
+        # The path of the program is dropped, because it may be different for other readers of the file.
+        example=f"splitbrain {group.command.partition(' ')[2]}",
     )
 
 
-def _as_listed(listed: Sequence[KnownFailure], group: GroupSummary) -> GroupSummary:
-    """As the next night will see it."""
-    every = [(build, signature) for build in group.builds for signature in (group.signature, *group.also)]
-    shown = group.shown or every
-    return msgspec.structs.replace(group, status=status_in(listed, shown), note=note_on(listed, shown))
+def _update_group_status(group: GroupSummary, known: Sequence[KnownFailure]) -> GroupSummary:
+    """Returns the group with the status and the note that the next campaign will give it."""
+    # Summaries from earlier releases do not record which build had which signature.
+    build_signatures = group.build_signatures or list(itertools.product(group.builds, group.all_signatures))
+    status, note = decide_group_status(known, build_signatures), join_matching_notes(known, build_signatures)
+    return replace(group, status=status, note=note)
 
 
-def _tell(folder: Path, place: Path, groups: list[GroupSummary], *, marked: int) -> None:
-    screen = console()
-    for each in groups:
-        screen.print(f"{each.status:<6} [bold]{each.id}[/]  {escape(each.title)}")
-        builds = ", ".join(f"{build} ({count})" for build, count in each.builds.items())
-        screen.print(
-            escape(
-                f"       {format_count(each.runs, 'run')}, {share(each.rate)}, of {builds}; there since {each.first_seen}"
-            )
-        )
-        screen.print(escape(f"       {each.command}"))
-        if each.note:
-            screen.print(escape(f"       note: {each.note}"))
-    if marked:
-        screen.print(f"{format_count(marked, 'mark')} written to {escape(str(place))}: commit it")
-    elif any(each.status == NEW for each in groups):
-        screen.print(
-            f"mark them   {PROGRAM} triage {escape(relative_to_cwd(folder))} --known {next(each.id for each in groups if each.status == NEW)}"
-        )
+def _print_campaign_failures(summary: CampaignSummary, groups: list[GroupSummary]) -> None:
+    console = make_stdout_console()
+    for comparison in summary.failed_comparisons:
+        console.print(f"[red]compared[/]  {escape(comparison)}")
+    if not groups and not summary.failed_comparisons:
+        message = f"{summary.folder}: nothing failed"
+        if summary.runs_without_result:
+            runs = f"{format_count(summary.runs_without_result, 'run')} of {summary.runs:,}"
+            message += f", but {runs} gave no result: {summary.first_no_result_reason}"
+        print_plain(message)
+    for group in groups:
+        console.print(f"{group.status:<6} [bold]{group.id}[/]  {escape(group.title)}")
+        builds = ", ".join(f"{build} ({count})" for build, count in group.builds.items())
+        frequency = f"{format_count(group.runs, 'run')}, {format_failure_rate(group.rate)}"
+        print_plain(f"       {frequency}, of {builds}; there since {group.first_seen}")
+        print_plain(f"       {group.command}")
+        if group.note:
+            print_plain(f"       note: {group.note}")

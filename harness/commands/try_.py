@@ -1,4 +1,4 @@
-"""`splitbrain try`: whether an adapter reports correctly what its store did."""
+"""Implements `splitbrain try`, which checks whether an adapter correctly reports what its store did."""
 
 from __future__ import annotations
 
@@ -8,26 +8,28 @@ import typer
 from rich.markup import escape
 
 from splitbrain.harness.adapter_check.result_cache import check_and_cache
-from splitbrain.harness.adapter_check.run_checks import DEFAULT_NODE_COUNT
+from splitbrain.harness.adapter_check.run_checks import DEFAULT_NODE_COUNT, AdapterCheckResult
 from splitbrain.harness.adapters.catalog import prepare_adapter
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.commands.output import Json, as_json, console
-from splitbrain.harness.commands.run import Nodes, Set
+from splitbrain.harness.commands.output import JsonOption, make_stdout_console, print_json, print_plain
+from splitbrain.harness.commands.run_options import NodesOption, SetOption
 from splitbrain.harness.config.plan import validate_node_count
 from splitbrain.harness.runner.cluster_lifecycle import CLUSTER_OPENERS
 from splitbrain.harness.util.errors import require_known_name
 from splitbrain.harness.util.progress import make_progress_reporter
 from splitbrain.harness.util.text import format_count
 
-HELP = """Check an adapter: would it blame a correct store?
+HELP = """Check that an adapter would not blame a correct store.
 
-It starts a cluster, drops answers, cuts off clients and nodes, and kills all nodes. Then it compares what the adapter reported with what really happened. `run --system` does
-the same before the first run with a new version of an adapter.
+The command starts a cluster, drops responses, partitions clients and nodes, and kills all nodes. It then compares what
+the adapter reported with what really happened. `run --system` makes the same check before the first run with a new
+version of an adapter.
 
-`wrong` is what only the adapter can have done; `run` refuses it, unless you pass --skip-adapter-check.
-`unclear` is what a broken store explains as well: `run` goes on, and judges the store.
+`wrong` marks a result that only a bug in the adapter can explain. `run` rejects such an adapter, unless you pass
+--skip-adapter-check. `unclear` marks a result that a broken store could explain too. `run` then continues, and tests
+the store.
 
-Exit status: 0 the adapter may be right, 4 it is wrong, or the nodes did not start.
+Exit status: 0 the adapter may be right, 4 the adapter is wrong or the nodes did not start.
 
 Examples:
   splitbrain try my_store.py
@@ -35,8 +37,8 @@ Examples:
   splitbrain try my_store.py:OtherClass --cluster docker --json
 """
 
-WRONG = 4
-OTHER_NODE_COUNT = "the check could not finish. If the store needs another number of nodes, pass --nodes"
+EXIT_ADAPTER_WRONG = 4
+NODE_COUNT_HINT = "the check could not finish. If the store needs another number of nodes, pass --nodes"
 
 
 def command(
@@ -44,44 +46,48 @@ def command(
         str, typer.Argument(metavar="ADAPTER", help="The file of your adapter, or a name from `list systems`.")
     ],
     build: Annotated[str, typer.Option(help="The version of the store to start, as in `run --build`.")] = "",
-    options: Set = [],  # noqa: B006
+    options: SetOption = [],  # noqa: B006
     cluster: Annotated[str, typer.Option(help="Where the nodes run: local or docker.")] = "local",
-    nodes: Nodes = DEFAULT_NODE_COUNT,
-    json: Json = False,
+    nodes: NodesOption = DEFAULT_NODE_COUNT,
+    json: JsonOption = False,
 ) -> None:
     validate_node_count(nodes)
-    say, opened = (
-        make_progress_reporter().print_message,
-        CLUSTER_OPENERS[require_known_name("cluster", cluster, CLUSTER_OPENERS)],
-    )
-    # The workload is for programs of Maelstrom, which know one at a time; other adapters do not ask for it.
-    adapter = prepare_adapter(system, build, {"cluster": cluster, "seed": 1, "node_count": nodes}, say, tuple(options))
+    log_message = make_progress_reporter().print_message
+    open_cluster = CLUSTER_OPENERS[require_known_name("cluster", cluster, CLUSTER_OPENERS)]
+    settings = {"cluster": cluster, "seed": 1, "node_count": nodes}
+    adapter = prepare_adapter(system, build, settings, log_message, tuple(options))
     try:
-        trial = check_and_cache(adapter.with_settings(workloads=["register"]), opened, say, nodes)
+        # A Maelstrom program supports one workload at a time, so it must be told which. Other adapters ignore this.
+        result = check_and_cache(adapter.with_settings(workloads=["register"]), open_cluster, log_message, nodes)
     except ClusterError:
-        say(OTHER_NODE_COUNT)
+        log_message(NODE_COUNT_HINT)
         raise
-    if not trial.is_complete:
-        say(OTHER_NODE_COUNT)
-    right = not trial.findings and not trial.warnings
+    if not result.is_complete:
+        log_message(NODE_COUNT_HINT)
+    has_passed = not result.findings and not result.warnings
     if json:
-        as_json({"right": right, "system": adapter.describe_system(), "trial": trial})
+        print_json({"right": has_passed, "system": adapter.describe_system(), "trial": result})
     else:
-        screen = console()
-        for finding in trial.findings:
-            screen.print(f"[red]wrong[/]    {escape(finding.message)}")
-        for warning in trial.warnings:
-            screen.print(f"[yellow]unclear[/]  {escape(warning.message)}")
-        for note in trial.notes:
-            screen.print(f"[yellow]note[/]     {escape(note)}")
-        if trial.failover_seconds:
-            how = "runs measure this, too, unless the adapter has a `tempo`"
-            screen.print(
-                f"tempo    {max(1.0, trial.failover_seconds):g}: a new leader took {trial.failover_seconds:g} s ({how})"
-            )
-        if right:
-            passed = f"passed {format_count(len(trial.steps_run), 'check')} in {trial.seconds:g} s"
-            screen.print(f"[green]right[/]    {escape(adapter.name)} ({adapter.capabilities.name}) {passed}")
+        _print_adapter_check_details(result)
+        if has_passed:
+            name = f"{adapter.name} ({adapter.capabilities.name})"
+            checks = format_count(len(result.steps_run), "check")
+            make_stdout_console().print(f"[green]right[/]    {escape(name)} passed {checks} in {result.seconds:g} s")
         else:
-            screen.print(f"logs     {escape(trial.log_folder)}")
-    raise typer.Exit(WRONG if trial.findings else 0)
+            print_plain(f"logs     {result.log_folder}")
+    raise typer.Exit(EXIT_ADAPTER_WRONG if result.findings else 0)
+
+
+def _print_adapter_check_details(result: AdapterCheckResult) -> None:
+    console = make_stdout_console()
+    for finding in result.findings:
+        console.print(f"[red]wrong[/]    {escape(finding.message)}")
+    for warning in result.warnings:
+        console.print(f"[yellow]unclear[/]  {escape(warning.message)}")
+    for note in result.notes:
+        console.print(f"[yellow]note[/]     {escape(note)}")
+    if result.failover_seconds:
+        print_plain(
+            f"failover a new leader took {result.failover_seconds:g} s, so the time scale is"
+            f" {max(1.0, result.failover_seconds):g} (runs measure this too, unless the adapter has a `time_scale`)"
+        )

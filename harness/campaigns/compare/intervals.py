@@ -1,6 +1,6 @@
-"""How many times as much one build has as another, as far as pairs of runs show it: Student's intervals on logarithms.
+"""Computes confidence intervals for the metrics of two builds, using Student's t-distribution on logarithms.
 
-Operations of one run are not independent of each other (one election delays hundreds), so runs are the units, never operations.
+The operations of one run are not independent: one election delays hundreds of them. So each run counts as one sample.
 """
 
 from __future__ import annotations
@@ -15,64 +15,68 @@ from scipy import special
 
 from splitbrain.harness.util.stats import Estimate
 
-ALPHA = 0.05  # how often an interval may miss the truth
-POWER = 0.8  # how often a difference of the smallest visible size is seen
-LARGEST_LOGARITHM = 100.0  # of a factor that is still a number to read
-
-
-def estimate_geometric_mean(values: Sequence[float]) -> Estimate:
-    """The geometric mean over runs, with Student's interval on the logarithms; figures of runs differ by factors, not by sums."""
-    return _exponential(_logarithms(values), ALPHA)
+ALPHA = 0.05  # A confidence interval may miss the true value with this probability.
+POWER = 0.8  # The minimum detectable difference is detected with this probability.
+MAX_LOG_FACTOR = 100.0  # Logarithms are clamped to this size, so that the resulting factors stay finite and printable.
 
 
 class Ratio(Estimate, frozen=True):
-    """How many times as much B has as A; 1 in between `low` and `high` means that they may be the same."""
+    """The value of build B divided by the value of build A, with a confidence interval."""
 
-    pairs: int = 0  # of runs that it rests on
-    min_detectable: float | None = msgspec.field(
-        default=None, name="visible"
-    )  # the smallest factor that so many pairs would have shown four times in five
+    pairs: int = 0  # The estimate is based on this many pairs of runs.
+    # This is the smallest ratio that this many pairs would detect with the probability `POWER`.
+    min_detectable: float | None = msgspec.field(default=None, name="visible")
 
     @property
     def differs(self) -> bool:
-        """Whether a difference is shown."""
+        """Returns whether the difference is significant, which means that the interval excludes 1."""
         return self.low is not None and self.high is not None and not self.low <= 1 <= self.high
 
 
-def estimate_paired_ratio(
-    first: Sequence[float], second: Sequence[float], alpha: float = ALPHA, min_spread: float = 0.0
-) -> Ratio:
-    """B against A over pairs of runs: Student's paired interval on the logarithms of their ratios, false with probability `wrong`.
+def estimate_geometric_mean(values: Sequence[float]) -> Estimate:
+    """Returns the geometric mean with its confidence interval. The mean is geometric because runs differ by factors."""
+    return _estimate_from_logarithms(_logs_of_positive_values(values), ALPHA)
 
-    With few pairs its coverage is right, where that of a bootstrap is far too small. Pairs that lack a figure are left out. The
-    smallest visible factor is an approximation that takes the spread for known. A spread below `least` is taken for chance.
+
+def estimate_paired_ratio(
+    values_a: Sequence[float], values_b: Sequence[float], alpha: float = ALPHA, min_spread: float = 0.0
+) -> Ratio:
+    """Returns the ratio of B to A, with a paired t-interval on the logarithms of the pairs' ratios.
+
+    With few pairs, a t-interval has the correct coverage, while a bootstrap interval is far too narrow. Pairs with a
+    missing value are skipped. A standard deviation below `min_spread` is treated as luck, and raised to that value.
+    The minimum detectable ratio is an approximation that treats the standard deviation as known.
     """
-    pairs = [(a, b) for a, b in zip(first, second, strict=True) if a > 0 and b > 0 and math.isfinite(a + b)]
-    logarithms = _logarithms([b / a for a, b in pairs])
-    estimate = _exponential(logarithms, alpha, min_spread)
+    pairs = [(a, b) for a, b in zip(values_a, values_b, strict=True) if a > 0 and b > 0 and math.isfinite(a + b)]
+    logarithms = _logs_of_positive_values([b / a for a, b in pairs])
+    estimate = _estimate_from_logarithms(logarithms, alpha, min_spread)
     count = len(pairs)
     if estimate.low is None:
         return Ratio(estimate.value, pairs=count)
-    # stdtrit: the quantile of Student's distribution.
-    to_see = special.stdtrit(count - 1, 1 - alpha / 2) + special.stdtrit(count - 1, POWER)
-    # Few pairs show too small a spread more often than too large a one.
-    usual = max(min_spread, float(np.std(logarithms)) * math.sqrt(count / special.chdtri(count - 1, 0.5)))
-    visible = math.exp(min(to_see * usual / math.sqrt(count), LARGEST_LOGARITHM))
-    return Ratio(estimate.value, estimate.low, estimate.high, count, visible)
+    # `stdtrit` is the quantile function of Student's t-distribution.
+    standard_errors_needed = special.stdtrit(count - 1, 1 - alpha / 2) + special.stdtrit(count - 1, POWER)
+    # A small sample usually underestimates the standard deviation. The chi-squared median corrects that bias.
+    spread = max(min_spread, float(np.std(logarithms)) * math.sqrt(count / special.chdtri(count - 1, 0.5)))
+    min_detectable = math.exp(min(standard_errors_needed * spread / math.sqrt(count), MAX_LOG_FACTOR))
+    return Ratio(estimate.value, estimate.low, estimate.high, count, min_detectable)
 
 
-def _logarithms(values: Sequence[float]) -> NDArray[np.float64]:
+def _logs_of_positive_values(values: Sequence[float]) -> NDArray[np.float64]:
     return np.log([value for value in values if value > 0 and math.isfinite(value)])
 
 
-def _exponential(logarithms: NDArray[np.float64], wrong: float, least: float = 0.0) -> Estimate:
+def _estimate_from_logarithms(logarithms: NDArray[np.float64], alpha: float, min_spread: float = 0.0) -> Estimate:
+    """Computes the mean of logarithms with its t-interval, and converts the result back to the original scale."""
     count = len(logarithms)
     if not count:
         return Estimate(None)
-    middle = float(np.mean(logarithms))
+    mean = float(np.mean(logarithms))
     if count == 1:
-        return Estimate(math.exp(middle))
-    spread = max(least, float(np.std(logarithms, ddof=1))) / math.sqrt(count)
-    reach = special.stdtrit(count - 1, 1 - wrong / 2) * spread
-    low, high = (math.exp(max(-LARGEST_LOGARITHM, min(LARGEST_LOGARITHM, middle + side * reach))) for side in (-1, 1))
-    return Estimate(math.exp(middle), low, high)
+        return Estimate(math.exp(mean))
+    standard_error = max(min_spread, float(np.std(logarithms, ddof=1))) / math.sqrt(count)
+    margin = special.stdtrit(count - 1, 1 - alpha / 2) * standard_error
+    return Estimate(math.exp(mean), _exp_with_clamping(mean - margin), _exp_with_clamping(mean + margin))
+
+
+def _exp_with_clamping(logarithm: float) -> float:
+    return math.exp(max(-MAX_LOG_FACTOR, min(MAX_LOG_FACTOR, logarithm)))

@@ -1,7 +1,8 @@
-"""What one run contributes to a comparison: a few figures, taken from its tables."""
+"""Computes the metrics of one run, such as latency and throughput, for a comparison of two builds."""
 
 from __future__ import annotations
 
+import math
 from pathlib import Path
 
 import msgspec
@@ -11,17 +12,17 @@ import pandas as pd
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.recorder import read_json_lines
 from splitbrain.harness.runner.run_result import RunResult
+from splitbrain.harness.util.units import MILLISECOND, SECOND
 from splitbrain.workloads.generator import READS
 from splitbrain.workloads.turns import LATENCY_PHASE_FRACTION
 
-MILLISECOND, SECOND = 1e6, 1e9  # in nanoseconds
 KIBIBYTE = 1024
-UNKNOWN = float("nan")
-WARM = SECOND / 2  # at the beginning: caches are still cold, and connections are made
+# Operations during the warm-up are ignored, because caches are cold and connections are still being opened.
+WARM_UP_NS = SECOND / 2
 
 
 class ComparisonMetric(msgspec.Struct, frozen=True):
-    """Something that is compared. `key` is its name in --limit and in `Sample`."""
+    """Describes a metric. Its `key` identifies it in the option `--limit` and in `RunMetrics`."""
 
     key: str
     name: str
@@ -44,65 +45,84 @@ METRICS = (
 
 
 class RunMetrics(msgspec.Struct, frozen=True):
-    """One run and its figures, by their keys; nan where it has none."""
+    """A run's result with the value of each metric. A metric that could not be measured is NaN."""
 
     record: RunResult
     metrics: dict[str, float]
 
 
 def measure_run(record: RunResult, plan: Plan) -> RunMetrics:
-    """The figures of a run. One whose cluster never came up has no tables, and contributes none.
-
-    Speed is measured before the faults, where the builds take turns; simulated time has no moods, and counts whole.
-    """
+    """Computes a run's metrics from its tables. If the cluster never started, there are no tables, and all are NaN."""
     tables = Path(record.run) / "tables"
-    figures = {figure.key: UNKNOWN for figure in METRICS}
+    metrics = {metric.key: math.nan for metric in METRICS}
     try:
         operations = pd.read_parquet(
             tables / "operations.parquet", columns=["f", "type", "error", "latency", "start", "end"]
         )
-        gaps = pd.read_csv(tables / "unavailability.csv")
+        outages = pd.read_csv(tables / "unavailability.csv")
     except FileNotFoundError:
-        return RunMetrics(record, figures)
-    # A comparison that did not hold was refused: the store did answer.
-    refused = (operations["type"] == "fail") & operations["error"].isin(["cas-mismatch", "cas-refused"])
-    answered = (operations["type"] == "ok") | refused
-    outages = gaps.loc[gaps["kind"] == "leader-kill", "seconds"].astype("float64")
-    troubled = operations["start"] >= (plan.baseline_ns if plan.side and plan.faults else 0)
-    figures["availability"] = answered[troubled].mean() if troubled.any() else answered.mean()
-    figures["failover"] = outages.median()
-    since, until = (WARM, float(plan.baseline_ns)) if plan.side else (0.0, float(operations["end"].max()))
-    calm = operations[answered & operations["start"].between(since, until)]
-    if not len(calm):
-        return RunMetrics(record, figures)
-    alone = LATENCY_PHASE_FRACTION * until if plan.side else until
-    together = calm[calm["start"] >= alone] if plan.side else calm
-    figures["throughput"] = len(together) / (_busy_time_ns(together) if plan.side else until) * SECOND
-    ok = calm[(calm["type"] == "ok") & (calm["start"] <= alone)]
-    latencies = (ok["latency"].astype("float64") / MILLISECOND).groupby(ok["f"].isin(READS))
+        return RunMetrics(record, metrics)
+    # A compare-and-set that fails because of a different value still counts as a response from the store.
+    is_cas_mismatch = (operations["type"] == "fail") & operations["error"].isin(["cas-mismatch", "cas-refused"])
+    has_response = (operations["type"] == "ok") | is_cas_mismatch
+    is_during_faults = operations["start"] >= (plan.baseline_ns if plan.side and plan.faults else 0)
+    metrics["availability"] = has_response[is_during_faults].mean() if is_during_faults.any() else has_response.mean()
+    metrics["failover"] = outages.loc[outages["kind"] == "leader-kill", "seconds"].astype("float64").median()
+    metrics |= _measure_speed(operations[has_response], float(operations["end"].max()), Path(record.run), plan)
+    return RunMetrics(record, metrics)
+
+
+def _measure_speed(completed: pd.DataFrame, run_end_ns: float, folder: Path, plan: Plan) -> dict[str, float]:
+    """Returns the throughput, the latencies and the resource use of the operations that got a response.
+
+    If the builds take turns, only the time before the faults counts: its first part measures latency, and its second
+    part throughput. Otherwise the whole run counts, as in the simulator, which has no noise from the machine.
+    """
+    start_ns, end_ns = (WARM_UP_NS, float(plan.baseline_ns)) if plan.side else (0.0, run_end_ns)
+    measured = completed[completed["start"].between(start_ns, end_ns)]
+    if measured.empty:
+        return {}
+    metrics = {}
+    if plan.side:
+        latency_phase_end_ns = LATENCY_PHASE_FRACTION * end_ns
+        throughput_phase = measured[measured["start"] >= latency_phase_end_ns]
+        metrics["throughput"] = len(throughput_phase) / _busy_time_ns(throughput_phase) * SECOND
+    else:
+        latency_phase_end_ns = end_ns
+        metrics["throughput"] = len(measured) / end_ns * SECOND
+    ok = measured[(measured["type"] == "ok") & (measured["start"] <= latency_phase_end_ns)]
+    latencies_ms = (ok["latency"].astype("float64") / MILLISECOND).groupby(ok["f"].isin(READS))
     for percent in (50, 90, 99):
-        # Reads and updates may take times of their own: a quantile of both together would lie anywhere between them.
-        figures[f"p{percent}"] = float(np.exp(np.log(latencies.quantile(percent / 100)).mean()))
-    medians = latencies.median()
-    figures["reads"], figures["updates"] = medians.get(True, UNKNOWN), medians.get(False, UNKNOWN)
-    figures["cpu"], figures["written"] = _resource_use_per_operation(Path(record.run), calm["start"], since, until)
-    return RunMetrics(record, figures)
+        # Reads and updates can have very different latencies, and a quantile of their mixture could fall anywhere
+        # between the two. So the metric is the geometric mean of the two separate quantiles.
+        metrics[f"p{percent}"] = float(np.exp(np.log(latencies_ms.quantile(percent / 100)).mean()))
+    median_by_is_read = latencies_ms.median()
+    metrics["reads"] = median_by_is_read.get(True, math.nan)
+    metrics["updates"] = median_by_is_read.get(False, math.nan)
+    metrics["cpu"], metrics["written"] = _resource_use_per_operation(folder, measured["start"], start_ns, end_ns)
+    return metrics
 
 
 def _busy_time_ns(operations: pd.DataFrame) -> float:
-    """For how long any of them was under way: a build's turns, and what its last operations took of the other one's."""
+    """Returns the time during which at least one of the operations was in progress, or NaN if that time is zero.
+
+    This covers a build's turns, and also the time by which its last operations ran into the other build's turns.
+    """
     spans = operations[["start", "end"]].astype("float64").sort_values("start")
-    reached = spans["end"].cummax()
-    return float((reached - np.fmax(spans["start"], reached.shift())).sum()) or UNKNOWN
+    latest_end = spans["end"].cummax()
+    return float((latest_end - np.fmax(spans["start"], latest_end.shift())).sum()) or math.nan
 
 
-def _resource_use_per_operation(run: Path, starts: pd.Series[int], since: float, until: float) -> tuple[float, float]:
-    """Milliseconds of processor time and KiB written, of all nodes together, for each operation that began meanwhile."""
-    lines = [line for line in read_json_lines(run / "cluster.jsonl") if line["kind"] == "resources"]
-    seen = pd.DataFrame(lines, columns=["t", "node", "cpu_seconds", "written_bytes"])
-    nodes = seen[seen["t"].between(since, until)].groupby("node")
-    if not len(seen) or (nodes.size() < 2).any():
-        return UNKNOWN, UNKNOWN
-    taken = nodes.diff().clip(lower=0).sum()  # a node that restarts counts from nothing again
-    count = starts.between(nodes["t"].first().mean(), nodes["t"].last().mean()).sum()
-    return taken["cpu_seconds"] * 1000 / count, taken["written_bytes"] / KIBIBYTE / count
+def _resource_use_per_operation(
+    folder: Path, operation_starts_ns: pd.Series[int], start_ns: float, end_ns: float
+) -> tuple[float, float]:
+    """Returns the CPU milliseconds and the KiB written by all nodes, per operation that started in the given period."""
+    events = [event for event in read_json_lines(folder / "cluster.jsonl") if event["kind"] == "resources"]
+    samples = pd.DataFrame(events, columns=["t", "node", "cpu_seconds", "written_bytes"])
+    by_node = samples[samples["t"].between(start_ns, end_ns)].groupby("node")
+    if samples.empty or (by_node.size() < 2).any():
+        return math.nan, math.nan
+    # A node's counters go back to zero when it restarts, so negative differences are ignored.
+    used = by_node.diff().clip(lower=0).sum()
+    count = operation_starts_ns.between(by_node["t"].first().mean(), by_node["t"].last().mean()).sum()
+    return used["cpu_seconds"] * 1000 / count, used["written_bytes"] / KIBIBYTE / count

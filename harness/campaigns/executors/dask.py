@@ -1,6 +1,8 @@
-"""A crew on other machines: workers of dask.distributed. The source tree travels with the errands, by its digest.
+"""Runs a campaign's jobs on other machines, using workers of dask.distributed.
 
-A worker that dies loses nothing: its errand is done by another one, and counts when its answer is here. Workers say which clusters they can run.
+The source tree is sent along with the jobs, and identified by its digest. If a worker dies, Dask gives its job to
+another worker, and the job counts only once its result arrives here. Workers declare the types of cluster that they can
+run as Dask resources.
 """
 
 from __future__ import annotations
@@ -18,11 +20,17 @@ from pathlib import Path
 from typing import Any
 
 import msgspec
+from msgspec.structs import replace
 
 from splitbrain.harness.adapters.builtin.builds import PROJECT_ROOT
 from splitbrain.harness.adapters.dependencies import LogMessage, install_libraries
 from splitbrain.harness.campaigns.executors import dask_task
-from splitbrain.harness.campaigns.executors.local import LOOK_SECONDS, WorkerPool, limit_of, without_result
+from splitbrain.harness.campaigns.executors.local import (
+    POLL_TIMEOUT_SECONDS,
+    WorkerPool,
+    compute_job_timeout_seconds,
+    make_failed_job_result,
+)
 from splitbrain.harness.campaigns.jobs import Job, JobResult
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import Plan
@@ -31,141 +39,154 @@ from splitbrain.harness.search import memory_file
 from splitbrain.harness.search.fault_kinds import uses_search_memory
 from splitbrain.harness.util.program import PROGRAM
 
-LIBRARIES = ("distributed==2026.11.0",)  # the same on all machines
-AHEAD = 2  # errands for each thread of the workers: none of them waits for the next one
-PARTS = ("harness", "checker", "workloads", "raftnode", "docker", "requirements")
-POLL_SECONDS = 0.02
+DASK_REQUIREMENTS = ("distributed==2026.11.0",)  # All machines must use the same version of Dask.
+JOBS_PER_THREAD = 2  # Each worker thread has a second job queued, so that it never waits for the next one.
+SHIPPED_FOLDERS = ("harness", "checker", "workloads", "raftnode", "docker", "requirements")
+FUTURE_POLL_INTERVAL_SECONDS = 0.02
 
 
-def install_and_import(name: str, say: LogMessage, libraries: Sequence[str] = LIBRARIES) -> Any:
-    """A module whose libraries are installed when they are needed first. Raises `UsageError`."""
-    folder = install_libraries(list(libraries), "this", say)
+def install_and_import(module: str, log_message: LogMessage, requirements: Sequence[str] = DASK_REQUIREMENTS) -> Any:
+    """Imports an optional module, and installs its requirements on first use. Raises `UsageError`."""
+    folder = install_libraries(list(requirements), "this", log_message)
+    # The folder goes last, so that Splitbrain's locked packages take priority over the versions in it.
     if folder not in sys.path:
-        sys.path.append(folder)  # what we bring ourselves comes first
-    return importlib.import_module(name)
+        sys.path.append(folder)
+    return importlib.import_module(module)
 
 
 class DaskPool(WorkerPool):
-    """The workers that one scheduler has."""
+    """Runs jobs on the workers of one Dask scheduler."""
 
-    def __init__(self, address: str, out: Path, say: LogMessage, timeout: float = 0.0) -> None:
-        """Raises `ClusterError` if nobody answers there."""
-        self._timeout = timeout
-        distributed = install_and_import("distributed", say)
-        install_and_import("cloudpickle", say).register_pickle_by_value(dask_task)
+    def __init__(self, address: str, out: Path, log_message: LogMessage, timeout_seconds: float = 0.0) -> None:
+        """Connects to the scheduler. Raises `ClusterError` if it cannot be reached."""
+        self._timeout_seconds = timeout_seconds
+        distributed = install_and_import("distributed", log_message)
+        install_and_import("cloudpickle", log_message).register_pickle_by_value(dask_task)
         try:
             self._client = distributed.Client(address, timeout=10, set_as_default=False)
         except (OSError, ValueError) as error:
-            raise ClusterError(f"no scheduler answers at {address}: {error}") from error
-        packed = zip_source_tree()
-        self._digest = hashlib.sha256(packed).hexdigest()[:16]
-        self._tree = self._client.scatter(packed, broadcast=True)
+            raise ClusterError(f"cannot reach a scheduler at {address}: {error}") from error
+        source_zip = zip_source_tree()
+        self._source_digest = hashlib.sha256(source_zip).hexdigest()[:16]
+        self._source_future = self._client.scatter(source_zip, broadcast=True)
         self._out = out
-        self._under_way: dict[Any, Job] = {}
-        self._say = say
-        self._lacking: set[str] = set()
+        self._jobs_by_future: dict[Any, Job] = {}
+        self._log_message = log_message
+        self._clusters_reported_missing: set[str] = set()
         self._interrupted = False
 
-    def _workers(self) -> list[dict[str, Any]]:
+    def _fetch_worker_info(self) -> list[dict[str, Any]]:
         return list(self._client.scheduler_info(n_workers=-1)["workers"].values())
 
     def count_threads(self) -> int:
-        """How many errands the workers can do at once."""
-        return sum(worker["nthreads"] for worker in self._workers())
+        """Returns the number of jobs that the workers can run at the same time."""
+        return sum(worker["nthreads"] for worker in self._fetch_worker_info())
 
     def lacks_cluster(self, cluster: str) -> bool:
-        """Says it once if no worker runs such clusters: one may come yet."""
-        lacking = not any(cluster in worker["resources"] for worker in self._workers())
-        if lacking and cluster not in self._lacking:
-            self._lacking.add(cluster)
-            how = f"`{PROGRAM} worker --help` says how to start it"
-            self._say(f"no worker runs {cluster} clusters: waiting for one ({how})")
-        return lacking
+        """Returns whether no worker can run this type of cluster yet, and prints a message the first time."""
+        is_missing = not any(cluster in worker["resources"] for worker in self._fetch_worker_info())
+        if is_missing and cluster not in self._clusters_reported_missing:
+            self._clusters_reported_missing.add(cluster)
+            self._log_message(
+                f"no worker runs {cluster} clusters: waiting for one (`{PROGRAM} worker --help` says how to start it)"
+            )
+        return is_missing
 
-    def has_capacity_for(self, _errand: Job) -> bool:
-        return len(self._under_way) < max(1, AHEAD * self.count_threads())
+    def has_capacity_for(self, _job: Job) -> bool:
+        return len(self._jobs_by_future) < max(1, JOBS_PER_THREAD * self.count_threads())
 
-    def submit_job(self, errand: Job) -> None:
-        memory = memory_file.load_memory(errand.plan) if uses_search_memory(errand.plan) else None
+    def submit_job(self, job: Job) -> None:
+        memory = memory_file.load_memory(job.plan) if uses_search_memory(job.plan) else None
         future = self._client.submit(
-            dask_task.do,
-            self._tree,
-            self._digest,
-            msgspec.json.encode(msgspec.structs.replace(errand, memory=memory)),
-            limit_of(errand, self._timeout),
-            pure=False,  # each gets a key of its own: other campaigns may use the same scheduler
-            resources={errand.plan.cluster: 1},
+            dask_task.run_job_on_worker,
+            self._source_future,
+            self._source_digest,
+            msgspec.json.encode(replace(job, memory=memory)),
+            compute_job_timeout_seconds(job, self._timeout_seconds),
+            # Each task needs a unique key, because other campaigns may submit equal jobs to the same scheduler.
+            pure=False,
+            resources={job.plan.cluster: 1},
         )
-        self._under_way[future] = errand
+        self._jobs_by_future[future] = job
 
     def poll_results(self) -> list[JobResult]:
-        until = time.monotonic() + LOOK_SECONDS
-        while not (ready := [future for future in self._under_way if future.done()]) and time.monotonic() < until:
-            time.sleep(POLL_SECONDS)
-        return [done for future in ready if (done := self._result(future, self._under_way.pop(future))) is not None]
+        deadline = time.monotonic() + POLL_TIMEOUT_SECONDS
+        while True:
+            finished = [future for future in self._jobs_by_future if future.done()]
+            if finished or time.monotonic() >= deadline:
+                break
+            time.sleep(FUTURE_POLL_INTERVAL_SECONDS)
+        results = [self._download_job_result(future, self._jobs_by_future.pop(future)) for future in finished]
+        return [result for result in results if result is not None]
 
-    def _result(self, future: Any, errand: Job) -> JobResult | None:
+    def _download_job_result(self, future: Any, job: Job) -> JobResult | None:
+        """Returns the result of a finished future and unpacks its run folder. Returns None for an interrupted job."""
         if future.cancelled():
             if self._interrupted:
                 return None
-            lost = "the scheduler was lost, and with it the runs under way"
-            raise ClusterError(f"{lost}: the same command continues the campaign")
+            raise ClusterError(
+                "the connection to the scheduler was lost, together with the runs in progress:"
+                " the same command continues the campaign"
+            )
         if error := future.exception():
-            return without_result(errand, f"the worker failed: {error}")
-        answer, packed = future.result()
-        run = self._unpacked(packed, self._out / errand.plan.name)
-        if not answer.startswith(b"{"):  # its process has ended; what it left may show a violation all the same
-            return without_result(errand, answer.decode())
-        done = msgspec.json.decode(answer, type=JobResult)
-        if done.record.run:
-            done.record.run = str(run)
-            self._remember(errand.plan, run)
-            done.rows[0] = msgspec.structs.replace(done.rows[0], run=run.name)
-        return done
+            return make_failed_job_result(job, f"the worker failed: {error}")
+        response, folder_zip = future.result()
+        # The folder is unpacked even if the job's process died, because its history may still show a violation.
+        run_folder = _unpack_run_folder(folder_zip, self._out / job.plan.name)
+        if not response.startswith(b"{"):
+            return make_failed_job_result(job, response.decode())
+        result = msgspec.json.decode(response, type=JobResult)
+        if result.record.run:
+            result.record.run = str(run_folder)
+            self._add_run_to_search_memory(job.plan, run_folder)
+            result.rows[0] = replace(result.rows[0], run=run_folder.name)
+        return result
 
-    def _remember(self, plan: Plan, run: Path) -> None:
-        """Adds a run to the memory of the search. If that fails, the run's result still counts."""
+    def _add_run_to_search_memory(self, plan: Plan, run_folder: Path) -> None:
+        """Records which faults a run has tried. If that fails, the run's result still counts."""
         try:
-            memory_file.add_remote_run_to_memory(plan, run)
+            memory_file.add_remote_run_to_memory(plan, run_folder)
         except (OSError, ClusterError, msgspec.DecodeError) as error:
-            self._say(f"later runs will not know what {run.name} has tried: {error}")
-
-    def _unpacked(self, packed: bytes, campaign: Path) -> Path:
-        """Where the folder of a run is now; another worker may have begun one of the same name."""
-        place = campaign
-        with tempfile.TemporaryDirectory(prefix=".new-", dir=campaign.parent) as draft:
-            zipfile.ZipFile(io.BytesIO(packed)).extractall(draft)
-            for run in Path(draft, campaign.name).glob("*/"):
-                place = run.rename(create_unique_folder(campaign / run.name))
-        return place
+            self._log_message(f"later runs will not know what {run_folder.name} has tried: {error}")
 
     def cancel_unrunnable_jobs(self) -> list[Job]:
-        futures = [each for each, errand in self._under_way.items() if self.lacks_cluster(errand.plan.cluster)]
+        futures = [future for future, job in self._jobs_by_future.items() if self.lacks_cluster(job.plan.cluster)]
         for future in futures:
             future.cancel()
-        return [self._under_way.pop(future) for future in futures]
+        return [self._jobs_by_future.pop(future) for future in futures]
 
     def count_active_jobs(self) -> int:
-        return len(self._under_way)
+        return len(self._jobs_by_future)
 
     def interrupt_jobs(self) -> None:
         self._interrupted = True
-        with contextlib.suppress(OSError, RuntimeError):  # the scheduler may be gone
-            self._client.cancel(list(self._under_way))
+        # Cancelling fails if the scheduler is already gone.
+        with contextlib.suppress(OSError, RuntimeError):
+            self._client.cancel(list(self._jobs_by_future))
 
     def close(self) -> None:
         self._client.close()
 
 
+def _unpack_run_folder(folder_zip: bytes, campaign_folder: Path) -> Path:
+    """Unpacks a run into the campaign's folder, and returns its path, which differs if the run's name is taken."""
+    run_folder = campaign_folder
+    with tempfile.TemporaryDirectory(prefix=".new-", dir=campaign_folder.parent) as temporary_folder:
+        zipfile.ZipFile(io.BytesIO(folder_zip)).extractall(temporary_folder)
+        for unpacked in Path(temporary_folder, campaign_folder.name).glob("*/"):
+            run_folder = unpacked.rename(create_unique_folder(campaign_folder / unpacked.name))
+    return run_folder
+
+
 def zip_source_tree() -> bytes:
-    """The source tree as a zip file of one package; the same tree gives the same bytes."""
-    packed = io.BytesIO()
-    with zipfile.ZipFile(packed, "w", zipfile.ZIP_DEFLATED) as file:
-        package = PROJECT_ROOT / "packaging" / "splitbrain"
-        places = [(path, path.name) for path in sorted(package.glob("*.py"))]
-        for part in PARTS:
-            files = [path for path in sorted((PROJECT_ROOT / part).rglob("*")) if path.is_file()]
-            places += [(path, str(path.relative_to(PROJECT_ROOT))) for path in files if "__pycache__" not in path.parts]
-        for path, name in places:
-            file.writestr(zipfile.ZipInfo(f"splitbrain/{name}"), path.read_bytes(), zipfile.ZIP_DEFLATED)
-    return packed.getvalue()
+    """Returns the source tree as a zip file of the package `splitbrain`. The same tree always gives the same bytes."""
+    names_by_path = {path: path.name for path in sorted((PROJECT_ROOT / "packaging" / "splitbrain").glob("*.py"))}
+    for folder in SHIPPED_FOLDERS:
+        for path in sorted((PROJECT_ROOT / folder).rglob("*")):
+            if path.is_file() and "__pycache__" not in path.parts:
+                names_by_path[path] = str(path.relative_to(PROJECT_ROOT))
+    buffer = io.BytesIO()
+    with zipfile.ZipFile(buffer, "w", zipfile.ZIP_DEFLATED) as archive:
+        for path, name in names_by_path.items():
+            archive.writestr(zipfile.ZipInfo(f"splitbrain/{name}"), path.read_bytes(), zipfile.ZIP_DEFLATED)
+    return buffer.getvalue()

@@ -1,4 +1,8 @@
-"""A process that does errands for a worker on another machine: a line with a folder and one with the errand in, a line with what came of it out."""
+"""Runs jobs in a subprocess of a Dask worker.
+
+For each job, it reads two lines from stdin: the output folder, and the `Job` as JSON. It then writes the `JobResult` to
+stdout as one line of JSON.
+"""
 
 from __future__ import annotations
 
@@ -6,6 +10,7 @@ import os
 import sys
 
 import msgspec
+from msgspec.structs import replace
 
 from splitbrain.harness.campaigns.jobs import Job, run_job
 from splitbrain.harness.process.pdeathsig import die_with_parent
@@ -15,15 +20,16 @@ from splitbrain.harness.search import memory_file
 def main() -> None:
     """Runs jobs until standard input is closed, or the worker dies. The only argument is the worker's process id."""
     die_with_parent(int(sys.argv[1]))
-    answers = os.fdopen(os.dup(1), "wb")
-    os.dup2(2, 1)  # whatever else prints must not stand among the answers
-    while (folder := sys.stdin.buffer.readline()) and (line := sys.stdin.buffer.readline()):
-        errand = msgspec.json.decode(line, type=Job)
-        errand = msgspec.structs.replace(errand, plan=msgspec.structs.replace(errand.plan, out=folder.decode().strip()))
-        if errand.memory is not None:
-            memory_file.save_memory(errand.plan, errand.memory)
-        answers.write(msgspec.json.encode(run_job(errand)) + b"\n")
-        answers.flush()
+    # Only results may reach the worker's pipe, so everything else that is printed to stdout is redirected to stderr.
+    result_pipe = os.fdopen(os.dup(1), "wb")
+    os.dup2(2, 1)
+    while (folder := sys.stdin.buffer.readline()) and (job_json := sys.stdin.buffer.readline()):
+        job = msgspec.json.decode(job_json, type=Job)
+        job = replace(job, plan=replace(job.plan, out=folder.decode().strip()))
+        if job.memory is not None:
+            memory_file.save_memory(job.plan, job.memory)
+        result_pipe.write(msgspec.json.encode(run_job(job)) + b"\n")
+        result_pipe.flush()
 
 
 if __name__ == "__main__":

@@ -1,6 +1,7 @@
-"""What a worker of dask.distributed does with an errand: it unpacks the source tree that came along, once, and has a process of that do the errand.
+"""The task that a Dask worker runs for each job: it unpacks the source tree and runs the job in a subprocess.
 
-Nothing but the standard library may be imported here: the function travels to workers whose own Splitbrain may be another revision, or none.
+This module may import only the standard library. It is pickled by value and sent to workers that may have another
+revision of Splitbrain, or none at all.
 """
 
 from __future__ import annotations
@@ -17,37 +18,55 @@ from pathlib import Path
 from typing import Any
 
 
-def do(tree: bytes, digest: str, errand: bytes, limit: float) -> tuple[bytes, bytes]:
-    """The answer of the errand's process, or why there is none, and the run's folder as a zip file; `limit`: seconds after which it is ended."""
-    thread: Any = threading.current_thread()  # each has a process of its own, which stays for the next errand
-    servant: Any = getattr(thread, "splitbrain", None)
-    if servant is None or servant.poll() is not None or thread.digest != digest:
-        place = Path(tempfile.gettempdir(), f"splitbrain-{os.getuid()}", digest)
-        if not place.is_dir():
-            place.parent.mkdir(mode=0o700, exist_ok=True)
-            draft = tempfile.mkdtemp(dir=place.parent)
-            zipfile.ZipFile(io.BytesIO(tree)).extractall(draft)
-            with contextlib.suppress(OSError):  # somebody else was faster
-                Path(draft).rename(place)
-        servant = subprocess.Popen(
+def run_job_on_worker(source_zip: bytes, digest: str, job_json: bytes, timeout_seconds: float) -> tuple[bytes, bytes]:
+    """Returns the job's result as JSON, and the run's folder as a zip file.
+
+    If the subprocess exits or times out without a result, an error message takes the place of the JSON.
+    """
+    process = _get_thread_subprocess(source_zip, digest)
+    with tempfile.TemporaryDirectory(prefix="splitbrain-run-") as folder:
+        process.stdin.write(folder.encode() + b"\n" + job_json + b"\n")
+        process.stdin.flush()
+        kill_timer = threading.Timer(timeout_seconds, process.kill)
+        kill_timer.start()
+        response = process.stdout.readline()
+        kill_timer.cancel()
+        if not response.endswith(b"\n"):
+            response = b"the process of this run ended with status %d" % process.wait()
+        return response, _zip_folder(Path(folder))
+
+
+def _get_thread_subprocess(source_zip: bytes, digest: str) -> Any:
+    """Returns the current thread's subprocess, which is reused as long as it lives and the source tree is the same."""
+    thread: Any = threading.current_thread()
+    process = getattr(thread, "splitbrain", None)
+    if process is None or process.poll() is not None or thread.digest != digest:
+        process = subprocess.Popen(
             [sys.executable, "-P", "-m", "splitbrain.harness.campaigns.executors.dask_subprocess", str(os.getpid())],
-            env={**os.environ, "PYTHONPATH": str(place)},
+            env={**os.environ, "PYTHONPATH": str(_unpack_source_tree(source_zip, digest))},
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
         )
-        thread.splitbrain, thread.digest = servant, digest
-    with tempfile.TemporaryDirectory(prefix="splitbrain-run-") as folder:
-        servant.stdin.write(folder.encode() + b"\n" + errand + b"\n")
-        servant.stdin.flush()
-        late = threading.Timer(limit, servant.kill)
-        late.start()
-        answer = servant.stdout.readline()
-        late.cancel()
-        if not answer.endswith(b"\n"):
-            answer = b"the process of this run ended with status %d" % servant.wait()
-        packed = io.BytesIO()
-        with zipfile.ZipFile(packed, "w", zipfile.ZIP_DEFLATED) as file:
-            for path in sorted(Path(folder).rglob("*")):
-                if path.is_file() and not path.is_symlink():
-                    file.write(path, path.relative_to(folder))
-        return answer, packed.getvalue()
+        thread.splitbrain, thread.digest = process, digest
+    return process
+
+
+def _unpack_source_tree(source_zip: bytes, digest: str) -> Path:
+    folder = Path(tempfile.gettempdir(), f"splitbrain-{os.getuid()}", digest)
+    if not folder.is_dir():
+        folder.parent.mkdir(mode=0o700, exist_ok=True)
+        temporary_folder = tempfile.mkdtemp(dir=folder.parent)
+        zipfile.ZipFile(io.BytesIO(source_zip)).extractall(temporary_folder)
+        # The rename fails if another thread has unpacked the same tree in the meantime.
+        with contextlib.suppress(OSError):
+            Path(temporary_folder).rename(folder)
+    return folder
+
+
+def _zip_folder(folder: Path) -> bytes:
+    buffer = io.BytesIO()
+    with zipfile.ZipFile(buffer, "w", zipfile.ZIP_DEFLATED) as archive:
+        for path in sorted(folder.rglob("*")):
+            if path.is_file() and not path.is_symlink():
+                archive.write(path, path.relative_to(folder))
+    return buffer.getvalue()

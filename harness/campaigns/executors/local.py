@@ -1,7 +1,7 @@
-"""Who carries out errands: processes of this machine, one for each, as many at once as it has cores for.
+"""Defines the interface of worker pools, and a pool that forks one local process per job.
 
-A simulated run takes one core. What a cluster of real nodes takes is not known beforehand: the first run of each kind has the machine for itself,
-and is measured. Each process ends with this one, however that ends.
+A simulated run uses one core. The CPU use of a real cluster is not known in advance, so the first run on each type of
+cluster gets the whole machine and is measured. Every worker process dies together with its parent.
 """
 
 from __future__ import annotations
@@ -16,189 +16,220 @@ from collections.abc import Callable
 from multiprocessing import connection, get_context
 from multiprocessing.process import BaseProcess
 from pathlib import Path
-from typing import Any, Protocol
+from typing import Protocol
 
 import msgspec
 
-from splitbrain.harness.analysis.findings import INTERRUPTED_MESSAGE
-from splitbrain.harness.campaigns.jobs import Job, JobResult, is_interrupted, make_empty_result, run_job, to_seed_result
+from splitbrain.harness.campaigns.jobs import (
+    Job,
+    JobResult,
+    is_interrupted_without_violation,
+    make_empty_result,
+    run_job,
+    to_seed_result,
+)
 from splitbrain.harness.process.pdeathsig import die_with_parent
 from splitbrain.harness.run_dir import ResultsWriteError
-from splitbrain.harness.util import signals as interrupts
+from splitbrain.harness.runner.run_result import RunResult, interrupted_result
+from splitbrain.harness.util.signals import reset_interrupts_after_fork
 from splitbrain.harness.util.text import escape_for_terminal
 
-LEAST_COST = 0.5
-ROUNDING = 0.25  # of a core: so much more may be asked of the machine
-LOOK_SECONDS = 0.5
-SPARE_SECONDS = 600.0  # beyond what a run is planned to take
-STATISTICS = Path("/proc/stat")
+MIN_CORES_PER_JOB = 0.5
+OVERCOMMIT_CORES = 0.25  # Running jobs may together need this much more CPU than the machine has.
+POLL_TIMEOUT_SECONDS = 0.5
+JOB_TIMEOUT_MARGIN_SECONDS = 600.0
+PROC_STAT = Path("/proc/stat")
 
 JobRunner = Callable[[Job], JobResult]
 
 
 class WorkerPool(Protocol):
-    """Whoever carries out errands."""
+    """Runs jobs in the background."""
 
     def lacks_cluster(self, _cluster: str) -> bool:
-        """Whether nobody here can run such clusters at the moment."""
+        """Returns whether no worker can run this type of cluster at the moment."""
         return False
 
-    def has_capacity_for(self, errand: Job) -> bool:
-        """Whether this one may begin now."""
+    def has_capacity_for(self, job: Job, /) -> bool:
+        """Returns whether the job can start now."""
 
-    def submit_job(self, errand: Job) -> None:
-        """Has it done."""
+    def submit_job(self, job: Job) -> None:
+        """Starts the job without waiting for its result."""
 
     def poll_results(self) -> list[JobResult]:
-        """What has come of errands since the last call; waits for a moment if there is nothing. Raises `StoreError`."""
+        """Returns the results since the last call, and waits briefly if there are none. Raises `ResultsWriteError`."""
 
     def cancel_unrunnable_jobs(self) -> list[Job]:
-        """The campaign is over: returns the errands that nobody can begin, which are no longer under way."""
+        """Cancels and returns the submitted jobs that no worker can start. This is called when the campaign ends."""
         return []
 
     def count_active_jobs(self) -> int:
-        """How many errands are under way."""
+        """Returns the number of submitted jobs whose results have not been collected yet."""
 
     def interrupt_jobs(self) -> None:
-        """Somebody wants it all to end: runs that are under way heal, and are judged by what they have seen."""
+        """Interrupts all jobs. A run in progress heals its faults, and its history so far is checked."""
 
 
-class _Worker(msgspec.Struct):
-    """A process and its errand."""
+class _JobProcess(msgspec.Struct):
+    """A forked process and the job that it runs."""
 
-    errand: Job
-    process: Any  # a BaseProcess
-    pipe: Any  # a Connection
-    cost: float
-    begun: float
-    limit: float  # seconds after which it is ended
-    machine: float | None  # the processor time of the machine when it began, if it has that for itself and is measured
+    job: Job
+    process: BaseProcess
+    result_pipe: connection.Connection
+    reserved_cores: float
+    started_at: float
+    timeout_seconds: float
+    # This is set only if the job has the machine to itself, so that its CPU use can be measured.
+    machine_cpu_seconds_at_start: float | None
     interrupted: bool = False
 
 
 class LocalProcessPool(WorkerPool):
-    """A process for each errand."""
+    """Runs each job in a forked process, with as many at the same time as the machine's cores allow."""
 
-    def __init__(self, timeout: float = 0.0, cores: int = 0, job_runner: JobRunner = run_job) -> None:
+    def __init__(self, timeout_seconds: float = 0.0, cores: int = 0, job_runner: JobRunner = run_job) -> None:
         self._cores = cores or os.cpu_count() or 1
-        self._timeout = timeout
-        self._work = job_runner
-        self._workers: list[_Worker] = []
-        self._costs: dict[str, float] = {"sim": 1.0}  # by cluster, in cores
-        self._trouble: ResultsWriteError | None = None  # that one of them had, and nobody has heard of yet
+        self._timeout_seconds = timeout_seconds
+        self._job_runner = job_runner
+        self._workers: list[_JobProcess] = []
+        self._cores_by_cluster: dict[str, float] = {"sim": 1.0}
+        self._pending_error: ResultsWriteError | None = None
 
-    def _cost(self, errand: Job) -> float:
-        return self._costs.get(errand.plan.cluster, float(self._cores))
+    def _estimate_cores_needed(self, job: Job) -> float:
+        return self._cores_by_cluster.get(job.plan.cluster, float(self._cores))
 
-    def has_capacity_for(self, errand: Job) -> bool:
-        taken = sum(worker.cost for worker in self._workers)
-        return not self._workers or taken + self._cost(errand) <= self._cores + ROUNDING
+    def has_capacity_for(self, job: Job) -> bool:
+        if not self._workers:
+            return True
+        reserved_cores = sum(worker.reserved_cores for worker in self._workers)
+        return reserved_cores + self._estimate_cores_needed(job) <= self._cores + OVERCOMMIT_CORES
 
-    def submit_job(self, errand: Job) -> None:
-        # Forked: it has everything imported already, and this process has no threads.
+    def submit_job(self, job: Job) -> None:
+        # A forked process needs no imports, and forking is safe because this process has no threads.
         context = get_context("fork")
-        mine, theirs = context.Pipe(duplex=False)
-        process = context.Process(target=_run_worker, args=(errand, self._work, theirs, os.getpid()))
+        read_end, write_end = context.Pipe(duplex=False)
+        process = context.Process(target=_run_job_in_child, args=(job, self._job_runner, write_end, os.getpid()))
         process.start()
-        theirs.close()
-        machine = processor_time() if errand.plan.cluster not in self._costs else None
-        limit, now = limit_of(errand, self._timeout), time.monotonic()
-        self._workers.append(_Worker(errand, process, mine, self._cost(errand), now, limit, machine))
+        write_end.close()
+        is_measured = job.plan.cluster not in self._cores_by_cluster
+        worker = _JobProcess(
+            job=job,
+            process=process,
+            result_pipe=read_end,
+            reserved_cores=self._estimate_cores_needed(job),
+            started_at=time.monotonic(),
+            timeout_seconds=compute_job_timeout_seconds(job, self._timeout_seconds),
+            machine_cpu_seconds_at_start=read_machine_cpu_seconds() if is_measured else None,
+        )
+        self._workers.append(worker)
 
     def poll_results(self) -> list[JobResult]:
-        if self._trouble is not None:
-            trouble, self._trouble = self._trouble, None
-            raise trouble
-        ready = connection.wait([worker.pipe for worker in self._workers], timeout=LOOK_SECONDS)
-        done = []
+        if self._pending_error is not None:
+            pending_error, self._pending_error = self._pending_error, None
+            raise pending_error
+        ready_pipes = connection.wait([worker.result_pipe for worker in self._workers], timeout=POLL_TIMEOUT_SECONDS)
+        results = []
         for worker in list(self._workers):
-            late = time.monotonic() > worker.begun + worker.limit and worker.pipe not in ready
-            if late:
+            is_ready = worker.result_pipe in ready_pipes
+            timed_out = not is_ready and time.monotonic() > worker.started_at + worker.timeout_seconds
+            if timed_out:
                 worker.process.kill()
-            if late or worker.pipe in ready:
-                try:
-                    done.append(self._result(worker, late=late))
-                except ResultsWriteError as error:
-                    self._trouble = error  # told next time: what the others have found comes first
-        return [each for each in done if each is not None]
+            elif not is_ready:
+                continue
+            try:
+                results.append(self._reap_worker(worker, timed_out=timed_out))
+            except ResultsWriteError as error:
+                # The next call raises the error, so that the results of the other workers are not lost.
+                self._pending_error = error
+        return [result for result in results if result is not None]
 
-    def _result(self, worker: _Worker, *, late: bool) -> JobResult | None:
-        """What a process has said, or why it has said nothing; None if that was asked of it."""
+    def _reap_worker(self, worker: _JobProcess, *, timed_out: bool) -> JobResult | None:
+        """Waits for a worker's process and returns its result. Returns None if it was interrupted without a verdict."""
         self._workers.remove(worker)
-        done = None
-        with contextlib.suppress(EOFError):
-            done = None if late else worker.pipe.recv()
-        worker.pipe.close()
+        result: JobResult | Exception | None = None
+        if not timed_out:
+            with contextlib.suppress(EOFError):
+                result = worker.result_pipe.recv()
+        worker.result_pipe.close()
         worker.process.join()
-        if isinstance(done, Exception):
-            raise done
-        if worker.interrupted and (done is None or is_interrupted(done.record)):
+        if isinstance(result, Exception):
+            raise result
+        if worker.interrupted and (result is None or is_interrupted_without_violation(result.record)):
             return None
-        if done is None:
-            why = f"was ended after {worker.limit:.0f} s, its time limit" if late else _fate(worker.process)
-            return without_result(worker.errand, f"the process of this run {why}")
-        if worker.machine is not None:
-            share = (processor_time() - worker.machine) / (time.monotonic() - worker.begun)
-            self._costs[worker.errand.plan.cluster] = min(max(share, LEAST_COST), float(self._cores))
-        return done  # type: ignore[no-any-return]
+        if result is None:
+            cause = _describe_process_exit(worker.process)
+            if timed_out:
+                cause = f"was killed after {worker.timeout_seconds:.0f} s, its time limit"
+            return make_failed_job_result(worker.job, f"the process of this run {cause}")
+        if worker.machine_cpu_seconds_at_start is not None:
+            cpu_seconds = read_machine_cpu_seconds() - worker.machine_cpu_seconds_at_start
+            cores = cpu_seconds / (time.monotonic() - worker.started_at)
+            self._cores_by_cluster[worker.job.plan.cluster] = min(max(cores, MIN_CORES_PER_JOB), float(self._cores))
+        return result
 
     def count_active_jobs(self) -> int:
-        return len(self._workers) + (self._trouble is not None)
+        return len(self._workers) + (self._pending_error is not None)
 
     def interrupt_jobs(self) -> None:
         for worker in self._workers:
             worker.interrupted = True
-            if worker.errand.keeps_folder:
+            if worker.job.keeps_folder and worker.process.pid is not None:
                 os.kill(worker.process.pid, signal.SIGINT)
             else:
                 worker.process.kill()
 
 
-def limit_of(errand: Job, timeout: float) -> float:
-    """Seconds after which an errand is ended; `timeout`: what the campaign's file says, 0 if it says nothing."""
-    return timeout or 10 * errand.plan.seconds * len(errand.seeds) + SPARE_SECONDS
+def compute_job_timeout_seconds(job: Job, configured_seconds: float) -> float:
+    """Returns the campaign's configured timeout, or, if that is 0, a generous timeout based on the job's length."""
+    return configured_seconds or 10 * job.plan.seconds * len(job.seeds) + JOB_TIMEOUT_MARGIN_SECONDS
 
 
-def without_result(errand: Job, why: str, outcome: str = "infrastructure") -> JobResult:
-    """What came of an errand of which nothing came."""
-    record = make_empty_result(errand.plan, why, outcome)
-    return JobResult(errand.cell, errand.number, record, [to_seed_result(record)], is_rerun=errand.is_rerun)
+def make_failed_job_result(job: Job, reason: str) -> JobResult:
+    """Returns the result for a job that could not finish because of an infrastructure error."""
+    return _wrap_in_job_result(job, make_empty_result(job.plan, reason))
 
 
-def _fate(process: BaseProcess) -> str:
-    code = process.exitcode or 0
-    killed = f"was killed by signal {-code}, perhaps for lack of memory"
-    return killed if code < 0 else f"ended by itself with status {code}"
+def _wrap_in_job_result(job: Job, record: RunResult) -> JobResult:
+    return JobResult(job.cell, job.number, record, [to_seed_result(record)], is_rerun=job.is_rerun)
 
 
-def _run_worker(errand: Job, work: JobRunner, pipe: connection.Connection, parent_pid: int) -> None:
+def _describe_process_exit(process: BaseProcess) -> str:
+    exit_code = process.exitcode or 0
+    if exit_code < 0:
+        return f"was killed by signal {-exit_code}, perhaps for lack of memory"
+    return f"exited with status {exit_code}"
+
+
+def _run_job_in_child(job: Job, job_runner: JobRunner, result_pipe: connection.Connection, parent_pid: int) -> None:
     """Runs one job in a forked process. Ctrl-C on the terminal reaches only the parent, which forwards it."""
     os.setpgid(0, 0)
     die_with_parent(parent_pid)
-    status = 1
+    exit_status = 1
     try:
-        interrupts.reset_interrupts_after_fork()
-        pipe.send(work(errand))
-        status = 0
+        reset_interrupts_after_fork()
+        result_pipe.send(job_runner(job))
+        exit_status = 0
     except ResultsWriteError as error:
-        pipe.send(error)
-    except KeyboardInterrupt:  # nothing came of it
-        for each in (signal.SIGINT, signal.SIGTERM):
-            signal.signal(each, signal.SIG_IGN)  # it is told once more where a whole group is
-        pipe.send(without_result(errand, INTERRUPTED_MESSAGE, "inconclusive"))
-    except BaseException:  # noqa: BLE001 - the other side hears that it ended; here stands why
+        result_pipe.send(error)
+    except KeyboardInterrupt:
+        # If a whole group of processes was signalled, the parent forwards the signal a second time. That second signal
+        # must not interrupt the sending of the result.
+        for signal_number in (signal.SIGINT, signal.SIGTERM):
+            signal.signal(signal_number, signal.SIG_IGN)
+        result_pipe.send(_wrap_in_job_result(job, interrupted_result(job.plan)))
+    except BaseException:  # noqa: BLE001 - the parent sees only the exit status, so the traceback is printed here
         sys.stderr.write(escape_for_terminal(traceback.format_exc()))
     finally:
-        pipe.close()
+        result_pipe.close()
         sys.stderr.flush()
-        os._exit(status)
+        os._exit(exit_status)
 
 
-def processor_time() -> float:
-    """Seconds that the cores of this machine have worked, all together; of a container's host, where that is all there is to see."""
+def read_machine_cpu_seconds() -> float:
+    """Returns the busy time of all cores together. In a container, /proc/stat may report the time of the host."""
     try:
-        whole = STATISTICS.read_text(encoding="ascii").splitlines()[0]
-        user, nice, system, _idle, _wait, *interrupts = map(int, whole.split()[1:8])
+        totals = PROC_STAT.read_text(encoding="ascii").splitlines()[0]
+        user, nice, system, _idle, _iowait, *interrupt_ticks = map(int, totals.split()[1:8])
     except (OSError, ValueError):
         return 0.0
-    return (user + nice + system + sum(interrupts)) / os.sysconf("SC_CLK_TCK")
+    return (user + nice + system + sum(interrupt_ticks)) / os.sysconf("SC_CLK_TCK")

@@ -1,96 +1,108 @@
-"""The files that a campaign leaves for people and programs: a page, a summary, a table of all runs, and JUnit's XML."""
+"""Writes all output files of a campaign: an HTML page, a Markdown summary, a Parquet table, and JUnit XML."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from itertools import islice
 from pathlib import Path
-from typing import Any
 from urllib.parse import quote
 
 import msgspec
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from splitbrain.harness.campaigns.failure_groups import SUMMARY_FILE, CampaignSummary
+from splitbrain.harness.campaigns.failure_groups import SUMMARY_FILE, CampaignSummary, GroupSummary
 from splitbrain.harness.campaigns.jobs import JobResult, SeedResult
 from splitbrain.harness.campaigns.journal import read_journal
-from splitbrain.harness.campaigns.output.html import render_page
+from splitbrain.harness.campaigns.output.html import render_campaign_page
 from splitbrain.harness.campaigns.output.junit import render_junit
-from splitbrain.harness.campaigns.output.markdown import render_summary
+from splitbrain.harness.campaigns.output.markdown import render_markdown_summary
 from splitbrain.harness.campaigns.report import CampaignReport, summarize_groups
 from splitbrain.harness.config.plan import format_standalone_command
+from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.run_index import RunIndexRow, format_start_time, write_index
 from splitbrain.harness.util.files import temporary_path_for, write_atomically
 
-COLUMNS = (*RunIndexRow.__struct_fields__, "simulated_seconds")
-TYPES = {
+PARQUET_COLUMNS = (*RunIndexRow.__struct_encode_fields__, "simulated_seconds")
+NUMERIC_COLUMN_TYPES = {
     **dict.fromkeys(("seed", "ok", "fail", "info"), pa.int64()),
     **dict.fromkeys(("wall_seconds", "simulated_seconds"), pa.float64()),
 }
-AT_ONCE = 100_000  # rows
+ROWS_PER_BATCH = 100_000
 
 
-def write_results(night: CampaignReport) -> None:
-    """Writes summary.md, index.html, junit.xml and runs.parquet of a campaign, and the list of all runs above it."""
-    folder = night.folder
-    found = summarize_groups(night)
-    write_atomically(folder / "summary.md", render_summary(night, found))
-    write_atomically(folder / "junit.xml", render_junit(night))
-    write_atomically(folder / "index.html", render_page(night, found))
-    _write_table(night, folder / "runs.parquet")
-    if night.ended:
-        tallies = night.results.tallies
-        kept = CampaignSummary(
-            night.metadata.began,
-            night.metadata.revision,
-            night.results.runs,
-            found,
-            without_result=sum(each.outcomes["infrastructure"] + each.outcomes["inconclusive"] for each in tallies),
-            why=next((reason for each in tallies for reason in each.no_result_reasons), ""),
-            worse=night.failed_comparisons,
-        )
-        write_atomically(
-            folder / SUMMARY_FILE, msgspec.json.format(msgspec.json.encode(kept), indent=1).decode() + "\n"
-        )
+def write_campaign_outputs(report: CampaignReport) -> None:
+    """Writes summary.md, junit.xml, index.html and runs.parquet, and updates the index of all runs."""
+    folder = report.folder
+    groups = summarize_groups(report)
+    write_atomically(folder / "summary.md", render_markdown_summary(report, groups))
+    write_atomically(folder / "junit.xml", render_junit(report))
+    write_atomically(folder / "index.html", render_campaign_page(report, groups))
+    _write_parquet_table(report, folder / "runs.parquet")
+    if report.ended:
+        _write_summary_json(report, groups)
     write_index(folder.parent)
 
 
-def _write_table(night: CampaignReport, path: Path) -> None:
-    """A row for each seed, so many at a time: a large campaign has more than fit into memory."""
-    draft, rows = temporary_path_for(path), _rows(night)
-    schema = pa.schema([(name, TYPES.get(name, pa.string())) for name in COLUMNS])
-    with pq.ParquetWriter(draft, schema) as writer:
-        while some := list(islice(rows, AT_ONCE)):
-            writer.write_table(pa.Table.from_pylist(some, schema=schema))
-    draft.replace(path)
-
-
-def _rows(night: CampaignReport) -> Iterator[dict[str, Any]]:
-    """One for each seed, as the list of all runs has them."""
-    shown = {(done.cell, done.number): done.rows[0].run for done in read_journal(night.folder) if done.is_rerun}
-    for done in read_journal(night.folder):
-        if not done.is_rerun:
-            for row in done.rows:
-                run = row.run or shown.get((done.cell, row.seed), "")
-                yield _row(night, done, msgspec.structs.replace(row, run=run) if run else row)
-
-
-def _row(night: CampaignReport, done: JobResult, row: SeedResult) -> dict[str, Any]:
-    record, cell = done.record, night.metadata.cells[done.cell]
-    command = (
-        record.command
-        if row.run
-        else ""
-        if row.outcome == "pass"
-        else format_standalone_command(cell.with_seed(row.seed))
+def _write_summary_json(report: CampaignReport, groups: list[GroupSummary]) -> None:
+    tallies = report.results.tallies
+    summary = CampaignSummary(
+        began=report.metadata.began,
+        revision=report.metadata.revision,
+        runs=report.results.run_count,
+        groups=groups,
+        runs_without_result=sum(
+            tally.outcomes[Outcome.INFRASTRUCTURE] + tally.outcomes[Outcome.INCONCLUSIVE] for tally in tallies
+        ),
+        first_no_result_reason=next((reason for tally in tallies for reason in tally.no_result_reasons), ""),
+        failed_comparisons=report.failed_comparisons,
     )
-    page = night.folder / row.run / "report.html" if row.run else None
-    entry = RunIndexRow(
+    content = msgspec.json.format(msgspec.json.encode(summary), indent=1).decode()
+    write_atomically(report.folder / SUMMARY_FILE, f"{content}\n")
+
+
+def _write_parquet_table(report: CampaignReport, path: Path) -> None:
+    """Writes one row per seed. The rows are written in batches, because a large campaign does not fit into memory."""
+    temporary_path = temporary_path_for(path)
+    rows = _generate_parquet_rows(report)
+    schema = pa.schema([(name, NUMERIC_COLUMN_TYPES.get(name, pa.string())) for name in PARQUET_COLUMNS])
+    with pq.ParquetWriter(temporary_path, schema) as writer:
+        while batch := list(islice(rows, ROWS_PER_BATCH)):
+            writer.write_table(pa.Table.from_pylist(batch, schema=schema))
+    temporary_path.replace(path)
+
+
+def _generate_parquet_rows(report: CampaignReport) -> Iterator[dict[str, object]]:
+    rerun_folders = {
+        (result.cell, result.number): result.rows[0].run for result in read_journal(report.folder) if result.is_rerun
+    }
+    for result in read_journal(report.folder):
+        if result.is_rerun:
+            continue
+        for row in result.rows:
+            folder_name = row.run or rerun_folders.get((result.cell, row.seed), "")
+            index_row = _make_run_index_row(report, result, row, folder_name)
+            yield {**msgspec.to_builtins(index_row), "simulated_seconds": row.simulated_seconds}
+
+
+def _make_run_index_row(report: CampaignReport, result: JobResult, row: SeedResult, folder_name: str) -> RunIndexRow:
+    """Describes one seed in the format of the index of all runs. `folder_name` is "" for a seed without a folder."""
+    record = result.record
+    command = run = link = ""
+    reasons: Sequence[str] = row.reasons
+    if folder_name:
+        command = record.command
+        reasons = reasons or record.reasons
+        run = f"{report.folder.name}/{folder_name}"
+        if (report.folder / folder_name / "report.html").is_file():
+            link = quote(f"{run}/report.html")
+    elif row.outcome != Outcome.PASS:
+        command = format_standalone_command(report.metadata.cells[result.cell].make_plan_for_seed(row.seed))
+    return RunIndexRow(
         outcome=row.outcome,
-        campaign=night.folder.name,
-        name=row.run,
-        started=format_start_time(row.run),
+        campaign=report.folder.name,
+        name=folder_name,
+        started=format_start_time(folder_name),
         build=record.build,
         cluster=record.cluster,
         workloads=", ".join(record.workload),
@@ -100,9 +112,8 @@ def _row(night: CampaignReport, done: JobResult, row: SeedResult) -> dict[str, A
         fail=row.operations[1],
         info=row.operations[2],
         wall_seconds=row.wall_seconds,
-        reason=row.reasons[0] if row.reasons else record.reasons[0] if row.run else "",
+        reason=reasons[0] if reasons else "",
         command=command,
-        run=f"{night.folder.name}/{row.run}" if row.run else "",
-        link=quote(f"{night.folder.name}/{row.run}/report.html") if page is not None and page.is_file() else "",
+        run=run,
+        link=link,
     )
-    return {**msgspec.structs.asdict(entry), "simulated_seconds": row.simulated_seconds}

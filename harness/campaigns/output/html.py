@@ -1,4 +1,4 @@
-"""The page of a campaign: what is new, what is known, what is gone, and what a green night is worth."""
+"""Renders the HTML page of a campaign, with its new, known and disappeared failures, and how much it has tested."""
 
 from __future__ import annotations
 
@@ -7,45 +7,55 @@ from collections.abc import Sequence
 from functools import partial
 from itertools import islice
 
-from splitbrain.harness.analysis.findings import OUTCOMES
 from splitbrain.harness.campaigns.coverage import coverage_by_store
-from splitbrain.harness.campaigns.failure_groups import BACK, KNOWN, NEW, GroupSummary, earlier, share
-from splitbrain.harness.campaigns.output.markdown import cell_names, pages_of_example, proof, sentence
+from splitbrain.harness.campaigns.failure_groups import (
+    GroupStatus,
+    GroupSummary,
+    format_failure_rate,
+    read_earlier_summaries,
+)
+from splitbrain.harness.campaigns.output.markdown import (
+    describe_campaign_scope,
+    find_example_pages,
+    format_campaign_headline,
+    format_cell_columns,
+)
 from splitbrain.harness.campaigns.report import CampaignReport, find_disappeared_failures
+from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.headline import OUTCOME_LABELS
 from splitbrain.harness.reports.rule_descriptions import RULE_DESCRIPTIONS
 from splitbrain.harness.reports.templates import render_html_page
 from splitbrain.harness.run_dir import relative_to_cwd
 from splitbrain.harness.util.program import PROGRAM
 
-NIGHTS = 14  # that are shown beside this one
-STATUS = {NEW: "New", BACK: "Back: it was marked as fixed", KNOWN: "Known"}
+MAX_LISTED_CAMPAIGNS = 14
+STATUS_LABELS = {GroupStatus.NEW: "New", GroupStatus.BACK: "Back: it was marked as fixed", GroupStatus.KNOWN: "Known"}
 
 
-def render_page(night: CampaignReport, found: Sequence[GroupSummary]) -> str:
-    """The page as one string."""
-    coverage = coverage_by_store(night.results)
+def render_campaign_page(report: CampaignReport, groups: Sequence[GroupSummary]) -> str:
+    coverage = coverage_by_store(report.results)
+    earlier_campaigns = read_earlier_summaries(report.folder, report.metadata.campaign)
     return render_html_page(
         "campaign.html",
-        night.outcome,
+        report.outcome,
         styles=["coverage.css"] if coverage else [],
         scripts=["copy.js"],
-        title=f"{night.metadata.campaign}: {night.outcome}",
-        word=OUTCOME_LABELS[night.outcome] if night.ended else "Not finished",
-        sentence=sentence(night, found),
-        night=night,
-        urgent=[each for each in found if each.status != KNOWN],
-        known=[each for each in found if each.status == KNOWN],
-        gone=find_disappeared_failures(night, list(found)),
-        cells=list(zip(cell_names(night), night.results.tallies, strict=True)),
-        outcomes=OUTCOMES,
-        proof=proof(night),
-        nights=list(islice(earlier(night.folder, night.metadata.campaign), NIGHTS)),
-        status=STATUS,
+        title=f"{report.metadata.campaign}: {report.outcome}",
+        outcome_title=OUTCOME_LABELS[report.outcome] if report.ended else "Not finished",
+        headline=format_campaign_headline(report, groups),
+        campaign=report,
+        new_groups=[group for group in groups if group.status != GroupStatus.KNOWN],
+        known_groups=[group for group in groups if group.status == GroupStatus.KNOWN],
+        disappeared=find_disappeared_failures(report, groups),
+        cells=list(zip(format_cell_columns(report), report.results.tallies, strict=True)),
+        outcomes=list(Outcome),
+        scope_notes=describe_campaign_scope(report),
+        earlier_campaigns=list(islice(earlier_campaigns, MAX_LISTED_CAMPAIGNS)),
+        status_labels=STATUS_LABELS,
         rules=RULE_DESCRIPTIONS,
-        share=share,
+        format_rate=format_failure_rate,
         coverage=coverage,
-        pages=partial(pages_of_example, night),
+        find_example_pages=partial(find_example_pages, report),
         program=PROGRAM,
-        typed=lambda path: shlex.quote(relative_to_cwd(path)),
+        shell_path=lambda path: shlex.quote(relative_to_cwd(path)),
     )

@@ -1,7 +1,7 @@
-"""JUnit's XML over a campaign, which most build servers read.
+"""Renders a campaign as JUnit XML, which most CI servers can display.
 
-Each run is a test case whose name stays the same every night, or a server would take it for a new test. So runs with fresh seeds, and blocks of seeds, are one
-case for their cell.
+A test case must have the same name in every campaign, or the server treats it as a new test. So a cell with fresh seeds
+or with blocks of seeds is a single test case. In other cells, each run is a test case.
 """
 
 from __future__ import annotations
@@ -12,97 +12,112 @@ from pathlib import Path
 from xml.etree import ElementTree as ET
 
 from splitbrain.checker.printable import escape_controls
-from splitbrain.harness.analysis.legacy import load_stored_findings
-from splitbrain.harness.campaigns.aggregate import CellTally
-from splitbrain.harness.campaigns.failure_groups import KNOWN
-from splitbrain.harness.campaigns.jobs import reasons_of
+from splitbrain.harness.campaigns.jobs import format_reasons_by_signature
 from splitbrain.harness.campaigns.matrix import Cell
 from splitbrain.harness.campaigns.report import CampaignReport
 from splitbrain.harness.config.plan import describe_non_default_fields
 from splitbrain.harness.failures.replay import repeat_command
+from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.util.text import format_count
 
-# What XML 1.0 cannot hold, not even escaped.
-FORBIDDEN = re.compile("[^\t\n\r -\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
+# XML 1.0 cannot contain these characters, not even in escaped form.
+INVALID_XML_CHARACTERS = re.compile("[^\t\n\r -\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
 
 
-def render_junit(night: CampaignReport) -> str:
-    """The campaign as one test suite: a new violation is a failure, what proved nothing an error, a known violation is skipped.
+def render_junit(report: CampaignReport) -> str:
+    """Returns the campaign as one test suite.
 
-    No two cases have the same name, since their cells differ: GitLab ignores the second of two.
+    A new violation is a failure, a run without a verdict is an error, and a known violation is skipped. Every test case
+    has a unique name, because GitLab ignores the second of two test cases with the same name.
     """
     suite = ET.Element("testsuite")
-    suite.extend(_cases(night))
-    counts = {
-        "name": night.metadata.campaign,
+    suite.extend(_generate_test_cases(report))
+    attributes = {
+        "name": report.metadata.campaign,
         "tests": str(len(suite)),
         "failures": str(len(suite.findall("*/failure"))),
         "errors": str(len(suite.findall("*/error"))),
         "skipped": str(len(suite.findall("*/skipped"))),
         "time": f"{sum(float(case.get('time', 0)) for case in suite):.3f}",
     }
-    suite.attrib.update(counts, timestamp=night.metadata.began.replace(" ", "T"))
-    whole = ET.Element("testsuites", counts)
-    whole.append(suite)
-    ET.indent(whole)
-    text: str = ET.tostring(whole, encoding="unicode")
+    suite.attrib.update(attributes, timestamp=report.metadata.began.replace(" ", "T"))
+    root = ET.Element("testsuites", attributes)
+    root.append(suite)
+    ET.indent(root)
+    text: str = ET.tostring(root, encoding="unicode")
     return f'<?xml version="1.0" encoding="utf-8"?>\n{text}\n'
 
 
-def _cases(night: CampaignReport) -> Iterator[ET.Element]:
-    """One for each run with a seed that the campaign's file names, and one for each cell of others."""
-    for place, (cell, tally) in enumerate(zip(night.metadata.cells, night.results.tallies, strict=True)):
-        if cell.in_memory or cell.fresh:
-            if tally.runs:
-                yield _of_cell(night, place, tally)
-            continue
-        known = night.expected(place)
-        for record in night.results.records_by_cell[place]:
-            failures = reasons_of(load_stored_findings(record))
-            new = [
-                reason for name, reason in failures.items() if night.results.qualify_signature(place, name) not in known
-            ]
-            command = repeat_command(cell.plan, Path(record.run), record.command) if record.run else record.command
-            said = [*dict.fromkeys([*new, *record.reasons]), f"run: {record.run}", f"again: {command}"]
-            outcome = KNOWN if failures and not new else record.outcome
-            yield _case(night, cell, f"seed {record.seed}", record.wall_seconds, outcome, said)
-    for cell, found in ((each.cell, each.found) for each in night.comparisons):
-        yield _case(night, cell, f"against {found.a}", found.wall_seconds, found.outcome, [found.message])
+def _generate_test_cases(report: CampaignReport) -> Iterator[ET.Element]:
+    for cell_index, cell in enumerate(report.metadata.cells):
+        if not (cell.in_memory or cell.fresh):
+            yield from _generate_test_case_per_run(report, cell_index)
+        elif report.results.tallies[cell_index].run_count:
+            yield _make_test_case_for_whole_cell(report, cell_index)
+    for cell_comparison in report.comparisons:
+        comparison = cell_comparison.comparison
+        case = _make_test_case(report, cell_comparison.cell, f"against {comparison.a}", comparison.wall_seconds)
+        _add_outcome_element(case, comparison.outcome, [comparison.message], is_known=False)
+        yield case
 
 
-def _of_cell(night: CampaignReport, place: int, tally: CellTally) -> ET.Element:
-    cell = night.metadata.cells[place]
-    known = night.expected(place) & tally.violations.keys()
-    outcome = tally.outcome(cell, known)
-    violations = tally.violations.most_common()
-    # What decided the outcome comes first: what is new, then what proved nothing.
-    counts = [each for each in violations if each[0] not in known] + tally.no_result_reasons.most_common()
-    counts += [each for each in violations if each[0] in known]
-    said = [f"{format_count(count, 'run')}: {what}" for what, count in counts]
-    examples = [strain.example for strain in night.results.buckets.values() if strain.cell == place]
-    said += [f"again: {example.command}" for example in examples if example.command]
+def _generate_test_case_per_run(report: CampaignReport, cell_index: int) -> Iterator[ET.Element]:
+    cell = report.metadata.cells[cell_index]
+    known_signatures = report.find_known_signatures(cell_index)
+    for record in report.results.records_by_cell[cell_index]:
+        failures = format_reasons_by_signature(record.findings)
+        new_reasons = [
+            reason
+            for signature, reason in failures.items()
+            if report.results.qualify_signature(cell_index, signature) not in known_signatures
+        ]
+        command = repeat_command(cell.plan, Path(record.run), record.command) if record.run else record.command
+        lines = [*dict.fromkeys([*new_reasons, *record.reasons]), f"run: {record.run}", f"again: {command}"]
+        case = _make_test_case(report, cell, f"seed {record.seed}", record.wall_seconds)
+        _add_outcome_element(case, record.outcome, lines, is_known=bool(failures) and not new_reasons)
+        yield case
+
+
+def _make_test_case_for_whole_cell(report: CampaignReport, cell_index: int) -> ET.Element:
+    cell, tally = report.metadata.cells[cell_index], report.results.tallies[cell_index]
+    known_signatures = report.find_known_signatures(cell_index)
+    outcome = tally.decide_outcome(cell, known_signatures)
+    new_counts = [(name, count) for name, count in tally.violations.most_common() if name not in known_signatures]
+    known_counts = [(name, count) for name, count in tally.violations.most_common() if name in known_signatures]
+    # The first line becomes the message, so the lines that decided the outcome come before the known failures.
+    counts = [*new_counts, *tally.no_result_reasons.most_common(), *known_counts]
+    lines = [f"{format_count(count, 'run')}: {description}" for description, count in counts]
+    for bucket in report.results.buckets.values():
+        if bucket.cell == cell_index and bucket.example.command:
+            lines.append(f"again: {bucket.example.command}")
     seeds = "fresh seeds" if cell.fresh else f"seeds {cell.plan.seed}..{cell.plan.seed + cell.count - 1}"
-    return _case(night, cell, seeds, tally.wall_seconds, KNOWN if outcome == "pass" and known else outcome, said)
-
-
-def _case(
-    night: CampaignReport, cell: Cell, seeds: str, seconds: float, outcome: str, said: Sequence[str]
-) -> ET.Element:
-    """One test case. `outcome`: that of a run, or `known` for a violation that is expected."""
-    plan, kept = cell.plan, " regression" if cell.regression else ""
-    name = (
-        f"{'+'.join(plan.workloads)} {'+'.join(plan.faults) or 'none'} {seeds}{describe_non_default_fields(plan)}{kept}"
-    )
-    classname = f"{night.metadata.campaign}.{plan.cluster}.{plan.target_name}"
-    case = ET.Element("testcase", classname=_clean(classname), name=_clean(name), time=f"{seconds:.3f}")
-    if outcome == KNOWN:
-        ET.SubElement(case, "skipped", message=_clean(said[0]))
-    elif outcome != "pass":
-        tag = "failure" if outcome == "violation" else "error"
-        ET.SubElement(case, tag, type=outcome, message=_clean(said[0])).text = _clean("\n".join(said))
+    case = _make_test_case(report, cell, seeds, tally.wall_seconds)
+    _add_outcome_element(case, outcome, lines, is_known=outcome == Outcome.PASS and bool(known_signatures))
     return case
 
 
-def _clean(text: str) -> str:
-    """Escapes control characters, some of which XML allows, and replaces what XML cannot hold."""
-    return FORBIDDEN.sub("\N{REPLACEMENT CHARACTER}", escape_controls(text))
+def _make_test_case(report: CampaignReport, cell: Cell, variant: str, seconds: float) -> ET.Element:
+    """Returns a passing test case. `variant`, such as "seed 3", distinguishes the test cases of one cell."""
+    plan = cell.plan
+    name = f"{'+'.join(plan.workloads)} {'+'.join(plan.faults) or 'none'} {variant}{describe_non_default_fields(plan)}"
+    if cell.regression:
+        name += " regression"
+    classname = f"{report.metadata.campaign}.{plan.cluster}.{plan.target_name}"
+    return ET.Element(
+        "testcase", classname=_sanitize_for_xml(classname), name=_sanitize_for_xml(name), time=f"{seconds:.3f}"
+    )
+
+
+def _add_outcome_element(case: ET.Element, outcome: Outcome, lines: Sequence[str], *, is_known: bool) -> None:
+    """Marks a test case as skipped, failed or erroneous, unless it passed. The first line becomes the message."""
+    if is_known:
+        ET.SubElement(case, "skipped", message=_sanitize_for_xml(lines[0]))
+    elif outcome != Outcome.PASS:
+        tag = "failure" if outcome == Outcome.VIOLATION else "error"
+        element = ET.SubElement(case, tag, type=str(outcome), message=_sanitize_for_xml(lines[0]))
+        element.text = _sanitize_for_xml("\n".join(lines))
+
+
+def _sanitize_for_xml(text: str) -> str:
+    """Escapes control characters, some of which XML allows, and replaces the characters that XML cannot contain."""
+    return INVALID_XML_CHARACTERS.sub("\N{REPLACEMENT CHARACTER}", escape_controls(text))

@@ -1,7 +1,9 @@
-"""Which commit brought a failure that shows in some runs only: found as surely as it is said."""
+"""Tests that bisection finds the commit of an intermittent failure as reliably as it claims."""
 
 from __future__ import annotations
 
+import itertools
+from collections.abc import Container
 from random import Random
 
 import pytest
@@ -11,84 +13,88 @@ from splitbrain.harness.campaigns.jobs import make_empty_result
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.failures.replay import ReplayStatistics
+from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.stats import wilson_interval
 
-COMMITS = [(f"{number:040}", f"Change {number}") for number in range(30)]
+COMMITS = [(f"{index:040}", f"Change {index}") for index in range(30)]
+GOOD_COMMIT_INDEX = -1
 
 
-def searched(
-    first: int, draw: Random, rate: float = 0.3, dead: frozenset[int] = frozenset(), later: float = 1.0
+def bisect_with_random_failures(
+    first_bad: int, rng: Random, rate: float = 0.3, untestable: Container[int] = (), late_rate_factor: float = 1.0
 ) -> BisectResult:
-    """A search where the failure shows in so many runs of each commit from `first` on, and from the 25th on in `later` times as many."""
+    """Bisects commits that fail at `rate` from `first_bad` on. From commit 25 on, `late_rate_factor` applies too."""
 
-    def replays(commit: str, _world: int, times: int) -> ReplayStatistics:
-        number = -1 if commit == "good" else int(commit)
-        if number in dead:
+    def replay_commit(commit: str, _first_salt: int, times: int) -> ReplayStatistics:
+        index = GOOD_COMMIT_INDEX if commit == "good" else int(commit)
+        if index in untestable:
             raise ClusterError("it does not start")
-        share = rate * (later if number >= 25 else 1.0)
-        same = sum(draw.random() < share for _ in range(times)) if number >= first else 0
-        runs = [make_empty_result(Plan(), "fine", "pass")]
-        return ReplayStatistics(
-            "sim", None, times, same, 0, times - same, 0, wilson_interval(same, times), {}, (), (), runs
-        )
+        commit_rate = rate * late_rate_factor if index >= 25 else rate
+        failures = sum(rng.random() < commit_rate for _ in range(times)) if index >= first_bad else 0
+        runs = [make_empty_result(Plan(), "fine", Outcome.PASS)]
+        interval = wilson_interval(failures, times)
+        return ReplayStatistics("sim", None, times, failures, 0, times - failures, 0, interval, {}, (), (), runs)
 
-    return bisect_commits("good", COMMITS, "sim", replays, 0.01, SilentProgress())
+    return bisect_commits("good", COMMITS, "sim", replay_commit, 0.01, SilentProgress())
 
 
-def test_it_names_the_right_commit_in_more_than_nineteen_of_twenty_searches() -> None:
-    right = 0
+def test_bisection_finds_the_right_commit_in_at_least_39_of_40_searches() -> None:
+    correct = 0
     for seed in range(40):
-        first = Random(seed).randrange(30)
-        found = searched(first, Random(seed + 1000))
-        right += found.suspects[0].commit == COMMITS[first][0]
-        assert found.certainty > 0.99
-    assert right >= 39
+        first_bad = Random(seed).randrange(30)
+        result = bisect_with_random_failures(first_bad, Random(seed + 1000))
+        correct += result.suspects[0].commit == COMMITS[first_bad][0]
+        assert result.certainty > 0.99
+    assert correct >= 39
 
 
-def test_a_later_commit_may_change_how_often_it_shows() -> None:
-    right = 0
+def test_bisection_tolerates_a_later_commit_that_changes_the_failure_rate() -> None:
+    correct = 0
     for seed in range(10):
-        first = Random(seed).randrange(25)
-        found = searched(first, Random(seed + 1000), rate=0.05, later=10)
-        right += found.suspects[0].commit == COMMITS[first][0]
-    assert right >= 9
+        first_bad = Random(seed).randrange(25)
+        result = bisect_with_random_failures(first_bad, Random(seed + 1000), rate=0.05, late_rate_factor=10)
+        correct += result.suspects[0].commit == COMMITS[first_bad][0]
+    assert correct >= 9
 
 
-def test_commits_that_do_not_start_are_passed_over_and_named_where_they_may_be_it() -> None:
-    found = searched(12, Random(5), dead=frozenset({10, 11, 20}))
-    assert found.suspects[0].commit == COMMITS[12][0]
-    assert {each.title for each in found.suspects} == {"Change 10", "Change 11", "Change 12"}
-    assert "which no run can rule out" in found.message
-    assert found.runs < 500, "no run tells them apart, however many there are"
-    assert {each.title for each in found.commits if each.skipped} <= {"Change 10", "Change 11", "Change 20"}
+def test_untestable_commits_are_skipped_and_remain_suspects_if_they_precede_the_first_failure() -> None:
+    result = bisect_with_random_failures(12, Random(5), untestable={10, 11, 20})
+    assert result.suspects[0].commit == COMMITS[12][0]
+    assert {suspect.title for suspect in result.suspects} == {"Change 10", "Change 11", "Change 12"}
+    assert "which no run can rule out" in result.message
+    assert result.runs < 500, "the search stops, because no number of runs could distinguish these commits"
+    assert {commit.title for commit in result.commits if commit.skip_reason} <= {"Change 10", "Change 11", "Change 20"}
 
 
-def test_what_is_not_there_cannot_be_looked_for() -> None:
+def test_bad_revision_that_never_fails_is_a_usage_error() -> None:
     with pytest.raises(UsageError, match="did not occur in 600 runs of 000"):
-        searched(0, Random(1), rate=0.0)
-    for rate in (0.05, 1.0):
-        with pytest.raises(UsageError, match="good fails in the same way"):
-            searched(-1, Random(1), rate=rate)
+        bisect_with_random_failures(0, Random(1), rate=0.0)
+
+
+@pytest.mark.parametrize("rate", [0.05, 1.0])
+def test_good_revision_that_fails_too_is_a_usage_error(rate: float) -> None:
+    with pytest.raises(UsageError, match="good fails in the same way"):
+        bisect_with_random_failures(GOOD_COMMIT_INDEX, Random(1), rate=rate)
+
+
+def test_untestable_good_revision_is_a_usage_error() -> None:
     with pytest.raises(UsageError, match="the good revision good cannot be tested: it does not start"):
-        searched(3, Random(1), dead=frozenset({-1}))
+        bisect_with_random_failures(3, Random(1), untestable={GOOD_COMMIT_INDEX})
 
 
-def test_one_run_that_tells_nothing_rules_out_no_revision() -> None:
-    """As one on real nodes does while the machine is busy."""
-    runs = 0
+def test_single_run_without_a_result_does_not_make_a_commit_untestable() -> None:
+    """A run on real nodes can end without a result just because the machine is busy."""
+    run_numbers = itertools.count(1)
 
-    def replays(commit: str, _world: int, times: int) -> ReplayStatistics:
-        nonlocal runs
-        runs += 1
-        told = runs % 3 > 0
-        same = int(told and commit != "good" and int(commit) >= 12)
-        record = make_empty_result(Plan(), "too busy", "infrastructure")
-        return ReplayStatistics(
-            "local", None, times, same, 0, told - same, 1 - told, wilson_interval(same, times), {}, (), (), [record]
-        )
+    def replay_with_every_third_run_lost(commit: str, _first_salt: int, times: int) -> ReplayStatistics:
+        finished = int(next(run_numbers) % 3 > 0)
+        failures = int(finished and commit != "good" and int(commit) >= 12)
+        passes, interval = finished - failures, wilson_interval(failures, times)
+        runs = [make_empty_result(Plan(), "too busy")]
+        return ReplayStatistics("local", None, times, failures, 0, passes, 1 - finished, interval, {}, (), (), runs)
 
-    found = bisect_commits("good", COMMITS, "local", replays, 0.01, SilentProgress())
-    assert [each.commit for each in found.suspects] == [COMMITS[12][0]]
-    assert not [each for each in found.commits if each.skipped]
+    result = bisect_commits("good", COMMITS, "local", replay_with_every_third_run_lost, 0.01, SilentProgress())
+    assert [suspect.commit for suspect in result.suspects] == [COMMITS[12][0]]
+    assert not any(commit.skip_reason for commit in result.commits)

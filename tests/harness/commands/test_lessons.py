@@ -1,4 +1,4 @@
-"""Each lesson shows what it is about, whatever the node of today makes of the seeds."""
+"""Tests that each lesson shows its subject, even after changes to the node have changed what the seeds do."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import pytest
 
 from splitbrain.harness.commands.lessons import LESSONS, Lesson, record_lesson
 
-SHOWS = {
+EXPECTED_PHRASES = {
     "1.": ("votes for itself", "have voted for it, a majority of 4"),
     "2.": (
         "A client asks",
@@ -25,15 +25,15 @@ SHOWS = {
 }
 
 
-@pytest.mark.parametrize("lesson", LESSONS, ids=lambda each: each.title)
+@pytest.mark.parametrize("lesson", LESSONS, ids=lambda lesson: lesson.title)
 @pytest.mark.thorough
-def test_a_lesson_shows_what_it_is_about(lesson: Lesson) -> None:
+def test_lesson_contains_the_steps_of_its_subject(lesson: Lesson) -> None:
     chapter = record_lesson(lesson)
-    told = " ".join(scene.text for scene in chapter.steps)
-    for words in SHOWS[lesson.title.split()[0]]:
-        assert words in told
+    text = " ".join(step.text for step in chapter.steps)
+    for phrase in EXPECTED_PHRASES[lesson.title.split()[0]]:
+        assert phrase in text
 
 
-def test_the_life_of_a_write_has_the_eight_steps() -> None:
-    """Asked, proposed, copied twice, committed, answered, and learned twice."""
+def test_lesson_on_a_write_has_eight_steps() -> None:
+    """The write is requested, proposed, copied to two followers, committed, answered, and learned by both."""
     assert len(record_lesson(LESSONS[1]).steps) == 8

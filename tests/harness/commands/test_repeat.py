@@ -1,4 +1,4 @@
-"""`splitbrain repeat`: claims of others, each by runs of its own."""
+"""Tests `splitbrain repeat`, which tries to reproduce the claims of published reports."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from msgspec.structs import replace
 
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.commands import repeat
-from splitbrain.harness.commands.repeat import FOLDER, read_report
+from splitbrain.harness.commands.repeat import PUBLISHED_REPORTS_FOLDER, read_published_report
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.reports.format_findings import RULE_PHRASES
 from splitbrain.harness.runner.run_result import RunResult, make_run_result
 from splitbrain.harness.util.errors import UsageError
 from tests.support.harness.cli import RunCli
 
-REPORT = """
+REPORT_TOML = """
 title = "Two stores & [a third]"
 url = "https://example.com"
 published = 2026-01-01
@@ -42,21 +42,21 @@ untried = "nobody can wait so long"
 
 
 @pytest.mark.thorough
-def test_each_claim_is_tried_until_it_shows(tmp_path: Path, splitbrain: RunCli) -> None:
-    (tmp_path / "report.toml").write_text(REPORT)
-    done = splitbrain("repeat", str(tmp_path / "report.toml"), "--out", str(tmp_path), "--json")
-    assert done.returncode == 1, done.stderr
-    first, *others = json.loads(done.stdout)["claims"]
+def test_each_claim_is_tried_until_it_is_reproduced(tmp_path: Path, splitbrain: RunCli) -> None:
+    (tmp_path / "report.toml").write_text(REPORT_TOML)
+    process = splitbrain("repeat", str(tmp_path / "report.toml"), "--out", str(tmp_path), "--json")
+    assert process.returncode == 1, process.stderr
+    first, *others = json.loads(process.stdout)["claims"]
     assert first["result"] == "seen"
     assert (Path(first["run"]) / "run.json").exists()
-    assert [(each["result"], each["runs"]) for each in others] == [("not seen", 2), ("not tried", 0)]
+    assert [(claim["result"], claim["runs"]) for claim in others] == [("not seen", 2), ("not tried", 0)]
     assert "read-safety" in others[0]["why"]
 
 
 @pytest.mark.parametrize(
     "outcomes, result, status", [(["inconclusive"] * 2, "not tried", 3), (["inconclusive", "pass"], "not seen", 0)]
 )
-def test_runs_that_are_inconclusive_try_nothing(
+def test_claim_counts_as_not_tried_if_all_its_runs_are_inconclusive(
     outcomes: list[str],
     result: str,
     status: int,
@@ -64,91 +64,95 @@ def test_runs_that_are_inconclusive_try_nothing(
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    report = REPORT.partition("[[claim]]")[0] + "[[claim]]" + REPORT.split("[[claim]]")[2]
+    report = REPORT_TOML.partition("[[claim]]")[0] + "[[claim]]" + REPORT_TOML.split("[[claim]]")[2]
     (tmp_path / "report.toml").write_text(report)
-    ends = iter(outcomes)
-    monkeypatch.setattr(repeat, "_run", lambda _: make_run_result(Plan(), next(ends), ["no fault took effect"]))
-    with pytest.raises(typer.Exit) as ended:
+    remaining_outcomes = iter(outcomes)
+    monkeypatch.setattr(
+        repeat,
+        "_run_in_subprocess",
+        lambda _: make_run_result(Plan(), next(remaining_outcomes), ["no fault took effect"]),
+    )
+    with pytest.raises(typer.Exit) as exit_info:
         repeat.command(str(tmp_path / "report.toml"), json=True)
     (claim,) = json.loads(capsys.readouterr().out)["claims"]
-    assert (claim["result"], claim["why"], ended.value.exit_code) == (result, "no fault took effect", status)
+    assert (claim["result"], claim["why"], exit_info.value.exit_code) == (result, "no fault took effect", status)
 
 
-def test_a_violation_of_another_kind_is_named_as_a_claim_would_name_it(
+def test_violation_of_another_rule_is_reported_with_that_rule(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    (tmp_path / "report.toml").write_text(REPORT)
+    (tmp_path / "report.toml").write_text(REPORT_TOML)
     result = make_run_result(Plan(), "violation", ["a lost update"])
     result = replace(result, findings=[Finding("violation", "history", "value-replaced-twice")])
-    monkeypatch.setattr(repeat, "_run", lambda _: result)
+    monkeypatch.setattr(repeat, "_run_in_subprocess", lambda _: result)
     with pytest.raises(typer.Exit):
         repeat.command(str(tmp_path / "report.toml"), json=True)
     claim, *_ = json.loads(capsys.readouterr().out)["claims"]
     assert (claim["result"], claim["why"]) == ("not seen", "value-replaced-twice: a lost update")
 
 
-def test_ctrl_c_keeps_the_claims_that_were_tried(
+def test_ctrl_c_prints_the_results_of_the_finished_claims(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    (tmp_path / "report.toml").write_text(REPORT)
+    (tmp_path / "report.toml").write_text(REPORT_TOML)
 
-    def run(options: list[str]) -> RunResult:
-        if len(ends) == 10:
+    def fake_run(options: list[str]) -> RunResult:
+        if len(finished_runs) == 10:
             raise KeyboardInterrupt
-        ends.append(options)
+        finished_runs.append(options)
         return make_run_result(Plan(), "pass", [])
 
-    ends: list[list[str]] = []
-    monkeypatch.setattr(repeat, "_run", run)
+    finished_runs: list[list[str]] = []
+    monkeypatch.setattr(repeat, "_run_in_subprocess", fake_run)
     with pytest.raises(KeyboardInterrupt):
         repeat.command(str(tmp_path / "report.toml"), json=True)
     (claim,) = json.loads(capsys.readouterr().out)["claims"]
     assert (claim["result"], claim["runs"]) == ("not seen", 10)
 
 
-def test_a_report_of_ones_own_that_is_wrong_is_explained(tmp_path: Path, splitbrain: RunCli) -> None:
-    (tmp_path / "report.toml").write_text(REPORT.replace("shows", "show"))
-    done = splitbrain("repeat", str(tmp_path / "report.toml"))
-    assert (done.returncode, "unknown field `show`" in done.stderr) == (2, True)
-    (tmp_path / "report.toml").write_text(REPORT.replace("untried", "run"))
-    done = splitbrain("repeat", str(tmp_path / "report.toml"))
-    assert (done.returncode, "either `run` and `shows`, or `untried`" in done.stderr) == (2, True)
-    done = splitbrain("repeat", "jepsen:nothing")
-    assert (done.returncode, "unknown report 'jepsen:nothing'" in done.stderr) == (2, True)
+def test_invalid_or_unknown_report_is_a_usage_error(tmp_path: Path, splitbrain: RunCli) -> None:
+    (tmp_path / "report.toml").write_text(REPORT_TOML.replace("shows", "show"))
+    process = splitbrain("repeat", str(tmp_path / "report.toml"))
+    assert (process.returncode, "unknown field `show`" in process.stderr) == (2, True)
+    (tmp_path / "report.toml").write_text(REPORT_TOML.replace("untried", "run"))
+    process = splitbrain("repeat", str(tmp_path / "report.toml"))
+    assert (process.returncode, "either `run` and `shows`, or `untried`" in process.stderr) == (2, True)
+    process = splitbrain("repeat", "jepsen:nothing")
+    assert (process.returncode, "unknown report 'jepsen:nothing'" in process.stderr) == (2, True)
 
 
 @pytest.mark.parametrize(
-    "claim, why",
+    "claim, message",
     [
         ("claim = []", "length >= 1"),
         ("[[claim]]\nsays = ''\nrun = \"--system 'etcd\"\nshows = ['lost-update']", "No closing quotation"),
         ("[[claim]]\nsays = ''\nrun = '--system etcd'\nshows = ['lost-update']\nruns = 0", "int` >= 1"),
     ],
 )
-def test_a_report_that_could_try_nothing_is_refused(claim: str, why: str, tmp_path: Path) -> None:
-    (tmp_path / "report.toml").write_text(REPORT.partition("[[claim]]")[0] + claim)
-    with pytest.raises(UsageError, match=why):
-        read_report(tmp_path / "report.toml")
+def test_report_without_a_testable_claim_is_rejected(claim: str, message: str, tmp_path: Path) -> None:
+    (tmp_path / "report.toml").write_text(REPORT_TOML.partition("[[claim]]")[0] + claim)
+    with pytest.raises(UsageError, match=message):
+        read_published_report(tmp_path / "report.toml")
 
 
-def test_reports_that_ship_name_rules_that_findings_have() -> None:
-    for path in FOLDER.glob("*.toml"):
-        for claim in read_report(path).claim:
-            assert set(claim.shows) <= set(RULE_PHRASES), claim
+def test_shipped_reports_name_only_existing_rules() -> None:
+    for path in PUBLISHED_REPORTS_FOLDER.glob("*.toml"):
+        for claim in read_published_report(path).claims:
+            assert set(claim.confirming_rules) <= set(RULE_PHRASES), claim
 
 
-def repeat_mariadb(
+def repeat_mariadb_report(
     settings: list[str], monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> list[dict[str, Any]]:
     """Repeats Jepsen's report on a mock MariaDB that loses updates unless snapshot=ON, and returns the claims."""
 
-    def run(options: list[str]) -> RunResult:
+    def fake_run(options: list[str]) -> RunResult:
         if "--set=snapshot=ON" in options:
             return make_run_result(Plan(), "pass", [])
         result = make_run_result(Plan(), "violation", ["a missed update"])
         return replace(result, findings=[Finding("violation", "history", "missed-update")])
 
-    monkeypatch.setattr(repeat, "_run", run)
+    monkeypatch.setattr(repeat, "_run_in_subprocess", fake_run)
     with pytest.raises(typer.Exit):
         repeat.command("jepsen:mariadb-galera-12.1.2", options=settings, json=True)
     return json.loads(capsys.readouterr().out)["claims"]
@@ -160,14 +164,14 @@ def repeat_mariadb(
 def test_innodbs_documented_anomaly_does_not_count_as_jepsens_finding(
     settings: list[str], result: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    lost_update, *_ = repeat_mariadb(settings, monkeypatch, capsys)
+    lost_update, *_ = repeat_mariadb_report(settings, monkeypatch, capsys)
     assert lost_update["result"] == result
     assert lost_update["command"].count("snapshot=") <= 1
 
 
 @pytest.mark.parametrize("settings, expected", [([], "--set=flush=0"), (["flush=1"], "--set=flush=1")])
-def test_the_users_setting_replaces_that_of_a_claim(
+def test_user_setting_replaces_the_setting_of_a_claim(
     settings: list[str], expected: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    crash = repeat_mariadb(settings, monkeypatch, capsys)[2]
-    assert [word for word in crash["command"].split() if "flush" in word] == [expected]
+    crash = repeat_mariadb_report(settings, monkeypatch, capsys)[2]
+    assert [argument for argument in crash["command"].split() if "flush" in argument] == [expected]

@@ -1,4 +1,4 @@
-"""The command line in the test's own process: loading its libraries anew for each case would take seconds."""
+"""Runs the command line inside the test's process, because importing its libraries for each case would take seconds."""
 
 from __future__ import annotations
 
@@ -9,8 +9,7 @@ from typing import NamedTuple
 import pytest
 
 from splitbrain.harness.__main__ import run_command_line
-
-ROOT = Path(__file__).resolve().parents[3]
+from tests.support.source_tree import ROOT
 
 
 class CliResult(NamedTuple):
@@ -23,13 +22,13 @@ RunCli = Callable[..., CliResult]
 
 
 def make_cli_runner(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> RunCli:
-    """A function that takes the words of a command."""
+    """Returns a function that runs `splitbrain` with the given arguments, and captures its output."""
     monkeypatch.setenv("COLUMNS", "160")
 
-    def call(*arguments: str, cwd: Path = ROOT) -> CliResult:
+    def run_cli(*arguments: str, cwd: Path = ROOT) -> CliResult:
         monkeypatch.chdir(cwd)
         capsys.readouterr()
         status = run_command_line(list(arguments))
         return CliResult(status, *capsys.readouterr())
 
-    return call
+    return run_cli

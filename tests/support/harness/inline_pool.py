@@ -1,4 +1,4 @@
-"""A crew for tests whose runs take no time: it does each errand at once, in this process."""
+"""A worker pool for tests of campaigns, which runs each job immediately in the test's own process."""
 
 from __future__ import annotations
 
@@ -7,22 +7,22 @@ from splitbrain.harness.campaigns.jobs import Job, JobResult, run_job
 
 
 class InlinePool(WorkerPool):
-    def __init__(self, work: JobRunner = run_job) -> None:
-        self._work = work
-        self._done: list[JobResult] = []
+    def __init__(self, job_runner: JobRunner = run_job) -> None:
+        self._job_runner = job_runner
+        self._results: list[JobResult] = []
 
-    def has_capacity_for(self, _errand: Job) -> bool:
-        return not self._done
+    def has_capacity_for(self, _job: Job) -> bool:
+        return not self._results
 
-    def submit_job(self, errand: Job) -> None:
-        self._done.append(self._work(errand))
+    def submit_job(self, job: Job) -> None:
+        self._results.append(self._job_runner(job))
 
     def poll_results(self) -> list[JobResult]:
-        done, self._done = self._done, []
-        return done
+        results, self._results = self._results, []
+        return results
 
     def count_active_jobs(self) -> int:
-        return len(self._done)
+        return len(self._results)
 
     def interrupt_jobs(self) -> None:
-        """Nothing is under way."""
+        """Does nothing, because every job has finished by the time that `submit_job` returns."""

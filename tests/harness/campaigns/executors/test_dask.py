@@ -1,10 +1,8 @@
-"""Campaigns on workers of other machines, played by processes: one dies, and no run is lost or counted twice."""
+"""Tests campaigns on Dask workers, which are local processes or threads here."""
 
 from __future__ import annotations
 
 import io
-import os
-import signal
 import socket
 import subprocess
 import sys
@@ -12,39 +10,46 @@ import threading
 import time
 import zipfile
 from collections.abc import Iterator
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
+from typing import Any
 
 import msgspec
 import pandas as pd
 import pytest
+from msgspec.structs import replace
 
 from splitbrain.harness.campaigns.campaign import run_campaign
 from splitbrain.harness.campaigns.config import Campaign, Matrix
-from splitbrain.harness.campaigns.executors import dask
+from splitbrain.harness.campaigns.executors import dask_task
 from splitbrain.harness.campaigns.executors.dask import DaskPool, install_and_import, zip_source_tree
 from splitbrain.harness.campaigns.jobs import Job, JobResult, make_empty_result, to_seed_result
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.search import memory_file
 from splitbrain.harness.search.memory import SearchRunRecord, SearchTotals
 from splitbrain.harness.util.progress import SilentProgress
 from tests.support.harness.inline_pool import InlinePool
 
-MANY = Campaign(
+SIMULATED_CAMPAIGN = Campaign(
     "many", (Matrix(seeds="1..60", block=5, clusters=("sim",), faults=("chaos",), builds=("bug:quorum-half",)),)
 )
-PARTS = ("harness/campaigns", "harness/commands/worker.py", "harness/adapters/dependencies.py")
-SECONDS = 60.0
+CONNECT_TIMEOUT_SECONDS = 300.0
 
 
-def free_port() -> int:
+def ignore_message(_message: str) -> None:
+    pass
+
+
+def find_free_port() -> int:
     with socket.create_server(("127.0.0.1", 0)) as server:
         return int(server.getsockname()[1])
 
 
 @pytest.fixture
 def processes() -> Iterator[list[subprocess.Popen[bytes]]]:
+    """Returns a list whose processes are killed at the end of the test."""
     started: list[subprocess.Popen[bytes]] = []
     yield started
     for process in reversed(started):
@@ -52,125 +57,121 @@ def processes() -> Iterator[list[subprocess.Popen[bytes]]]:
         process.wait()
 
 
-def worker(*words: str) -> subprocess.Popen[bytes]:
-    return subprocess.Popen(
-        [sys.executable, "-P", "-m", "splitbrain", "worker", *words],
-        stderr=subprocess.DEVNULL,
-        stdout=subprocess.DEVNULL,
+def start_worker_command(*arguments: str) -> subprocess.Popen[bytes]:
+    argv = [sys.executable, "-P", "-m", "splitbrain", "worker", *arguments]
+    return subprocess.Popen(argv, stderr=subprocess.DEVNULL, stdout=subprocess.DEVNULL)
+
+
+def start_in_process_dask_cluster(threads: int, resources: dict[str, int]) -> Any:
+    return install_and_import("distributed", ignore_message).LocalCluster(
+        n_workers=1,
+        threads_per_worker=threads,
+        processes=False,
+        protocol="tcp",
+        host="127.0.0.1",
+        dashboard_address="127.0.0.1:0",
+        resources=resources,
     )
 
 
-def connected(address: str, out: Path) -> DaskPool:
-    """The crew, once the scheduler listens and has both workers."""
-    until = time.monotonic() + SECONDS
-    while True:
-        try:
-            crew = DaskPool(address, out, lambda _: None)
-        except ClusterError:
-            assert time.monotonic() < until
-            continue
-        while crew.count_threads() < 2:
-            assert time.monotonic() < until
-            time.sleep(0.1)
-        return crew
+def connect_when_two_workers_are_ready(address: str, out: Path) -> DaskPool:
+    deadline = time.monotonic() + CONNECT_TIMEOUT_SECONDS
+    pool = None
+    while pool is None or pool.count_threads() < 2:
+        assert time.monotonic() < deadline
+        time.sleep(0.1)
+        with suppress(ClusterError):
+            pool = pool or DaskPool(address, out, ignore_message)
+    return pool
+
+
+def wait_for_all_results(pool: DaskPool) -> list[JobResult]:
+    results = []
+    while pool.count_active_jobs():
+        results += pool.poll_results()
+    return results
 
 
 @pytest.mark.slow
 @pytest.mark.thorough
-def test_a_worker_that_dies_loses_nothing_and_nothing_counts_twice(
+def test_killed_worker_neither_loses_nor_duplicates_runs(
     tmp_path: Path, processes: list[subprocess.Popen[bytes]]
 ) -> None:
-    install_and_import("distributed", lambda _: None)  # installed once, and not by three processes at a time
-    port = free_port()
+    # Dask is installed first, so that the three processes do not all install it at the same time.
+    install_and_import("distributed", ignore_message)
+    port = find_free_port()
     address = f"tcp://127.0.0.1:{port}"
-    processes.append(worker("--scheduler", "--port", str(port)))
-    processes += [worker(address, "--clusters") for _ in range(2)]
-    with closing(connected(address, tmp_path / "there")) as crew:
-        killing = threading.Timer(3.0, lambda: os.kill(processes[1].pid, signal.SIGKILL))
-        killing.start()
-        there = run_campaign(MANY, tmp_path / "many.toml", tmp_path / "there", SilentProgress(), pool=crew)
-        killing.join()
-    here = run_campaign(MANY, tmp_path / "many.toml", tmp_path / "here", SilentProgress(), pool=InlinePool())
+    processes.append(start_worker_command("--scheduler", "--port", str(port)))
+    processes += [start_worker_command(address, "--clusters") for _ in range(2)]
+    file = tmp_path / "many.toml"
+    with closing(connect_when_two_workers_are_ready(address, tmp_path / "remote")) as pool:
+        kill_timer = threading.Timer(3.0, processes[1].kill)
+        kill_timer.start()
+        remote = run_campaign(SIMULATED_CAMPAIGN, file, tmp_path / "remote", SilentProgress(), pool=pool)
+        kill_timer.join()
+    local = run_campaign(SIMULATED_CAMPAIGN, file, tmp_path / "local", SilentProgress(), pool=InlinePool())
     columns = ["seed", "outcome", "ok", "fail", "info", "reason"]
-    rows = [
-        pd.read_parquet(night.folder / "runs.parquet")[columns].sort_values("seed", ignore_index=True)
-        for night in (there, here)
-    ]
-    assert len(rows[0]) == 60
-    pd.testing.assert_frame_equal(*rows)
-    assert all(
-        (Path(record.run) / "report.html").is_file()
-        for record in there.results.records
-        if record.outcome == "violation"
+    remote_rows, local_rows = (
+        pd.read_parquet(report.folder / "runs.parquet")[columns].sort_values("seed", ignore_index=True)
+        for report in (remote, local)
     )
+    assert len(remote_rows) == 60
+    pd.testing.assert_frame_equal(remote_rows, local_rows)
+    violations = [record for record in remote.results.records if record.outcome == Outcome.VIOLATION]
+    assert all((Path(record.run) / "report.html").is_file() for record in violations)
 
 
-def ran(_tree: bytes, _digest: str, errand: bytes, _limit: float) -> tuple[bytes, bytes]:
-    """What a worker does, with a folder whose name says when the run began, and no more."""
-    job = msgspec.json.decode(errand, type=Job)
+def run_fake_job_on_worker(_source_zip: bytes, _digest: str, job_json: bytes, _timeout: float) -> tuple[bytes, bytes]:
+    """Replaces the Dask task. All runs get a folder with the same name, whose run.json contains only the seed."""
+    job = msgspec.json.decode(job_json, type=Job)
     time.sleep(0.3)
-    record = msgspec.structs.replace(
-        make_empty_result(job.plan, f"seed {job.plan.seed}", "pass"), run="/there/x/begun-now"
-    )
-    packed = io.BytesIO()
-    with zipfile.ZipFile(packed, "w") as file:
-        file.writestr(f"{job.plan.name}/begun-now/run.json", str(job.plan.seed))
-    return msgspec.json.encode(JobResult(0, job.number, record, [to_seed_result(record)])), packed.getvalue()
+    record = replace(make_empty_result(job.plan, f"seed {job.plan.seed}", Outcome.PASS), run="/remote/x/same-name")
+    buffer = io.BytesIO()
+    with zipfile.ZipFile(buffer, "w") as archive:
+        archive.writestr(f"{job.plan.name}/same-name/run.json", str(job.plan.seed))
+    return msgspec.json.encode(JobResult(0, job.number, record, [to_seed_result(record)])), buffer.getvalue()
 
 
 @pytest.mark.slow
 @pytest.mark.thorough
-def test_campaigns_that_begin_together_on_one_scheduler_hear_their_own_results(
+def test_campaigns_with_the_same_name_on_one_scheduler_get_their_own_results(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """So does a campaign that goes on while a worker still does what it was given before a kill."""
-    monkeypatch.setattr(dask.dask_task, "do", ran)
-    cluster = install_and_import("distributed", lambda _: None).LocalCluster(
-        n_workers=1, threads_per_worker=4, processes=False, protocol="tcp", host="127.0.0.1", dashboard_address="127.0.0.1:0",
-        resources={"sim": 4},
-    )  # fmt: skip
-    with cluster, ExitStack() as ending:
-        crews = [DaskPool(cluster.scheduler_address, tmp_path / name, lambda _: None) for name in ("one", "two")]
-        for place, crew in enumerate(crews):
-            ending.enter_context(closing(crew))
-            (tmp_path / ("one", "two")[place]).mkdir()
-            for number in (1, 2):
-                plan = Plan(cluster="sim", seed=10 * place + number, name="nightly-20261222T020000Z")
-                crew.submit_job(Job(0, number, plan, (plan.seed,)))
-        for place, crew in enumerate(crews):
-            done: list[JobResult] = []
-            while crew.count_active_jobs():
-                done += crew.poll_results()
-            seeds = [10 * place + 1, 10 * place + 2]
-            assert sorted(each.record.seed for each in done) == seeds
-            assert sorted((Path(each.record.run) / "run.json").read_text() for each in done) == [*map(str, seeds)]
-            assert all(each.rows[0].run == Path(each.record.run).name for each in done)
+    """The same happens if a campaign is resumed while a worker still runs a job from before the campaign was killed."""
+    monkeypatch.setattr(dask_task, "run_job_on_worker", run_fake_job_on_worker)
+    seeds_by_folder = {"one": [1, 2], "two": [11, 12]}
+    with start_in_process_dask_cluster(4, {"sim": 4}) as cluster, ExitStack() as cleanup:
+        pools = {name: DaskPool(cluster.scheduler_address, tmp_path / name, ignore_message) for name in seeds_by_folder}
+        for name, pool in pools.items():
+            cleanup.callback(pool.close)
+            (tmp_path / name).mkdir()
+            for number, seed in enumerate(seeds_by_folder[name], 1):
+                pool.submit_job(
+                    Job(0, number, Plan(cluster="sim", seed=seed, name="nightly-20261222T020000Z"), (seed,))
+                )
+        for name, pool in pools.items():
+            results = wait_for_all_results(pool)
+            assert sorted(result.record.seed for result in results) == seeds_by_folder[name]
+            stored_seeds = [int(Path(result.record.run, "run.json").read_text()) for result in results]
+            assert sorted(stored_seeds) == seeds_by_folder[name]
+            assert all(result.rows[0].run == Path(result.record.run).name for result in results)
 
 
-def test_the_same_tree_travels_under_the_same_digest() -> None:
+def test_zip_of_the_source_tree_is_reproducible() -> None:
     assert zip_source_tree() == zip_source_tree()
 
 
 @pytest.mark.slow
 @pytest.mark.thorough
-def test_workers_continue_the_search_of_the_results_folder(tmp_path):
-    cluster = install_and_import("distributed", lambda _: None).LocalCluster(
-        n_workers=1,
-        threads_per_worker=1,
-        processes=False,
-        protocol="tcp",
-        host="127.0.0.1",
-        dashboard_address="127.0.0.1:0",
-        resources={"local": 1},
-    )
+def test_run_on_a_worker_reads_and_extends_the_search_memory_of_the_results_folder(tmp_path: Path) -> None:
     plan = Plan(nodes=3, faults=("chaos",), seconds=10, rate=50, concurrency=6, out=str(tmp_path), name="nightly")
     memory_file.add_run_to_memory(plan, SearchRunRecord(SearchTotals(runs=41), []))
-    with cluster, closing(DaskPool(cluster.scheduler_address, tmp_path, lambda _: None)) as workers:
-        workers.submit_job(Job(0, 0, plan, (plan.seed,)))
-        results = []
-        while workers.count_active_jobs():
-            results += workers.poll_results()
-    (result,) = results
+    with (
+        start_in_process_dask_cluster(1, {"local": 1}) as cluster,
+        closing(DaskPool(cluster.scheduler_address, tmp_path, ignore_message)) as pool,
+    ):
+        pool.submit_job(Job(0, 0, plan, (plan.seed,)))
+        (result,) = wait_for_all_results(pool)
     assert result.record.coverage.so_far.runs == 42
     memory = memory_file.load_memory(plan)
     assert memory.totals == result.record.coverage.so_far

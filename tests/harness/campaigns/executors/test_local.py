@@ -1,112 +1,116 @@
-"""Errands in processes of their own: as many at once as there is room for, each measured, ended when it takes too long."""
+"""Tests the pool of local processes: its capacity, timeouts, interrupts, and errors in a job's process."""
 
 from __future__ import annotations
 
 import os
 import signal
 import time
+from pathlib import Path
 
 import pytest
 
 from splitbrain.harness.campaigns.executors.local import LocalProcessPool
 from splitbrain.harness.campaigns.jobs import Job, JobResult, make_empty_result, to_seed_result
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.run_dir import ResultsWriteError
 
 
-def errand(number: int, cluster: str = "sim", seconds: float = 30.0) -> Job:
-    return Job(0, number, Plan(cluster=cluster, seed=number, seconds=seconds), (number,))
+def make_job(number: int, cluster: str = "sim") -> Job:
+    return Job(0, number, Plan(cluster=cluster, seed=number, seconds=30.0), (number,))
 
 
-def done(errand: Job, outcome: str = "pass") -> JobResult:
-    record = make_empty_result(errand.plan, "fine", outcome)
-    return JobResult(errand.cell, errand.number, record, [to_seed_result(record)])
+def make_job_result(job: Job, outcome: Outcome = Outcome.PASS) -> JobResult:
+    record = make_empty_result(job.plan, "fine", outcome)
+    return JobResult(job.cell, job.number, record, [to_seed_result(record)])
 
 
-def all_of(crew: LocalProcessPool) -> list[JobResult]:
-    found = []
-    while crew.count_active_jobs():
-        found += crew.poll_results()
-    return found
+def wait_for_all_results(pool: LocalProcessPool) -> list[JobResult]:
+    results = []
+    while pool.count_active_jobs():
+        results += pool.poll_results()
+    return results
 
 
-def test_simulated_runs_go_on_one_a_core_and_a_cluster_has_the_machine_for_itself_at_first() -> None:
-    def work(errand: Job) -> JobResult:
-        time.sleep(0.3)
-        return done(errand)
-
-    crew = LocalProcessPool(cores=2, job_runner=work)
+def test_pool_runs_one_simulation_per_core() -> None:
+    pool = LocalProcessPool(cores=2, job_runner=make_job_result)
     for number in range(2):
-        assert crew.has_capacity_for(errand(number))
-        crew.submit_job(errand(number))
-    assert not crew.has_capacity_for(errand(2))
-    assert sorted(each.number for each in all_of(crew)) == [0, 1]
-    crew.submit_job(errand(3, "local"))
-    assert not crew.has_capacity_for(errand(4, "local"))
-    assert not crew.has_capacity_for(errand(4))
-    all_of(crew)
-    crew._costs["local"] = 0.9
-    crew.submit_job(errand(5, "local"))
-    assert crew.has_capacity_for(errand(6, "local")), "it was measured: two of them fit"
-    all_of(crew)
+        assert pool.has_capacity_for(make_job(number))
+        pool.submit_job(make_job(number))
+    assert not pool.has_capacity_for(make_job(2))
+    assert sorted(result.number for result in wait_for_all_results(pool)) == [0, 1]
 
 
-def test_a_process_that_dies_or_takes_too_long_is_infrastructure() -> None:
-    def work(errand: Job) -> JobResult:
-        if errand.number == 1:
-            os.kill(os.getpid(), signal.SIGKILL)
-        time.sleep(60)
-        return done(errand)
+def test_real_cluster_gets_the_whole_machine_until_its_cpu_use_is_known() -> None:
+    pool = LocalProcessPool(cores=2, job_runner=make_job_result)
+    pool.submit_job(make_job(1, "local"))
+    assert not pool.has_capacity_for(make_job(2, "local"))
+    assert not pool.has_capacity_for(make_job(2))
+    wait_for_all_results(pool)
 
-    crew = LocalProcessPool(timeout=0.5, cores=2, job_runner=work)
-    crew.submit_job(errand(1))
-    crew.submit_job(errand(2))
-    told = {each.number: each.record for each in all_of(crew)}
-    assert {record.outcome for record in told.values()} == {"infrastructure"}
-    assert "killed by signal 9" in told[1].reasons[0]
-    assert "ended after 0 s" in told[2].reasons[0] or "ended after 1 s" in told[2].reasons[0]
+    pool._cores_by_cluster["local"] = 0.9
+    pool.submit_job(make_job(3, "local"))
+    assert pool.has_capacity_for(make_job(4, "local"))
+    wait_for_all_results(pool)
 
 
-def test_an_interrupted_run_says_what_it_has_seen_and_others_say_nothing() -> None:
-    def work(errand: Job) -> JobResult:
+def test_killed_process_is_an_infrastructure_error() -> None:
+    pool = LocalProcessPool(job_runner=lambda _job: os.kill(os.getpid(), signal.SIGKILL))
+    pool.submit_job(make_job(1))
+    (result,) = wait_for_all_results(pool)
+    assert result.record.outcome == Outcome.INFRASTRUCTURE
+    assert "killed by signal 9" in result.record.reasons[0]
+
+
+def test_process_that_exceeds_the_timeout_is_killed_and_is_an_infrastructure_error() -> None:
+    pool = LocalProcessPool(timeout_seconds=0.4, job_runner=lambda _job: time.sleep(3600))
+    pool.submit_job(make_job(1))
+    (result,) = wait_for_all_results(pool)
+    assert result.record.outcome == Outcome.INFRASTRUCTURE
+    assert "killed after 0 s" in result.record.reasons[0]
+
+
+def test_interrupted_job_has_a_result_only_if_it_found_a_violation(tmp_path: Path) -> None:
+    def wait_for_interrupt(job: Job) -> JobResult:
         try:
-            time.sleep(60)
+            (tmp_path / f"started-{job.number}").touch()
+            while True:
+                time.sleep(0.05)
         except KeyboardInterrupt:
-            if errand.number == 1:
-                return done(errand, "violation")
+            if job.number == 1:
+                return make_job_result(job, Outcome.VIOLATION)
             raise
-        return done(errand)
 
-    crew = LocalProcessPool(cores=2, job_runner=work)
-    crew.submit_job(errand(1))
-    crew.submit_job(errand(2))
-    time.sleep(0.5)
-    crew.interrupt_jobs()
-    assert [(each.number, each.record.outcome) for each in all_of(crew)] == [(1, "violation")]
-
-
-def test_a_full_disk_is_told_also_where_another_run_ends_at_the_same_moment() -> None:
-    def work(errand: Job) -> JobResult:
-        if errand.number == 1:
-            raise ResultsWriteError("the disk is full")
-        return done(errand)
-
-    crew = LocalProcessPool(cores=2, job_runner=work)
-    crew.submit_job(errand(1))
-    crew.submit_job(errand(2))
-    time.sleep(1.0)
-    assert [each.number for each in crew.poll_results()] == [2]
-    assert crew.count_active_jobs()
-    with pytest.raises(ResultsWriteError, match="the disk is full"):
-        crew.poll_results()
-    assert not crew.count_active_jobs()
+    pool = LocalProcessPool(cores=2, job_runner=wait_for_interrupt)
+    pool.submit_job(make_job(1))
+    pool.submit_job(make_job(2))
+    while len(list(tmp_path.glob("started-*"))) < 2:
+        assert pool.poll_results() == []
+    pool.interrupt_jobs()
+    assert [(result.number, result.record.outcome) for result in wait_for_all_results(pool)] == [(1, Outcome.VIOLATION)]
 
 
-def test_a_full_disk_ends_the_campaign() -> None:
-    def work(_errand: Job) -> JobResult:
+def fill_disk_in_job_1(job: Job) -> JobResult:
+    if job.number == 1:
         raise ResultsWriteError("the disk is full")
+    return make_job_result(job)
 
-    crew = LocalProcessPool(cores=1, job_runner=work)
-    crew.submit_job(errand(1))
+
+def test_full_disk_is_raised_in_the_parent_process() -> None:
+    pool = LocalProcessPool(cores=1, job_runner=fill_disk_in_job_1)
+    pool.submit_job(make_job(1))
     with pytest.raises(ResultsWriteError, match="the disk is full"):
-        all_of(crew)
+        wait_for_all_results(pool)
+
+
+def test_full_disk_is_raised_after_the_results_that_arrive_in_the_same_poll() -> None:
+    pool = LocalProcessPool(cores=2, job_runner=fill_disk_in_job_1)
+    pool.submit_job(make_job(1))
+    pool.submit_job(make_job(2))
+    for worker in pool._workers:
+        worker.result_pipe.poll(timeout=None)
+    assert [result.number for result in pool.poll_results()] == [2]
+    assert pool.count_active_jobs()
+    with pytest.raises(ResultsWriteError, match="the disk is full"):
+        pool.poll_results()
+    assert not pool.count_active_jobs()

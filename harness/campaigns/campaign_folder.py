@@ -1,0 +1,116 @@
+"""Creates the results folder of a campaign, or resumes the folder of an interrupted campaign.
+
+A campaign's folder is `<out>/<name>-<utc>`, and the symlink `<out>/<name>` points to the newest one. An interrupted
+campaign is resumed only if its cells, its builds and the harness are all unchanged.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import datetime as dt
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from splitbrain.harness.adapters.builtin.builds import working_tree_state
+from splitbrain.harness.campaigns.config import Campaign, parse_duration_seconds
+from splitbrain.harness.campaigns.failure_groups import METADATA_FILE
+from splitbrain.harness.campaigns.journal import (
+    METADATA_VERSION,
+    CampaignMetadata,
+    read_campaign_metadata,
+    write_campaign_metadata,
+)
+from splitbrain.harness.campaigns.matrix import expand_campaign
+from splitbrain.harness.run_dir import create_unique_folder
+from splitbrain.harness.util.errors import UsageError
+from splitbrain.harness.util.files import lock_folder, path_to_text
+from splitbrain.harness.util.progress import ProgressReporter
+
+
+def open_campaign_folder(
+    campaign: Campaign,
+    file: Path,
+    out: Path,
+    digest: str,
+    progress: ProgressReporter,
+    locks: contextlib.ExitStack,
+    *,
+    fresh: bool,
+) -> tuple[Path, CampaignMetadata]:
+    """Returns the folder and metadata of a resumed or new campaign. The folder stays locked until `locks` is closed."""
+    link = out / campaign.name
+    known_failures_file = path_to_text((file.parent / campaign.known).absolute())
+    budget_seconds = parse_duration_seconds(campaign.time, "time")
+    if not fresh and (metadata := _lock_resumable_campaign(link.resolve(), digest, progress, locks)):
+        # The user may change these two settings without starting over, so the digest does not include them.
+        metadata = replace(metadata, known_failures_file=known_failures_file, budget_seconds=budget_seconds)
+        write_campaign_metadata(link.resolve(), metadata)
+        return link.resolve(), metadata
+
+    now = dt.datetime.now(dt.UTC)
+    # The name includes microseconds, because several machines may start in the same second and upload to one place.
+    folder = create_unique_folder(out / f"{campaign.name}-{now:%Y%m%dT%H%M%SZ-%f}")
+    locks.enter_context(lock_folder(folder, wait=False))
+    cells = expand_campaign(campaign, file, folder.name)
+    working_tree = working_tree_state()
+    metadata = CampaignMetadata(
+        version=METADATA_VERSION,
+        campaign=campaign.name,
+        file=path_to_text(file),
+        digest=digest,
+        began=f"{now:%Y-%m-%d %H:%M:%S}",
+        revision=working_tree["revision"] or "",
+        dirty=bool(working_tree["dirty"]),
+        cells=cells,
+        planned_jobs=sum(cell.job_count for cell in cells if not cell.unlimited),
+        known_failures_file=known_failures_file,
+        budget_seconds=budget_seconds,
+    )
+    write_campaign_metadata(folder, metadata)
+    _point_link_to_folder(link, folder, progress)
+    return folder, metadata
+
+
+def _point_link_to_folder(link: Path, folder: Path, progress: ProgressReporter) -> None:
+    if link.exists() and not link.is_symlink():
+        progress.print_message(f"{link} is a folder and not a link: this campaign cannot be continued if interrupted")
+        return
+    temporary_link = link.parent / f".{folder.name}.link"
+    temporary_link.unlink(missing_ok=True)
+    temporary_link.symlink_to(folder.name)
+    temporary_link.replace(link)
+
+
+def _lock_resumable_campaign(
+    folder: Path, digest: str, progress: ProgressReporter, locks: contextlib.ExitStack
+) -> CampaignMetadata | None:
+    """Locks a campaign's folder, and returns its metadata if the campaign is unfinished and has the same digest.
+
+    Raises:
+        UsageError: Another process is still running the campaign.
+    """
+    if not (folder / METADATA_FILE).exists():
+        return None
+    has_lock = locks.enter_context(lock_folder(folder, wait=False))
+    metadata = read_campaign_metadata(folder)
+    if metadata is None:
+        progress.print_message(
+            f"{folder / METADATA_FILE} is damaged, or from an earlier version: starting from the beginning"
+        )
+        return None
+    if metadata.ended:
+        return None
+    if metadata.digest != digest:
+        progress.print_message(
+            f"{folder.name} is unfinished, but the campaign, a build or Splitbrain itself has changed since:"
+            " starting from the beginning"
+        )
+        return None
+    if not has_lock:
+        raise UsageError(
+            f"the campaign {metadata.campaign} is already running in {folder}: wait until it has ended, or start a"
+            " second one with --fresh"
+        )
+    progress.print_message(f"continuing {folder}")
+    return metadata

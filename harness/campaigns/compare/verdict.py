@@ -1,0 +1,250 @@
+"""Decides the outcome of a comparison of two builds, and writes the message that explains it.
+
+Only safety and the user's limits decide the outcome. A comparison is a violation if B broke a guarantee that A kept, or
+if the runs show that B exceeds a limit. A build that is merely slower still passes.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
+from statistics import fmean
+
+from splitbrain.harness.analysis.findings import worst_outcome
+from splitbrain.harness.campaigns.compare.intervals import Ratio, estimate_geometric_mean
+from splitbrain.harness.campaigns.compare.metrics import METRICS, ComparisonMetric, RunMetrics
+from splitbrain.harness.campaigns.compare.result import (
+    MIN_PAIRS,
+    PRIMARY_METRIC,
+    SIGNIFICANCE_LEVEL,
+    BuildRuns,
+    Comparison,
+    ComparisonRow,
+    LimitStatus,
+    PairedRuns,
+    check_limits,
+    estimate_ratios,
+    format_fraction_as_percent,
+    format_min_detectable_difference,
+    is_run_conclusive,
+)
+from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.util.stats import Estimate, fisher_exact_p_value, wilson_interval
+from splitbrain.harness.util.text import format_count, join_with_and
+
+MAX_DIFFERENCES_IN_MESSAGE = 3
+
+
+def analyze_comparison(
+    pairs: PairedRuns, folder: Path, limits: Mapping[str, float], rate: float = 0.0, target_difference: float = math.inf
+) -> Comparison:
+    """Returns the outcome, the message and the table for pairs of runs.
+
+    `limits` maps a metric's key to the fraction by which B may be worse, such as 0.2 for 20 %. `target_difference` is
+    the relative difference that the comparison was supposed to detect.
+    """
+    records = [run.record for _, run in pairs.runs]
+    a, b = pairs.split_by_build()
+    ratios = estimate_ratios(pairs)
+    outcome, message = _decide_outcome_and_message(pairs, ratios, limits, target_difference)
+    interrupted = any(record.is_interrupted for record in records)
+    return Comparison(
+        outcome=outcome,
+        message=f"{message}; it was interrupted" if interrupted else message,
+        a=pairs.a,
+        b=pairs.b,
+        seeds=list(dict.fromkeys(record.seed for record in records)),
+        broken_by_a=a.broken_guarantees,
+        broken_by_b=b.broken_guarantees,
+        same_schedules=all(_read_schedule(run_a) == _read_schedule(run_b) for run_a, run_b in pairs.complete_pairs),
+        interrupted=interrupted,
+        rows=_build_table_rows(a, b, ratios),
+        runs=records,
+        folder=str(folder),
+        wall_seconds=round(sum(record.wall_seconds for record in records), 3),
+        rate=rate,
+    )
+
+
+def _decide_outcome_and_message(
+    pairs: PairedRuns, ratios: Mapping[str, Ratio], limits: Mapping[str, float], target_difference: float
+) -> tuple[Outcome, str]:
+    a, b = pairs.split_by_build()
+    broken_only_by_b = [guarantee for guarantee in b.broken_guarantees if guarantee not in a.broken_guarantees]
+    new_failures = broken_only_by_b
+    if pairs.find_new_signatures:
+        new_failures = sorted({signature for run in b.runs for signature in pairs.find_new_signatures(run.record)})
+    if not new_failures and (problem := _explain_too_few_conclusive_pairs(pairs)):
+        return problem
+
+    limit_statuses = check_limits(a, b, ratios, limits)
+    if new_failures or LimitStatus.EXCEEDED in limit_statuses.values():
+        outcome = Outcome.VIOLATION
+    elif LimitStatus.UNDECIDED in limit_statuses.values() or (limits and not limit_statuses):
+        outcome = Outcome.INCONCLUSIVE
+    else:
+        outcome = Outcome.PASS
+
+    differing = [metric for metric in METRICS if ratios[metric.key].differs]
+    differing.sort(key=lambda metric: metric.key != PRIMARY_METRIC)
+    headline = _describe_which_build_is_better(a, b, ratios, differing)
+    details = [_describe_violations(a, b, broken_only_by_b)]
+    if pairs.find_new_signatures and b.broken_guarantees:
+        if new_failures:
+            headline = f"{b.name} has a new failure"
+            details.append(f"not marked as known: {', '.join(new_failures)}")
+        else:
+            details.append(f"those of {b.name} are known")
+    details += _describe_metric_differences(a, b, ratios, differing)
+    details += _describe_limit_statuses(limit_statuses, limits)
+    details += _describe_detectable_difference(pairs, ratios[PRIMARY_METRIC], target_difference)
+    return outcome, f"{headline}: {'; '.join(details)}"
+
+
+def _explain_too_few_conclusive_pairs(pairs: PairedRuns) -> tuple[Outcome, str] | None:
+    """Returns an outcome and a message, unless more than half of the pairs were conclusive for both builds."""
+    a, b = pairs.split_by_build()
+    for build in (a, b):
+        if not build.conclusive_count:
+            had_infrastructure_error = any(run.record.outcome == Outcome.INFRASTRUCTURE for run in build.runs)
+            outcome = Outcome.INFRASTRUCTURE if had_infrastructure_error else Outcome.INCONCLUSIVE
+            reason = f": {build.runs[0].record.reasons[0]}" if build.runs else ""
+            return outcome, f"no run of {build.name} was conclusive{reason}"
+    conclusive_pairs = sum(all(map(is_run_conclusive, pair)) for pair in pairs.complete_pairs)
+    planned_pairs = max(a.run_count, b.run_count)
+    if 2 * conclusive_pairs > planned_pairs:
+        return None
+    prefix = f"only {conclusive_pairs} of {format_count(planned_pairs, 'pair')} of runs were"
+    without_result = [run.record for run in (*a.runs, *b.runs) if not is_run_conclusive(run)]
+    if not without_result:
+        return Outcome.INCONCLUSIVE, f"{prefix} made on both sides: too few to compare"
+    return worst_outcome(record.outcome for record in without_result), (
+        f"{prefix} conclusive on both sides ({a.conclusive_count} of {format_count(a.run_count, 'run')} of {a.name},"
+        f" {b.conclusive_count} of {b.run_count} of {b.name}): too few to compare;"
+        f" one of the reasons: {without_result[0].reasons[0]}"
+    )
+
+
+def _describe_which_build_is_better(
+    a: BuildRuns, b: BuildRuns, ratios: Mapping[str, Ratio], differing: Sequence[ComparisonMetric]
+) -> str:
+    is_b_worse_by_metric = [((ratios[metric.key].value or 1) < 1) == metric.more_is_better for metric in differing]
+    worse = better = None
+    if _has_significantly_more_bad_runs(b, a) or any(is_b_worse_by_metric):
+        worse = "is worse"
+    elif set(b.broken_guarantees) - set(a.broken_guarantees):
+        worse = "may be worse"
+    if _has_significantly_more_bad_runs(a, b) or not all(is_b_worse_by_metric):
+        better = "is better"
+    elif set(a.broken_guarantees) - set(b.broken_guarantees):
+        better = "may be better"
+
+    if worse and better:
+        return f"{b.name} {worse} in one way and {better} in another"
+    if worse or better:
+        return f"{b.name} {worse or better}"
+    if 0 < ratios[PRIMARY_METRIC].pairs < MIN_PAIRS:
+        return "no difference shown"
+    return "no difference"
+
+
+def _has_significantly_more_bad_runs(build: BuildRuns, other: BuildRuns) -> bool:
+    """Returns whether `build` has significantly more runs with a violation, or more unavailable runs, than `other`."""
+    run_counts = other.run_count, build.run_count
+    p_violations = fisher_exact_p_value((other.violation_count, build.violation_count), run_counts)
+    p_unavailable = fisher_exact_p_value((other.unavailable_count, build.unavailable_count), run_counts)
+    return min(p_violations, p_unavailable) < SIGNIFICANCE_LEVEL
+
+
+def _describe_violations(a: BuildRuns, b: BuildRuns, broken_only_by_b: Sequence[str]) -> str:
+    runs_a = f"{a.violation_count} of {format_count(a.run_count, 'run')}"
+    runs_b = f"{b.violation_count} of {format_count(b.run_count, 'run')}"
+    broken_a, broken_b = ", ".join(a.broken_guarantees), ", ".join(b.broken_guarantees)
+    if not a.broken_guarantees and not b.broken_guarantees:
+        return f"neither {a.name} nor {b.name} had a violation"
+    if not b.broken_guarantees:
+        return f"only {a.name} had violations, in {runs_a} ({broken_a})"
+    if not a.broken_guarantees:
+        return f"only {b.name} had violations, in {runs_b} ({broken_b})"
+    if broken_only_by_b:
+        only_b = ", ".join(broken_only_by_b)
+        return f"{b.name} had violations in {runs_b} ({only_b}); {a.name} had other ones ({broken_a})"
+    description = f"both had the same violation ({broken_b}), {a.name} in {runs_a}, {b.name} in {runs_b}"
+    p_value = fisher_exact_p_value((a.violation_count, b.violation_count), (a.run_count, b.run_count))
+    if p_value < SIGNIFICANCE_LEVEL:
+        description += f", a difference that chance alone makes in {format_fraction_as_percent(p_value)} of comparisons"
+    return description
+
+
+def _describe_metric_differences(
+    a: BuildRuns, b: BuildRuns, ratios: Mapping[str, Ratio], differing: Sequence[ComparisonMetric]
+) -> Iterator[str]:
+    if a.unavailable_count or b.unavailable_count:
+        yield (
+            f"{a.name} answered hardly anything in {a.unavailable_count} of {format_count(a.run_count, 'run')},"
+            f" {b.name} in {b.unavailable_count} of {b.run_count}"
+        )
+    for metric in differing[:MAX_DIFFERENCES_IN_MESSAGE]:
+        ratio = ratios[metric.key]
+        yield f"{metric.name} is {ratio.value:.3g} times that of {a.name} [{ratio.low:.3g}, {ratio.high:.3g}]"
+    if omitted := differing[MAX_DIFFERENCES_IN_MESSAGE:]:
+        yield f"the table has {format_count(len(omitted), 'more difference')}"
+    elif differing:
+        yield "nothing else differs"
+    else:
+        yield "no figure differs"
+
+
+def _describe_limit_statuses(statuses: Mapping[str, LimitStatus], limits: Mapping[str, float]) -> Iterator[str]:
+    if exceeded := [name for name, status in statuses.items() if status == LimitStatus.EXCEEDED]:
+        yield f"beyond the limit: {join_with_and(exceeded)}"
+    if undecided := [name for name, status in statuses.items() if status == LimitStatus.UNDECIDED]:
+        yield f"more seeds are needed to decide the limit of {join_with_and(undecided)}"
+    unmeasured = [metric.key for metric in METRICS if metric.key in limits and metric.name not in statuses]
+    # If one limit applies to all metrics, the user does not expect every single metric to be measured.
+    if unmeasured and (not statuses or len(limits) < len(METRICS)):
+        yield f"no run has a figure for the limit of {join_with_and(unmeasured)}"
+
+
+def _describe_detectable_difference(pairs: PairedRuns, ratio: Ratio, target_difference: float) -> Iterator[str]:
+    """Describes which differences in latency the runs could miss, and how many pairs would detect the target."""
+    if ratio.value and ratio.pairs < MIN_PAIRS and not ratio.differs:
+        yield (
+            f"the median latency was {ratio.value:.3g} times that of A, but it takes {MIN_PAIRS} pairs of runs to tell"
+        )
+    if ratio.min_detectable is None or ratio.pairs < MIN_PAIRS:
+        return
+    yield f"a difference of less than {format_min_detectable_difference(ratio)} in the median latency would not show"
+    is_in_campaign = pairs.find_new_signatures is not None
+    # The advice names the option --seeds, which a campaign does not have.
+    if ratio.min_detectable > 1 + target_difference and not is_in_campaign:
+        # Detecting half the difference takes four times as many pairs.
+        needed_pairs = math.ceil(ratio.pairs * (math.log(ratio.min_detectable) / math.log1p(target_difference)) ** 2)
+        seconds_per_pair = fmean(max(a.record.wall_seconds, b.record.wall_seconds) for a, b in pairs.complete_pairs)
+        minutes = format_count(math.ceil(needed_pairs * seconds_per_pair / 60), "minute")
+        yield (
+            f"{format_fraction_as_percent(target_difference)} would show after {needed_pairs} pairs of runs,"
+            f" in about {minutes}: --seeds {needed_pairs}"
+        )
+
+
+def _read_schedule(run: RunMetrics) -> bytes:
+    try:
+        return (Path(run.record.run) / "schedule.json").read_bytes()
+    except OSError:
+        return b""
+
+
+def _build_table_rows(a: BuildRuns, b: BuildRuns, ratios: Mapping[str, Ratio]) -> list[ComparisonRow]:
+    rows = [ComparisonRow("runs", "", Estimate(a.run_count), Estimate(b.run_count))]
+    for outcome in Outcome:
+        share_a, share_b = (
+            wilson_interval(sum(run.record.outcome == outcome for run in build.runs), build.run_count)
+            for build in (a, b)
+        )
+        rows.append(ComparisonRow(outcome.value, "share of runs", share_a, share_b))
+    for metric in METRICS:
+        mean_a, mean_b = (estimate_geometric_mean([run.metrics[metric.key] for run in build.runs]) for build in (a, b))
+        rows.append(ComparisonRow(metric.name, metric.unit, mean_a, mean_b, ratios[metric.key]))
+    return rows

@@ -1,0 +1,242 @@
+"""The main loop of a campaign: submits jobs to a worker pool, retries infrastructure errors, and records results."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections import Counter
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from splitbrain.harness.campaigns.aggregate import CampaignResults
+from splitbrain.harness.campaigns.config import Campaign
+from splitbrain.harness.campaigns.executors.local import POLL_TIMEOUT_SECONDS, WorkerPool
+from splitbrain.harness.campaigns.jobs import Job, JobKey, JobResult, is_interrupted_without_violation
+from splitbrain.harness.campaigns.journal import CampaignMetadata, Journal, read_journal
+from splitbrain.harness.campaigns.known_failures import read_known_failures
+from splitbrain.harness.campaigns.matrix import Cell, format_cell_label
+from splitbrain.harness.campaigns.output.files import write_campaign_outputs
+from splitbrain.harness.campaigns.report import CampaignReport
+from splitbrain.harness.campaigns.run_recovery import recover_unjournaled_runs
+from splitbrain.harness.campaigns.scheduler import Scheduler, make_rerun_job
+from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.run_dir import ResultsWriteError
+from splitbrain.harness.util.errors import UsageError
+from splitbrain.harness.util.progress import ProgressReporter
+from splitbrain.harness.util.signals import defer_interrupts
+from splitbrain.harness.util.text import format_count
+
+MIN_OUTPUT_INTERVAL_SECONDS = 60.0
+# If writing the output files is slow, the pause between two writes is this many times as long as one write.
+OUTPUT_INTERVAL_FACTOR = 20.0
+CAMPAIGN_INTERRUPTED_MESSAGE = (
+    "interrupted: running clusters end their faults and are checked; the same command runs the other seeds"
+)
+
+
+class JobDispatcher:
+    """Submits a campaign's jobs to a worker pool, and collects their results."""
+
+    def __init__(
+        self, campaign: Campaign, folder: Path, metadata: CampaignMetadata, pool: WorkerPool, progress: ProgressReporter
+    ) -> None:
+        self.fatal_error: str | None = None
+        self._campaign = campaign
+        self._folder = folder
+        self._metadata = metadata
+        self._pool = pool
+        self._progress = progress
+        self._scheduler = Scheduler(
+            metadata.cells, str(folder.parent), folder.name, has_time_budget=bool(metadata.budget_seconds)
+        )
+        self._results = CampaignResults(metadata.cells, folder)
+        self._known_failures = read_known_failures(Path(metadata.known_failures_file))
+        # A rerun with a folder is already planned or finished for these pairs of cell index and signature.
+        self._rerun_signatures: set[tuple[int, str]] = set()
+        self._priority_jobs: list[Job] = []  # Reruns and retries wait here, and start before any new job.
+        self._submitted_jobs: dict[JobKey, Job] = {}
+        self._attempts: Counter[JobKey] = Counter()
+        self._restored_job_count = 0
+        self._started_seed_count = 0
+        self._started_at = 0.0
+        self._next_output_at = 0.0
+        self._is_stopping = False
+
+    def run_all_jobs(self) -> CampaignReport:
+        """Runs jobs until none is left, the budget is spent, or the user interrupts the campaign."""
+        with contextlib.closing(Journal(self._folder)) as self._journal:
+            self._restore_finished_jobs()
+            now = time.monotonic()
+            self._started_at = now - self._results.elapsed_seconds
+            self._next_output_at = now + MIN_OUTPUT_INTERVAL_SECONDS
+            while self._poll_and_handle_errors():
+                pass
+        return self._build_campaign_report(ended=not self._is_stopping)
+
+    def _poll_and_handle_errors(self) -> bool:
+        """Makes one iteration of the main loop. Returns False once no job is running and none can be started."""
+        try:
+            # Ctrl-C takes effect only after the iteration, so that the result of a finished job is never lost.
+            with defer_interrupts():
+                return self._submit_and_collect_jobs()
+        except (ResultsWriteError, OSError, ClusterError) as error:
+            # The running jobs are interrupted, because they would hit the same error.
+            if not self.fatal_error:
+                self._pool.interrupt_jobs()
+                self.fatal_error = str(error)
+            self._is_stopping = True
+        except KeyboardInterrupt:
+            if not self._is_stopping:
+                self._progress.print_message(CAMPAIGN_INTERRUPTED_MESSAGE)
+            self._is_stopping = True
+            self._pool.interrupt_jobs()
+        return True
+
+    def _submit_and_collect_jobs(self) -> bool:
+        if not self._is_stopping:
+            self._fill_pool_with_jobs()
+        is_over = self._is_stopping or self._has_reached_limit()
+        if is_over:
+            for job in self._pool.cancel_unrunnable_jobs():
+                self._scheduler.requeue_job(job)
+        if not self._pool.count_active_jobs():
+            if is_over or not self._scheduler.find_unfinished_cells():
+                return False
+            # Jobs remain, but no worker supports their type of cluster. Such a worker may still join.
+            time.sleep(POLL_TIMEOUT_SECONDS)
+        for result in self._pool.poll_results():
+            self._record_or_retry_job(replace(result, elapsed_seconds=round(self._elapsed_seconds, 3)))
+        self._update_progress_bar()
+        self._write_outputs_if_due()
+        return True
+
+    def _write_outputs_if_due(self) -> None:
+        started = time.monotonic()
+        if started <= self._next_output_at:
+            return
+        write_campaign_outputs(self._build_campaign_report(ended=False))
+        now = time.monotonic()
+        self._next_output_at = now + max(MIN_OUTPUT_INTERVAL_SECONDS, OUTPUT_INTERVAL_FACTOR * (now - started))
+
+    def _has_reached_limit(self) -> bool:
+        """Returns whether the campaign has reached its limit of time, of runs, or of violations."""
+        campaign, budget_seconds = self._campaign, self._metadata.budget_seconds
+        return bool(
+            (budget_seconds and self._elapsed_seconds >= budget_seconds)
+            or (campaign.runs and self._started_seed_count >= campaign.runs)
+            or (campaign.stop_after and self._results.violation_count >= campaign.stop_after)
+        )
+
+    def _update_progress_bar(self) -> None:
+        elapsed_seconds = self._elapsed_seconds
+        finished_jobs, planned_jobs = len(self._results.records), self._metadata.planned_jobs
+        total_seconds = self._metadata.budget_seconds
+        if not total_seconds and finished_jobs:
+            total_seconds = elapsed_seconds * planned_jobs / finished_jobs
+        status = f"{self._results.progress_text}, {format_count(self._results.violation_count, 'violation')}"
+        self._progress.update_progress(elapsed_seconds, max(elapsed_seconds, total_seconds), status)
+
+    @property
+    def _elapsed_seconds(self) -> float:
+        return time.monotonic() - self._started_at
+
+    def _restore_finished_jobs(self) -> None:
+        """Loads the results from before the campaign was interrupted or killed."""
+        finished_keys = set()
+        for result in read_journal(self._folder):
+            self._count_job_result(result)
+            finished_keys.add(result.key)
+        for result in recover_unjournaled_runs(self._folder, self._metadata.cells, self._progress, skip=finished_keys):
+            finished_keys.add(result.key)
+            self._journal.append_result(result)
+            self._count_job_result(result)
+        self._priority_jobs = [job for job in self._priority_jobs if job.key not in finished_keys]
+        self._restored_job_count = len(self._results.records)
+        self._started_seed_count = self._results.run_count
+        if self._results.records:
+            self._progress.print_message(f"{self._results.progress_text} are done")
+
+    def _fill_pool_with_jobs(self) -> None:
+        while self._priority_jobs:
+            if not self._pool.has_capacity_for(self._priority_jobs[0]):
+                return
+            self._submit_job(self._priority_jobs.pop(0))
+        while not self._has_reached_limit() and (job := self._scheduler.take_next_job(self._pool.lacks_cluster)):
+            if not self._pool.has_capacity_for(job):
+                self._scheduler.requeue_job(job)
+                return
+            self._submit_job(job)
+
+    def _submit_job(self, job: Job) -> None:
+        if job.key not in self._submitted_jobs and not job.is_rerun:
+            self._started_seed_count += len(job.seeds)
+        self._submitted_jobs[job.key] = job
+        if job.keeps_folder:
+            number = self._restored_job_count + len(self._submitted_jobs)
+            prefix = "again, for its report" if job.is_rerun else f"run {number}"
+            self._progress.print_message(f"{prefix}: {format_cell_label(job.plan)}, seed {job.plan.seed}")
+        self._pool.submit_job(job)
+
+    def _record_or_retry_job(self, result: JobResult) -> None:
+        job = self._submitted_jobs[result.key]
+        if result.record.outcome == Outcome.INFRASTRUCTURE and not result.record.run:
+            # The job's process may have died after it recorded a violation. A retry must not hide that violation.
+            recovered = recover_unjournaled_runs(self._folder, self._metadata.cells, self._progress, only=result.key)
+            result = next(recovered, result)
+        if is_interrupted_without_violation(result.record):
+            # The job is not written to the journal, so it runs again when the campaign is resumed.
+            self._is_stopping = True
+            return
+        self._attempts[result.key] += 1
+        attempts, max_retries = self._attempts[result.key], self._campaign.retries
+        if result.record.outcome == Outcome.INFRASTRUCTURE and attempts <= max_retries:
+            self._progress.print_message(f"  {result.record.reasons[0]}: trying again ({attempts} of {max_retries})")
+            self._priority_jobs.append(job)
+            return
+        result = replace(result, tries=attempts)
+        # The result is counted before it is written, so that a violation counts even if the disk is full.
+        self._count_job_result(result)
+        self._journal.append_result(result)
+        if job.keeps_folder:
+            run = f"{format_cell_label(job.plan)}, seed {job.plan.seed}"
+            self._progress.print_message(f"  {result.record.outcome}: {run}: {result.record.reasons[0]}")
+
+    def _count_job_result(self, result: JobResult) -> None:
+        self._scheduler.record_job_result(result)
+        self._results.add_job_result(result)
+        cell = self._metadata.cells[result.cell]
+        if cell.in_memory and not result.is_rerun:
+            self._queue_reruns_of_failed_seeds(cell, result)
+
+    def _queue_reruns_of_failed_seeds(self, cell: Cell, result: JobResult) -> None:
+        """Queues reruns, which write a folder, for some of the seeds that failed in memory.
+
+        Each signature gets one rerun per cell. If the campaign's file lists the seeds, the first failing seed of each
+        job gets a rerun too.
+        """
+        failed_rows = [row for row in result.rows if row.outcome == Outcome.VIOLATION]
+        for index, row in enumerate(failed_rows):
+            key = result.cell, next(iter(row.signatures), "")
+            if key not in self._rerun_signatures or (index == 0 and not cell.fresh):
+                self._rerun_signatures.add(key)
+                rerun = make_rerun_job(result.cell, cell, row.seed, str(self._folder.parent), self._folder.name)
+                self._priority_jobs.append(rerun)
+
+    def _build_campaign_report(self, *, ended: bool) -> CampaignReport:
+        try:
+            self._known_failures = read_known_failures(Path(self._metadata.known_failures_file))
+        except UsageError as error:
+            # The user may be editing the file at this moment.
+            self._progress.print_message(f"using the list of known failures as it was before: {error}")
+        return CampaignReport(
+            folder=self._folder,
+            metadata=self._metadata,
+            results=self._results,
+            ended=ended,
+            untried_seeds=self._scheduler.count_untried_seeds(),
+            known=self._known_failures,
+            groups=self._results.group_failures(),
+            missing_clusters=self._scheduler.find_missing_clusters(self._pool.lacks_cluster) if ended else (),
+        )

@@ -1,0 +1,148 @@
+"""Recovers the results of runs that left a folder, but were killed before they reached the campaign's journal."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from pathlib import Path
+
+import msgspec
+from msgspec.structs import replace
+
+from splitbrain.harness.analysis.analyze import analyze_run
+from splitbrain.harness.analysis.findings import Finding
+from splitbrain.harness.analysis.legacy import load_stored_findings
+from splitbrain.harness.analysis.run_log import RunLog, create_run_log
+from splitbrain.harness.campaigns.jobs import Job, JobKey, JobResult, is_interrupted_without_violation, to_seed_result
+from splitbrain.harness.campaigns.matrix import Cell
+from splitbrain.harness.campaigns.scheduler import make_cell_job, make_rerun_job
+from splitbrain.harness.cluster import Fault, FaultProgress
+from splitbrain.harness.config.plan import Plan, format_standalone_command
+from splitbrain.harness.driver.recorder import read_json_lines
+from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.reports.format_findings import format_reasons
+from splitbrain.harness.reports.run_loader import list_elections, read_run
+from splitbrain.harness.runner.run_result import RunResult, make_run_result
+from splitbrain.harness.util.progress import ProgressReporter
+
+
+class StoredRun(msgspec.Struct):
+    """The fields of run.json that campaigns need. `outcome` is empty if the run was never analyzed."""
+
+    plan: Plan
+    outcome: str = ""
+    reasons: list[str] = []
+    findings: list[Finding] = []
+    operations: dict[str, int] = {}
+    wall_seconds: float = 0.0
+    explanation: str | None = None
+    command: str = ""
+
+    def to_run_result(self, folder: Path) -> RunResult:
+        return replace(
+            make_run_result(self.plan, Outcome(self.outcome), [], self.command),
+            run=str(folder),
+            reasons=self.reasons,
+            findings=self.findings,
+            operations=self.operations,
+            wall_seconds=self.wall_seconds,
+            explanation=self.explanation,
+        )
+
+
+def read_stored_run(path: Path) -> StoredRun:
+    """Reads a run.json of this or an earlier release. Raises `OSError` or `msgspec.DecodeError`."""
+    stored = msgspec.json.decode(path.read_bytes(), type=StoredRun)
+    stored.findings = load_stored_findings(stored)
+    return stored
+
+
+def try_read_stored_run(path: Path) -> StoredRun | None:
+    try:
+        return read_stored_run(path)
+    except (OSError, msgspec.DecodeError, RecursionError):
+        return None
+
+
+def recover_unjournaled_runs(
+    folder: Path,
+    cells: tuple[Cell, ...],
+    progress: ProgressReporter,
+    *,
+    skip: Collection[JobKey] = (),
+    only: JobKey | None = None,
+) -> Iterator[JobResult]:
+    """Yields results for the runs in a campaign's folder that were analyzed, or whose partial history has a violation.
+
+    The jobs in `skip` are ignored. If `only` is given, all other jobs are ignored.
+    """
+    for path in sorted(folder.glob("*/run.json")):
+        stored = try_read_stored_run(path)
+        if stored is None:
+            continue
+        job = _find_job_of_run(cells, stored)
+        if job is None or job.key in skip or only not in {None, job.key}:
+            continue
+        record: RunResult | None
+        if stored.outcome in list(Outcome) and stored.reasons:
+            record = stored.to_run_result(path.parent)
+        else:
+            record = _find_violation_in_partial_history(path.parent, stored, progress)
+        if record is None or is_interrupted_without_violation(record) or record.outcome == Outcome.INFRASTRUCTURE:
+            continue
+        progress.print_message(f"{path.parent.name} was interrupted: {record.outcome}: {record.reasons[0]}")
+        yield JobResult(job.cell, job.number, record, [to_seed_result(record)], is_rerun=job.is_rerun)
+
+
+def _find_job_of_run(cells: tuple[Cell, ...], stored: StoredRun) -> Job | None:
+    """Finds a run's job by its plan, or by its command if chaos has changed the plan with random values."""
+    seed = stored.plan.seed
+    for cell_index, cell in enumerate(cells):
+        plan = cell.make_plan_for_seed(seed)
+        if plan.as_requested() != stored.plan.as_requested() and format_standalone_command(plan) != stored.command:
+            continue
+        if cell.in_memory:
+            return make_rerun_job(cell_index, cell, seed, "", "")
+        if seed in cell.all_seeds:
+            return make_cell_job(cell_index, cell, cell.all_seeds.index(seed), "", "")
+    return None
+
+
+def _find_violation_in_partial_history(folder: Path, stored: StoredRun, progress: ProgressReporter) -> RunResult | None:
+    """Checks the history of a run that was killed before its analysis. Returns a result only for a violation."""
+    progress.print_message(f"{folder.name} was interrupted before it was evaluated: checking its history so far")
+    try:
+        log = _rebuild_run_log(folder, stored.plan)
+    except msgspec.DecodeError as error:
+        progress.print_message(f"its history is damaged ({error}): running it again")
+        return None
+    analysis = analyze_run(log)
+    if analysis.outcome != Outcome.VIOLATION:
+        return None
+    # Unmet pass criteria are dropped, because the run may have been killed before it had time to meet them.
+    findings = [finding for finding in analysis.findings if finding.check != Check.PASS_CRITERION]
+    return replace(
+        stored,
+        outcome=analysis.outcome,
+        explanation=analysis.explanation,
+        findings=findings,
+        reasons=format_reasons(findings),
+    ).to_run_result(folder)
+
+
+def _rebuild_run_log(folder: Path, plan: Plan) -> RunLog:
+    history = read_json_lines(folder / "history.jsonl")
+    run = read_run(folder)
+    faults: tuple[Fault, ...] = ()
+    if (schedule_file := folder / "schedule.json").exists():
+        faults = msgspec.json.decode(schedule_file.read_bytes(), type=tuple[Fault, ...])
+    log = create_run_log(plan, faults)
+    log.history = history
+    # A failure's signature depends on which node was the leader and which nodes were down, so both are restored.
+    log.elections = [(election.start_ns, election.node, election.term) for election in list_elections(run)]
+    log.resignations = [(event["t"], event["node"]) for event in run.cluster_events if event.get("kind") == "resigned"]
+    log.fault_steps = [
+        FaultProgress(fault.id, step.phase, step.at_ns, fault.resolved, step.evidence)
+        for fault in (*run.faults, *run.unreached_faults)
+        for step in fault.phases
+    ]
+    return log

@@ -1,0 +1,182 @@
+"""Declares and validates the options of `splitbrain check`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Annotated, Any
+
+import msgspec
+import typer
+
+from splitbrain.checker import MODELS, Budget
+from splitbrain.checker.command import ORDERS, parse_initial_value, resolve_model
+from splitbrain.checker.formats.files import FORMATS
+from splitbrain.checker.user_models import is_file_reference
+from splitbrain.harness.util.errors import UsageError, require_known_name
+from splitbrain.workloads.catalog import WORKLOADS
+
+# An option with `rich_help_panel` starts a panel in `--help`. The options after it belong to the same panel.
+ModelOption = Annotated[
+    str | None,
+    typer.Option(
+        rich_help_panel="What is correct",
+        help="The model: a name from `list models`, or FILE.py:NAME for your own."
+        " Default: the workload's model, or one that fits the history's operations.",
+    ),
+]
+InitOption = Annotated[
+    str | None, typer.Option(help="The initial value as JSON, nil, or unknown (any value). Default: the model's.")
+]
+MeaningOption = Annotated[
+    str | None,
+    typer.Option(help="How to interpret results or fields that are ambiguous, such as add=old or cas=strict."),
+]
+TransactionConsistencyOption = Annotated[
+    str | None,
+    typer.Option(
+        help="For transactions: the consistency model by Elle's name, such as snapshot-isolation."
+        " Default: strict-serializable."
+    ),
+]
+LinearizableKeysOption = Annotated[
+    bool,
+    typer.Option(
+        "--linearizable-keys", help="For list-append and rw-register: assume that each key by itself is linearizable."
+    ),
+]
+LinearizableOption = Annotated[
+    bool,
+    typer.Option(
+        "--linearizable",
+        help="For set-full, bank, total-queue and comments: require a linearizable history."
+        " The default is Jepsen's check, which requires less.",
+    ),
+]
+NegativeBalancesOption = Annotated[bool, typer.Option("--negative-balances", help="For bank: allow negative balances.")]
+OrderOption = Annotated[
+    str | None,
+    typer.Option(
+        help="Which to trust if the timestamps contradict the order of the events: events or time."
+        " Default: reject the history if the verdict depends on it."
+    ),
+]
+FormatOption = Annotated[
+    str | None,
+    typer.Option("--format", rich_help_panel="The file", help="The file's format, if it is not detected correctly."),
+]
+AllowTornTailOption = Annotated[
+    bool, typer.Option("--allow-torn-tail", help="Ignore an incomplete last line instead of rejecting the file.")
+]
+FollowOption = Annotated[
+    bool,
+    typer.Option("--follow", help="Check a JSON lines file while it is being written, until the first violation."),
+]
+IdleOption = Annotated[float, typer.Option(help="With --follow: stop when nothing was written for this many seconds.")]
+CheckBudgetOption = Annotated[
+    float,
+    typer.Option(
+        "--budget",
+        rich_help_panel="Limits",
+        help="Stop after this many seconds, including the time for reading. The verdict is then unknown.",
+    ),
+]
+MemoryOption = Annotated[
+    str, typer.Option(help="The memory limit for reading the history, and again for the search, such as 500MB or 2GiB.")
+]
+StepsOption = Annotated[
+    int | None, typer.Option(help="Stop after this many steps. Unlike seconds, steps are the same on every machine.")
+]
+WorkersOption = Annotated[
+    int | None, typer.Option(help="Number of processes that check keys in parallel. Default: one per core.")
+]
+WitnessOption = Annotated[
+    Path | None,
+    typer.Option(
+        rich_help_panel="Results",
+        help="If the history is valid, write an order of its operations that proves it to this file.",
+    ),
+]
+ReportOption = Annotated[bool, typer.Option("--report", help="Write a page that shows the operations and the verdict.")]
+ReportFolderOption = Annotated[
+    str, typer.Option("--out", "--results", help="With --report: the folder with all results.")
+]
+
+
+class CheckSettings(msgspec.Struct, frozen=True, kw_only=True):
+    """The command line's settings for checking one history."""
+
+    model: str | None
+    workload: str | None
+    init: str | None
+    explicit_model_options: dict[str, Any]
+    format: str | None
+    budget: Budget
+    workers: int | None
+    witness: Path | None
+    allow_torn_tail: bool
+    follow_idle_seconds: float | None  # This is None without --follow.
+    order: str | None
+    report_folder: Path | None  # This is None without --report.
+    folder_arguments: frozenset[Path]
+
+    @property
+    def model_name(self) -> str | None:
+        """Returns the model from --model or --workload, or None if the checker has to choose a model."""
+        if self.model:
+            return self.model
+        return WORKLOADS[self.workload].model if self.workload else None
+
+    @property
+    def initial_value(self) -> object:
+        """Returns the initial value from --init or from the workload, or None for the model's default."""
+        if self.init is None:
+            return self._workload_options.get("init")
+        return parse_initial_value(self.init)
+
+    @property
+    def model_options(self) -> dict[str, Any]:
+        """Returns the options that a run uses to check this workload, overridden by those from the command line."""
+        defaults = {name: value for name, value in self._workload_options.items() if name != "init"}
+        return defaults | self.explicit_model_options
+
+    @property
+    def single_history_option(self) -> str | None:
+        """Returns the name of a given option that works with only one history, or None if there is no such option."""
+        values = {"--witness": self.witness, "--follow": self.follow_idle_seconds, "--report": self.report_folder}
+        return next((option for option, value in values.items() if value is not None), None)
+
+    @property
+    def _workload_options(self) -> Mapping[str, Any]:
+        return WORKLOADS[self.workload].options if self.workload and not self.model else {}
+
+
+def require_positive_options(**numbers: float | None) -> None:
+    """Raises `UsageError` if one of the given options is not above 0."""
+    for name, number in numbers.items():
+        if number is not None and not number > 0:
+            raise UsageError(f"--{name} must be a number above 0, not {number:g}")
+
+
+def validate_check_settings(settings: CheckSettings, files: list[Path]) -> None:
+    """Rejects settings with which no history could be checked.
+
+    Raises:
+        UsageError: A name is unknown, or options contradict each other.
+        ModelError: The model does not accept the initial value or one of its options.
+    """
+    if settings.model is not None and not is_file_reference(settings.model):
+        require_known_name("model", settings.model, MODELS)
+    if settings.workload is not None:
+        require_known_name("workload", settings.workload, WORKLOADS)
+    if settings.format is not None:
+        require_known_name("format", settings.format, FORMATS)
+    if settings.order is not None:
+        require_known_name("order", settings.order, ORDERS)
+    if settings.report_folder is not None and settings.follow_idle_seconds is not None:
+        raise UsageError("--report needs a complete history: omit --follow, or check again when the file is complete")
+    initial_value = settings.initial_value
+    if settings.model_name is not None:
+        resolve_model(settings.model_name, initial_value, settings.model_options)
+    if len(files) > 1 and settings.single_history_option:
+        raise UsageError(f"{settings.single_history_option} takes one file, not {len(files)}")

@@ -1,0 +1,54 @@
+"""Shows the progress of `splitbrain check`: a bar on a terminal, or a line every few seconds in a log."""
+
+from __future__ import annotations
+
+import time
+
+from rich.console import Console
+
+from splitbrain.checker import Progress
+from splitbrain.checker.tail import FollowProgress
+from splitbrain.harness.util.progress import ProgressBar
+from splitbrain.harness.util.text import format_count
+
+TERMINAL_DELAY_SECONDS = 0.3  # A check that ends sooner than this shows no progress bar at all.
+TERMINAL_INTERVAL_SECONDS = 0.1
+LOG_INTERVAL_SECONDS = 5.0
+
+
+class CheckProgressDisplay:
+    """Shows how far the check of one history has come."""
+
+    def __init__(self, console: Console, file_name: str) -> None:
+        self._console = console
+        self._file_name = file_name
+        self._started_at = time.monotonic()
+        delay_seconds = TERMINAL_DELAY_SECONDS if console.is_terminal else LOG_INTERVAL_SECONDS
+        self._next_update_at = self._started_at + delay_seconds
+        # The bar must not start a thread, because the checker forks, which is safe only in a single-threaded process.
+        self._bar = ProgressBar(console, "{task.completed:,.0f} {task.description}", threaded=False)
+
+    def show_check_progress(self, progress: Progress) -> None:
+        status = f"of {format_count(progress.operations, 'operation')}"
+        if progress.keys > 1:
+            status += f", {progress.keys_done} of {progress.keys} keys"
+        self._redraw_if_due(progress.operations_done, progress.operations, status)
+
+    def show_follow_progress(self, progress: FollowProgress) -> None:
+        waiting = format_count(progress.lag, "event waits", "events wait")
+        self._redraw_if_due(progress.operations, None, f"operations, {waiting} for older operations to end")
+
+    def remove_progress_bar(self) -> None:
+        self._bar.stop()
+
+    def _redraw_if_due(self, completed: int, total: int | None, status: str) -> None:
+        now = time.monotonic()
+        if now < self._next_update_at:
+            return
+        if self._console.is_terminal:
+            self._next_update_at = now + TERMINAL_INTERVAL_SECONDS
+            self._bar.update_progress(completed, total, status)
+        else:
+            self._next_update_at = now + LOG_INTERVAL_SECONDS
+            line = f"{now - self._started_at:5.1f} s: {self._file_name}: {completed:,} {status}"
+            self._console.print(line, markup=False, highlight=False, soft_wrap=True)

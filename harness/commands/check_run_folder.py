@@ -1,0 +1,167 @@
+"""Lets `splitbrain check` check the folder of a run in the same way as the run itself did: workload by workload."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+
+import msgspec
+
+from splitbrain.checker import History, HistoryError, Model, Verdict, check
+from splitbrain.checker.command import read_history
+from splitbrain.checker.printable import escape_single_line
+from splitbrain.harness.analysis.consistency import LINEARIZABLE, check_workload_history
+from splitbrain.harness.analysis.findings import Finding
+from splitbrain.harness.analysis.legacy import load_stored_findings
+from splitbrain.harness.commands.check_options import CheckSettings
+from splitbrain.harness.commands.check_progress import CheckProgressDisplay
+from splitbrain.harness.config.user_workloads import UserWorkloadError, register_workload_file
+from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.reports.format_findings import format_reason
+from splitbrain.workloads.catalog import WORKLOADS
+
+HISTORY_FILE = "history.jsonl"
+REQUIRED_EVENT_FIELDS = (
+    "process",
+    "workload",
+)  # A run writes these fields for every event, and needs them to check it.
+
+
+class HistoryToCheck(NamedTuple):
+    """A history file, and the workload to select from it, or None for all of its operations."""
+
+    file: Path
+    workload: str | None
+
+
+class _EventWorkload(msgspec.Struct):
+    workload: str = ""
+
+
+class _StoredPlanFields(msgspec.Struct, frozen=True):
+    consistency_model: str = msgspec.field(default=LINEARIZABLE, name="promises")
+    workload_files: tuple[str, ...] = msgspec.field(default=(), name="own_workloads")
+
+
+class _StoredRunFields(msgspec.Struct):
+    """The fields of run.json that `check` needs."""
+
+    plan: _StoredPlanFields = _StoredPlanFields()
+    imported_from: str = msgspec.field(default="", name="history_of")  # `check --report` sets this to its input file.
+    outcome: str = ""
+    reasons: list[str] = []
+    findings: list[Finding] = []
+
+
+def _read_run_of_history(history: Path) -> _StoredRunFields | None:
+    """Reads the run.json next to a history, or returns None if the history does not belong to a run."""
+    if history.name != HISTORY_FILE:
+        return None
+    try:
+        run = msgspec.json.decode((history.parent / "run.json").read_bytes(), type=_StoredRunFields)
+    except (OSError, msgspec.DecodeError):
+        return None
+    run.findings = load_stored_findings(run)
+    return run
+
+
+def list_histories_to_check(path: Path, settings: CheckSettings) -> list[HistoryToCheck]:
+    """Expands one argument of `check`.
+
+    The folder of a run gives one entry for each known workload in its history. With --model, only the workloads of that
+    model are selected.
+    """
+    history = path / HISTORY_FILE
+    if not history.is_file():
+        return [HistoryToCheck(path, settings.workload)]
+    run = _read_run_of_history(history) or _StoredRunFields()
+    # An imported history that JSON cannot represent exactly is also stored as EDN (see `runner/imported_history.py`).
+    exact_copy = history.with_suffix(".edn")
+    if run.imported_from and exact_copy.is_file():
+        return [HistoryToCheck(exact_copy, settings.workload)]
+    if settings.workload is not None or not (path / "run.json").is_file():
+        return [HistoryToCheck(history, settings.workload)]
+    for workload_file in run.plan.workload_files:
+        # If the workload's file has moved, the checker chooses a model that fits the history's operations.
+        with suppress(UserWorkloadError):
+            register_workload_file(workload_file)
+    present = _read_workload_names(history)
+    workloads = [name for name in WORKLOADS if name in present and settings.model in {None, WORKLOADS[name].model}]
+    return [HistoryToCheck(history, workload) for workload in workloads] or [HistoryToCheck(history, None)]
+
+
+def _read_workload_names(history: Path) -> set[str]:
+    """Returns the workloads in a history. Malformed lines are skipped here, because the check reports them later."""
+    decoder = msgspec.json.Decoder(_EventWorkload)
+    names = set()
+    with history.open("rb") as lines:
+        for line in lines:
+            with suppress(msgspec.DecodeError):
+                names.add(decoder.decode(line).workload)
+    return names
+
+
+def describe_violation_outside_history(history: Path) -> str | None:
+    """Returns a note if the history's run had a violation that the history does not show, such as a node's crash."""
+    run = _read_run_of_history(history)
+    if run is None:
+        return None
+    violations = [finding for finding in run.findings if finding.outcome == Outcome.VIOLATION]
+    if not violations or any(finding.check == Check.HISTORY for finding in violations):
+        return None
+    page = history.with_name("report.html")
+    location = escape_single_line(page if page.is_file() else history.parent)
+    reason = format_reason(violations[0])
+    return f"the run was a violation for another reason than its history: {reason} (see {location})"
+
+
+def find_run_consistency_model(history: Path, settings: CheckSettings) -> str | None:
+    """Returns the consistency model that the store promised in the history's run.
+
+    Returns None if the history is not from a run, or if the user's options request a different check than the run's.
+    """
+    run = _read_run_of_history(history)
+    overrides = (
+        settings.model,
+        settings.init,
+        settings.explicit_model_options,
+        settings.format,
+        settings.witness,
+        settings.follow_idle_seconds,
+        settings.order,
+    )
+    if run is None or run.imported_from or settings.workload is None or any(overrides):
+        return None
+    return run.plan.consistency_model
+
+
+def check_like_original_run(history: Path, settings: CheckSettings, display: CheckProgressDisplay) -> Verdict | None:
+    """Checks one workload of a run's history exactly as the run did. Returns None if that does not apply."""
+    consistency_model = find_run_consistency_model(history, settings)
+    if consistency_model is None or settings.workload is None:
+        return None
+    # This import is slow, and checks of other histories do not need it.
+    from splitbrain.harness.driver.recorder import decode_json_lines
+
+    # The checker's reader goes first, because it reports the line of an error and respects the budget.
+    parsed = read_history(history, "jsonl", settings.budget, allow_torn_tail=settings.allow_torn_tail)
+    if isinstance(parsed, Verdict):
+        return parsed
+    content = history.read_bytes()
+    # Without a warning from the reader, the last line is complete, and counts even if it lacks its newline.
+    events = decode_json_lines(content if parsed.warnings else content + b"\n")
+    if settings.workload not in parsed.workloads():
+        # The ordinary check reports that the workload has no operations.
+        return None
+    for line_number, event in enumerate(events, 1):
+        if missing := [field for field in REQUIRED_EVENT_FIELDS if field not in event]:
+            raise HistoryError(f'an event of a run needs a "{missing[0]}", but this one has none', line_number)
+        event.setdefault("value", None)
+
+    def check_with_user_budget(operations: History, model: Model) -> Verdict:
+        return check(operations, model, settings.budget, workers=settings.workers, progress=display.show_check_progress)
+
+    verdict = check_workload_history(settings.workload, events, consistency_model, check_with_user_budget)
+    verdict.warnings = [*parsed.warnings, *verdict.warnings]
+    return verdict

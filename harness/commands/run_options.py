@@ -1,0 +1,161 @@
+"""Declares the options of `splitbrain run`, some of which other commands use too."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import typer
+
+from splitbrain.harness.config.chaos_strategies import STRATEGIES
+from splitbrain.harness.config.plan import FIELDS_DRAWN_BY_CHAOS, Plan
+
+DEFAULT_PLAN = Plan()
+DEFAULT_WORKLOADS = ",".join(DEFAULT_PLAN.workloads)
+DEFAULT_FAULTS = ",".join(DEFAULT_PLAN.faults)
+
+# An option with `rich_help_panel` starts a panel in `--help`. The options after it belong to the same panel.
+SystemOption = Annotated[
+    str,
+    typer.Option(
+        rich_help_panel="What to test",
+        help="The store: a name from `list systems`, or your adapter's file. splitbrain is the built-in Raft store.",
+    ),
+]
+BuildOption = Annotated[
+    str,
+    typer.Option(
+        help="The store's version. For the built-in Raft store: current, bug:NAME (see `list bugs`), git:REVISION or"
+        " image:TAG. The adapter of any other store receives it as self.build."
+    ),
+]
+SetOption = Annotated[
+    list[str],
+    typer.Option(
+        "--set", metavar="NAME=VALUE", help="A setting that the adapter declares. Repeat the option to change several."
+    ),
+]
+SkipAdapterCheckOption = Annotated[
+    bool,
+    typer.Option(
+        "--skip-adapter-check",
+        help="Use the adapter without checking it first, for example if the check rejects it wrongly."
+        " The results mention this.",
+    ),
+]
+ClusterOption = Annotated[
+    str,
+    typer.Option(
+        rich_help_panel="Where it runs",
+        help="local: processes. docker: containers. sim: the simulator, only for the built-in Raft store."
+        " external: nodes that are already running.",
+    ),
+]
+NodesOption = Annotated[int, typer.Option(help="Number of nodes.")]
+NodeAddressesOption = Annotated[
+    str, typer.Option(metavar="HOST:PORT,...", help="With --cluster external: the address of each node.")
+]
+OwnedHostsOption = Annotated[
+    str,
+    typer.Option(
+        metavar="HOST,...",
+        help="Repeat the hosts of --at to confirm that they are yours, because they will receive load and faults.",
+    ),
+]
+WorkloadOption = Annotated[
+    str,
+    typer.Option(
+        rich_help_panel="Load",
+        help="What the clients do: comma-separated names from `list workloads`, or FILE.py for your own workload.",
+    ),
+]
+ConsistencyOption = Annotated[
+    str,
+    typer.Option(
+        metavar="LEVEL",
+        help="Check this consistency model instead of the one that the adapter declares: linearizable,"
+        " 'snapshot isolation', ... (see docs/systems.md).",
+    ),
+]
+RateOption = Annotated[float, typer.Option(help="Operations per second. 0 means as many as the store can handle.")]
+ConcurrencyOption = Annotated[int, typer.Option(help="Number of clients.")]
+TimeOption = Annotated[float, typer.Option("--time", help="Length of one run in seconds.")]
+SeedOption = Annotated[
+    int | None,
+    typer.Option(
+        help="The same seed gives the same operations and faults, but chaos on real nodes also depends on what earlier"
+        " runs have tried. Default: a random seed, which is printed."
+    ),
+]
+FaultsOption = Annotated[
+    str,
+    typer.Option(
+        rich_help_panel="Faults",
+        help="Comma-separated types or kinds from `list faults`; or chaos, which combines them; or none.",
+    ),
+]
+ScheduleOption = Annotated[
+    str, typer.Option(metavar="FILE", help="Repeat the faults from another run's schedule.json, on any cluster.")
+]
+StrategyOption = Annotated[
+    str,
+    typer.Option(help=f"With --cluster sim --faults chaos: {', '.join(STRATEGIES)}. Default: chosen by the seed."),
+]
+OtherBuildOption = Annotated[
+    str, typer.Option(help="With --faults version: the build that nodes switch to while clients use the cluster.")
+]
+SeedsOption = Annotated[
+    str | None,
+    typer.Option(metavar="A..B", rich_help_panel="Many runs", help="Make one run per seed, until the first violation."),
+]
+BudgetOption = Annotated[
+    str | None,
+    typer.Option(
+        metavar="DURATION",
+        help="Make runs until the first violation, but start none after this time: 90 (seconds), 10m or 6h.",
+    ),
+]
+KeepGoingOption = Annotated[
+    bool,
+    typer.Option(
+        "--keep-going",
+        help="With --seeds or --budget on real nodes: continue after a violation, so that one bug cannot hide others.",
+    ),
+]
+SituationsOption = Annotated[
+    bool,
+    typer.Option("--situations", help="With --cluster sim: list which situations of the protocol the runs reached."),
+]
+StopAtViolationOption = Annotated[
+    bool,
+    typer.Option(
+        "--stop-at-violation",
+        rich_help_panel="Results",
+        help="Check the history during the run as well, and stop at the first violation.",
+    ),
+]
+PropertiesOption = Annotated[bool, typer.Option("--promises", help="Also print whether each consensus property held.")]
+BankDemoOption = Annotated[
+    bool,
+    typer.Option(
+        "--story",
+        help="With --workload bank: show step by step how two simultaneous withdrawals end, with and without a bug.",
+    ),
+]
+FolderNameOption = Annotated[str, typer.Option(help="The folder below --out for this run.")]
+
+
+def find_given_options(context: typer.Context) -> set[str]:
+    """Returns the names of the parameters that the user has given on the command line."""
+    sources = {name: context.get_parameter_source(name) for name in context.params}
+    return {name for name, source in sources.items() if source is not None and source.name == "COMMANDLINE"}
+
+
+def find_explicit_plan_fields(context: typer.Context) -> set[str]:
+    """Returns the fields of a plan that the user has set, and that neither chaos nor the adapter may change."""
+    given_options = find_given_options(context)
+    fields = given_options & {*FIELDS_DRAWN_BY_CHAOS, "faults"}
+    if "workload" in given_options:
+        fields.add("workloads")
+    if context.params.get("consistency"):
+        fields.add("promises")
+    return fields

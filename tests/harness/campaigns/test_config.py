@@ -1,0 +1,76 @@
+"""Tests reading a campaign's TOML file: the messages for mistakes, and the example files in `campaigns/`."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from splitbrain.harness.campaigns.config import read_campaign
+from splitbrain.harness.campaigns.matrix import expand_campaign
+from splitbrain.harness.util.errors import UsageError
+from tests.support.harness.fake_campaign import expand_to_cells
+from tests.support.source_tree import ROOT
+
+
+@pytest.mark.parametrize(
+    "text, message",
+    [
+        (
+            "name = 'x'\n[[matrix]]\nseeds = [1]\nbuild = ['current']",
+            r"wrong\.toml, line 4: .*unknown field `build` .*; did you mean builds\?",
+        ),
+        (
+            "name = 'x'\n[[matrix]]\nseeds = [1]\nnodes = 3\n[[matrix]]\nnodes = 'three'\nseeds = [2]",
+            r"line 6: Expected `int`, got `str` - at `\$\.matrix\[1\]\.nodes`; campaigns/smoke.toml",
+        ),
+        ("nam = 'x'\n[[matrix]]\nseeds = [1]", r"line 1: .*unknown field `nam`; did you mean name\?"),
+        ("name = 'x'\n[[matrix]]\nbuilds = ['current']", "missing required field `seeds`"),
+        (
+            "name = 'x'\n[[matrix]]\nseeds = [1]\ntime = 'long'",
+            r"Expected `float`, got `str` - at `\$.matrix\[0\].time`",
+        ),
+        (
+            "name = 'x'\n[[matrix]]\nseeds = [1]\nblock = 0",
+            r"line 4: Expected `int` >= 1 - at `\$\.matrix\[0\]\.block`",
+        ),
+        ("name = '../x'\nmatrix = []", "must be letters"),
+        ("name = [", "campaigns/smoke.toml of the repository shows what is expected"),
+    ],
+)
+def test_invalid_campaign_file_is_rejected_with_its_path_and_the_mistake(
+    tmp_path: Path, text: str, message: str
+) -> None:
+    path = tmp_path / "wrong.toml"
+    path.write_text(text)
+    with pytest.raises(UsageError, match=message) as error:
+        read_campaign(path)
+    assert str(path) in str(error.value)
+
+
+def test_missing_or_binary_campaign_file_is_a_usage_error(tmp_path: Path) -> None:
+    with pytest.raises(UsageError, match="cannot read the campaign"):
+        read_campaign(tmp_path / "absent.toml")
+    (tmp_path / "binary.toml").write_bytes(b"\xff\xfe\x00")
+    with pytest.raises(UsageError, match=r"binary\.toml"):
+        read_campaign(tmp_path / "binary.toml")
+
+
+@pytest.mark.parametrize("name", ["smoke", "nightly", "stores"])
+def test_example_campaign_is_valid_and_named_like_its_file(name: str) -> None:
+    file = ROOT / "campaigns" / f"{name}.toml"
+    campaign = read_campaign(file)
+    assert expand_campaign(campaign, file, campaign.name)
+    assert campaign.name == name
+
+
+def test_smoke_campaign_is_planned_to_take_at_most_four_minutes() -> None:
+    file = ROOT / "campaigns" / "smoke.toml"
+    cells = expand_campaign(read_campaign(file), file, "smoke")
+    assert sum(cell.count * (cell.plan.seconds + 15) for cell in cells) <= 240
+
+
+def test_chaos_campaign_has_120_000_seeds_of_chaos() -> None:
+    cells = expand_to_cells(read_campaign(ROOT / "campaigns" / "chaos.toml"))
+    assert sum(cell.count for cell in cells) == 120_000
+    assert {cell.plan.faults for cell in cells} == {("chaos",)}

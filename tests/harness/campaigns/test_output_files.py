@@ -1,0 +1,99 @@
+"""Tests the files that a campaign writes: summary.md, junit.xml, runs.parquet and index.html."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from xml.etree import ElementTree as ET
+
+import pandas as pd
+from msgspec.structs import replace
+
+from splitbrain.harness.campaigns.config import Campaign, Matrix
+from splitbrain.harness.campaigns.output.markdown import format_github_annotations
+from splitbrain.harness.campaigns.report import CampaignReport, summarize_groups
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.reports.format_findings import format_reason
+from splitbrain.harness.runner.run_result import RunResult
+from splitbrain.harness.util.progress import ProgressReporter
+from tests.support.harness.fake_campaign import (
+    GENERIC_VIOLATION,
+    INCONCLUSIVE_CHECK,
+    STALE_FOLLOWER_READ,
+    FakeRunner,
+    run_campaign_with_findings,
+    run_fake_campaign,
+)
+
+
+def parse_junit(report: CampaignReport) -> ET.Element:
+    return ET.fromstring((report.folder / "junit.xml").read_text(encoding="utf-8"))  # noqa: S314 - the test wrote it
+
+
+def test_violations_appear_in_every_output_file(tmp_path: Path) -> None:
+    runner = FakeRunner(lambda plan: GENERIC_VIOLATION if plan.build != "current" else None)
+    report = run_fake_campaign(tmp_path, runner)
+
+    summary = (report.folder / "summary.md").read_text()
+    assert summary.startswith("# Campaign small: violation\n\n1 new failure.\n")
+    assert "| bug:no-dedup | local | register | none | 2 | 2 |  |  |  | 200 | 31 s |\n" in summary
+    assert f"| no report; `{report.results.records[1].command}` |\n" in summary
+
+    suite = parse_junit(report).find("testsuite")
+    assert (suite.get("tests"), suite.get("failures"), suite.get("errors")) == ("4", "2", "0")
+    assert suite.find("testcase/failure").get("message") == format_reason(GENERIC_VIOLATION).replace("\x00", "\\x00")
+
+    assert sorted(pd.read_parquet(report.folder / "runs.parquet")["outcome"]) == ["pass"] * 2 + ["violation"] * 2
+    assert "because of &lt;violation&gt;" in (report.folder / "index.html").read_text()
+    assert (tmp_path / "index.html").is_file()
+
+
+def test_output_files_mention_a_skipped_adapter_check(tmp_path: Path) -> None:
+    report = run_fake_campaign(tmp_path, FakeRunner(), Campaign("x", (Matrix(seeds="1", skip_adapter_check=True),)))
+    assert report.metadata.cells[0].plan.skip_adapter_check
+    for name in ("summary.md", "junit.xml", "index.html"):
+        assert "skip adapter check" in (report.folder / name).read_text()
+
+
+def test_junit_test_cases_have_unique_names(tmp_path: Path) -> None:
+    """GitLab ignores the second of two test cases with the same name, even if it has failed."""
+    base = Matrix(seeds="1..2", block=1, workloads=("register", "append,register"), faults=("kill", "none"))
+    changes = [{}, {"nodes": 3}, {"time": 60.0}, {"rate": 200.0}, {"concurrency": 7}]
+    chaos = Matrix(seeds="1..4", clusters=("sim",), faults=("chaos",))
+    matrices = (*(replace(base, **change) for change in changes), chaos, replace(chaos, block=2))
+    report = run_fake_campaign(tmp_path, FakeRunner(), Campaign("names", matrices))
+    names = [(case.get("classname"), case.get("name")) for case in parse_junit(report).iter("testcase")]
+    assert len(set(names)) == len(names) == 45
+    assert ("names.local.current", "register kill seed 1") in names
+    assert ("names.local.current", "register none seed 2, nodes 3") in names
+    assert ("names.sim.current", "register+append chaos seeds 1..4, block 2") in names
+
+
+def test_inconclusive_runs_are_junit_errors(tmp_path: Path) -> None:
+    junit = parse_junit(run_fake_campaign(tmp_path, FakeRunner(lambda _: INCONCLUSIVE_CHECK)))
+    assert (junit.get("failures"), junit.get("errors")) == ("0", "4")
+    assert {error.get("type") for error in junit.iter("error")} == {"inconclusive"}
+
+
+def test_summary_has_separate_rows_for_cells_with_different_settings(tmp_path: Path) -> None:
+    matrices = tuple(Matrix(seeds=(1,), workloads=("register",), faults=("kill",), nodes=nodes) for nodes in (3, 5))
+    summary = (run_fake_campaign(tmp_path, FakeRunner(), Campaign("x", matrices)).folder / "summary.md").read_text()
+    assert "| current | local, nodes 3 | register | kill | 1 |" in summary
+    assert "| current | local | register | kill | 1 |" in summary
+
+
+def test_summary_lists_the_workloads_that_the_adapter_or_chaos_chose(tmp_path: Path) -> None:
+    def run_with_chosen_workload(plan: Plan, progress: ProgressReporter, argv: list[str] | None) -> RunResult:
+        return replace(FakeRunner()(plan, progress, argv), workload=[f"chosen{plan.seed}"])
+
+    report = run_fake_campaign(tmp_path, run_with_chosen_workload, Campaign("x", (Matrix(seeds=(1, 2)),)))
+    assert "| chosen1, chosen2 |" in (report.folder / "summary.md").read_text()
+
+
+def test_control_characters_from_a_node_are_escaped_in_annotations_and_files(tmp_path: Path) -> None:
+    evidence = "\x1b[31mred\x1b]0;title\x07 \x9b2J \u202e\r\n::error::forged"
+    report = run_campaign_with_findings(tmp_path, [replace(STALE_FOLLOWER_READ, evidence=evidence)])
+    (annotation,) = format_github_annotations(report, summarize_groups(report))
+    assert "\\x1b[31mred" in annotation
+    assert "\n" not in annotation
+    for text in (annotation, *((report.folder / name).read_text() for name in ("junit.xml", "summary.md"))):
+        assert not set(text) & set("\x1b\x07\x9b\u202e")

@@ -1,0 +1,97 @@
+"""Tests `splitbrain triage`, which lists a campaign's failures and marks them as known or fixed."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import pytest
+
+from splitbrain.harness.campaigns.config import Campaign, Matrix
+from splitbrain.harness.campaigns.jobs import make_empty_result
+from splitbrain.harness.campaigns.known_failures import (
+    KnownFailure,
+    TriageStatus,
+    read_known_failures,
+    write_known_failures,
+)
+from splitbrain.harness.campaigns.report import summarize_groups
+from splitbrain.harness.commands import triage
+from splitbrain.harness.commands.triage import find_campaign_folder
+from splitbrain.harness.util.errors import UsageError
+from tests.support.harness.fake_campaign import (
+    STALE_FOLLOWER_READ,
+    run_campaign_with_findings,
+    run_fake_campaign,
+    run_nightly_campaign,
+)
+
+
+def test_marking_a_failure_again_keeps_its_note(tmp_path: Path) -> None:
+    (group,) = summarize_groups(run_nightly_campaign(tmp_path, "bug:vote-twice"))
+    triage.command("nightly", results=tmp_path / "results", known_="all", note="issue 12")
+    triage.command("nightly", results=tmp_path / "results", fixed=group.id)
+    (entry,) = read_known_failures(tmp_path / "known.toml")
+    assert (entry.status, entry.note) == (TriageStatus.FIXED, "issue 12")
+
+
+def test_contradictory_or_incomplete_options_are_usage_errors(tmp_path: Path) -> None:
+    (group,) = summarize_groups(run_nightly_campaign(tmp_path, "bug:vote-twice"))
+    for options, message in (
+        ({"known_": "all", "fixed": group.id}, "cannot be both"),
+        ({"note": "alone"}, "--note needs a mark"),
+        ({"known_": ""}, f"names no failure: {group.id}"),
+    ):
+        with pytest.raises(UsageError, match=message):
+            triage.command("nightly", results=tmp_path / "results", **options)
+    with pytest.raises(UsageError, match="did you mean nightly"):
+        triage.command("nigthly", results=tmp_path / "results")
+
+
+def test_note_is_shown_with_its_failure_and_not_treated_as_markup(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    entries = [KnownFailure("stale-read", note="[b]issue <12>"), KnownFailure("x", note="y")]
+    write_known_failures(tmp_path / "known.toml", entries)
+    report = run_campaign_with_findings(tmp_path, [STALE_FOLLOWER_READ])
+    triage.command("nightly", results=str(tmp_path / "results"))
+    assert "note: [b]issue <12>\n" in capsys.readouterr().out
+    assert "(note: [b]issue \\<12>)" in (report.folder / "summary.md").read_text()
+    assert "<th>Note</th><td>[b]issue &lt;12&gt;</td>" in (report.folder / "index.html").read_text()
+
+
+def test_campaign_without_failures_reports_its_runs_without_a_result(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    campaign = Campaign("x", (Matrix(seeds="1"),))
+    run_fake_campaign(tmp_path, lambda plan, *_: make_empty_result(plan, "no [docker]"), campaign)
+    triage.command("x", results=str(tmp_path))
+    assert "nothing failed, but 1 run of 1 gave no result: no [docker]\n" in capsys.readouterr().out
+
+
+def test_campaign_is_found_by_name_or_as_the_latest_one(tmp_path: Path) -> None:
+    with pytest.raises(UsageError, match="there is no campaign"):
+        find_campaign_folder(tmp_path, "")
+    folder = run_nightly_campaign(tmp_path).folder
+    assert find_campaign_folder(tmp_path / "results", "") == folder
+    assert find_campaign_folder(tmp_path / "results", "nightly") == folder
+
+
+def test_campaign_from_a_version_without_groups_is_rejected(tmp_path: Path) -> None:
+    (tmp_path / "old").mkdir()
+    metadata = {"version": 1, "campaign": "old", "plans": [], "done": []}
+    (tmp_path / "old" / "campaign.json").write_text(json.dumps(metadata))
+    with pytest.raises(UsageError, match="from an earlier version"):
+        find_campaign_folder(tmp_path, "old")
+
+
+def test_marks_go_to_the_working_directory_if_the_folder_of_the_campaign_file_is_gone(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    metadata = run_nightly_campaign(tmp_path, "bug:vote-twice").folder / "campaign.json"
+    metadata.write_text(metadata.read_text().replace(str(tmp_path / "known.toml"), "/gone/known.toml"))
+    working_directory = tmp_path / "here"
+    working_directory.mkdir()
+    monkeypatch.chdir(working_directory)
+    triage.command("nightly", known_="all", results=str(tmp_path / "results"))
+    assert [entry.status for entry in read_known_failures(working_directory / "known.toml")] == [TriageStatus.KNOWN]

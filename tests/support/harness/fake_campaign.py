@@ -1,0 +1,118 @@
+"""Runs campaigns without clusters: a fake runner decides each run's findings, and writes a minimal folder for it."""
+
+from __future__ import annotations
+
+import datetime as dt
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from splitbrain.harness.analysis.findings import Finding, worst_outcome
+from splitbrain.harness.campaigns.campaign import run_campaign
+from splitbrain.harness.campaigns.config import Campaign, Matrix
+from splitbrain.harness.campaigns.jobs import PlanRunner, run_job
+from splitbrain.harness.campaigns.matrix import Cell, expand_campaign
+from splitbrain.harness.campaigns.report import CampaignReport
+from splitbrain.harness.config.plan import Plan, format_standalone_command
+from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.reports.format_findings import format_reasons
+from splitbrain.harness.runner.run_result import RunResult, make_run_result
+from splitbrain.harness.util.progress import ProgressReporter, SilentProgress
+from tests.support.harness.inline_pool import InlinePool
+
+SMALL_CAMPAIGN = Campaign(
+    "small", (Matrix(seeds="1..2", builds=("current", "bug:no-dedup"), workloads=("register",), faults=("none",)),)
+)
+# The evidence contains characters that XML and HTML must escape.
+GENERIC_VIOLATION = Finding(Outcome.VIOLATION, Check.INVARIANT, "form", evidence="because of <violation> \x00 & more")
+INCONCLUSIVE_CHECK = Finding(Outcome.INCONCLUSIVE, Check.UNDECIDED, subject="register", evidence="out of time")
+INFRASTRUCTURE_PROBLEM = Finding(Outcome.INFRASTRUCTURE, Check.INFRASTRUCTURE_ERROR, evidence="no free port")
+INTERRUPTION = Finding(Outcome.INCONCLUSIVE, Check.INTERRUPTED)
+STALE_FOLLOWER_READ = Finding(
+    Outcome.VIOLATION, Check.HISTORY, "stale-read", "follower", "register", "linearizable", evidence="it lacks a"
+)
+VIOLATION_BY_BUG = {
+    "bug:vote-twice": Finding(Outcome.VIOLATION, Check.INVARIANT, "one-vote-a-term", evidence="n2 voted twice"),
+    "bug:quorum-half": Finding(Outcome.VIOLATION, Check.INVARIANT, "vote-quorum", evidence="n3 leads with 2 votes"),
+    "bug:no-dedup": Finding(Outcome.VIOLATION, Check.INVARIANT, "exactly-once", evidence="n1 applied a retry"),
+}
+
+
+def make_result_with_findings(plan: Plan, *findings: Finding) -> RunResult:
+    """Returns a result whose outcome and reasons follow from the findings. Without findings, it is a pass."""
+    if not findings:
+        return replace(make_run_result(plan, Outcome.PASS, []), reasons=["fine"])
+    outcome = worst_outcome(finding.outcome for finding in findings)
+    return replace(make_run_result(plan, outcome, []), reasons=format_reasons(findings), findings=list(findings))
+
+
+class FakeRunner:
+    """Replaces real runs. `choose_findings` returns the findings of each run, and None or [] for a pass."""
+
+    def __init__(self, choose_findings: Callable[[Plan], Finding | list[Finding] | None] = lambda _plan: None) -> None:
+        self.runs: list[tuple[str, int]] = []  # Each entry is the build and the seed of a run.
+        self._choose_findings = choose_findings
+
+    def __call__(self, plan: Plan, _progress: ProgressReporter, _argv: list[str] | None) -> RunResult:
+        self.runs.append((plan.build, plan.seed))
+        chosen = self._choose_findings(plan) or []
+        findings = chosen if isinstance(chosen, list) else [chosen]
+        folder = Path(plan.out, plan.name, f"{dt.datetime.now(dt.UTC):%Y%m%dT%H%M%S.%f}Z-{plan.build}-{plan.seed}")
+        folder.mkdir(parents=True)
+        record = replace(
+            make_result_with_findings(plan, *findings),
+            run=str(folder),
+            operations={"ok": 100, "fail": 1, "info": 2},
+            wall_seconds=15.5,
+            command=format_standalone_command(plan),
+        )
+        build = {"name": plan.build, "revision": "0123456789abcdef", "dirty": True}
+        run_json = {**msgspec.to_builtins(record), "build": build, "plan": plan}
+        (folder / "run.json").write_bytes(msgspec.json.encode(run_json))
+        (folder / "history.jsonl").write_bytes(b"x" * 1000)
+        return record
+
+    @property
+    def seeds(self) -> list[int]:
+        return [seed for _, seed in self.runs]
+
+
+def run_fake_campaign(
+    out: Path,
+    runner: PlanRunner,
+    campaign: Campaign = SMALL_CAMPAIGN,
+    *,
+    fresh: bool = False,
+    file_folder: Path | None = None,
+) -> CampaignReport:
+    """Runs a campaign in this process. Its list of known failures is in `file_folder`, which defaults to `out`."""
+    pool = InlinePool(partial(run_job, runner=runner))
+    file = (file_folder or out) / f"{campaign.name}.toml"
+    return run_campaign(campaign, file, out, SilentProgress(), fresh=fresh, pool=pool)
+
+
+def run_nightly_campaign(
+    folder: Path, *failing_builds: str, runner: FakeRunner | None = None, **fields: Any
+) -> CampaignReport:
+    """Runs three fresh seeds of `current` and of each planted bug in `failing_builds`, which fails in every run.
+
+    The campaign is called "nightly". Its files are in `folder`, and its results in `folder / "results"`.
+    """
+    runner = runner or FakeRunner(lambda plan: VIOLATION_BY_BUG.get(plan.build))
+    campaign = Campaign("nightly", (Matrix(seeds="fresh 3", builds=("current", *failing_builds)),), **fields)
+    return run_fake_campaign(folder / "results", runner, campaign, file_folder=folder)
+
+
+def run_campaign_with_findings(folder: Path, *findings_per_run: list[Finding]) -> CampaignReport:
+    """Runs a campaign like `run_nightly_campaign`, but with one run of `current` for each list of findings."""
+    campaign = Campaign("nightly", (Matrix(seeds=f"1..{len(findings_per_run)}"),))
+    runner = FakeRunner(lambda plan: findings_per_run[plan.seed - 1])
+    return run_fake_campaign(folder / "results", runner, campaign, file_folder=folder)
+
+
+def expand_to_cells(campaign: Campaign) -> tuple[Cell, ...]:
+    return expand_campaign(campaign, Path("/nowhere/campaign.toml"), campaign.name)
