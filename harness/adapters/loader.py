@@ -230,9 +230,7 @@ def read_capabilities(system: System) -> AdapterCapabilities:
         "name": adapter_class.__name__,
         "environment": {str(name): str(value) for name, value in shared_variables.items()},
         "has_leader": "is_leader" in methods,
-        "methods": sorted(
-            (methods | {EARLIER_NAMES.get(name, name) for name in methods} | listed_operations) - set(dir(System))
-        ),
+        "methods": sorted((methods | listed_operations) - set(dir(System))),
         "repository": (file.parent / system.repository).resolve() if system.repository else "",
         "make": list(map(str, system.make)) if system.repository else [],
         "settings": {name: system.settings.get(name) for name in read_declared_settings(adapter_class)},

@@ -84,7 +84,7 @@ def test_a_store_serves_all_operations_and_keeps_its_data_when_all_nodes_are_kil
         refused = clients.run_operation("n3", "cas", "r", [1, 3])
         assert (refused.status, refused.definite) == (409, True)
         for number, node in enumerate(NODES, start=1):
-            assert clients.http_request(node, "append", "a", number).status == 200
+            assert clients.run_operation(node, "append", "a", number).status == 200
         assert clients.read_at_all_nodes("read", "r") == dict.fromkeys(NODES, 2)
         assert clients.read_at_all_nodes("elements", "a") == {node: [1, 2, 3] for node in NODES}
         kill = make_fault("kill", "kill", "all")
