@@ -131,7 +131,7 @@ def measure_transaction_explanations() -> Measurement:
         "nine old reads": several,
     }
 
-    def measure_history(transactions: list[histories.Transaction]) -> Measurement:
+    def measure_history(transactions: list[histories.GeneratedTransaction]) -> Measurement:
         history = _load_via_file(transactions)
         return measure_check(lambda: check_with_explanation(history, model))
 
@@ -151,7 +151,7 @@ def _warm_up_list_append() -> Model:
     return model
 
 
-def _load_via_file(transactions: list[histories.Transaction]) -> History:
+def _load_via_file(transactions: list[histories.GeneratedTransaction]) -> History:
     with tempfile.TemporaryDirectory(prefix="benchmark-checker-") as folder:
         path = Path(folder, "history.jsonl")
         histories.write_lines(path, histories.transaction_lines(transactions))

@@ -39,6 +39,7 @@ from splitbrain.harness.campaigns.compare.run import (
     prepare_comparison_plan,
 )
 from splitbrain.harness.config.plan import COMPARISON_SIDES, Plan
+from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.runner.run_result import make_run_result
 from splitbrain.harness.util.progress import SilentProgress
 
@@ -164,7 +165,7 @@ def _take_pairs_until_decided(sample: list[tuple[Metrics, Metrics]]) -> PairedRu
     for seed, pair in enumerate(sample):
         for side, recorded in zip(COMPARISON_SIDES, pair, strict=True):
             metrics = {name: math.nan if value is None else value for name, value in recorded.items()}
-            runs.append((side, RunMetrics(make_run_result(Plan(seed=seed), "pass", [""]), metrics)))
+            runs.append((side, RunMetrics(make_run_result(Plan(seed=seed), Outcome.PASS, [""]), metrics)))
         if is_comparison_decided(pairs, {}, DEFAULT_TARGET_DIFFERENCE):
             break
     return pairs
