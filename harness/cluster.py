@@ -21,8 +21,6 @@ import msgspec
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.util.units import SECOND
 
-NANOSECONDS = SECOND
-
 # Attempts use these HTTP status codes for every store, whichever protocol the store speaks. They are part of the trace
 # hash of a simulated run. The run loop uses the properties of `OperationAttempt` instead.
 STATUS_NO_RESPONSE = 0

@@ -132,11 +132,6 @@ def _upgrade_lost_update_rule(finding: Finding) -> Finding:
     return finding
 
 
-def is_interrupted(result: Any) -> bool:
-    """Returns whether a stored run was interrupted before its end."""
-    return any(finding.check == Check.INTERRUPTED for finding in load_stored_findings(result))
-
-
 def parse_legacy_reasons(reasons: Iterable[str], outcome: str = Outcome.INCONCLUSIVE) -> list[Finding]:
     """Converts each of the `reasons` of an old run to a finding. A run that never finished has no valid `outcome`."""
     known_outcome = next((known for known in Outcome if known == outcome), Outcome.INCONCLUSIVE)

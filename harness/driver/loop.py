@@ -26,7 +26,7 @@ from splitbrain.harness.config.plan import COMPARISON_SIDES, Plan
 from splitbrain.harness.driver.error_tracker import ErrorTracker
 from splitbrain.harness.driver.final_reads import await_convergence, compare_replicas, drain_queues, run_final_reads
 from splitbrain.harness.driver.load_phases import extend_until_covered, finish_exclusive_fault, run_baseline, run_load
-from splitbrain.harness.driver.loop_state import RECOVERY_PROBE_KEY, LoopState  # noqa: F401
+from splitbrain.harness.driver.loop_state import LoopState
 from splitbrain.harness.driver.node_events import REQUIRED_EVENT_KINDS, handle_node_event
 from splitbrain.harness.driver.recorder import Recording
 from splitbrain.harness.driver.recovery import check_recovery, heal_all_faults, record_liveness_failure

@@ -9,7 +9,6 @@ import msgspec
 from splitbrain.harness.analysis.analyze import RunAnalysis
 from splitbrain.harness.analysis.client_errors import ClientError, most_frequent_errors
 from splitbrain.harness.analysis.findings import INTERRUPTED_MESSAGE, Failure, Finding, extract_failures
-from splitbrain.harness.analysis.legacy import parse_legacy_reasons
 from splitbrain.harness.analysis.raft.consensus_properties import ConsensusProperty
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.config.plan import Plan
@@ -73,7 +72,7 @@ def make_run_result(plan: Plan, outcome: Outcome, reasons: list[str], command: s
         wall_seconds=0.0,
         explanation=None,
         command=command,
-        findings=parse_legacy_reasons(reasons, outcome),
+        findings=[Finding(outcome, Check.MESSAGE_ONLY, evidence=reason) for reason in reasons],
         adapter_check_skipped=plan.skip_adapter_check,
     )
 

@@ -12,7 +12,7 @@ from splitbrain.harness.adapters.api import Node, System
 from splitbrain.harness.adapters.client_group import ClientGroup
 from splitbrain.harness.analysis.client_errors import FailedOperation, most_frequent_errors
 from splitbrain.harness.cluster import Completion, OperationAttempt, OperationRequest
-from splitbrain.harness.commands.run import print_run_result
+from splitbrain.harness.commands.run_output import print_run_result
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.reports.run_report import render_report

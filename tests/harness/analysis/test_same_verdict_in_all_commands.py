@@ -13,7 +13,7 @@ from splitbrain.harness.adapters.builtin.requests import OPERATIONS
 from splitbrain.harness.analysis.findings import Failure
 from splitbrain.harness.campaigns import seed_search
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.driver.loop import LoopState
+from splitbrain.harness.driver.loop_state import LoopState
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.failures import export_scenario, replay, shrink_sim
 from splitbrain.harness.runner import cluster_lifecycle

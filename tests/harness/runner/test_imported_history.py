@@ -129,7 +129,7 @@ def test_verdict_is_kept_if_the_report_cannot_be_written(
     result = splitbrain("check", str(tmp_path / "a.jsonl"), "--model", "register", "--report", "--out", str(tmp_path))
     assert result.returncode == 1
     assert result.stdout.startswith("invalid")
-    assert "could not be drawn" in result.stderr
+    assert "the report could not be written" in result.stderr
 
 
 def test_extra_columns_named_like_run_fields_do_not_break_the_report(splitbrain: RunCli, tmp_path: Path) -> None:
