@@ -11,7 +11,6 @@ import pytest
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.containers.docker_engine import connect_to_engine
 from tests.support.harness.cli import RunCli, make_cli_runner
-from tests.support.harness.fault_fixture import FaultFixture
 from tests.support.harness.local_clusters import ClusterObserver, open_cluster_in
 
 
@@ -42,7 +41,7 @@ def cache(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
 
 
 @pytest.fixture(scope="module")
-def opened(cache: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterObserver]:
+def shared_local_cluster(cache: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterObserver]:
     """Starts a local cluster of three nodes with clients, which all tests of a module share."""
     cluster = open_cluster_in(tmp_path_factory.mktemp("run"))
     try:
@@ -52,16 +51,8 @@ def opened(cache: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cl
 
 
 @pytest.fixture
-def watched(opened: ClusterObserver) -> Iterator[ClusterObserver]:
+def watched(shared_local_cluster: ClusterObserver) -> Iterator[ClusterObserver]:
     """Yields the shared local cluster once its nodes agree on a leader, and restores it after the test."""
-    opened.await_leader()
-    yield opened
-    opened.restore_cluster()
-
-
-@pytest.fixture
-def stage(monkeypatch: pytest.MonkeyPatch) -> Iterator[FaultFixture]:
-    """Yields two fake nodes and a fake network, on which a test can run faults."""
-    fixture = FaultFixture(monkeypatch)
-    yield fixture
-    fixture.close()
+    shared_local_cluster.await_leader()
+    yield shared_local_cluster
+    shared_local_cluster.restore_cluster()
