@@ -13,12 +13,20 @@ from tests.support.harness.sample_run_folder import write_run_folder
 
 
 @pytest.fixture(scope="module")
-def browser() -> Iterator[Browser]:
+def chromium_process() -> Iterator[Browser]:
     with sync_playwright() as playwright:
         # Containers rarely allow the namespaces that Chromium's sandbox needs. The tests only open trusted pages.
         chromium = playwright.chromium.launch(executable_path=browser_path(), args=["--no-sandbox"])
         yield chromium
         chromium.close()
+
+
+@pytest.fixture
+def browser(chromium_process: Browser) -> Iterator[Browser]:
+    """Closes the pages of a test when the test ends, because open pages would slow down all later tests."""
+    yield chromium_process
+    for context in chromium_process.contexts:
+        context.close()
 
 
 @pytest.fixture(scope="module")
