@@ -60,7 +60,11 @@ def test_all_nodes_are_killed_and_restarted_within_one_isolation(seed: int) -> N
     faults = make_schedule(seed, ("partition", "kill"))
     isolations = [fault for fault in faults if fault.kind in {"halves", "isolate-leader", "isolate-one"}]
     kills_of_all = [fault for fault in faults if (fault.family, fault.targets) == ("kill", ("all",))]
-    assert any(cut.at < kill.at and kill.until + SECOND // 2 < cut.until for cut in isolations for kill in kills_of_all)
+    assert any(
+        isolation.at < kill.at and kill.until + SECOND // 2 < isolation.until
+        for isolation in isolations
+        for kill in kills_of_all
+    )
 
 
 @pytest.mark.parametrize("seed", range(20))

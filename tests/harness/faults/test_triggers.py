@@ -201,8 +201,8 @@ def test_awaited_event_kinds_lists_only_node_events_that_triggers_need() -> None
 
 
 def test_actor_can_be_the_target_of_partitions_and_delays() -> None:
-    cut = Fault("f1", "partition", "halves", ("actor",), {"order": NODES}, Trigger(on="cut"), 5)
-    bound = bind_trigger_targets(cut, "n4", {})
+    partition = Fault("f1", "partition", "halves", ("actor",), {"order": NODES}, Trigger(on="cut"), 5)
+    bound = bind_trigger_targets(partition, "n4", {})
     assert bound is not None
     minority = {a for a, b in resolve_edges(bound, "n1", NODES) if b == "n1"}
     assert "n4" in minority
@@ -277,9 +277,8 @@ def test_kills_wait_for_slow_recovery_and_keep_their_spacing() -> None:
     assert pop_due_descriptions(scheduler, second) == ["start f1 on n1"]
     assert pop_due_descriptions(scheduler, second + tenth) == ["end f1"]
     assert pop_due_descriptions(scheduler, 3 * second) == ["start cut on n1"]
-    scheduler.record_fault_progress(
-        FaultProgress("f1", FaultPhase.HEAL_CONFIRMED, 5 * second + tenth)
-    )  # The recovery is four seconds late.
+    # The cluster recovers from the first kill four seconds later than planned.
+    scheduler.record_fault_progress(FaultProgress("f1", FaultPhase.HEAL_CONFIRMED, 5 * second + tenth))
     assert pop_due_descriptions(scheduler, 6 * second - 1) == ["end cut"]
     assert pop_due_descriptions(scheduler, 6 * second) == ["start f2 on n1"]
     scheduler.record_fault_progress(FaultProgress("f2", FaultPhase.HEAL_CONFIRMED, 6 * second + 2 * tenth))
