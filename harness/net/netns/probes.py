@@ -170,6 +170,8 @@ def _receive_probes(selector: selectors.BaseSelector, timeout_seconds: float) ->
         assert isinstance(key.fileobj, socket.socket)
         try:
             yield key.fileobj.recv(MAX_PROBE_BYTES)
+        except BlockingIOError:
+            continue  # The kernel has discarded the datagram, because its checksum was wrong.
         except OSError:
             selector.unregister(key.fileobj)  # The socket's network namespace has been removed.
 
