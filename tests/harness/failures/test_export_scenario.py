@@ -210,7 +210,7 @@ def test_exported_file_can_be_replayed_and_exported_again(
     replayed = json.loads(capsys.readouterr().out)
     assert replayed["same_failure"], "the replay analyzes the run as a black box, too"
     assert run_command_line(["export", "--local", output["scenario"], str(tmp_path / "local.json")]) == 0
-    assert "in worlds like local, by what can be judged there: in " in capsys.readouterr().out
+    assert "in simulations like local, with only the checks that work there, it fails in " in capsys.readouterr().out
 
 
 @pytest.mark.slow

@@ -15,7 +15,7 @@ from splitbrain.harness.analysis.findings import Failure, Finding, extract_failu
 from splitbrain.harness.campaigns.seed_search import simulate_seed
 from splitbrain.harness.cluster import ClusterError, Fault, Trigger
 from splitbrain.harness.commands.replay import _format_recurrence
-from splitbrain.harness.commands.run import print_run_result
+from splitbrain.harness.commands.run_output import print_run_result
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario, generate_scenario, scenario_as_run
 from splitbrain.harness.failures.replay import (
@@ -239,7 +239,7 @@ def test_simulated_faults_are_translated_to_their_real_counterparts() -> None:
         make_fault("l", "lie", "n1"),
     )
     local = translate_faults(schedule, 3)
-    assert [(fault.id, fault.fault_type, fault.kind) for fault in local.faults] == [
+    assert [(fault.id, fault.family, fault.kind) for fault in local.faults] == [
         ("a", "partition", "isolate"),
         ("b", "power", "power"),
         ("c", "clog", "clog"),
