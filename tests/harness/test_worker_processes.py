@@ -34,7 +34,8 @@ _SimulationPool(0.0, SilentProgress(), 1).submit(print_pid_and_sleep).result()
 """,
     "seed search": """
 from splitbrain.harness.campaigns import seed_search
-seed_search.try_seeds = print_pid_and_sleep
+assert seed_search.simulate_seeds
+seed_search.simulate_seeds = print_pid_and_sleep
 seed_search.search_seeds(Plan(cluster="sim"), [1], None, SilentProgress(), 1)
 """,
     "campaign and compare": """

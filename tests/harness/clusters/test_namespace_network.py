@@ -56,16 +56,16 @@ class NamespaceFixture:
 
 
 @pytest.fixture
-def fixture(tmp_path: Path) -> Iterator[NamespaceFixture]:
+def netns(tmp_path: Path) -> Iterator[NamespaceFixture]:
     try:
-        fixture = NamespaceFixture(tmp_path)
+        netns = NamespaceFixture(tmp_path)
     except HostError as error:
         if "user namespace is allowed here" not in str(error):
             raise
         pytest.skip(str(error))
-    yield fixture
-    fixture.namespaces.close()
-    assert fixture.errors == []
+    yield netns
+    netns.namespaces.close()
+    assert netns.errors == []
 
 
 def wait_until(condition: Callable[[], object]) -> None:
@@ -79,13 +79,13 @@ def python_command(program: str, *arguments: str) -> Sequence[str]:
     return (sys.executable, "-I", "-S", "-c", program, *arguments)
 
 
-def test_program_runs_at_its_address_with_its_folder_environment_and_streams(fixture: NamespaceFixture) -> None:
-    address, *_ = fixture.nodes
-    assert fixture.run_and_read_output(address, "sh", "-c", "pwd; echo $HOME").split() == [
-        str(fixture.folder),
+def test_program_runs_at_its_address_with_its_folder_environment_and_streams(netns: NamespaceFixture) -> None:
+    address, *_ = netns.nodes
+    assert netns.run_and_read_output(address, "sh", "-c", "pwd; echo $HOME").split() == [
+        str(netns.folder),
         os.environ["HOME"],
     ]
-    assert f" {address}/24 " in fixture.run_and_read_output(
+    assert f" {address}/24 " in netns.run_and_read_output(
         address, "sh", "-c", "cat /proc/net/fib_trie; ip -4 address show dev eth0"
     )
 
@@ -96,7 +96,7 @@ def wrap_in_init(*command: str) -> tuple[str, ...]:
 
 
 def test_a_forked_node_starts_in_the_same_state_as_an_executed_one(
-    fixture: NamespaceFixture, monkeypatch: pytest.MonkeyPatch
+    netns: NamespaceFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("SET_AFTER_THE_DAEMON_STARTED", "1")
     monkeypatch.delenv("HOME")
@@ -106,43 +106,43 @@ def test_a_forked_node_starts_in_the_same_state_as_an_executed_one(
     )
     forked = wrap_in_init("sh", "-c", script)
     assert find_forkable_main([os.fsencode(argument) for argument in forked]) is not None
-    assert fixture.run_and_read_output(fixture.nodes[0], *forked) == fixture.run_and_read_output(
-        fixture.nodes[0], "env", *forked
+    assert netns.run_and_read_output(netns.nodes[0], *forked) == netns.run_and_read_output(
+        netns.nodes[0], "env", *forked
     )
 
 
-def test_a_forked_node_reports_its_exit_status_and_why_it_cannot_start(fixture: NamespaceFixture) -> None:
-    assert fixture.start(fixture.nodes[0], *wrap_in_init("sh", "-c", "exit 7")).wait(TIMEOUT_SECONDS) == 7
-    output = fixture.folder / "output"
+def test_a_forked_node_reports_its_exit_status_and_why_it_cannot_start(netns: NamespaceFixture) -> None:
+    assert netns.start(netns.nodes[0], *wrap_in_init("sh", "-c", "exit 7")).wait(TIMEOUT_SECONDS) == 7
+    output = netns.folder / "output"
     assert (
-        fixture.start(fixture.nodes[0], *wrap_in_init("no-store"), output=output).wait(TIMEOUT_SECONDS)
+        netns.start(netns.nodes[0], *wrap_in_init("no-store"), output=output).wait(TIMEOUT_SECONDS)
         == init.EXIT_NOT_STARTED
     )
     assert output.read_text() == "no-store cannot be started: No such file or directory\n"
-    fixture.folder /= "missing"
+    netns.folder /= "missing"
     with pytest.raises(HostError, match=r"No such file or directory \(.*/missing\)"):
-        fixture.start(fixture.nodes[0], *wrap_in_init("true"))
+        netns.start(netns.nodes[0], *wrap_in_init("true"))
 
 
-def test_exit_statuses_are_reported(fixture: NamespaceFixture) -> None:
-    address, *_ = fixture.nodes
-    assert fixture.start(address, "sh", "-c", "exit 7").wait(TIMEOUT_SECONDS) == 7
-    sleeping = fixture.start(address, "sleep", "1000")
+def test_exit_statuses_are_reported(netns: NamespaceFixture) -> None:
+    address, *_ = netns.nodes
+    assert netns.start(address, "sh", "-c", "exit 7").wait(TIMEOUT_SECONDS) == 7
+    sleeping = netns.start(address, "sleep", "1000")
     assert sleeping.poll() is None
     assert sleeping.wait(0.01) is None
     tree.signal_tree(sleeping.pid, signal.SIGKILL)
     assert sleeping.wait(TIMEOUT_SECONDS) == sleeping.poll() == -9
 
 
-def test_reported_pid_is_valid_outside_the_namespace(fixture: NamespaceFixture) -> None:
-    sleeping = fixture.start(fixture.nodes[0], "sleep", "1000")
+def test_reported_pid_is_valid_outside_the_namespace(netns: NamespaceFixture) -> None:
+    sleeping = netns.start(netns.nodes[0], "sleep", "1000")
     wait_until(lambda: Path(f"/proc/{sleeping.pid}/cmdline").read_bytes() == b"sleep\x001000\x00")
     assert os.getsid(sleeping.pid) == sleeping.pid
 
 
-def test_signals_reach_the_whole_process_group(fixture: NamespaceFixture) -> None:
-    output = fixture.folder / "pid"
-    parent = fixture.start(fixture.nodes[0], "sh", "-c", "sleep 1000 & echo started; wait", output=output)
+def test_signals_reach_the_whole_process_group(netns: NamespaceFixture) -> None:
+    output = netns.folder / "pid"
+    parent = netns.start(netns.nodes[0], "sh", "-c", "sleep 1000 & echo started; wait", output=output)
     wait_until(lambda: output.exists() and output.read_text())
     (child,) = list_child_pids(parent.pid)
     tree.signal_tree(parent.pid, signal.SIGSTOP)
@@ -160,9 +160,9 @@ time.sleep(1000)
 """
 
 
-def test_signals_reach_children_in_other_sessions(fixture: NamespaceFixture) -> None:
-    output = fixture.folder / "left"
-    parent = fixture.start(fixture.nodes[0], *python_command(FORK_INTO_NEW_SESSION), output=output)
+def test_signals_reach_children_in_other_sessions(netns: NamespaceFixture) -> None:
+    output = netns.folder / "left"
+    parent = netns.start(netns.nodes[0], *python_command(FORK_INTO_NEW_SESSION), output=output)
     wait_until(lambda: output.exists() and output.read_text())
     (child,) = list_child_pids(parent.pid)
     assert os.getsid(child) == child
@@ -192,24 +192,24 @@ def read_process_state(pid: int) -> str:
     return "".join(read_stat_fields(pid)[:1])
 
 
-def test_start_error_names_the_missing_program_or_folder(fixture: NamespaceFixture) -> None:
+def test_start_error_names_the_missing_program_or_folder(netns: NamespaceFixture) -> None:
     with pytest.raises(HostError, match=r"^/no/such cannot be started: No such file or directory$"):
-        fixture.start(fixture.nodes[0], "/no/such", "--option")
-    fixture.folder = Path("/no/folder")
+        netns.start(netns.nodes[0], "/no/such", "--option")
+    netns.folder = Path("/no/folder")
     with pytest.raises(HostError, match=r"^true cannot be started: No such file or directory \(/no/folder\)$"):
-        fixture.start(fixture.nodes[0], "true")
+        netns.start(netns.nodes[0], "true")
 
 
-def test_a_command_that_is_too_long_is_refused_and_others_still_start(fixture: NamespaceFixture) -> None:
+def test_a_command_that_is_too_long_is_refused_and_others_still_start(netns: NamespaceFixture) -> None:
     with pytest.raises(HostError, match=r"^echo cannot be started: Message too long$"):
-        fixture.start(fixture.nodes[0], "echo", "x" * (1 << 21))
-    assert fixture.run_and_read_output(fixture.nodes[0], "echo", "x").split() == ["x"]
+        netns.start(netns.nodes[0], "echo", "x" * (1 << 21))
+    assert netns.run_and_read_output(netns.nodes[0], "echo", "x").split() == ["x"]
 
 
-def test_partitions_are_directional_and_count_dropped_packets(fixture: NamespaceFixture) -> None:
-    first, second, third = fixture.create_node_namespaces()
-    network = fixture.namespaces.network
-    all_pairs = [(a, b) for a in fixture.nodes for b in fixture.nodes if a != b]
+def test_partitions_are_directional_and_count_dropped_packets(netns: NamespaceFixture) -> None:
+    first, second, third = netns.create_node_namespaces()
+    network = netns.namespaces.network
+    all_pairs = [(a, b) for a in netns.nodes for b in netns.nodes if a != b]
     wait_until(lambda: network.probe_reachability(all_pairs) == dict.fromkeys(all_pairs, True))
     network.install_partition([(first, second), (second, third), (third, second)])
     expected = {pair: pair not in {(first, second), (second, third), (third, second)} for pair in all_pairs}
@@ -223,35 +223,35 @@ def test_partitions_are_directional_and_count_dropped_packets(fixture: Namespace
     wait_until(lambda: all(network.probe_reachability(all_pairs).values()))
 
 
-def test_probes_omit_an_address_without_a_namespace(fixture: NamespaceFixture) -> None:
-    first, *_ = fixture.create_node_namespaces()
-    client_address = fixture.namespaces.address(FIRST_CLIENT_OCTET)
-    assert fixture.namespaces.network.probe_reachability([(first, client_address), (client_address, first)]) == {}
-    assert fixture.namespaces.network.can_connect(client_address, first, 80) is None
-    fixture.start(client_address, "true")
+def test_probes_omit_an_address_without_a_namespace(netns: NamespaceFixture) -> None:
+    first, *_ = netns.create_node_namespaces()
+    client_address = netns.namespaces.address(FIRST_CLIENT_OCTET)
+    assert netns.namespaces.network.probe_reachability([(first, client_address), (client_address, first)]) == {}
+    assert netns.namespaces.network.can_connect(client_address, first, 80) is None
+    netns.start(client_address, "true")
     wait_until(
         lambda: (
-            fixture.namespaces.network.probe_reachability([(first, client_address), (client_address, first)])
+            netns.namespaces.network.probe_reachability([(first, client_address), (client_address, first)])
             == {(first, client_address): True, (client_address, first): True}
         )
     )
 
 
-def test_an_address_that_was_added_refuses_connections_before_anything_starts_there(fixture: NamespaceFixture) -> None:
+def test_an_address_that_was_added_refuses_connections_before_anything_starts_there(netns: NamespaceFixture) -> None:
     """Connections to an unknown address time out, which delayed the first start of etcd by two seconds."""
-    first, second, _ = fixture.nodes
-    fixture.namespaces.add_address(second)
+    first, second, _ = netns.nodes
+    netns.namespaces.add_address(second)
     program = "import socket, sys; print(socket.socket().connect_ex((sys.argv[1], 80)))"
-    assert int(fixture.run_and_read_output(first, *python_command(program, second))) == errno.ECONNREFUSED
+    assert int(netns.run_and_read_output(first, *python_command(program, second))) == errno.ECONNREFUSED
 
 
-def test_latency_is_measured_in_one_direction(fixture: NamespaceFixture) -> None:
-    first, second, _ = fixture.create_node_namespaces()
-    fixture.namespaces.network.install_partition([(first, second)])
+def test_latency_is_measured_in_one_direction(netns: NamespaceFixture) -> None:
+    first, second, _ = netns.create_node_namespaces()
+    netns.namespaces.network.install_partition([(first, second)])
     latencies_ms: dict[tuple[str, str], float] = {}
     wait_until(
         lambda: (
-            latencies_ms.update(fixture.namespaces.network.probe_latencies_ms([(first, second), (second, first)], 0.2))
+            latencies_ms.update(netns.namespaces.network.probe_latencies_ms([(first, second), (second, first)], 0.2))
             or latencies_ms
         )
     )
@@ -279,37 +279,37 @@ with socket.create_connection((sys.argv[1], 80)) as connection:
 """
 
 
-def test_tcp_connection_stalls_during_a_partition_and_resumes_after_the_heal(fixture: NamespaceFixture) -> None:
-    first, second, _ = fixture.nodes
-    listening, echoes = fixture.folder / "listening", fixture.folder / "heard"
-    fixture.start(second, *python_command(TCP_ECHO_SERVER, second), output=listening)
+def test_tcp_connection_stalls_during_a_partition_and_resumes_after_the_heal(netns: NamespaceFixture) -> None:
+    first, second, _ = netns.nodes
+    listening, echoes = netns.folder / "listening", netns.folder / "heard"
+    netns.start(second, *python_command(TCP_ECHO_SERVER, second), output=listening)
     wait_until(lambda: listening.exists() and listening.read_text())
-    assert fixture.namespaces.network.probe_reachability([(first, second)]) == {}
-    fixture.start(first, *python_command(TCP_COUNTING_CLIENT, second), output=echoes)
+    assert netns.namespaces.network.probe_reachability([(first, second)]) == {}
+    netns.start(first, *python_command(TCP_COUNTING_CLIENT, second), output=echoes)
 
     def count_echoes() -> int:
         return echoes.read_bytes().count(b"\n") if echoes.exists() else 0
 
     wait_until(lambda: count_echoes() > 10)
-    wait_until(lambda: fixture.namespaces.network.can_connect(first, second, 80))
+    wait_until(lambda: netns.namespaces.network.can_connect(first, second, 80))
     both = [(first, second), (second, first)]
-    fixture.namespaces.network.install_partition(both)
+    netns.namespaces.network.install_partition(both)
     # A second dropped packet shows that TCP has retransmitted in vain.
-    wait_until(lambda: fixture.namespaces.network.dropped_packet_counts()[first, second] > 1)
+    wait_until(lambda: netns.namespaces.network.dropped_packet_counts()[first, second] > 1)
     count_during_partition = count_echoes()
-    assert fixture.namespaces.network.probe_reachability(both) == dict.fromkeys(both, False)
-    assert fixture.namespaces.network.can_connect(first, second, 80) is False
+    assert netns.namespaces.network.probe_reachability(both) == dict.fromkeys(both, False)
+    assert netns.namespaces.network.can_connect(first, second, 80) is False
     assert count_echoes() == count_during_partition
-    fixture.namespaces.network.heal_partition(both)
+    netns.namespaces.network.heal_partition(both)
     wait_until(lambda: count_echoes() > count_during_partition + 10)
     numbers = [int(line) for line in echoes.read_text().splitlines()]
     assert numbers == list(range(len(numbers)))
 
 
-def test_delay_affects_only_its_direction(fixture: NamespaceFixture) -> None:
-    first, second, third = fixture.create_node_namespaces()
-    network = fixture.namespaces.network
-    all_pairs = [(a, b) for a in fixture.nodes for b in fixture.nodes if a != b]
+def test_delay_affects_only_its_direction(netns: NamespaceFixture) -> None:
+    first, second, third = netns.create_node_namespaces()
+    network = netns.namespaces.network
+    all_pairs = [(a, b) for a in netns.nodes for b in netns.nodes if a != b]
     network.add_impairment([(first, second), (first, third)], {"delay": 0.1, "jitter": 0.05})
     latencies_ms = network.probe_latencies_ms(all_pairs, TIMEOUT_SECONDS)
     assert {pair for pair, ms in latencies_ms.items() if ms >= 100} >= {(first, second), (first, third)}
@@ -323,9 +323,9 @@ def test_delay_affects_only_its_direction(fixture: NamespaceFixture) -> None:
     wait_until(lambda: max(network.probe_latencies_ms(all_pairs, TIMEOUT_SECONDS).values()) < 100)
 
 
-def test_delays_add_up_and_can_be_removed_separately(fixture: NamespaceFixture) -> None:
-    first, second, _ = fixture.create_node_namespaces()
-    network = fixture.namespaces.network
+def test_delays_add_up_and_can_be_removed_separately(netns: NamespaceFixture) -> None:
+    first, second, _ = netns.create_node_namespaces()
+    network = netns.namespaces.network
     network.add_impairment([(first, second)], {"delay": 0.2, "jitter": 0})
     network.add_impairment([(first, second), (second, first)], {"delay": 0.3, "jitter": 0})
     assert network.probe_latencies_ms([(first, second)], TIMEOUT_SECONDS)[first, second] >= 500
@@ -335,9 +335,9 @@ def test_delays_add_up_and_can_be_removed_separately(fixture: NamespaceFixture) 
     wait_until(lambda: network.probe_latencies_ms([(first, second)], TIMEOUT_SECONDS)[first, second] < 300)
 
 
-def test_partition_also_blocks_a_delayed_link(fixture: NamespaceFixture) -> None:
-    first, second, _ = fixture.create_node_namespaces()
-    network = fixture.namespaces.network
+def test_partition_also_blocks_a_delayed_link(netns: NamespaceFixture) -> None:
+    first, second, _ = netns.create_node_namespaces()
+    network = netns.namespaces.network
     network.add_impairment([(first, second)], {"delay": 0.1, "jitter": 0})
     network.install_partition([(first, second)])
     wait_until(lambda: network.probe_latencies_ms([(first, second), (second, first)], 0.3).keys() == {(second, first)})
@@ -346,16 +346,16 @@ def test_partition_also_blocks_a_delayed_link(fixture: NamespaceFixture) -> None
     wait_until(lambda: network.probe_reachability([(first, second)]) == {(first, second): True})
 
 
-def test_delay_applies_to_an_address_whose_namespace_is_created_later(fixture: NamespaceFixture) -> None:
-    first, client_address = fixture.nodes[0], fixture.namespaces.address(FIRST_CLIENT_OCTET)
-    fixture.start(first, "true")
-    fixture.namespaces.network.add_impairment(
+def test_delay_applies_to_an_address_whose_namespace_is_created_later(netns: NamespaceFixture) -> None:
+    first, client_address = netns.nodes[0], netns.namespaces.address(FIRST_CLIENT_OCTET)
+    netns.start(first, "true")
+    netns.namespaces.network.add_impairment(
         [(client_address, first), (first, client_address)], {"delay": 0.1, "jitter": 0}
     )
-    fixture.start(client_address, "true")
+    netns.start(client_address, "true")
     assert (
         min(
-            fixture.namespaces.network.probe_latencies_ms(
+            netns.namespaces.network.probe_latencies_ms(
                 [(client_address, first), (first, client_address)], TIMEOUT_SECONDS
             ).values()
         )
@@ -381,26 +381,26 @@ with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sender:
 """
 
 
-def test_delayed_packets_keep_their_order(fixture: NamespaceFixture) -> None:
-    first, second, _ = fixture.create_node_namespaces()
-    fixture.namespaces.network.add_impairment([(first, second)], {"delay": 0.005, "jitter": 0.02})
-    output = fixture.folder / "heard"
-    receiver = fixture.start(second, *python_command(UDP_RECEIVER, second), output=output)
+def test_delayed_packets_keep_their_order(netns: NamespaceFixture) -> None:
+    first, second, _ = netns.create_node_namespaces()
+    netns.namespaces.network.add_impairment([(first, second)], {"delay": 0.005, "jitter": 0.02})
+    output = netns.folder / "heard"
+    receiver = netns.start(second, *python_command(UDP_RECEIVER, second), output=output)
     wait_until(lambda: output.exists() and output.read_text())
-    assert fixture.start(first, *python_command(UDP_COUNTING_SENDER, second)).wait(TIMEOUT_SECONDS) == 0
+    assert netns.start(first, *python_command(UDP_COUNTING_SENDER, second)).wait(TIMEOUT_SECONDS) == 0
     assert receiver.wait(TIMEOUT_SECONDS) == 0
     _, *numbers = output.read_text().split()
     assert numbers == [str(number) for number in range(500)]
 
 
-def test_tcp_stream_arrives_intact_over_a_delayed_link(fixture: NamespaceFixture) -> None:
+def test_tcp_stream_arrives_intact_over_a_delayed_link(netns: NamespaceFixture) -> None:
     """Between local nodes the kernel merges segments and omits checksums. The delay must handle such packets."""
-    first, second, _ = fixture.nodes
-    listening = fixture.folder / "listening"
-    fixture.start(second, *python_command(TCP_ECHO_SERVER, second), output=listening)
+    first, second, _ = netns.nodes
+    listening = netns.folder / "listening"
+    netns.start(second, *python_command(TCP_ECHO_SERVER, second), output=listening)
     wait_until(lambda: listening.exists() and listening.read_text())
-    fixture.start(first, "true")
-    fixture.namespaces.network.add_impairment([(first, second), (second, first)], {"delay": 0.005, "jitter": 0.005})
+    netns.start(first, "true")
+    netns.namespaces.network.add_impairment([(first, second), (second, first)], {"delay": 0.005, "jitter": 0.005})
     program = """
 import os, socket, sys, threading
 sent, received = os.urandom(1 << 22), bytearray()
@@ -410,26 +410,26 @@ with socket.create_connection((sys.argv[1], 80)) as connection:
         received += connection.recv(1 << 16)
 print(received == sent)
 """
-    assert fixture.run_and_read_output(first, *python_command(program, second)).split() == ["True"]
+    assert netns.run_and_read_output(first, *python_command(program, second)).split() == ["True"]
 
 
-def test_delay_ends_and_is_reported_if_the_impairment_daemon_dies(fixture: NamespaceFixture) -> None:
-    first, second, _ = fixture.create_node_namespaces()
-    fixture.namespaces.network.add_impairment([(first, second)], {"delay": 0.1, "jitter": 0})
-    namespace = Path(f"/proc/{fixture.start(first, 'sleep', '1000').pid}/ns/user").readlink()
+def test_delay_ends_and_is_reported_if_the_impairment_daemon_dies(netns: NamespaceFixture) -> None:
+    first, second, _ = netns.create_node_namespaces()
+    netns.namespaces.network.add_impairment([(first, second)], {"delay": 0.1, "jitter": 0})
+    namespace = Path(f"/proc/{netns.start(first, 'sleep', '1000').pid}/ns/user").readlink()
     (impairment_daemon_pid,) = set(
         find_processes_with_argument("splitbrain.harness.net.netns.impairment_daemon")
     ) & find_pids_in_user_namespace(namespace)
     os.kill(impairment_daemon_pid, signal.SIGKILL)
-    wait_until(lambda: fixture.namespaces.network.probe_latencies_ms([(first, second)], 0.05))
+    wait_until(lambda: netns.namespaces.network.probe_latencies_ms([(first, second)], 0.05))
     with pytest.raises(HostError, match="so the fault ended early"):
-        fixture.namespaces.network.remove_impairment([(first, second)], {"delay": 0.1, "jitter": 0})
-    fixture.namespaces.network.add_impairment([(first, second)], {"delay": 0.1, "jitter": 0})
-    assert fixture.namespaces.network.probe_latencies_ms([(first, second)], TIMEOUT_SECONDS)[first, second] >= 100
+        netns.namespaces.network.remove_impairment([(first, second)], {"delay": 0.1, "jitter": 0})
+    netns.namespaces.network.add_impairment([(first, second)], {"delay": 0.1, "jitter": 0})
+    assert netns.namespaces.network.probe_latencies_ms([(first, second)], TIMEOUT_SECONDS)[first, second] >= 100
 
 
-def test_nodes_have_no_ipv6_address_that_would_bypass_a_partition(fixture: NamespaceFixture) -> None:
-    addresses = fixture.run_and_read_output(fixture.nodes[0], "sh", "-c", "cat /proc/net/if_inet6 || true")
+def test_nodes_have_no_ipv6_address_that_would_bypass_a_partition(netns: NamespaceFixture) -> None:
+    addresses = netns.run_and_read_output(netns.nodes[0], "sh", "-c", "cat /proc/net/if_inet6 || true")
     assert {line.split()[-1] for line in addresses.splitlines() if line.startswith("0")} <= {"lo"}
     assert "eth0" not in addresses
 
@@ -457,48 +457,48 @@ def find_processes_with_argument(argument: str) -> list[int]:
     return pids
 
 
-def test_daemonized_process_ends_when_the_network_is_closed(fixture: NamespaceFixture) -> None:
-    output = fixture.folder / "daemon"
-    marker = str(fixture.folder)
-    assert fixture.start(fixture.nodes[0], *python_command(DAEMONIZE, marker), output=output).wait(TIMEOUT_SECONDS) == 0
+def test_daemonized_process_ends_when_the_network_is_closed(netns: NamespaceFixture) -> None:
+    output = netns.folder / "daemon"
+    marker = str(netns.folder)
+    assert netns.start(netns.nodes[0], *python_command(DAEMONIZE, marker), output=output).wait(TIMEOUT_SECONDS) == 0
     wait_until(output.read_text)
     assert find_processes_with_argument(marker)
-    fixture.namespaces.close()
+    netns.namespaces.close()
     assert find_processes_with_argument(marker) == []
 
 
-def test_closed_network_starts_no_programs(fixture: NamespaceFixture) -> None:
-    fixture.namespaces.close()
-    fixture.namespaces.close()
+def test_closed_network_starts_no_programs(netns: NamespaceFixture) -> None:
+    netns.namespaces.close()
+    netns.namespaces.close()
     with pytest.raises(HostError, match="the network namespace daemon has ended"):
-        fixture.start(fixture.nodes[0], "true")
+        netns.start(netns.nodes[0], "true")
 
 
-def test_death_of_a_stopped_daemon_with_an_unread_call_is_reported(fixture: NamespaceFixture) -> None:
+def test_death_of_a_stopped_daemon_with_an_unread_call_is_reported(netns: NamespaceFixture) -> None:
     """If the daemon dies with an unread call, its socket is reset instead of closed."""
-    sleeping = fixture.start(fixture.nodes[0], "sleep", "1000")
+    sleeping = netns.start(netns.nodes[0], "sleep", "1000")
     daemon_pid = int(read_stat_fields(sleeping.pid)[1])
     os.kill(daemon_pid, signal.SIGSTOP)
     with ThreadPoolExecutor(1) as pool:
-        pending_call = pool.submit(fixture.namespaces.network.probe_reachability, [])
+        pending_call = pool.submit(netns.namespaces.network.probe_reachability, [])
         wait_until(lambda: read_stat_fields(daemon_pid)[0] == "T")
         # The other thread needs a moment to send its call.
         time.sleep(0.1)
         os.kill(daemon_pid, signal.SIGKILL)
         with pytest.raises(HostError, match="the network namespace daemon has ended"):
             pending_call.result(TIMEOUT_SECONDS)
-    assert fixture.errors
-    fixture.errors.clear()
+    assert netns.errors
+    netns.errors.clear()
 
 
-def test_death_of_the_daemon_is_reported(fixture: NamespaceFixture) -> None:
-    sleeping = fixture.start(fixture.nodes[0], "sleep", "1000")
+def test_death_of_the_daemon_is_reported(netns: NamespaceFixture) -> None:
+    sleeping = netns.start(netns.nodes[0], "sleep", "1000")
     os.kill(int(read_stat_fields(sleeping.pid)[1]), signal.SIGKILL)
-    wait_until(lambda: fixture.errors)
-    assert "the network namespace daemon has ended" in str(fixture.errors.pop())
+    wait_until(lambda: netns.errors)
+    assert "the network namespace daemon has ended" in str(netns.errors.pop())
     assert sleeping.wait(TIMEOUT_SECONDS) == -9
     with pytest.raises(HostError, match="the network namespace daemon has ended"):
-        fixture.namespaces.network.probe_reachability([])
+        netns.namespaces.network.probe_reachability([])
 
 
 OPEN_NETWORK_PREAMBLE = """

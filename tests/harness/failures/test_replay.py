@@ -254,7 +254,7 @@ def test_simulated_faults_are_translated_to_their_real_counterparts() -> None:
     ]
     assert all("effects" not in fault.parameters for fault in local.faults)
     assert local.left_out == ("l: lie: sim only",)
-    assert len(local.copy_run_with_metadata) == 4
+    assert len(local.changed) == 4
     single_node = translate_faults(schedule, 1)
     assert [fault.id for fault in single_node.faults] == ["b", "d", "e", "g", "h", "k"]
 
@@ -293,7 +293,7 @@ def test_revision_without_support_for_limits_raises_an_error(tmp_path: Path) -> 
     (tmp_path / "raftnode" / "__init__.py").touch()
     (tmp_path / "raftnode" / "__main__.py").write_text("print('usage: raftnode --id ID')")
     old = msgspec.structs.replace(
-        resolve_build("current", "local"), text="git:old", env={"PYTHONPATH": str(tmp_path)}, source=tmp_path
+        resolve_build("current", "local"), name="git:old", env={"PYTHONPATH": str(tmp_path)}, source=tmp_path
     )
     with pytest.raises(ClusterError, match=r"does not take the limits of this scenario \(window\)"):
         apply_limits(old, Limits(window=1))
