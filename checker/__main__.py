@@ -146,7 +146,8 @@ def _follow_and_check(args: argparse.Namespace, init: Any, model_options: dict[s
     options = FollowOptions(path, model, args.workload, args.idle, args.parent, args.allow_torn_tail)
     verdict = follow_file(options, budget)
     if args.parent is not None:
-        # A Splitbrain run is following its own history, so the model and the fields involve no guesses to revisit.
+        # The file is the history of a Splitbrain run. Its model and fields are known, so no guess needs to be
+        # rechecked.
         return verdict
     return recheck_whole_file(path, verdict, model, args.workload, budget)
 
@@ -177,7 +178,7 @@ def _print_line(text: str) -> None:
     try:
         print(text, flush=True)
     except BrokenPipeError:
-        # Python flushes stdout again at exit, which would fail in the same way.
+        # Python flushes stdout again at exit, and that flush would also fail on the closed pipe.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 

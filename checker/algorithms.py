@@ -1,4 +1,4 @@
-"""Lists the algorithms that decide one object, in the order in which they are tried.
+"""Lists the algorithms that check the linearizability of one object, in the order in which they are tried.
 
 The algorithms themselves are in `fast/` and `search/`; splitting a history and merging verdicts is in `check.py`. Every
 algorithm is either exact or reports only what it can prove, so the order affects nothing but speed. The near-linear
@@ -81,7 +81,8 @@ class MeteredOperations(Sequence[Op]):
 
 
 def build_problem(model: Model, operations: Sequence[Op], meter: BudgetMeter | None = None) -> Problem:
-    """Builds the search problem, with the model narrowed to the states that matter. Raises `OutOfBudgetError`."""
+    """Builds the search problem, after merging model states that no operation tells apart. Raises `OutOfBudgetError`.
+    """
     metered = operations
     if meter is not None:
         metered = MeteredOperations(operations, meter)
@@ -159,7 +160,8 @@ def refuting_algorithms(problem: Problem, meter: BudgetMeter) -> Algorithms:
 
 
 def run_algorithms(algorithms: Algorithms, meter: BudgetMeter) -> AlgorithmResult:
-    """Runs algorithms until one decides. If the budget runs out, the outcome is `GaveUp` and nothing is raised.
+    """Runs the algorithms in turn until one reaches a verdict. Returns `GaveUp`, without raising, if the budget runs
+    out.
 
     If an algorithm runs out of memory, the next one is tried, since it starts with that memory free again. Time and
     steps are shared, so running out of these ends the whole sequence.
@@ -170,7 +172,8 @@ def run_algorithms(algorithms: Algorithms, meter: BudgetMeter) -> AlgorithmResul
         steps_before = meter.steps
         meter.progress = (0, 0)
         try:
-            algorithm = next(algorithms, None)  # Preparing an algorithm can exhaust the budget too.
+            # The call to `next` is inside the `try` because preparing an algorithm can also exhaust the budget.
+            algorithm = next(algorithms, None)
             if algorithm is None:
                 return result
             name, run = algorithm
@@ -205,7 +208,8 @@ def can_refute(model: Model, operations: Sequence[Op], meter: BudgetMeter) -> bo
 
 
 def decide(model: Model, operations: Sequence[Op], meter: BudgetMeter, *, witness: bool = True) -> Outcome:
-    """Decides one object, or a part of its history, with the quick algorithms and then the thorough ones.
+    """Checks whether operations on one object are linearizable, with the quick algorithms first and full search after
+    them.
 
     If `witness` is false, a `Valid` outcome may lack its linearization. This avoids creating an `Op` for every
     operation of a large object.

@@ -171,7 +171,8 @@ def require_clear_model(
 def require_clear_echoes(
     history: History, verdict: Verdict, meter: BudgetMeter, init: Any = None, options: Mapping[str, Any] | None = None
 ) -> None:
-    """Raises `ModelError` if a counter is valid only because results that equal the amount were taken for echoes.
+    """Raises `ModelError` if a counter is valid only because its adds were assumed to return their argument, not the
+    sum.
 
     Jepsen repeats the argument in the completion. A recorder with a separate field for results has no reason to.
     """
@@ -190,7 +191,8 @@ def _competing_models(history: History, verdict: Verdict) -> Sequence[str]:
     if verdict.verdict == INVALID:
         return alternative_models(verdict.model, history)
     stricter = _STRICTER_MODELS.get(verdict.model, ())
-    # After a timeout, Jepsen's clients continue as new processes, which hides who holds a lock.
+    # After a timeout, a Jepsen client continues under a new process ID, so the process does not identify a lock's
+    # holder.
     if verdict.verdict == UNKNOWN or not stricter or any(op.type == INFO for op in history):
         return ()
     return stricter
@@ -260,7 +262,8 @@ def _reported_failures(history: History, name: str) -> list[Op]:
 
 
 def _is_bad_status(content: Any) -> bool:
-    is_http_error = isinstance(content, int) and 400 <= content < 600 and content != 404  # 404 is a missing key
+    # Status 404 is not an error here, because it reports that the key is missing.
+    is_http_error = isinstance(content, int) and 400 <= content < 600 and content != 404
     return content is False or is_http_error or is_failure_word(content)
 
 

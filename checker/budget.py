@@ -112,7 +112,7 @@ def resident_bytes() -> int:
         peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
         if sys.platform == "darwin":
             return peak
-        return peak * 1024  # Other systems report KiB.
+        return peak * 1024  # Systems other than macOS report the peak in KiB.
 
 
 class BudgetMeter:

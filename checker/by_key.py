@@ -22,7 +22,8 @@ _MIN_OPS_FOR_COLUMNS = 200
 
 
 class SelectedOperations(Sequence[Op]):
-    """A view of some rows of a columnar history, or of all rows if `rows` is None. Each `Op` is created on demand."""
+    """Presents some rows of a columnar history (all if `rows` is None) as a sequence. Each `Op` is created on demand.
+    """
 
     def __init__(self, history_columns: Columns, inexact_ops: Mapping[int, Op], rows: Integers | None) -> None:
         self.history_columns = history_columns
@@ -49,14 +50,14 @@ class SelectedOperations(Sequence[Op]):
 
     @property
     def returned(self) -> Integers:
-        """The same as `columns.returned`, without copying the other columns."""
+        """The position of each selected operation's return. Unlike `columns.returned`, this copies no other column."""
         if self._rows is None:
             return self.history_columns.returned
         return self.history_columns.returned[self._rows]
 
     @property
     def is_exact(self) -> bool:
-        """True if the columns represent every operation of the whole history exactly."""
+        """True if converting the history's operations to columns lost no information."""
         return not self._inexact_ops
 
     def operations_at(self, indices: Integers) -> tuple[Op, ...]:

@@ -120,7 +120,9 @@ def check(
 
 
 class _Attempt(msgspec.Struct):
-    """The verdict on one interpretation. `key_checks` is None if the model checked the whole history by itself."""
+    """The verdict under one interpretation of an ambiguous history. `key_checks` is None if the model has its own
+    algorithm.
+    """
 
     interpretation: Interpretation
     model: Model
@@ -152,16 +154,18 @@ class _Attempt(msgspec.Struct):
 
 
 class _InterpretationSearch:
-    """Checks several interpretations of one history under one budget."""
+    """Checks each possible interpretation of an ambiguous history, under one shared budget."""
 
     def __init__(self, meter: BudgetMeter, workers: int | None, progress: Callable[[Progress], None] | None) -> None:
         self._meter = meter
         self._workers = workers
         self._progress = progress
-        self._relaxed_attempts: dict[int, _Attempt] = {}  # by the id() of the relaxed interpretation
+        # The keys of this cache are the id() of each relaxed interpretation.
+        self._relaxed_attempts: dict[int, _Attempt] = {}
 
     def best_attempt(self, interpretations: Sequence[Interpretation]) -> _Attempt:
-        """Returns the first valid attempt, else an undecided one, else the invalid one that explains the most.
+        """Returns the first interpretation that is valid, or else an undecided one, or else the most plausible invalid
+        one.
 
         Raises `ModelError` if the history is invalid for all usual interpretations and valid for a fallback.
         """
@@ -243,9 +247,12 @@ class _InterpretationSearch:
         return _Attempt(interpretation, model, _merge_key_verdicts(history, model, key_checks), key_checks)
 
     def _check_relaxed(self, relaxed: Interpretation) -> _Attempt:
-        """Checks a relaxed interpretation, only once even if several interpretations share it."""
+        """Checks an interpretation that ignores the results of updates. The verdict is cached, since several may share
+        it.
+        """
         if id(relaxed) not in self._relaxed_attempts:
-            # Results narrow the search, so the relaxed history can be the harder one and must not take all the budget.
+            # The results of updates prune the search. The relaxed history lacks them and can be slower, so its budget
+            # is limited.
             self._relaxed_attempts[id(relaxed)] = self._check_one(relaxed, self._make_share(_RELAXED_SHARES))
         return self._relaxed_attempts[id(relaxed)]
 
@@ -309,7 +316,7 @@ def _collect_warnings(keyed: History, normalized: History, attempt: _Attempt) ->
     interpretation = attempt.interpretation
     history = interpretation.history
     if interpretation.relaxed and isinstance(interpretation.model, ResultCheckingModel):
-        # This model keeps a call that returned false as a success, whereas its relaxed history has it as a failure.
+        # This model counts a call that returned false as `ok`. Only the relaxed history marks such a call as failed.
         history = interpretation.relaxed.history
     warnings += history_warnings(history, attempt.model)
 
@@ -398,7 +405,7 @@ def _find_linearizations(
 
 
 def _mark_interrupted(key_checks: Sequence[KeyCheck]) -> None:
-    """Notes the interruption in the reason of every undecided key."""
+    """Adds a remark about the Ctrl-C to the reason of every undecided key."""
     for key_check in key_checks:
         result = key_check.result
         if isinstance(result.outcome, GaveUp):

@@ -116,14 +116,16 @@ def relate_to_original(
 
     Raises `ModelError` if the verdict depends on what the original's results mean.
     """
-    # Line numbers of the copy would be misleading.
+    # Line numbers in the converted copy would not match the user's original file.
     ignored_in_copy = [msgspec.structs.replace(ignored, line=None) for ignored in verdict.ignored]
     verdict.ignored = [*ignored_in_copy, *original.ignored]
     require_clear_echoes(_normalize_function_names(original, None), verdict, BudgetMeter(budget), init, options)
 
 
 def _remaining_budget(read_meter: BudgetMeter) -> Budget:
-    """Returns the budget for the search. Only whole seconds of reading count, so that messages keep round numbers."""
+    """Returns the budget that is left after reading. Only whole seconds are deducted, so that messages show round
+    numbers.
+    """
     budget = read_meter.budget
     if budget.seconds is None:
         return budget

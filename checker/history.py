@@ -326,7 +326,9 @@ class HistoryBuilder:
 
 
 def select_inexact_ops(inexact_ops: Mapping[int, Op], rows: Integers) -> dict[int, Op]:
-    """Renumbers the inexact operations of some columns so that they match `columns.take(rows)`."""
+    """Re-keys the operations that the columns cannot represent exactly, to match the row numbers of
+    `columns.take(rows)`.
+    """
     return {new_row: inexact_ops[row] for new_row, row in enumerate(rows.tolist()) if row in inexact_ops}
 
 
@@ -383,7 +385,8 @@ class History:
     @property
     def kept(self) -> Mapping[int, Op]:
         """The operations that `columns` cannot represent exactly, such as those with fractional times, by row."""
-        assert self.columns is not None  # Building the columns finds these operations.
+        # Accessing `columns` builds them, and also collects the operations that they cannot represent exactly.
+        assert self.columns is not None
         return self._inexact_ops
 
     @staticmethod
@@ -437,7 +440,7 @@ class History:
         columns = self.columns
         code = columns.values.find_code(name or None)
         if code is None:
-            code = -1  # matches no row
+            code = -1  # No row has the code -1, so the result is empty.
         workload_codes = columns.workload
         if workload_codes is None:
             workload_codes = np.zeros(len(columns), dtype=np.int64)
@@ -578,7 +581,8 @@ def _encode_operation(op: Op, builder: ColumnsBuilder) -> tuple[tuple[int, ...],
     row = (
         process,
         builder.intern_function(op.f),
-        # The table returns a value as it was first interned, so a frozen key would also freeze later, equal values.
+        # The value table returns a value in the form that was interned first. Interning a frozen key would therefore
+        # make later, equal values come back frozen too.
         intern(thaw(op.key)),
         intern(op.value),
         intern(op.result),

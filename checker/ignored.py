@@ -12,8 +12,8 @@ MAX_PRINTED = 20
 
 
 class IgnoredKind(enum.StrEnum):
-    FIELD = "field"  # a field of events, or a column of a table
-    RESULT = "result"  # the results of one function
+    FIELD = "field"  # A field of events, or a column of a table, was ignored.
+    RESULT = "result"  # The results of one function were ignored.
     EVENT = "event"
     LINE = "line"
     SHEET = "sheet"

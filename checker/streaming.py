@@ -205,7 +205,7 @@ class Checker:
         self._max_stored_bytes = None
         if self.budget.bytes is not None:
             self._max_stored_bytes = self.budget.bytes // 2
-        # The online algorithms get the other half of the memory.
+        # Stored operations may use half of the memory budget, and the online algorithms get the other half.
         self._meter = BudgetMeter(Budget(seconds=None, bytes=self._max_stored_bytes))
 
     @property
@@ -226,7 +226,8 @@ class Checker:
             return self.verdict
         position = self._pairer.position
         completed = self._pairer.add_event(event, line)
-        if self._pairer.position == position:  # The pairer skips only events of the nemesis.
+        # The position is unchanged only for a nemesis event, which the pairer skips.
+        if self._pairer.position == position:
             self._ignored.add(IgnoredKind.EVENT, NEMESIS_EVENTS, line)
             return None
         self._timestamps.observe(event.get("t", event.get("time")), line)
@@ -320,7 +321,9 @@ class Checker:
             evicted.stored_bytes = 0
 
     def _record_violation(self, invalid: _StreamedObject) -> None:
-        """Sets `verdict` to what is known at once: the impossible operation, and the states it could have observed."""
+        """Sets `verdict` to a short explanation: the operation that cannot be linearized, and the states it could have
+        observed.
+        """
         assert invalid.impossible_op is not None
         self._invalid_object = invalid
         message = invalid.describe_violation()
@@ -367,7 +370,7 @@ def _check_remaining_objects(model: Model, budget: Budget, objects: Sequence[_St
     if stored_histories:
         verdict = check(History(chain.from_iterable(stored_histories)), model, budget)
         if needs_whole_history(type(model)):
-            # The whole history was streamed as one object. The rows of this verdict, if any, describe the real keys.
+            # The whole history was streamed as one object, so any per-key rows in this verdict describe the real keys.
             return verdict
         rows |= {row["key"]: row for row in verdict.per_key}
     if verdict.verdict != INVALID:

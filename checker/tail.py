@@ -34,7 +34,8 @@ from .values import TOO_DEEP, require_shallow
 from .verdict import INVALID, UNKNOWN, Verdict
 
 _POLL_SECONDS = 0.05
-_POLL_SECONDS_FOR_RUN = 0.25  # A run shares the machine with its nodes, and larger batches take less CPU time.
+# A run shares the machine with its nodes, so its file is polled less often, which takes less CPU time.
+_POLL_SECONDS_FOR_RUN = 0.25
 _READ_BLOCK_BYTES = 1 << 20
 _WORKLOAD_FIELD = b'"workload":"'
 _MAX_SAMPLE_EVENTS = 1000
@@ -90,7 +91,7 @@ def follow_file(
         growing_file = _GrowingFile(options, file)
         try:
             for line, text in growing_file.read_lines():
-                if not text:  # _END_OF_BATCH
+                if not text:  # An empty text is the marker _END_OF_BATCH.
                     if watch is not None and feeder.checker is not None:
                         watch(FollowProgress(feeder.checker.operations, feeder.checker.lag))
                 elif feeder.feed_line(line, text) is not None:
@@ -142,9 +143,9 @@ class _LineFeeder:
         self._workloads: set[str] = set()
         self._warnings: list[str] = []
         self._result_fields = ResultFields()
-        # These four are used only until the model is known.
+        # The next four attributes are used only until the model is known.
         self._buffered_events: list[tuple[int, dict[str, Any]]] = []
-        self._open_arguments: dict[str, Any] = {}  # by process
+        self._open_arguments: dict[str, Any] = {}  # The keys are the processes of the open operations.
         self._functions: set[str] = set()
         self._candidate_models: list[str] = []  # the models that have all of `_functions`
         # A run writes its history in a known form, so the lines of other workloads can be skipped without parsing.
@@ -187,7 +188,8 @@ class _LineFeeder:
             self._candidate_models = models_for_functions(self._functions)
             fits_no_model = not self._candidate_models and not self._functions <= Versioned.functions
             if len(previous_candidates) == 1 and fits_no_model:
-                return previous_candidates[0]  # This model will report the function that it does not have.
+                # Checking with this model will produce an error that names the unsupported function.
+                return previous_candidates[0]
         has_enough_events = self._track_result(event) or len(self._buffered_events) == _MAX_SAMPLE_EVENTS
         candidates = self._candidate_models
         if has_enough_events and len(candidates) == 1 and candidates[0] not in _MODELS_GUESSED_AT_END:
@@ -195,7 +197,7 @@ class _LineFeeder:
         return None
 
     def _track_result(self, event: dict[str, Any]) -> bool:
-        """Pairs an event with its invocation. Returns True if it has a real result, not just an echo of the argument.
+        """Pairs a completion with its invocation. Returns True if its result is more than a copy of the argument.
 
         Models that have the same functions can differ in their results, so guessing waits for the first real result.
         """
@@ -291,7 +293,8 @@ class _GrowingFile:
         self._last_bytes_read = b""
 
     def read_lines(self) -> Iterator[tuple[int, bytes]]:
-        """Yields (line number, text) for each complete line as it appears, with `_END_OF_BATCH` in between.
+        """Yields (line number, text) for each complete line as it appears, and `_END_OF_BATCH` after each batch of
+        lines.
 
         Stops when the file has been idle for too long, when it is replaced, or when the parent process exits.
         """

@@ -64,7 +64,8 @@ def timestamp_warnings(columns: Columns) -> list[str]:
 
 
 def can_order_by_time(columns: Columns) -> bool:
-    """Checks whether the events are unnumbered and all have timestamps, so that these may be the true order."""
+    """Checks whether the events have timestamps but no indices, in which case the timestamps may give the true order.
+    """
     is_completed = columns.type != INFO_CODE
     return bool(
         np.all(columns.invoke_index == UNKNOWN)

@@ -77,7 +77,8 @@ def load_user_module(file: Path) -> ModuleType:
     file = file.resolve()
     module = ModuleType(f"own_{file.stem}")
     module.__file__ = str(file)
-    sys.modules[module.__name__] = module  # The dataclass decorator looks the module up there.
+    # The dataclass decorator looks the module up in `sys.modules`, so it must be registered there.
+    sys.modules[module.__name__] = module
     if str(file.parent) not in sys.path:
         sys.path.append(str(file.parent))
     code = compile(file.read_bytes(), file, "exec", dont_inherit=True)

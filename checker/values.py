@@ -46,7 +46,7 @@ _CONTAINER_TYPES = (list, tuple, Mapping, set, frozenset)
 _PLAIN_TYPES = frozenset({int, str, bool, type(None)})
 _PLAIN_OR_LIST_TYPES = _PLAIN_TYPES | {list}
 
-# The forms in which a `ValueTable` stores a value.
+# A `ValueTable` stores each value in one of these forms.
 _STORED_AS_OBJECT, _STORED_AS_PAIR, _STORED_AS_BYTES = range(3)
 # A pair is one integer, with the code of the first element in the high bits and that of the second in the low bits.
 _CODE_BITS = 32
@@ -63,7 +63,8 @@ def freeze(value: Any) -> Hashable:
     pairs.
     """
     kind = type(value)
-    if kind is str or kind is int or value is None:  # by far the most common case
+    # Strings, integers and None are by far the most common values, so they are tested first.
+    if kind is str or kind is int or value is None:
         return value  # type: ignore[no-any-return]
     if value is True or value is False:
         return Truth.TRUE if value else Truth.FALSE
@@ -154,7 +155,7 @@ class ValueTable:
         self._pair_codes: dict[int, int] = {}
         # Other lists, such as the micro-operations of a transaction, are stored as msgpack, in a quarter of the memory.
         self._list_codes: dict[bytes, int] = {}
-        # These two are indexed by code: the stored value, and the form in which it is stored.
+        # The next two sequences are indexed by code. They hold the stored value and the form in which it is stored.
         self._stored: list[Any] = [None]
         self._storage_forms = bytearray(1)
         # Two-element lists that are not stored as pairs. Transactions contain very many of them, so their elements are
@@ -298,7 +299,7 @@ def _canonicalize(value: Any) -> Any:
     if isinstance(value, list | tuple):
         return [_canonicalize(item) for item in value]
     if isinstance(value, float) and value == value // 1:
-        return int(value)  # 1.0 equals 1
+        return int(value)  # A whole float becomes an integer, because 1.0 equals 1.
     if isinstance(value, bool | str | int | float | None) and value == value:  # noqa: PLR0124 - excludes NaN
         return value
     raise TypeError

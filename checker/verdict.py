@@ -21,7 +21,7 @@ _WORST_FIRST = (INVALID, UNKNOWN, VALID)
 
 
 class Valid(msgspec.Struct, frozen=True):
-    """The operations are linearizable, and `witness` is an order that proves it.
+    """Reports that the operations are linearizable. `witness` is an order that proves it.
 
     The witness leaves out operations that never returned and are not needed.
     """
@@ -30,13 +30,13 @@ class Valid(msgspec.Struct, frozen=True):
 
 
 class Invalid(msgspec.Struct, frozen=True):
-    """The operations are not linearizable. `evidence` holds operations that show this, if the algorithm found any."""
+    """Reports that the operations are not linearizable. `evidence` holds operations that prove it, if any are known."""
 
     evidence: tuple[Op, ...] = ()
 
 
 class GaveUp(msgspec.Struct, frozen=True):
-    """The algorithm does not apply, or reached a limit before it could decide. `reason` describes how far it got."""
+    """Reports that an algorithm does not apply or hit a limit before deciding. `reason` describes how far it got."""
 
     reason: str
 
@@ -129,5 +129,7 @@ class Verdict(msgspec.Struct, kw_only=True):
 
 
 def worst_verdict(verdicts: Iterable[str]) -> str:
-    """Combines verdicts: invalid beats unknown, and unknown beats valid. An empty collection is valid."""
+    """Combines verdicts: invalid if any is invalid, else unknown if any is unknown, else valid (also if there are
+    none).
+    """
     return min(verdicts, key=_WORST_FIRST.index, default=VALID)

@@ -29,7 +29,7 @@ _OPPOSITE = {"acquire": "release", "release": "acquire"}
 
 
 def diagnose(model: Model, impossible: Op, prefix: Sequence[Op], all_ops: Sequence[Op]) -> Diagnosis | None:
-    """Explains why the operation that returns last in `prefix` is impossible.
+    """Explains why the last operation to return in `prefix` cannot be linearized.
 
     Returns None for other models, and if the reason takes a search. `all_ops` holds all operations on the object,
     including later and failed ones.
@@ -77,7 +77,8 @@ def _diagnose_queue_or_stack(
     takes = {freeze(op.result): op for op in evidence if op.f == model.takes and not model.is_empty_response(op)}
     has_indeterminate_take = any(op.f == model.takes and op.returned is None for op in prefix)
     if has_indeterminate_take and any(freeze(op.value) not in takes for op in puts):
-        return None  # The reason would claim that an element was never taken, but it may have been.
+        # The explanation would claim that an element was never removed, but an indeterminate take may have removed it.
+        return None
 
     contents = phrases.join_first_few([_describe_presence(op, takes.get(freeze(op.value))) for op in puts])
     empty_take = next((op for op in evidence if model.is_empty_response(op)), None)
@@ -113,7 +114,7 @@ def _diagnose_unexpected_element(
 
 
 def _diagnose_uninserted_element(model: ElementContainer, impossible: Op, all_ops: Sequence[Op]) -> Diagnosis:
-    """Explains an element that the prefix does not insert: it comes from a failed put, a later one, or nowhere."""
+    """Explains a removed element that was not inserted before: its put failed, came later, or does not exist."""
     element = freeze(impossible.result)
     end = impossible.returned or 0
     all_puts = [op for op in all_ops if op.f == model.puts]
@@ -151,7 +152,7 @@ def _describe_overtaking(puts: Sequence[Op], takes: dict[Hashable, Op]) -> str:
 
 
 def _was_overtaken(first: Op, second: Op, takes: dict[Hashable, Op]) -> bool:
-    """Checks whether the element of `first` was enqueued before `second` was invoked, whose element was dequeued.
+    """Checks whether the element of `second` was dequeued although the element of `first` had been enqueued before it.
 
     The return of either the enqueue or the dequeue of an element proves that it had been enqueued.
     """
@@ -172,7 +173,8 @@ def _describe_presence(put: Op, take: Op | None) -> str:
 def _diagnose_grow_only_set(
     model: GrowOnlySet, impossible: Op, prefix: Sequence[Op], all_ops: Sequence[Op]
 ) -> Diagnosis | None:
-    """Looks for elements of a read that are duplicated, unexpected or missing, and for a read that contradicts it."""
+    """Explains a read of a set by duplicated, unexpected or missing elements, or by another read that contradicts it.
+    """
     if impossible.f != "read":
         return None
     elements = read_elements(impossible)
@@ -197,7 +199,9 @@ def _diagnose_grow_only_set(
 
 
 def _diagnose_conflicting_set_read(elements: set[Hashable], impossible: Op, prefix: Sequence[Op]) -> Diagnosis | None:
-    """Looks for an earlier read with an element that `impossible` lacks, or for a read that is incomparable with it."""
+    """Looks for an earlier read with an element that `impossible` lacks, or for a read that is neither subset nor
+    superset.
+    """
     reads = [op for op in prefix if op.f == "read" and op.returned is not None and op is not impossible]
     for other in reads:
         missing = set(read_elements(other)) - elements

@@ -10,7 +10,7 @@ from . import rules
 
 
 class Diagnosis(NamedTuple):
-    """The reason why an operation is impossible."""
+    """The reason why an operation cannot be linearized."""
 
     reason: str | None
     """The second half of the explanation's sentence, or None if there is no specific reason."""

@@ -1,4 +1,4 @@
-"""Adds an explanation to an invalid verdict: the first impossible event, the possible states, a core and a message.
+"""Explains an invalid verdict: finds the first event that cannot be linearized and the operations that prove it.
 
 The work is done in these steps:
 
@@ -150,7 +150,8 @@ def _explain_worst_object(
 
     ops_by_key = {other_key: invalid_object.operations for other_key, invalid_object in invalid.items()}
     if violations[key].operations is ops_by_key[key]:
-        ops_by_key[key] = location.operations  # These are the same operations, but already converted to objects.
+        # `location.operations` holds the same operations, already converted from columns to `Op` objects.
+        ops_by_key[key] = location.operations
     verdict.rule = violations[key].rule or ""
     verdict.key = key
     verdict.first_impossible = location.impossible.as_dict()
@@ -176,7 +177,9 @@ def _explain_worst_object(
 
 
 class _FailureLocation(NamedTuple):
-    """The first impossible event of an object. `encoded_failure` is set if arrays were used, and `failure` if not."""
+    """The first event of an object that cannot be linearized. `encoded_failure` is set if arrays were used, else
+    `failure`.
+    """
 
     key: Hashable
     operations: Sequence[Op]
@@ -186,13 +189,13 @@ class _FailureLocation(NamedTuple):
 
     @property
     def end(self) -> int:
-        """The position of the impossible event."""
+        """The position in the history of the first event that cannot be linearized."""
         return self.impossible.returned or 0
 
 
 def _locate_failure(model: Model, key: Hashable, violation: WorstViolation, meter: BudgetMeter) -> _FailureLocation:
     if _should_use_arrays(model, violation.operations):
-        from . import local_window  # It imports numba, which takes a second.
+        from . import local_window  # The import is late because this module imports numba, which takes a second.
 
         encoded_failure = local_window.locate_failure(model, violation.operations, violation.evidence, meter)
         if encoded_failure is not None:
@@ -210,8 +213,10 @@ def _should_use_arrays(model: Model, operations: Sequence[Op]) -> bool:
 def _explain_from_window(
     verdict: Verdict, model: Model, key: Hashable, failure: EncodedFailure, ops_by_key: _OpsByKey, meter: BudgetMeter
 ) -> None:
-    """Explains the failure of a large register using only the operations around the impossible one."""
-    from . import local_window  # It imports numba, which takes a second.
+    """Explains the violation in a large register using only the operations near the first one that cannot be
+    linearized.
+    """
+    from . import local_window  # The import is late because this module imports numba, which takes a second.
 
     last_ops, state = failure.last_linearized(_MAX_REPORTED_OPS)
     _fill_prefix(verdict, model, failure.prefix_length, last_ops, last_ops, state)
@@ -258,7 +263,7 @@ def _explain_from_all_operations(
 
 
 def _diagnose(model: Model, failure: FirstFailure, all_ops: Sequence[Op]) -> Diagnosis | None:
-    """Looks for a reason that needs no search, with the arguments that suit the model."""
+    """Tries to explain the violation by a direct argument for the model's data type, without a search."""
     if isinstance(model, Register) and not any(op.f == "append" for op in failure.prefix):
         return registers.diagnose(failure.impossible, trace_values(model, failure.prefix), all_ops)
     if isinstance(model, AppendList):
@@ -277,7 +282,7 @@ def _core_from_diagnosis(
 
 
 def _core_from_evidence(model: Model, failure: FirstFailure, meter: BudgetMeter) -> MinimalCore | None:
-    # The sources of the evidence can be found only if the model states the effect of every operation.
+    # The writers of the values in the evidence can be found only if the model declares the effect of every operation.
     if not failure.evidence or any(model.effect(op) is None for op in failure.prefix):
         return None
     candidates = minimize.add_sources(model, failure, failure.evidence)
@@ -312,7 +317,7 @@ def _report_analysis(
         diagnosis = diagnosis._replace(reason="; ".join(filter(None, [diagnosis.reason, mismatch])))
     verdict.explanation = compose_message(model, failure.impossible, analysis._replace(diagnosis=diagnosis))
 
-    # If a failed update wrote the observed value, that is a more likely source than a different initial value.
+    # If a failed update wrote the observed value, that update is a more likely source than a different initial value.
     if core is not None and any(op.type == FAIL and not model.observes(op) for op in core.operations):
         return
     hint = initial_value.suggest_initial_value(model, failure, ops_by_key, meter)
@@ -383,7 +388,7 @@ def _format_state(model: Model, state: State) -> str:
 
 
 def _core_rows(core: MinimalCore, recorded: Sequence[Op]) -> list[dict[str, Any]]:
-    """Returns the core's operations in their original form, each with a `taken_as` field for how the core uses it.
+    """Returns the operations of the minimal core as recorded. The field `taken_as` says how the core weakened each one.
 
     - "ok" or "fail": The operation is used as it was recorded.
     - "info": Its response is not needed.

@@ -30,7 +30,7 @@ If these prefixes keep being invalid, the search moves back only one event at a 
 
 
 class FirstFailure(NamedTuple):
-    """The history of a non-linearizable object, cut off at its first impossible event."""
+    """The history of a non-linearizable object, up to and including the first event that cannot be linearized."""
 
     key: Hashable
     relevant: list[Op]
@@ -48,12 +48,12 @@ class FirstFailure(NamedTuple):
 
     @property
     def is_certain(self) -> bool:
-        """Whether it is proved that no earlier event is impossible."""
+        """True if the history before this event is proved to be linearizable."""
         return isinstance(self.outcome_before, Valid)
 
 
 def prefix_at(model: Model, operations: Sequence[Op], end: int) -> list[Op]:
-    """Returns the operations as they were known right after the event at position `end`.
+    """Returns the history as it was just after position `end`: operations that were still open become indeterminate.
 
     Updates that were still in flight become indeterminate, and reads that were in flight are dropped. A dequeue that
     later finds nothing does not count as a read here, because it could still take an element while it is in flight.
@@ -105,7 +105,8 @@ def find_first_failure(
 
 
 def bisect_returns(returns: Sequence[int], evidence_end: int, refute_prefix: Callable[[int], int | None]) -> int:
-    """Returns the index in `returns`, a sorted list of positions, of the first impossible return.
+    """Finds by bisection the first return that cannot be linearized, and returns its index in the sorted list
+    `returns`.
 
     `evidence_end` is the position of the last return in the evidence against the whole history, or -1 if it is not
     known. `refute_prefix(end)` checks the history up to the position `end`. It returns the same kind of position for
@@ -148,7 +149,7 @@ def _build_failure(
     prefix = prefix_at(model, relevant, end)
     in_prefix = {op.invoked for op in prefix}
     if not all(op.invoked in in_prefix and (op.returned or 0) <= end for op in evidence):
-        evidence = ()  # It refutes a longer prefix, but not necessarily this one.
+        evidence = ()  # The evidence proves a longer prefix invalid, and may not apply to this shorter prefix.
     return FirstFailure(key, relevant, impossible, prefix, tuple(evidence), outcome_before)
 
 

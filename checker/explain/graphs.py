@@ -1,4 +1,4 @@
-"""Converts the core of an invalid verdict to a networkx graph that shows which operations must precede which."""
+"""Converts the operations that prove a violation (the core) to a networkx graph of which must precede which."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def build_core_graph(core: Sequence[Mapping[str, Any]]) -> Any:
     - "real time": the source returned before the target was invoked. Transitively implied edges are omitted.
     - "forced": the source is the only operation in the core that produced the value that the target observed.
     """
-    import networkx as nx  # Importing it takes longer than most checks do.
+    import networkx as nx  # The import is late because importing networkx takes longer than most checks do.
 
     graph: nx.MultiDiGraph[int] = nx.MultiDiGraph()
     for index, row in enumerate(core):

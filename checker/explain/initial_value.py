@@ -50,7 +50,8 @@ def suggest_initial_value(model: Model, failure: FirstFailure, invalid: _OpsByKe
         return None
 
     subject = _describe_sample(invalid, len(sample))
-    model_class: Callable[..., Model] = type(model)  # called with the same arguments as in the catalog
+    # The class is called with the same arguments that `make_model` passes to it.
+    model_class: Callable[..., Model] = type(model)
     candidates = list(_guess_initial_values(model, failure, invalid))
     for value in candidates:
         other = model_class(value, name=model.name)
@@ -133,7 +134,7 @@ def _has_producer(model: Model, operations: Sequence[Op], state: State) -> bool:
 
 
 def _guess_initial_contents(model: Model, impossible: Op, prefix: Sequence[Op]) -> Iterator[Any]:
-    """For objects that accumulate updates, yields the part of the result that no update accounts for."""
+    """Yields initial values for a counter or collection: the part of a read's result that no update accounts for."""
     if isinstance(model, Counter) and impossible.f == "read":
         adds = [op for op in prefix if op.f == "add"]
         completed_sum = sum(op.value for op in adds if op.returned is not None and op.returned < impossible.invoked)
@@ -148,7 +149,8 @@ def _guess_initial_contents(model: Model, impossible: Op, prefix: Sequence[Op]) 
 
 
 def _strip_suffixes(text: str, suffixes: set[str]) -> str:
-    """Repeatedly removes one of the suffixes from the end of the text. Each suffix is used up and leaves the set."""
+    """Repeatedly strips one of `suffixes` from the end of the text, and removes each stripped suffix from `suffixes`.
+    """
     while True:
         suffix = next(filter(text.endswith, suffixes), None)
         if suffix is None:

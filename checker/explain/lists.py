@@ -37,7 +37,7 @@ def diagnose(model: Model, impossible: Op, prefix: Sequence[Op], all_ops: Sequen
 
 
 def project_core(model: Model, core: Sequence[Op], prefix: Sequence[Op]) -> list[Op]:
-    """Returns the core with the elements that only operations outside of the core append removed from its reads.
+    """Removes from the core's reads the elements that were appended only by operations outside of the core.
 
     This keeps a valid history valid: if an element's appends are removed from a linearization, and the element is
     removed from every read, then all reads are still correct.
@@ -103,7 +103,7 @@ def _diagnose_unexpected_element(
 def _diagnose_conflicting_read(
     elements: _Elements, impossible: Op, reads: Sequence[Op], appends: _Appends
 ) -> Diagnosis | None:
-    """Looks for another read that contradicts the impossible one.
+    """Looks for another read of the list that contradicts the read `impossible`.
 
     Two reads contradict each other if neither list is a prefix of the other, or if the longer list was returned before
     the read of the shorter one was invoked.
@@ -160,7 +160,7 @@ def diagnose_missing_elements(
 
 def _diagnose_wrong_order(elements: _Elements, impossible: Op, appends: _Appends) -> Diagnosis | None:
     """Looks for two elements whose order in the list contradicts the real-time order of their appends."""
-    latest: Op | None = None  # the append that was invoked last among those of the preceding elements
+    latest: Op | None = None  # `latest` is the most recently invoked of the appends of the elements seen so far.
     for element in elements:
         append = _first_append(appends, element)
         if append is None:

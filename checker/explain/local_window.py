@@ -1,4 +1,4 @@
-"""Finds the first failure of a large register, and a window of operations around it, on arrays. This needs numba.
+"""Finds the first violation in a large register, and the operations around it, using NumPy arrays and numba.
 
 If the theorem of `fast/zones.py` applies, the returns are bisected as in `first_failure.py`, which costs a few checks.
 Otherwise, a single sweep runs until it stops at the first impossible event. To find the states that the impossible
@@ -91,7 +91,7 @@ class EncodedObject:
 
 
 class EncodedFailure(NamedTuple):
-    """The first failure of an `EncodedObject`."""
+    """The first event of an `EncodedObject` that cannot be linearized."""
 
     register: EncodedObject
     impossible_index: int
@@ -127,7 +127,7 @@ class EncodedFailure(NamedTuple):
 def locate_failure(
     model: Model, operations: Sequence[Op], evidence: Sequence[Op], meter: BudgetMeter
 ) -> EncodedFailure | None:
-    """Finds the first impossible event, or returns None if neither zones nor a narrow sweep can find it.
+    """Finds the first event that cannot be linearized. Returns None if the zone check and a bounded sweep both give up.
 
     Raises `OutOfBudgetError` if the budget runs out.
     """
@@ -163,7 +163,9 @@ def _locate_with_zones(register: EncodedObject, evidence: Sequence[Op]) -> Encod
 
 
 def _decide_with_zones(prefix: ProblemArrays, *, witness: bool = False) -> OrderFound | Refuted | None:
-    """Checks a prefix, or returns None if zones cannot decide it. Indices in the result refer to the whole object."""
+    """Checks a prefix with the Gibbons-Korach zone algorithm, or returns None. Result indices refer to the whole
+    object.
+    """
     resolved = resolve_info_ops.resolve(prefix)
     if isinstance(resolved, Refuted):
         return Refuted(tuple(prefix.rows[np.array(resolved.evidence, np.int64)].tolist()))
@@ -178,7 +180,8 @@ def _decide_with_zones(prefix: ProblemArrays, *, witness: bool = False) -> Order
 
 
 def _locate_with_sweep(register: EncodedObject, evidence: Sequence[Op], meter: BudgetMeter) -> EncodedFailure | None:
-    """Sweeps through the history, and pauses at the invocation of a suspected operation to probe the possible states.
+    """Locates the violation with the frontier sweep, which pauses at a suspected operation to find the states it could
+    see.
 
     If there is no suspect or the sweep stops at another operation, that operation is the suspect in the next sweep.
     """
@@ -187,7 +190,7 @@ def _locate_with_sweep(register: EncodedObject, evidence: Sequence[Op], meter: B
     if len(evidence) == 1 and evidence[0].returned is not None:
         suspect = next(iter(np.flatnonzero(encoded.invoked == evidence[0].invoked).tolist()), None)
     for _ in range(_MAX_SWEEPS):
-        # Merging is turned off so that the sweep does not look ahead at later events.
+        # State merging is turned off because it looks ahead at later events.
         sweep = CompiledSweep(encoded, None, meter, _MAX_SWEEP_WIDTH, reductions=Reductions(merging=False))
         possible = None
         if suspect is not None:
@@ -216,7 +219,7 @@ def _linearize_before(register: EncodedObject, impossible_index: int, meter: Bud
 
 
 def _probe_states(register: EncodedObject, op_index: int, sweep: CompiledSweep, meter: BudgetMeter) -> PossibleStates:
-    """Returns the states that an operation could observe, given a sweep that is paused at its invocation."""
+    """Returns the states that an operation could observe. `sweep` must be paused at that operation's invocation."""
     encoded = register.encoded
     end = encoded.returned[op_index]
     updates = np.flatnonzero((encoded.produces != NONE) & (encoded.invoked <= end))
@@ -227,7 +230,7 @@ def _probe_states(register: EncodedObject, op_index: int, sweep: CompiledSweep, 
     np.maximum.at(last_producer_return, states, returned)
     last_producer_return[encoded.initial_state] = max(BEFORE_ALL, last_producer_return[encoded.initial_state])
 
-    # A state is ruled out if some update ran entirely after all of the state's producers and before the operation.
+    # A state cannot be observed if another update ran entirely between the last write of that state and the operation.
     horizon = int(encoded.invoked[updates][returned < encoded.invoked[op_index]].max(initial=BEFORE_ALL))
     candidates = np.flatnonzero(last_producer_return >= horizon)
     candidates = candidates[np.argsort(-last_producer_return[candidates], kind="stable")]
@@ -260,7 +263,8 @@ def extract_window(failure: EncodedFailure, key: Hashable) -> FirstFailure:
     is_old = encoded.returned <= start
     recent = np.flatnonzero(is_in_prefix & ~is_old)
 
-    # Add the latest old producers of each state that a recent operation involves.
+    # For each state that a recent operation reads or writes, add the latest writes of that state from before the
+    # window.
     states = np.union1d(encoded.requires[recent], encoded.produces[recent])
     producers = np.flatnonzero(is_in_prefix & is_old & np.isin(encoded.produces, states[states != NONE]))
     producers = producers[np.argsort(-encoded.returned[producers])]
@@ -295,7 +299,8 @@ def possible_states_in_window(failure: EncodedFailure, window: FirstFailure, met
     for op, effect in zip(window.prefix, effects, strict=True):
         is_old_cas = op.f == "cas" and op.type == OK and (op.returned or 0) <= window.window_start
         if is_old_cas and effect and effect.requires not in produced:
-            # The producer of the value that this cas replaced is outside of the window, so treat it as a write.
+            # The value that this cas replaced was written outside of the window, so the cas is treated as a plain
+            # write.
             prefix.append(msgspec.structs.replace(op, f="write", value=op.value[1]))
         else:
             prefix.append(op)
@@ -303,7 +308,7 @@ def possible_states_in_window(failure: EncodedFailure, window: FirstFailure, met
 
 
 def find_unavailable_sources(failure: EncodedFailure, all_ops: Sequence[Op]) -> list[Op]:
-    """Returns the later and the failed operations that write the observed value, if the prefix does not produce it."""
+    """Returns the failed or too late writes of the observed value, if no operation before the violation wrote it."""
     register = failure.register
     encoded = register.encoded
     observed = encoded.requires[failure.impossible_index]

@@ -23,7 +23,7 @@ _MAX_LISTED_OPS = 16
 
 
 class FailureAnalysis(NamedTuple):
-    """Everything that was found out about an impossible operation."""
+    """Collects the results of analyzing an operation that cannot be linearized."""
 
     possible: PossibleStates
     diagnosis: Diagnosis
@@ -33,7 +33,7 @@ class FailureAnalysis(NamedTuple):
 
 
 def find_originals(operations: Sequence[Op], recorded: Sequence[Op]) -> dict[int, Op]:
-    """Maps the invocation position of each of the possibly weakened `operations` to its original in `recorded`."""
+    """Maps the invocation position of each operation to its recorded form, from before minimization weakened it."""
     positions = {op.invoked for op in operations}
     return {op.invoked: op for op in recorded if op.invoked in positions}
 
@@ -63,7 +63,7 @@ def compose_message(model: Model, impossible: Op, analysis: FailureAnalysis) -> 
 
 
 def _describe_contradiction(model: Model, impossible: Op, possible: PossibleStates) -> str:
-    """Names the states that the other operations can leave, unless they include the one that `impossible` requires.
+    """Lists the states that the other operations can lead to, unless the state that `impossible` needs is among them.
 
     That exception can occur: a cas may find the value that it expects, and still be impossible because of its effect
     on the operations after it.

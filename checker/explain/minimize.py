@@ -51,7 +51,9 @@ _IsInvalid = Callable[[Sequence[Op]], bool]
 
 
 class MinimalCore(NamedTuple):
-    """Operations, in their weakened form, that are not linearizable together."""
+    """A minimal set of operations that is not linearizable. Completed updates may have been weakened to indeterminate
+    ones.
+    """
 
     operations: list[Op]
     from_any_state: bool = False
@@ -75,7 +77,7 @@ def distinct_start_states(model: Model, operations: Sequence[Op]) -> list[State]
 def core_from_candidates(
     model: Model, failure: FirstFailure, candidates: Sequence[Op], meter: BudgetMeter, *, from_any_state: bool = False
 ) -> MinimalCore | None:
-    """Minimizes the operations that a diagnosis or evidence names. Returns None unless they are invalid by themselves.
+    """Shrinks the suspected operations to a minimal core. Returns None unless they are non-linearizable on their own.
 
     Some candidates may not be in the prefix. Failed ones stay in the core only to show where a value cannot have come
     from. The others were invoked after the impossible event, and count as indeterminate.
@@ -99,7 +101,7 @@ def core_from_candidates(
 
 
 def add_sources(model: Model, failure: FirstFailure, evidence: Sequence[Op]) -> list[Op]:
-    """Returns the evidence together with, transitively, the producers of all values that it requires.
+    """Returns the evidence plus the operations that wrote the values it depends on, and their own sources in turn.
 
     An algorithm's evidence can omit these producers because the algorithm's proof of correctness accounts for them. A
     core has to be self-contained.
@@ -229,7 +231,9 @@ def _shrink(
 
 
 def _weaken_chunk(model: Model, operations: Sequence[Op], start: int, stop: int, impossible: Op) -> list[Op]:
-    """Drops the reads in `operations[start:stop]` and makes the updates there indeterminate, except `impossible`."""
+    """Weakens `operations[start:stop]`: drops the reads and makes the updates indeterminate. `impossible` is left
+    unchanged.
+    """
     weakened = []
     for index, op in enumerate(operations):
         if not start <= index < stop or op.invoked == impossible.invoked:
@@ -244,7 +248,7 @@ def _weaken_chunk(model: Model, operations: Sequence[Op], start: int, stop: int,
 
 
 def _drop_unobservable(model: Model, operations: Sequence[Op]) -> list[Op]:
-    """Drops the indeterminate operations whose effect no operation can observe, if all are in assignment form.
+    """Drops indeterminate operations whose effect nothing observes. This needs the declared effect of every operation.
 
     This is reduction 5, which is proved in `search/resolve_info_ops.py`.
     """
@@ -256,7 +260,7 @@ def _drop_unobservable(model: Model, operations: Sequence[Op]) -> list[Op]:
 
 
 def _drop_outside_requirements(model: Model, failure: FirstFailure, operations: Sequence[Op]) -> list[Op]:
-    """Weakens each operation that requires a value which the prefix produces, but none of `operations` does.
+    """Weakens each operation that depends on a value which was written in the prefix, but not by any of `operations`.
 
     Such a cas becomes a write of its new value, because the write is legal wherever the cas is and leaves the same
     state. Such a read is dropped.

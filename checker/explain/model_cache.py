@@ -1,4 +1,4 @@
-"""Wraps a model for use in explanations: caches its properties of each operation, and enforces the time limit."""
+"""Wraps a model for use in explanations: caches the model's per-operation results and enforces the time limit."""
 
 from __future__ import annotations
 

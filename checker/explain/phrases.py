@@ -114,7 +114,8 @@ def describe_origin(op: Op) -> str:
     if op.key is not None:
         origin += f" of key {format_key(op)}"
     if op.line is not None and op.invoke_time is not None and op.invoke_index is None:
-        origin += f" (line {op.line})"  # The file may write its times in another unit or time zone.
+        # The line number helps to find the event, because the file may record times in another unit or time zone.
+        origin += f" (line {op.line})"
     return origin
 
 
@@ -126,7 +127,7 @@ def format_key(op: Op) -> str:
 
 
 def format_times(count: int) -> str:
-    """Returns "once", "2 times" and so on."""
+    """Formats a count of repetitions as "once", "2 times" and so on."""
     if count == 1:
         return "once"
     return f"{count} times"

@@ -1,4 +1,4 @@
-"""Explains an impossible response of a register, and names the operations that rule it out.
+"""Explains a register operation that cannot be linearized, and names the operations that contradict it.
 
 Most arguments rely on values with a single producer. Such a value is current during one unbroken period, so it is a
 contradiction if each of two values must have been current before the other. This is the argument of `fast/zones.py`,
@@ -58,7 +58,7 @@ def diagnose(impossible: Op, lifetimes: ValueLifetimes, all_ops: Sequence[Op]) -
 def _diagnose_superseded_producers(
     lifetimes: ValueLifetimes, impossible: Op, producers: Sequence[Op]
 ) -> Diagnosis | None:
-    """Looks for an update that ran entirely after all producers of the observed value and before `impossible`."""
+    """Looks for an update that ran entirely after all writes of the observed value and before `impossible` began."""
     if not producers:
         return None
     last_return = max(op.returned or NEVER for op in producers)
@@ -85,7 +85,7 @@ def _diagnose_superseded_producers(
 
 
 def _diagnose_unwritten_value(model: Model, impossible: Op, observed: State, all_ops: Sequence[Op]) -> Diagnosis:
-    """Explains a value without a producer in the prefix: it comes from a failed update, a later one, or nowhere."""
+    """Explains an observed value that was not written before: its write failed, came later, or does not exist."""
     value = model.describe(observed)
     end = impossible.returned or 0
     failed = (op for op in all_ops if op.type == FAIL and op.invoked < end and op is not impossible)
@@ -149,7 +149,7 @@ def _diagnose_overwritten_value(lifetimes: ValueLifetimes, impossible: Op, obser
 
 def _find_overwrites(lifetimes: ValueLifetimes, impossible: Op, observed: State) -> list[_Overwrite]:
     old = lifetimes.lifetime_of(observed)
-    # The observed value had become current by the first return of an operation that involves it.
+    # The register held the observed value no later than the first return of an operation that wrote or read it.
     completed = [op for op in old.all_operations() if op is not impossible and op.returned is not None]
     first_completed = min(completed, key=lambda op: op.returned or 0, default=None)
     if not old.producers:
@@ -175,7 +175,7 @@ def _find_overwrites(lifetimes: ValueLifetimes, impossible: Op, observed: State)
 
 
 def _find_returned_before(lifetime: ValueLifetime, position: int) -> Op | None:
-    """Returns an operation on the value that returned before `position`, preferably the producer."""
+    """Returns an operation that wrote or read the value and returned before `position`. A write is preferred."""
     for op in chain(lifetime.producers, lifetime.observers):
         if op.returned is not None and op.returned < position:
             return op
@@ -183,7 +183,7 @@ def _find_returned_before(lifetime: ValueLifetime, position: int) -> Op | None:
 
 
 def _find_invoked_after(lifetime: ValueLifetime, position: int) -> Op | None:
-    """Returns an operation on the value that was invoked after `position`, preferably the producer."""
+    """Returns an operation that wrote or read the value and was invoked after `position`. A write is preferred."""
     for op in chain(lifetime.producers, lifetime.observers):
         if op.invoked > position:
             return op
@@ -200,7 +200,7 @@ def _describe_overwrite(lifetimes: ValueLifetimes, impossible: Op, observed: Sta
 
     finished = phrases.describe_with_interval(before_impossible)
     if not lifetimes.lifetime_of(observed).producers:
-        # The observed value is the initial one, which obviously came first.
+        # The observed value is the initial value, so no operation is needed to show that it came first.
         return f"{new} had overwritten {old}: {finished} was over {deadline}"
     if after_old is before_impossible:
         finished = "that"

@@ -1,4 +1,4 @@
-"""Explains violations that results and versions reveal: two winners, repeated results and wrong refusals."""
+"""Explains violations that the results of updates reveal, such as two successful writes against the same version."""
 
 from __future__ import annotations
 
@@ -14,7 +14,9 @@ from .diagnosis import Diagnosis
 
 
 def diagnose(model: Versioned | ResultCheckingModel, impossible: Op, prefix: Sequence[Op]) -> Diagnosis | None:
-    """Names the rule that `impossible`, the last operation of `prefix`, violates. A search finds the core later."""
+    """Names the rule that `impossible`, the last operation of `prefix`, violates. The operations that prove it are
+    found later.
+    """
     if isinstance(model, Versioned):
         return _diagnose_versioned_key(model, impossible, prefix)
     if model.is_refusal(impossible):
@@ -40,7 +42,8 @@ def _diagnose_versioned_key(model: Versioned, impossible: Op, prefix: Sequence[O
     if impossible.f in READS or not any(map(model.is_exclusive, call.conditions)):
         return None
     if any(op.f in DELETES for op in prefix):
-        return None  # After a delete, the same condition can hold again.
+        # After a delete, the same condition can hold again, so two successful writes with that condition are legal.
+        return None
     for op in prefix:
         other = model.layout.parse_call(op)
         is_rival = op.type == OK and op.f in WRITES and op.invoked != impossible.invoked

@@ -8,8 +8,8 @@ STALE = "stale-read"
 STALE_VALUE = "stale-refusal"  # A cas was refused because of an outdated value.
 REFUSED_WRONGLY = "wrong-refusal"  # A cas was refused although it found the value that it expected.
 LOST = "lost-update"  # An acknowledged update appears in no later response.
-# The same as LOST, for transactions and logs. There, "lost update" has Elle's meaning: two transactions replaced the
-# same version.
+# This is the equivalent of LOST for transactions and logs. It needs another name because in Elle's terms a "lost
+# update" means that two transactions replaced the same version.
 LOST_WRITE = "lost-write"
 REFUSED = "refused-update-happened"
 TWICE = "update-happened-twice"
@@ -41,8 +41,8 @@ GENERAL = (REPLACED_TWICE, DIVERGED, NO_ORDER, STALE)
 _LOSSES = {LOST, LOST_WRITE, "lost"}
 _UNEXPECTED_VALUES = {
     *(INVENTED, EARLY, REFUSED, TWICE, ABSURD),
-    *("garbage-read", "G1a", "dirty-update", "duplicate-elements"),  # in transactions
-    *("unexpected", "duplicated", "duplicate"),  # in queues, sets and logs
+    *("garbage-read", "G1a", "dirty-update", "duplicate-elements"),  # These anomalies occur in transactions.
+    *("unexpected", "duplicated", "duplicate"),  # These anomalies occur in queues, sets and logs.
 }
 _STALE_RESPONSES = {
     *(STALE, STALE_VALUE, "read-your-writes", "monotonic-reads"),

@@ -66,7 +66,7 @@ def find_worst_violation(
 
 
 def _classify(model: Model, operations: Sequence[Op], meter: BudgetMeter) -> WorstViolation:
-    """Returns the worst violation. Its `operations` are empty if it takes the whole history to show it."""
+    """Returns the most severe violation. Its `operations` field is empty if only the whole history demonstrates it."""
     if isinstance(operations, SelectedOperations) and operations.is_exact and len(operations) >= _MIN_OPS_FOR_ARRAYS:
         encoded = arrays.from_columns(model, operations.columns)
         if encoded is not None:
@@ -89,7 +89,8 @@ class _ReadAnalysis:
         self._updates = [op for op in operations if op.invoked not in read_positions]
 
     def classify(self) -> WorstViolation:
-        """Returns the worst violation. Its `operations` are empty if it takes the whole history to show it."""
+        """Returns the most severe violation. Its `operations` field is empty if only the whole history demonstrates it.
+        """
         if not self._reads:
             return WorstViolation(rules.NO_ORDER, ())
         is_collection = isinstance(self._model, AppendList | GrowOnlySet)
@@ -119,7 +120,7 @@ class _ReadAnalysis:
         return algorithms.decide(self._model, operations, self._meter, witness=False)
 
     def _check(self, reads: Sequence[Op]) -> Outcome:
-        """Checks the updates together with these reads."""
+        """Checks the linearizability of all updates together with the given reads."""
         return self._decide(self._with_updates(reads))
 
     def _check_with_optional_updates(self, reads: Sequence[Op]) -> Outcome:
@@ -147,7 +148,8 @@ class _ReadAnalysis:
         return self._decide(operations)
 
     def _find_reads_missing_update(self) -> Sequence[Op]:
-        """Returns the final run of reads with the same result if they show a lost update, and no reads otherwise."""
+        """Returns the last consecutive reads with equal results if they show that an update was lost, or else no reads.
+        """
         results = [self._result_of(op) for op in self._reads]
         run_start = len(results) - 1
         while run_start > 0 and results[run_start - 1] == results[-1]:
@@ -172,7 +174,8 @@ class _ReadAnalysis:
         return effect.requires
 
     def _find_reads_missing_element(self) -> Sequence[Op]:
-        """Returns the final run of reads of a list or set that all lack an element that was already acknowledged."""
+        """Returns the last consecutive reads of a list or set that all lack an element which was already acknowledged.
+        """
         acknowledged_at = {
             freeze(op.value): op.returned for op in self._updates if op.type == OK and op.returned is not None
         }
@@ -213,7 +216,7 @@ class _ReadAnalysis:
 
 
 def _has_enough_readers(readers: Collection[int | str], all_readers: Iterable[int | str]) -> bool:
-    """Checks whether the reads that lack an update justify calling it lost. `readers` has the process of each read.
+    """Checks whether enough clients missed an update to report it as lost. `readers` has the process of each such read.
 
     An update that only one client misses may still exist on another node. It therefore takes at least two reads, and
     they must come from different processes unless only one process reads at all.
@@ -270,7 +273,7 @@ def _classify_large_register(
 
     worst = check_with_reads(rules.REPLACED_TWICE, reads[:0])
     if worst is None and len(reads):
-        # Check the final run of reads with the same result.
+        # Check whether the last consecutive reads with equal results show a lost update.
         final_run = reads[np.flatnonzero(observed != observed[-1]).max(initial=-1) + 1 :]
         last_acknowledgement = encoded.returned[is_update & (encoded.returned != NEVER)].max(initial=BEFORE_ALL)
         late_reads = final_run[encoded.invoked[final_run] > last_acknowledgement]
@@ -278,7 +281,7 @@ def _classify_large_register(
         if _has_enough_readers(processes[late_reads].tolist(), processes[reads].tolist()):
             worst = check_with_reads(rules.LOST, final_run)
     if worst is None and len(reads):
-        # Look for a read that returned before any producer of its value was invoked.
+        # Look for a read that returned before any write of its value was invoked.
         first_produced = np.full(encoded.state_count, NEVER, np.int64)
         np.minimum.at(first_produced, encoded.produces[is_update], encoded.invoked[is_update])
         first_produced[encoded.initial_state] = BEFORE_ALL

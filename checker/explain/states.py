@@ -1,4 +1,4 @@
-"""Finds the states that the impossible operation could have observed in any linearization of the other operations.
+"""Finds the states that a non-linearizable operation could have observed, given all the other operations.
 
 If values are unique, these states follow from the blocks of `value_lifetimes.py`. Otherwise, each candidate state is
 probed: the impossible operation is replaced by one that merely requires this state, and the prefix is checked again.
@@ -42,7 +42,7 @@ class PossibleStates(NamedTuple):
 
 
 def find_possible_states(model: Model, failure: FirstFailure, meter: BudgetMeter) -> PossibleStates:
-    """Returns the states that the impossible operation could have observed."""
+    """Returns the states that the first non-linearizable operation could have observed."""
     others = [op for op in failure.prefix if op is not failure.impossible]
     lifetimes = trace_values(model, others)
     invoked = failure.impossible.invoked
@@ -67,7 +67,9 @@ def find_possible_states(model: Model, failure: FirstFailure, meter: BudgetMeter
 
 
 def combine_states(definite: Iterable[State], indeterminate: Iterable[State]) -> PossibleStates:
-    """Builds a complete, sorted result. `indeterminate` holds the states that only indeterminate updates produce."""
+    """Merges two sets of states into a sorted `PossibleStates`. Only indeterminate updates produce those in
+    `indeterminate`.
+    """
     last_states = sorted(indeterminate, key=_sort_key)
     states = sorted(definite, key=_sort_key) + last_states
     return PossibleStates(states, is_complete=True, indeterminate_count=len(last_states))
@@ -93,7 +95,8 @@ def _candidates_from_lifetimes(lifetimes: ValueLifetimes, invoked: int) -> list[
 
 
 def _candidates_from_sweep(model: Model, failure: FirstFailure, meter: BudgetMeter) -> tuple[list[State], bool]:
-    """Returns the states that a sweep visits while the impossible operation is in flight, and whether that is all.
+    """Returns the states that the frontier sweep visits while the failing operation is open, and whether the list is
+    complete.
 
     The reduction for hidden writes is turned off, because it skips states that those writes pass through.
     """
@@ -118,7 +121,9 @@ def _candidates_from_sweep(model: Model, failure: FirstFailure, meter: BudgetMet
 def _probe_candidates(
     model: Model, failure: FirstFailure, candidates: Iterable[State], meter: BudgetMeter
 ) -> PossibleStates:
-    """Returns the candidates that are possible. The result is incomplete if any candidate remains undecided."""
+    """Returns the candidate states that the operation could have observed. Marks the result incomplete if any is
+    undecided.
+    """
     probe_model = _ProbeModel(model)
     others = [op for op in failure.prefix if op is not failure.impossible]
     possible: list[State] = []
@@ -169,7 +174,7 @@ class _ProbeModel(Model):
 
 
 def _make_probe(impossible: Op, state: State) -> Op:
-    """Returns a probe for `state` that has the interval of the impossible operation."""
+    """Returns a read-only operation that is legal only in `state`, and runs at the same time as `impossible`."""
     return msgspec.structs.replace(impossible, f=_PROBE, value=state, type=OK, result=None, error=None)
 
 

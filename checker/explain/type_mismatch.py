@@ -30,7 +30,7 @@ def describe_mismatch(model: Model, impossible: Op, all_ops: Sequence[Op], meter
     To find out whether this is the only problem, the history is checked again with numeric strings converted.
     """
     if isinstance(model, Etcd | Versioned):
-        return None  # Their versions are numbers, regardless of the type of the values.
+        return None  # The versions of these models are always numbers, whatever the type of the stored values.
     mismatch = _find_mismatch(impossible, all_ops)
     if mismatch is None:
         return None
@@ -57,7 +57,7 @@ def _find_mismatch(impossible: Op, all_ops: Sequence[Op]) -> tuple[Any, Any] | N
             observed_by_counterpart[counterpart] = observed
     if not observed_by_counterpart:
         return None
-    # In a columnar history, a look at the table of values can save creating all the operations.
+    # In a columnar history, checking the table of distinct values first can avoid creating every `Op`.
     if isinstance(all_ops, SelectedOperations) and not any(
         map(all_ops.columns.values.may_contain, observed_by_counterpart)
     ):

@@ -22,7 +22,7 @@ NEVER = 1 << 62
 
 
 class ValueLifetime(msgspec.Struct):
-    """The operations that involve one value, in order of invocation."""
+    """The operations that wrote or observed one value of a register, in order of invocation."""
 
     producers: list[Op]
     """The operations that wrote the value, or may have. The initial value needs none."""
@@ -31,22 +31,22 @@ class ValueLifetime(msgspec.Struct):
 
     @property
     def first_producer(self) -> Op | None:
-        """The producer that was invoked first, if there is one."""
+        """The earliest invoked operation that wrote this value, if there is one."""
         if not self.producers:
             return None
         return self.producers[0]
 
     def all_operations(self) -> list[Op]:
-        """Returns the producers, followed by the observers."""
+        """Returns the operations that wrote this value, followed by those that observed it."""
         return self.producers + self.observers
 
 
 class ValueLifetimes(NamedTuple):
-    """The lifetimes of all values in a sequence of operations."""
+    """Holds, for each value of a register, the operations that wrote or observed it."""
 
     model: Model
     by_state: dict[State, ValueLifetime]
-    effects: dict[int, Effect]  # by position of invocation
+    effects: dict[int, Effect]  # The keys are the positions of the invocations.
     is_assignment_form: bool  # False if the model cannot state the effect of some operation
 
     def lifetime_of(self, state: State) -> ValueLifetime:
@@ -59,7 +59,9 @@ class ValueLifetimes(NamedTuple):
         return effect is not None and effect.requires is not NOTHING and new_state(effect) is not NOTHING
 
     def required_states(self) -> set[State]:
-        """Returns the states that completed operations require and, transitively, that their producers require."""
+        """Returns the states that completed operations depend on, directly or through the operations that produce those
+        states.
+        """
         required = {state for state, lifetime in self.by_state.items() if lifetime.observers}
         stack = list(required)
         while stack:
@@ -149,7 +151,8 @@ def _build_block(lifetimes: ValueLifetimes, replaced_by: dict[State, Op], state:
     if write is None:
         block.first_return = BEFORE_ALL
     producer = write
-    chain: list[tuple[State, int]] = []  # each value, with the first return among its own operations
+    # Each entry is a value and the earliest return among the operations that wrote or read it.
+    chain: list[tuple[State, int]] = []
     while True:
         members = [op for op in lifetimes.lifetime_of(state).observers if not lifetimes.is_replacement(op)]
         if producer is not None:
@@ -178,7 +181,7 @@ def _build_block(lifetimes: ValueLifetimes, replaced_by: dict[State, Op], state:
 def possible_values(
     lifetimes: ValueLifetimes, blocks: Sequence[ValueBlock], invoked: int
 ) -> tuple[list[State], list[State]]:
-    """Returns the values that a read could observe if it is invoked at `invoked` and returns after all other events.
+    """Returns the values that a read could return if it were invoked at `invoked` and completed after all other events.
 
     The first list holds the values from `blocks`. Adding the read to a block moves the block's last invocation to
     `invoked` or later. The other operations are linearizable without the read, so by the theorem in `fast/zones.py`,
@@ -192,13 +195,15 @@ def possible_values(
     unobserved = _unobserved_updates(lifetimes)
     # Maps each value of the second list to the last invocation of its block, or to BEFORE_ALL if that is irrelevant.
     extra_values = {new_state(lifetimes.effects[op.invoked]): BEFORE_ALL for op in unobserved.get(NOTHING, ())}
-    # Every block with a return before `invoked` must precede the read. This is the last invocation in those blocks.
+    # Every block with a return before `invoked` must precede the read. The horizon is the last invocation in those
+    # blocks.
     horizon = max((block.last_invocation for block in blocks if block.first_return < invoked), default=BEFORE_ALL)
-    values: dict[State, None] = {}  # an ordered set
+    values: dict[State, None] = {}  # This dict serves as an ordered set.
 
     def can_extend(block: ValueBlock, last_invocation: int) -> bool:
         if block.first_return < horizon and block.last_invocation < horizon:
-            return False  # This is a shortcut: the block that defines the horizon is in conflict with this one.
+            # As a shortcut, reject this block at once: it conflicts with the block whose invocation sets the horizon.
+            return False
         return not any(
             other.first_return < last_invocation and block.first_return < other.last_invocation
             for other in blocks
@@ -232,7 +237,7 @@ def _unobserved_updates(lifetimes: ValueLifetimes) -> dict[State, list[Op]]:
 def _derive_by_cas(
     lifetimes: ValueLifetimes, unobserved: dict[State, list[Op]], last_value: State, last_invocation: int
 ) -> dict[State, int]:
-    """Returns the values that chains of unobserved cas operations can derive from the last value of a block.
+    """Returns the values that a chain of indeterminate, unobserved cas operations could make of a block's last value.
 
     Each value maps to the earliest position that the block's last invocation can have with such a chain.
     """

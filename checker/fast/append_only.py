@@ -30,7 +30,7 @@ _Content = tuple[Hashable, ...]
 
 
 def decide(problem: Problem) -> Outcome:
-    """Decides an append-only list or a grow-only set. Gives up if an element that was read was inserted twice."""
+    """Checks an append-only list or a grow-only set. Gives up if an element that was read was inserted twice."""
     if not isinstance(problem.model, AppendList | GrowOnlySet):
         return GaveUp("the object is no list or set that only grows")
     inserts: dict[Hashable, list[int]] = {}
@@ -49,14 +49,16 @@ def decide(problem: Problem) -> Outcome:
 def _build_levels(
     problem: Problem, inserts: dict[Hashable, list[int]], reads: dict[int, _Content]
 ) -> list[list[int]] | Invalid | GaveUp:
-    """Returns the operations of each level, in the order that the contents of the reads force."""
+    """Splits the operations into alternating groups (levels) of updates and reads, in the order that the reads' results
+    force.
+    """
     model = problem.model
     is_set = isinstance(model, GrowOnlySet)
     previous_content = tuple(model.init)
     if is_set and not inserts.keys().isdisjoint(previous_content):
         return GaveUp("an element was added that was there from the beginning on")
     levels: list[list[int]] = [[]]
-    previous_read: list[int] = []  # Empty until the first read has been processed.
+    previous_read: list[int] = []  # This list stays empty until the first read has been processed.
     occurrences: Counter[Hashable] = Counter()
     for read in sorted(reads, key=lambda index: (len(reads[index]), problem.invoked[index])):
         content = reads[read]
@@ -79,7 +81,7 @@ def _build_levels(
                 if occurrences[element] > len(inserts.get(element, ())):
                     return Invalid(problem.operations_at([*inserts.get(element, ()), read]))
             levels.append([insert for element in elements for insert in inserts[element]])
-            levels.append([])  # The level of the reads that follow these updates.
+            levels.append([])  # Start a new level for the reads that follow these updates.
         levels[-1].append(read)
         previous_content = content
         previous_read = [read]
@@ -91,10 +93,12 @@ def _build_levels(
 
 
 def _linearize_levels(problem: Problem, levels: list[list[int]]) -> Valid | Invalid:
-    """Concatenates the levels into a linearization, or returns two operations whose real-time order that violates."""
+    """Joins the groups of operations into a linearization, or returns two operations whose real-time order forbids
+    that.
+    """
     invoked, returned = problem.invoked, problem.returned
     order: list[int] = []
-    last_invoked: int | None = None  # Of the operations in earlier levels, the one that was invoked last.
+    last_invoked: int | None = None  # This is the most recently invoked operation of all earlier levels.
     for level in levels:
         level.sort(key=invoked.__getitem__)
         if last_invoked is not None:

@@ -33,7 +33,8 @@ from ..search.online import require_plain_result
 
 
 class DuplicateAppendError(Exception):
-    """An element was appended twice, so its value does not determine its position in the chain."""
+    """Raised when an element is appended twice, because its value then no longer determines its position in the list.
+    """
 
 
 class _Append(msgspec.Struct):
@@ -61,7 +62,8 @@ class OnlineListChecker:
         self._chain_lengths: list[int] = []
         self._chain_returns: list[int] = []
         # The next two dictionaries identify an open operation by the position of its invocation.
-        self._min_read_lengths: dict[int, int] = {}  # The longest read that had returned when the read was invoked.
+        # For each open read, this holds the length of the longest read that had returned before it was invoked.
+        self._min_read_lengths: dict[int, int] = {}
         self._open_ops: dict[int, None] = {}
 
     def invoke(self, position: int, f: str, value: object) -> None:
@@ -105,7 +107,9 @@ class OnlineListChecker:
         return None
 
     def _accept_read(self, op: Op, min_length: int) -> bool:
-        """Extends the chain by the read's new elements. Returns False if the read contradicts the history so far."""
+        """Adds the read's new elements to the known order of the list. Returns False if the read contradicts earlier
+        events.
+        """
         elements = [freeze(item) for item in op.result or ()]
         length = len(elements)
         known_length = len(self.chain)
@@ -115,14 +119,15 @@ class OnlineListChecker:
             if not self._extend_chain(element, op):
                 return False
 
-        # An append that is not in the chain must come after this read and after all appends in the chain.
+        # An append whose element no read has shown yet must come after this read, and after all appends that reads have
+        # shown.
         unread = self._unread_appends
         while unread and unread[0].chain_length:
             unread.popleft()
         if unread and (unread[0].returned or 0) < max(op.invoked, self._latest_chain_invocation):
             return False
 
-        # An append that is in the chain, but not in the result, must come after this read.
+        # An append whose element another read has shown, but this read lacks, must come after this read.
         first_missing = bisect_right(self._chain_lengths, length)
         if first_missing < len(self._chain_returns) and self._chain_returns[first_missing] < op.invoked:
             return False
@@ -130,7 +135,7 @@ class OnlineListChecker:
         return True
 
     def _extend_chain(self, element: Hashable, reader: Op) -> bool:
-        """Appends an element to the chain. Returns False instead if the element cannot be next."""
+        """Adds an element to the end of the known order (the chain). Returns False if the element cannot come next."""
         append = self._appends.get(element)
         if append is None or append.chain_length:
             return False
@@ -150,7 +155,9 @@ class OnlineListChecker:
         return True
 
     def _discard_old_returns(self) -> None:
-        """Keeps only the last of the returns that precede all open operations. Its bound implies the other bounds."""
+        """Of the returns that precede all open operations, keeps only the last, whose constraint implies those of the
+        others.
+        """
         oldest_invocation = next(iter(self._open_ops), None)
         if oldest_invocation is None:
             old_count = len(self._chain_returns)

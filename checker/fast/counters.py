@@ -1,4 +1,4 @@
-"""Checks counters: first with bounds on each read, then with a sweep that reorders adds only where a read needs it.
+"""Checks counters: first with bounds on each read, then with a search that reorders adds only where a read needs it.
 
 *Bounds* (Jepsen's counter check). A read lies between the sum of the adds that returned before it was invoked and the
 sum of the adds that were invoked before it returned; for negative amounts the two are swapped. This condition is
@@ -56,7 +56,7 @@ _Frontier = dict[_Configuration, Trail | None]
 
 
 def decide(problem: Problem, meter: BudgetMeter) -> Outcome:
-    """Decides a counter. Gives up if there are too many configurations. Raises `OutOfBudgetError`."""
+    """Checks a counter. Gives up if the search needs too many configurations. Raises `OutOfBudgetError`."""
     if isinstance(problem.model, ResultCheckingModel) and isinstance(problem.model.model, Counter):
         return _decide_with_results(problem, problem.model)
     if not isinstance(problem.model, Counter):
@@ -75,7 +75,7 @@ def decide(problem: Problem, meter: BudgetMeter) -> Outcome:
 
 
 def _decide_with_results(problem: Problem, model: ResultCheckingModel) -> Outcome:
-    """Decides a counter whose adds all have the same amount and return the old or the new value.
+    """Checks a counter whose adds all have the same amount and return the old or the new value.
 
     Such a counter passes through each sum only once, so the result of an add determines the sum to which it applies.
     """
@@ -97,7 +97,7 @@ def _decide_with_results(problem: Problem, model: ResultCheckingModel) -> Outcom
 
 
 def _first_read_out_of_bounds(problem: Problem, initial: int) -> int | None:
-    """Returns the first read whose result lies outside its bounds, or None."""
+    """Returns the first read whose result is below or above every sum that the adds so far allow, or None."""
     # These are the sums of the positive and of the negative amounts, over the adds invoked and returned so far.
     invoked_positive = invoked_negative = returned_positive = returned_negative = 0
     returned_at_invocation: dict[int, tuple[int, int]] = {}
@@ -124,7 +124,7 @@ def _first_read_out_of_bounds(problem: Problem, initial: int) -> int | None:
 
 
 def _decide_single_amount(problem: Problem, amount: int, add_by_old_sum: Mapping[int, int]) -> Valid | Invalid:
-    """Decides a counter whose nonzero adds all have the same amount.
+    """Checks a counter whose nonzero adds all have the same amount.
 
     An add is linearized only when a return forces it, and then the open add that returns first is chosen. If the
     current sum is a key of `add_by_old_sum`, only the add that it maps to can be next.
@@ -170,7 +170,7 @@ def _decide_single_amount(problem: Problem, amount: int, add_by_old_sum: Mapping
 
 
 class _CounterSweep:
-    """Carries a frontier of at most `width` configurations through the events of a counter.
+    """Searches a counter's history event by event, and keeps at most `width` partial linearizations (configurations).
 
     Once the frontier has been truncated, the sweep can only prove the history valid.
     """
@@ -180,15 +180,17 @@ class _CounterSweep:
         self._meter = meter
         self._width = width
         self._was_truncated = False
-        self._bits: dict[int, int] = {}  # The bit of each open operation, by index.
+        self._bits: dict[int, int] = {}  # Maps the index of each open operation to its bit in the masks.
         self._open_adds: dict[int, list[tuple[int, int]]] = {}  # Sorted (return position, index) pairs, by amount.
         self._open_reads: dict[int, int] = {}  # The result of each open read, by index.
         self._is_monotonic = all(op.value >= 0 for op in problem.operations if op.f == "add")
-        self._info_adds: dict[int, list[int]] = {}  # All info adds in invocation order, by amount.
+        # Maps each amount to its indeterminate (`info`) adds, in invocation order.
+        self._info_adds: dict[int, list[int]] = {}
         for _, _, index in problem.events:
             if problem.returned[index] == NEVER:
                 self._info_adds.setdefault(problem.operations[index].value, []).append(index)
-        self._info_amounts = list(self._info_adds)  # The amount of each entry of a configuration's `used`.
+        # Entry i is the amount whose used adds are counted in `used[i]` of a configuration.
+        self._info_amounts = list(self._info_adds)
         self._available = dict.fromkeys(self._info_amounts, 0)  # The number of info adds invoked so far, by amount.
         self._frontier: _Frontier = {(initial, 0, 0, (0,) * len(self._info_amounts)): None}
 
@@ -224,7 +226,7 @@ class _CounterSweep:
             self._available[op.value] += 1
             return
         used_bits = sum(self._bits.values())
-        bit = ~used_bits & (used_bits + 1)  # The lowest free bit.
+        bit = ~used_bits & (used_bits + 1)  # This expression isolates the lowest zero bit of `used_bits`.
         self._bits[index] = bit
         if op.f == "add":
             insort(self._open_adds.setdefault(op.value, []), (returned, index))
@@ -240,7 +242,9 @@ class _CounterSweep:
         self._frontier = frontier
 
     def _finish_return(self, index: int, reached: _Frontier) -> None:
-        """Frees the returning operation's bit, and makes the undominated configurations in `reached` the frontier."""
+        """Completes a return: frees the operation's bit, and keeps the configurations in `reached` that no other one
+        dominates.
+        """
         bit = self._bits.pop(index)
         self._open_reads.pop(index, None)
         op = self._problem.operations[index]
@@ -252,7 +256,8 @@ class _CounterSweep:
             other_reads = reads_by_adds.setdefault((adds & ~bit, used), [])
             open_reads = reads & ~bit
             if len(reached) > 1 and any(open_reads & ~other == 0 for other in other_reads):
-                continue  # Another configuration has linearized the same adds and at least these reads.
+                # This configuration is redundant: another one has linearized the same adds and at least the same reads.
+                continue
             other_reads.append(open_reads)
             frontier[total, adds & ~bit, open_reads, used] = trail
         self._meter.spend(1 + len(reached), len(reached) * CONFIGURATION_BYTES)
@@ -265,7 +270,8 @@ class _CounterSweep:
     def _extend_until_linearized(
         self, target: int, start: _Configuration, start_trail: Trail | None, reached: _Frontier
     ) -> None:
-        """Adds to `reached` every extension of `start` by a sequence that ends in the returning operation `target`."""
+        """Adds to `reached` each configuration that follows from `start` by linearizing open operations up to `target`.
+        """
         op = self._problem.operations[target]
         is_add = op.f == "add"
         target_bit = self._bits[target]
@@ -282,7 +288,8 @@ class _CounterSweep:
             if not wanted_sums:
                 continue
             if self._is_monotonic:
-                wanted_sums = {min(wanted_sums)}  # The sum cannot decrease, so the smallest result must be next.
+                # The sum cannot decrease, so the read with the smallest result must be linearized next.
+                wanted_sums = {min(wanted_sums)}
             pools = self._build_pools(adds | target_bit, used)
             for wanted_sum in wanted_sums:
                 subsets = _subsets_with_sum(wanted_sum - total, pools, used, self._meter, grows=self._is_monotonic)
@@ -332,16 +339,16 @@ class _CounterSweep:
 
 
 class _AddPool(NamedTuple):
-    """The available adds of one amount, in the order in which they are used."""
+    """Holds the adds of one amount that can still be linearized, in the order in which the search uses them."""
 
     amount: int
     indices: list[int]  # The completed adds in the order of their returns, followed by the info adds.
     completed_count: int
-    info_group: int  # The entry of a configuration's `used` that counts this amount, or -1 if it has no info adds.
+    info_group: int  # This indexes a configuration's `used` counts. It is -1 if no indeterminate add has this amount.
 
 
 class _ReachableSums(NamedTuple):
-    """Describes the sums that subsets of some pools can have.
+    """Describes the sums that can be formed from subsets of the available adds.
 
     The description is exact if the range of the sums is small. Otherwise it consists only of the bounds and the
     greatest common divisor of the amounts.
@@ -353,7 +360,7 @@ class _ReachableSums(NamedTuple):
     bitset: int = 1  # Bit s is set if the sum `minimum + s` is reachable. 0 means that the range is too large.
 
     def with_pool(self, pool: _AddPool) -> _ReachableSums:
-        """Returns the sums that are reachable with one more pool.
+        """Returns the sums that are reachable if the adds in `pool` may be used too.
 
         A pool of c adds of amount a contributes the multiples of a from 0 to c * a. Bundles of 1, 2, 4, ... adds reach
         the same multiples with fewer shifts (binary splitting). The bitset counts upwards from `minimum`, which
@@ -374,7 +381,7 @@ class _ReachableSums(NamedTuple):
         return _ReachableSums(minimum, maximum, gcd(self.divisor, pool.amount), bitset)
 
     def may_contain(self, total: int) -> bool:
-        """Returns False only if no subset of the pools has this sum."""
+        """Returns False only if no subset of the adds has this sum."""
         if not self.minimum <= total <= self.maximum:
             return False
         if self.bitset:
@@ -387,11 +394,11 @@ class _ReachableSums(NamedTuple):
 def _subsets_with_sum(
     target_sum: int, pools: list[_AddPool], used: tuple[int, ...], meter: BudgetMeter, *, grows: bool
 ) -> Iterator[tuple[tuple[int, ...], list[int]]]:
-    """Yields (updated counts of used info adds, indices of the chosen adds) for each choice with the target sum.
+    """Yields each choice of adds with the target sum, as (new counts of used indeterminate adds, indices of the adds).
 
     A choice takes a prefix of each pool. `grows` means that no amount is negative. Raises `OutOfBudgetError`.
     """
-    # reachable_sums[i] describes pools[i:].
+    # `reachable_sums[i]` holds the sums that the adds in `pools[i:]` can form.
     reachable_sums = [_ReachableSums()]
     for pool in reversed(pools):
         reachable_sums.append(reachable_sums[-1].with_pool(pool))

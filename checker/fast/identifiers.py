@@ -11,7 +11,7 @@ from ..verdict import GaveUp, Invalid, Outcome, Valid
 
 
 def decide(problem: Problem) -> Outcome:
-    """Decides a generator of unique identifiers. The order of the operations does not matter."""
+    """Checks a generator of unique identifiers. The order of the operations does not matter."""
     if not isinstance(problem.model, UniqueIds):
         return GaveUp("the object is no generator of identifiers")
     op_by_identifier: dict[Hashable, int] = {}

@@ -1,4 +1,4 @@
-"""Checks locks that know their holder by sorting the critical sections.
+"""Checks the history of a lock with an owner by sorting its critical sections.
 
 A *critical section* consists of one holder's operations from the acquire of a free lock to the release that frees it.
 While a holder has the lock, every operation of another holder is illegal. The operations of one holder are sequential
@@ -31,17 +31,17 @@ class _CriticalSection(msgspec.Struct):
     """The operations of one holder, from acquiring the lock to releasing it or to the end of the history."""
 
     ops: list[int]
-    earliest_return: int  # The return of the first acquire.
+    earliest_return: int  # This is the position at which the first acquire returned.
     latest_invocation: int = NEVER  # The invocation of the release that frees the lock; NEVER if there is none.
 
     @property
     def zone_key(self) -> tuple[int, bool]:
-        """Returns the sort key that `zones.decide` uses for blocks."""
+        """Returns the key that sorts critical sections in the same way as `zones.decide` sorts blocks."""
         return min(self.earliest_return, self.latest_invocation), self.earliest_return < self.latest_invocation
 
 
 def decide(problem: Problem) -> Outcome:
-    """Decides a lock that knows its holder. Gives up if two operations of one holder overlap."""
+    """Checks a lock with an owner. Gives up if two operations of one holder overlap."""
     model = problem.model
     if not isinstance(model, OwnerLock | FencingLock):
         return GaveUp("the object is no lock that knows its holder")

@@ -40,11 +40,12 @@ class Element(msgspec.Struct, gc=False):
 
 
 class Matching(msgspec.Struct):
-    """The operations of a history, grouped into elements, empty takes and info takes."""
+    """Groups the operations into matched put/take pairs, takes that found nothing, and indeterminate takes."""
 
     elements: list[Element]
     empty_takes: list[int]
-    info_takes: list[int]  # In invocation order. Each of them may have taken any element, or none.
+    # These indeterminate takes are in invocation order. Each may have removed any element, or none.
+    info_takes: list[int]
 
     def without_untaken_elements(self) -> Matching:
         return msgspec.structs.replace(
@@ -121,7 +122,8 @@ def _check_duplicate_take(problem: Problem, model: ElementContainer, takes: list
 
 
 def assign_info_takes(problem: Problem, matching: Matching, deadlines: dict[int, int]) -> Matching:
-    """Assigns untaken elements to info takes, pairing the earliest deadline with the earliest invocation.
+    """Assigns elements that were never removed to indeterminate takes: the earliest deadline gets the earliest
+    invocation.
 
     `deadlines` maps the put of each element that needs a take to the position by which the element must be gone.
     """
@@ -135,7 +137,7 @@ def assign_info_takes(problem: Problem, matching: Matching, deadlines: dict[int,
 
 
 def find_gaps_for_empty_takes(problem: Problem, matching: Matching) -> dict[int, int] | Invalid:
-    """Maps each empty take to the first free gap in its interval.
+    """Maps each take that found nothing to the first moment in its interval at which the container could be empty.
 
     If an empty take has no free gap, returns Invalid with that take and the elements whose spans cover its interval.
     """
@@ -152,7 +154,7 @@ def find_gaps_for_empty_takes(problem: Problem, matching: Matching) -> dict[int,
 
 
 class _SpanUnion:
-    """Stores the union of the elements' spans as sorted, disjoint intervals."""
+    """Stores the periods in which some element was certainly present, as sorted, disjoint intervals."""
 
     def __init__(self, elements: Sequence[Element]) -> None:
         self._starts: list[int] = []
@@ -166,7 +168,9 @@ class _SpanUnion:
                 self._ends.append(end)
 
     def first_free_gap(self, start: int, end: int) -> int | None:
-        """Returns the first free gap between the positions `start` and `end`, or None if there is none."""
+        """Returns the first gap between events, from `start` to `end`, in which no element is certainly present, or
+        None.
+        """
         interval = bisect_right(self._starts, start) - 1
         if interval >= 0 and start < self._ends[interval]:
             start = self._ends[interval]
@@ -176,13 +180,15 @@ class _SpanUnion:
 
 
 def sort_by_span_start(elements: Iterable[Element]) -> list[Element]:
-    """Returns the elements that have a span, sorted by its start."""
+    """Returns the elements that were certainly present for some period (their span), sorted by the start of that
+    period.
+    """
     with_span = [element for element in elements if element.put_end < element.take_start]
     return sorted(with_span, key=lambda element: element.put_end)
 
 
 def find_cover(elements: Sequence[Element], start: int, end: int) -> list[Element]:
-    """Returns a smallest set of elements whose spans cover all gaps from `start` to `end`. Such a set must exist.
+    """Returns a smallest set of elements of which one was always present from `start` to `end`. Such a set must exist.
 
     The greedy choice is optimal: of the spans that contain the first uncovered gap, take the one that ends last.
     """

@@ -45,7 +45,7 @@ _EMPTY_TAKE, _PUT, _TAKE = range(3)
 
 
 def decide(problem: Problem) -> Outcome:
-    """Decides a FIFO queue. Gives up if an element was enqueued twice."""
+    """Checks a FIFO queue. Gives up if an element was enqueued twice."""
     if not isinstance(problem.model, Queue):
         return GaveUp("the object is no queue")
     matching = match_elements(problem, problem.model)
@@ -60,14 +60,15 @@ def decide(problem: Problem) -> Outcome:
     if isinstance(outcome, Valid):
         return outcome
     if not matching.empty_takes:
-        # There are too few info dequeues for all elements that need one. The contradicting pair is no evidence for that
-        # on its own, so it is not reported.
+        # More elements must have been removed than there are indeterminate dequeues. The two conflicting operations do
+        # not prove that on their own, so they are not reported as evidence.
         return Invalid()
     return GaveUp("unanswered dequeues may have taken the elements that other dequeues did not find")
 
 
 def _find_deadlines(problem: Problem, matching: Matching) -> dict[int, int]:
-    """Maps the put of each untaken element that needs an info dequeue to the position by which it must be gone.
+    """Finds the elements that an indeterminate dequeue must have removed, and maps each one's put to the deadline for
+    that.
 
     An element that was certainly enqueued before an element that was dequeued, or before an empty dequeue, must be gone
     when that dequeue returns.
@@ -92,7 +93,7 @@ def _linearize(problem: Problem, matching: Matching) -> Valid | Invalid:
     empty_take_gaps = find_gaps_for_empty_takes(problem, matching)
     if isinstance(empty_take_gaps, Invalid):
         return empty_take_gaps
-    # The gaps in which the queue is empty split the elements into independent segments.
+    # The moments at which the queue is empty split the elements into independent segments.
     gaps = sorted(set(empty_take_gaps.values()))
     segments: list[list[Element]] = [[] for _ in range(len(gaps) + 1)]
     for element in matching.elements:
@@ -142,7 +143,7 @@ def _order_elements(elements: list[Element]) -> list[Element] | tuple[Element, E
 
 
 def decide_unordered(problem: Problem) -> Outcome:
-    """Decides an unordered queue. Gives up if an element was enqueued twice.
+    """Checks an unordered queue. Gives up if an element was enqueued twice.
 
     The elements are independent of each other. So a history is invalid if and only if an element is dequeued without
     having been enqueued, or twice, or before it was enqueued, or if an empty dequeue has no free gap in its interval.

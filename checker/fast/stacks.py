@@ -1,4 +1,4 @@
-"""Checks stacks with distinct elements by repeatedly removing the bottom element.
+"""Checks the history of a stack with distinct elements by repeatedly removing an element that can be at the bottom.
 
 The idea of removing one element at a time without changing the verdict is from Lee & Mathur 2024 ("Efficient
 decrease-and-conquer linearizability monitoring", arXiv 2410.04581) and Abdulla et al. 2025 ("Efficient linearizability
@@ -63,7 +63,7 @@ _Component = tuple[int, int]
 
 
 def decide(problem: Problem) -> Outcome:
-    """Decides a stack. Gives up if an element was pushed twice."""
+    """Checks a stack. Gives up if an element was pushed twice."""
     if not isinstance(problem.model, Stack):
         return GaveUp("the object is no stack")
     matching = match_elements(problem, problem.model)
@@ -82,7 +82,7 @@ def decide(problem: Problem) -> Outcome:
 
 
 def _guess_deadlines(matching: Matching) -> dict[int, int]:
-    """Maps the put of each untaken element that evidently needs an info pop to the position by which it must be gone.
+    """Finds elements that an indeterminate pop evidently removed, and maps each one's push to the deadline for that.
 
     If the span of a popped element contains the whole push of an untaken element, the untaken one lies on top of it and
     must be gone when that pop returns. This is only a heuristic, because other elements may need an info pop as well.
@@ -112,7 +112,7 @@ def _linearize(problem: Problem, matching: Matching) -> Valid | Invalid:
 
 
 def _build_witness(matching: Matching, stack_ops: list[_StackOp], empty_take_gaps: dict[int, int]) -> list[int]:
-    """Merges the empty pops and the elements without a span into `stack_ops`, and returns the operation indices.
+    """Completes `stack_ops` to a linearization, by adding empty pops and elements whose push and pop overlap.
 
     A linearization point is 2 * position for an event, and 2 * position + 1 for the gap after that event. Each
     operation gets the earliest point that is in its interval and not before the point of its predecessor.
@@ -140,7 +140,8 @@ def _build_witness(matching: Matching, stack_ops: list[_StackOp], empty_take_gap
         points.append((point, len(points), take))
     for element in matching.elements:
         if element.put_end >= element.take_start:
-            assert element.take is not None  # An element that is never taken has a span.
+            # An element that is never popped always has a span, so this element must have a pop.
+            assert element.take is not None
             point = 2 * max(element.put_start, element.take_start)
             points.append((point, len(points), element.put))
             points.append((point, len(points), element.take))
@@ -154,7 +155,7 @@ def _nest_elements(elements: Sequence[Element]) -> list[_StackOp] | tuple[Elemen
     """Returns the pushes and pops of the elements in a feasible LIFO order, or elements that have no such order."""
     remaining = _RemainingElements(elements)
     order: list[_StackOp] = []
-    # A task is either a component to decide, or the rank of an element whose pop comes next.
+    # A task is either a group of elements that must be ordered, or the rank of an element whose pop comes next.
     tasks: list[int | _Component] = list(reversed(remaining.find_components(0, remaining.gap_count)))
     while tasks:
         task = tasks.pop()
@@ -189,7 +190,8 @@ def _nest_small(elements: list[Element], order: list[_StackOp]) -> bool:
 
 
 def _find_evidence(elements: list[Element]) -> tuple[Element, ...]:
-    """Reduces elements without a LIFO order to a few that cover the first component that has no bottom."""
+    """Shrinks elements that have no LIFO order to a few from the first group in which no element can be at the bottom.
+    """
     for component in _split_into_components(elements):
         if len(component) == len(elements):
             bottom = _find_bottom(component)
@@ -203,7 +205,8 @@ def _find_evidence(elements: list[Element]) -> tuple[Element, ...]:
 
 
 def _find_bottom(component: list[Element]) -> Element | None:
-    """Returns an element whose push starts before all spans of the component and whose pop ends after them."""
+    """Returns an element that can be at the bottom: its push and pop can enclose all other elements of the component.
+    """
     start = component[0].put_end
     end = max(element.take_start for element in component)
     return next((element for element in component if element.put_start < start and element.take_end > end), None)
@@ -221,7 +224,7 @@ def _split_into_components(elements: Sequence[Element]) -> list[list[Element]]:
 
 
 class _RemainingElements:
-    """Tracks the elements that have not been removed yet, and the components that their spans form.
+    """Tracks the elements that are still to be ordered, and the groups (components) that their overlapping spans form.
 
     An element is identified by its *rank*, which is its index in the order of span starts. Gaps are compressed: gap i
     lies between the i-th and the next of the distinct positions at which spans start or end.
@@ -234,7 +237,8 @@ class _RemainingElements:
         self._positions = sorted({*span_starts, *span_ends})
         self.gap_count = len(self._positions)
         gap_at = {position: gap for gap, position in enumerate(self._positions)}
-        self._start_gaps = [gap_at[position] for position in span_starts] + [self.gap_count]  # Ends with a sentinel.
+        # The last entry is a sentinel.
+        self._start_gaps = [gap_at[position] for position in span_starts] + [self.gap_count]
         self._end_gaps = [gap_at[position] for position in span_ends]
         count_changes = [0] * (self.gap_count + 1)
         for start_gap, end_gap in zip(self._start_gaps, self._end_gaps, strict=False):
@@ -262,7 +266,8 @@ class _RemainingElements:
         return open_pushes
 
     def find_components(self, first_rank: int, end_gap: int) -> list[_Component]:
-        """Returns the components from the element `first_rank` up to the gap `end_gap`, in order."""
+        """Returns the groups of overlapping elements, in order, from the element `first_rank` up to the gap `end_gap`.
+        """
         components = []
         while self._start_gaps[first_rank] < end_gap:
             free_gap = self._span_counts.first_free_gap(self._start_gaps[first_rank])
@@ -299,7 +304,7 @@ class _RemainingElements:
         return None
 
     def remove_bottom(self, bottom: int, component: _Component) -> list[_Component]:
-        """Removes the bottom of a component, and returns the components into which the other elements fall."""
+        """Removes the bottom element of a component, and returns the components into which the other elements split."""
         first_rank, end_gap = component
         previous_rank, next_rank = self._previous[bottom], self._next[bottom]
         self._previous[next_rank] = previous_rank
@@ -313,7 +318,7 @@ class _RemainingElements:
 
 
 class _SpanCountTree:
-    """A segment tree that counts how many spans cover each gap.
+    """Counts, in a segment tree, how many elements are certainly on the stack in each gap between two events.
 
     `_offsets[node]` is an amount that applies to the node's whole subtree. `_minima[node]` is the smallest count in the
     subtree, including the node's own offset but not those of its ancestors.

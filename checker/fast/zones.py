@@ -1,4 +1,4 @@
-"""Checks registers in which each required value has one producer, using Gibbons-Korach zones and a single sort.
+"""Checks registers in which each observed value was written once, with the Gibbons-Korach zone algorithm.
 
 This is the algorithm of Gibbons & Korach 1997 ("Testing shared memories") for reads and writes with a known read
 mapping, extended by chains of compare-and-set (cas). It applies to workloads with unique values, after
@@ -43,14 +43,16 @@ _INITIAL_PRODUCER = -2
 _BEFORE_HISTORY = -1
 """The position at which the initial value is produced."""
 
-# Statuses that the loops return.
+# The loops below return one of these status codes.
 _CONSISTENT = 0
 _INCONSISTENT = 1  # The history is invalid, and the loop has filled `evidence`.
-_SEVERAL_PRODUCERS = 2  # The theorem does not apply.
+_SEVERAL_PRODUCERS = 2  # A value has several writers, so the zone algorithm does not apply.
 
 
 class Blocks(NamedTuple):
-    """Describes the values and the blocks of a history. An entry that does not exist is NONE."""
+    """Describes the values of a register and its blocks (a write, the cas chain after it, and their reads). NONE means
+    absent.
+    """
 
     # These columns are indexed by value.
     is_required: Column  # 1 if some operation requires the value.
@@ -74,7 +76,7 @@ _BLOCK_COLUMN_COUNT = 4
 
 
 def index_values(arrays: ProblemArrays, blocks: Blocks, initial_value: int, evidence: Column) -> int:
-    """Finds the producer, the readers and the consumer of each value. Returns a status."""
+    """Finds the write, the reads and the replacing cas of each value. Returns a status code."""
     requires, produces, invoked, returned = arrays.requires, arrays.produces, arrays.invoked, arrays.returned
     for index in range(len(requires)):
         if requires[index] != NONE:
@@ -132,7 +134,8 @@ def follow_chains(arrays: ProblemArrays, blocks: Blocks, initial_value: int, evi
             for first, last in ((blocks.first_reader[value], blocks.last_reader[value]), (consumer, consumer)):
                 if first == NONE:
                     continue
-                if returned[first] < latest_invocation:  # It returned before an earlier part of the chain was invoked.
+                # This operation returned before an earlier operation of the cas chain was invoked.
+                if returned[first] < latest_invocation:
                     evidence[0] = latest_invocation_op
                     evidence[1] = first
                     return _INCONSISTENT
@@ -148,7 +151,7 @@ def follow_chains(arrays: ProblemArrays, blocks: Blocks, initial_value: int, evi
         blocks.latest_invocation[block] = latest_invocation
         blocks.earliest_return_op[block] = earliest_return_op
         blocks.latest_invocation_op[block] = latest_invocation_op
-    # A required value that no chain has reached lies on a cycle of cas operations, none of which can be the first.
+    # An observed value that no cas chain has reached lies on a cycle of cas operations, none of which can be the first.
     for index in range(len(produces)):
         if arrays.requires[index] != NONE and blocks.block[arrays.requires[index]] == NONE:
             evidence[0] = index
@@ -157,7 +160,7 @@ def follow_chains(arrays: ProblemArrays, blocks: Blocks, initial_value: int, evi
 
 
 def decide(arrays: ProblemArrays, *, witness: bool = False) -> OrderFound | Refuted | GaveUp:
-    """Decides the problem, or gives up immediately if the preconditions of the theorem do not hold."""
+    """Checks a register with the zone algorithm. Gives up at once unless each observed value has exactly one writer."""
     blocks = build_blocks(arrays)
     if not isinstance(blocks, Blocks):
         return blocks
@@ -180,7 +183,9 @@ def decide(arrays: ProblemArrays, *, witness: bool = False) -> OrderFound | Refu
 
 
 def build_blocks(arrays: ProblemArrays) -> Blocks | Refuted | GaveUp:
-    """Returns the blocks, or Refuted if a block is inconsistent. Does not check for conflicts between blocks."""
+    """Groups the operations into blocks, or returns Refuted if one block contradicts itself. Blocks are not compared
+    here.
+    """
     if not arrays.has_assignment_form:
         return GaveUp("some operation does not simply require one value and leave one")
     if (arrays.returned == NEVER).any():
@@ -205,7 +210,8 @@ def _refute(evidence: Int64Array) -> Refuted:
 
 
 def _build_witness(arrays: ProblemArrays, blocks: Blocks, block_order: Int64Array) -> Int64Array:
-    """Returns the linearization: block by block, and for each value its producer, its readers and its consumer."""
+    """Returns the linearization: block by block, and for each value its write, its reads and the cas that replaces it.
+    """
     block_of_op = np.zeros(len(arrays.invoked), np.int64)
     rank_in_block = np.zeros(len(arrays.invoked), np.int64)
     block_of_op[blocks.roots] = np.arange(1, len(block_order))

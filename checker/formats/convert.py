@@ -77,7 +77,7 @@ def convert(
 
 
 def _write_atomically(histories: dict[str, History], write: HistoryFileWriter, source: str | Path) -> list[str]:
-    """Writes each history to its path and returns the writer's loss messages.
+    """Writes each history to its path, and returns the writer's messages about lost information.
 
     All histories are written to temporary files first, so no target is replaced unless every write succeeds.
     """
@@ -89,7 +89,8 @@ def _write_atomically(histories: dict[str, History], write: HistoryFileWriter, s
             with open(temporary_path, "wb") as file:
                 messages = write(histories[target], file)
             if len(histories) > 1:
-                # The details after the colon are counts for a single file. Without them, duplicates can be merged.
+                # The text after the colon holds counts for a single file. It is cut off so that equal messages can be
+                # merged.
                 messages = [message.partition(": ")[0] for message in messages]
             losses += messages
         for target, temporary_path in temporary_paths.items():

@@ -42,7 +42,7 @@ _DISCARD = "#_"
 
 
 class EdnError(ValueError):
-    """The text is not valid EDN. `line` counts from 1. `at_end` is true if the text ends in the middle of a form."""
+    """Raised for invalid EDN. `line` counts from 1. `at_end` is true if the text ends in the middle of a value."""
 
     def __init__(self, problem: str, line: int, *, at_end: bool) -> None:
         super().__init__(problem)
@@ -173,7 +173,7 @@ def read_forms(text: str) -> Iterator[tuple[int, Any]]:
     Keywords are returned as strings that start with a colon. Raises `EdnError`.
     """
     parser = _EdnParser(text)
-    closing_bracket = None  # Set once the top-level list or vector has started.
+    closing_bracket = None  # This variable is set once a top-level list or vector has started.
     is_closed = False
     while (token := parser.next_token()) is not None:
         if closing_bracket is None and token in {"(", "["}:

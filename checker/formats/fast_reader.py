@@ -47,7 +47,7 @@ _INT64_BYTES = 8
 
 
 class FastPathError(Exception):
-    """The fast path cannot handle this input, so the caller must fall back to the general reader."""
+    """Raised when the fast reader cannot handle the input, so that the caller falls back to the general reader."""
 
 
 class FastEvent(msgspec.Struct, gc=False, forbid_unknown_fields=True):
@@ -66,7 +66,7 @@ class FastEvent(msgspec.Struct, gc=False, forbid_unknown_fields=True):
     node: str | UnsetType | None = UNSET
     op: str | None = None
     workload: str | None = None
-    # Set by `jsonl.to_fast_event`. The serialized name is one that no file uses, so the decoders never fill it in.
+    # Only `jsonl.to_fast_event` sets this field. No file uses its serialized name, so the decoders never fill it in.
     extra: dict[str, Any] | None = msgspec.field(default=None, name="extra fields of the event")
 
 

@@ -175,11 +175,12 @@ def detect_format(source: Source) -> str:
         try:
             text = head.decode()
         except UnicodeDecodeError:
-            text = source.text(allow_torn_tail=True)  # Raises a helpful error unless the text is merely truncated.
+            # This call raises a helpful error if the bytes are not text, but accepts text that is merely truncated.
+            text = source.text(allow_torn_tail=True)
     else:
         text = head.decode(errors="ignore")  # The head may end in the middle of a character.
     if "\0" in text:
-        text = source.text()  # Raises the error for binary data.
+        text = source.text()  # For binary data, this call raises the error that says so.
     return detect_text_format(text)
 
 
@@ -241,7 +242,7 @@ def _read_head_events(source: Source, file_format: Format) -> list[dict[str, Any
     """Returns the client events at the start of the source, with their original field names."""
     assert file_format.read_events is not None
     events = []
-    # The head usually ends in the middle of an event. Real errors are raised again when the whole source is read.
+    # The sample from the start of the file usually ends within an event. Real errors recur when the whole file is read.
     with suppress(HistoryError, TornError, ValueError, RecursionError):
         for _, raw_event in file_format.read_events(source.head().decode(errors="ignore")):
             if type(raw_event) is dict:

@@ -54,12 +54,12 @@ def ignored_files(path: Path, used: list[Path]) -> list[Ignored]:
             if entry.is_dir():
                 name += "/"
             other_entries.append(Ignored(IgnoredKind.FILE, name))
-    # Clients' files come first, because they hold observations, such as etcd's watches.
+    # The per-client files are listed first, because they hold observations, such as etcd's watch responses.
     return [*(_summarize_client_files(files) for files in client_files_by_name.values()), *other_entries]
 
 
 def _summarize_client_files(files: list[Path]) -> Ignored:
-    """Returns one record for all clients' files with the same name."""
+    """Returns one `Ignored` record for all the per-client files that have the same name."""
     if len(files) == 1:
         folder = files[0].parent.name
     else:

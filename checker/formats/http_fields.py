@@ -137,7 +137,7 @@ def _apply_status(op: Op, name: str) -> Op:
         return msgspec.structs.replace(op, result=False, error=None)  # The models check a cas that returns false.
     if op.error is None:
         op = msgspec.structs.replace(op, error=value)
-    elif code in REFUSALS:  # The text of the error may not show that this is a refusal.
+    elif code in REFUSALS:  # The error text alone may not show that the server refused the request.
         op = msgspec.structs.replace(op, result_fields={**(op.result_fields or {}), "status": code})
     if op.type == OK:
         return _with_outcome(op, outcome)

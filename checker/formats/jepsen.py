@@ -35,7 +35,7 @@ from .writing import (
     renumber_processes,
 )
 
-# Reading EDN
+# ---- Functions that read EDN
 
 _CLOSING_BRACKETS = {"[": "]", "(": ")"}
 _OP_TAG = "#jepsen.history.Op"
@@ -66,7 +66,7 @@ def read_edn_fast(source: Source) -> History:
     """
     pairing = FastPairing()
     has_started = False
-    closing_bracket = None  # Set if the first line opens a vector or list.
+    closing_bracket = None  # This variable is set if the first line opens a vector or list.
     is_closed = False
     first_line_number = 1
     for block in source.blocks():
@@ -138,7 +138,7 @@ def _decode_simple_lines(lines: Sequence[str]) -> list[FastEvent]:
     if not lines:
         return []
     segments = "\n".join(lines).split('"')  # The odd-numbered segments are the contents of strings.
-    pieces = _SYMBOLS.split("\0".join(segments[::2]))  # The odd-numbered pieces are the matches.
+    pieces = _SYMBOLS.split("\0".join(segments[::2]))  # The odd-numbered pieces are the matches of `_SYMBOLS`.
     pieces[1::2] = map(_symbols_to_json, pieces[1::2])
     segments[::2] = "".join(pieces).replace('"time":-1', '"time":null').replace(" ", ",").split("\0")
     return decode_block('"'.join(segments).encode(), len(lines))
@@ -148,7 +148,7 @@ def _decode_simple_lines(lines: Sequence[str]) -> list[FastEvent]:
 def _symbols_to_json(text: str) -> str:
     """Translates a match of `_SYMBOLS` to JSON. For example, `, :type :ok` becomes `,"type":"ok"`."""
     symbols = text.strip("{, ").split(" ")
-    if text[0] not in "{,":  # The symbols are values.
+    if text[0] not in "{,":  # Without a leading brace or comma, the symbols are values and not field names.
         json_values = ",".join(_JSON_CONSTANTS.get(symbol, f'"{symbol}"') for symbol in symbols)
         if text[-1] == " ":
             json_values += ","
@@ -171,7 +171,7 @@ def _parse_complex_line(line: str) -> FastEvent:
         raise FastPathError from None
 
 
-# Writing EDN
+# ---- Functions that write EDN
 
 _KEYWORD_NAME = re.compile(r'[^\s,{}\[\]()"\\;#]+')
 _KV_LOG_MAX_LINE_BYTES = 4096
@@ -207,7 +207,7 @@ def _format_field_name(name: str) -> str:
 
 
 def write_kv_log(history: History, file: BinaryIO) -> list[str]:
-    """Writes the EDN subset that Porcupine's key-value tests read, and returns the loss messages.
+    """Writes the EDN subset that Porcupine's key-value tests read. Returns messages about the information that is lost.
 
     Keys and values must be strings and are always quoted. A missing key reads as the empty string. Failed operations
     are omitted, and so are indeterminate gets, because Porcupine would assume that they returned the empty string.
@@ -238,7 +238,7 @@ def write_kv_log(history: History, file: BinaryIO) -> list[str]:
     return losses
 
 
-# Reading logs and history.txt
+# ---- Functions that read Jepsen logs and history.txt
 
 _LOG_LEVEL = r"\b(?:INFO|WARN|DEBUG|ERROR)\b"
 _LOGGER = r"jepsen\.(?:util|print)"
@@ -352,16 +352,17 @@ def _split_event_fields(text: str) -> tuple[str, str, Any, str | None]:
     return event_type.strip(), f.strip(), value, error or None
 
 
-# Writing logs and history.txt
+# ---- Functions that write Jepsen logs and history.txt
 
 
 def write_txt(history: History, file: BinaryIO) -> list[str]:
-    """Writes a `history.txt` and returns the loss messages."""
+    """Writes a Jepsen `history.txt`. Returns messages about the information that the format loses."""
     return _write_event_lines(history, file, "jepsen-txt", prefix="")
 
 
 def write_log(history: History, file: BinaryIO) -> list[str]:
-    """Writes a Jepsen log and returns the loss messages. A register history is adapted for Porcupine's tests.
+    """Writes a Jepsen log, adapting registers for Porcupine's tests. Returns messages about the information that is
+    lost.
 
     Those tests assume that a failed cas found a different value. They do not recognize any other failure, and would
     treat such an operation as still pending. These other failed operations are therefore omitted.
@@ -392,7 +393,8 @@ def _register_values(history: History) -> Iterator[Any]:
 
 
 def _write_event_lines(history: History, file: BinaryIO, format_name: str, prefix: str) -> list[str]:
-    """Writes one line of tab-separated fields per event, each after `prefix`. Returns the loss messages."""
+    """Writes one line of tab-separated fields per event, each after `prefix`. Returns messages about lost information.
+    """
     keys_as_pairs = can_write_keys_as_pairs(history)
     if not keys_as_pairs and history.columns.key.any():
         raise HistoryError(f"{format_name} can hold keys only if every operation has one and reads have no other value")

@@ -64,7 +64,7 @@ def _parse_value(text: str | None) -> Any:
 
 
 def write(history: History, file: BinaryIO) -> list[str]:
-    """Writes a queue or stack history and returns the loss messages.
+    """Writes a queue or stack history as a LiMo log. Returns messages about the information that the format loses.
 
     Raises `HistoryError` if the format cannot represent the history.
     """

@@ -24,7 +24,7 @@ _POSITION_SPACING = 100
 
 
 class PageOperation(msgspec.Struct, frozen=True):
-    """An operation on the page.
+    """An operation as Porcupine's visualization shows it.
 
     `start` and `end` only determine the order of the events. `original_start` and `original_end` are the times that the
     page displays.
@@ -40,7 +40,8 @@ class PageOperation(msgspec.Struct, frozen=True):
 
 
 class PageAnnotation(msgspec.Struct, frozen=True):
-    """An annotation that spans two positions on the page. `fields` has its other fields, under Porcupine's names."""
+    """An annotation between two positions of the visualization. `fields` has its other fields, under Porcupine's names.
+    """
 
     start: int
     end: int
@@ -60,7 +61,7 @@ class PagePartition(msgspec.Struct, frozen=True):
 def build_visualization(
     partitions: Sequence[PagePartition], annotations: Sequence[PageAnnotation] = ()
 ) -> dict[str, Any]:
-    """Returns the JSON data of a page. Positions are replaced by their rank, so that events are evenly spaced."""
+    """Returns the JSON data of a Porcupine visualization. Positions become ranks, so that events are evenly spaced."""
     spans: list[PageOperation | PageAnnotation] = list(annotations)
     for partition in partitions:
         spans += partition.operations
@@ -104,7 +105,7 @@ def _find_longest_partials(partials: Sequence[Sequence[dict[str, Any]]]) -> dict
 
 
 def write(history: History, file: BinaryIO) -> list[str]:
-    """Writes the JSON data of a page. Raises `HistoryError` if the format cannot represent the history.
+    """Writes the history as the JSON data of a Porcupine visualization. Raises `HistoryError` if that is not possible.
 
     Each operation is also stored in full in its metadata, as JSON, so no information is lost. Failed operations appear
     on the page too; only a program that reads the metadata can tell that they had no effect.

@@ -28,7 +28,7 @@ _TRANSACTION_STEPS = READS | WRITES | APPENDS
 
 
 class TornError(Exception):
-    """The text ends in the middle of an event. The reader has already yielded all earlier events."""
+    """Raised when the text ends in the middle of an event. The reader has already yielded all earlier events."""
 
     def __init__(self, line: int, problem: str) -> None:
         super().__init__(problem)

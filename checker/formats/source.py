@@ -30,7 +30,7 @@ class Source:
     """Bytes that can be read any number of times. All limits apply to the unpacked bytes."""
 
     def __init__(self, data: str | Path | bytes) -> None:
-        """`data` is the path of a file, or the bytes themselves. Raises `OSError` and `HistoryError`.
+        """Takes the path of a file, or the bytes themselves. Raises `OSError` and `HistoryError`.
 
         UTF-16 and UTF-32, as PowerShell and Excel write them, are converted to UTF-8, which all readers expect.
         """
@@ -40,7 +40,7 @@ class Source:
             if not Path(data).is_file():
                 data = _read_pipe(Path(data))
         self._data = data
-        self._is_gzip = False  # The magic number must be read without decompression.
+        self._is_gzip = False  # The flag starts as False so that gzip's magic number is read without decompression.
         self._is_gzip = self._read_prefix(len(GZIP_MAGIC)) == GZIP_MAGIC
         encoding_match = _WIDE_ENCODING.match(self._read_prefix(4))
         if encoding_match is not None and encoding_match.lastgroup is not None:
@@ -149,7 +149,7 @@ class Source:
 
 
 def _concatenate(chunks: Iterator[bytes]) -> bytes:
-    buffer = io.BytesIO()  # Unlike `join`, this never holds the bytes twice.
+    buffer = io.BytesIO()  # Unlike `bytes.join`, a BytesIO never holds two copies of the data.
     buffer.writelines(chunks)
     return buffer.getvalue()
 

@@ -49,7 +49,7 @@ def iter_events(history: History, *, echo: bool = False) -> Iterator[dict[str, A
                     "such a history could not be read back",
                     op.line,
                 )
-            # A process that continues has given up on its previous operation.
+            # A process that invokes a new operation has abandoned its previous one.
             yield _completion_event(previous, echo=echo)
         latest_row[op.process] = row
         pending[row] = op
@@ -135,7 +135,7 @@ def _common_fields(op: Op, index: int | None, time: int | None, event_type: str,
 
 
 def describe_losses(history: History, format_name: str) -> list[str]:
-    """Returns the loss messages for a format that stores only processes, functions, keys, values and types."""
+    """Returns messages about what is lost in a format that stores only processes, functions, keys, values and types."""
     columns = history.columns
     affected_rows = {
         "the index of its events": (columns.invoke_index != UNKNOWN) | (columns.return_index != UNKNOWN),
@@ -193,7 +193,9 @@ def _start_new_process_after_info(history: History, format_name: str) -> tuple[H
 
 
 def renumber_processes(history: History, format_name: str) -> tuple[History, list[str]]:
-    """Renumbers all processes from 0 if any has a name or a negative number. Returns the history and a loss message."""
+    """Renumbers all processes from 0 if any has a name or a negative number. Returns the history and a message about
+    that.
+    """
     if np.all(history.columns.process >= 0):
         return history, []
     numbers: dict[int | str, int] = {}

@@ -1,4 +1,4 @@
-"""Rewrites a history in a model's own functions: resolves aliases and expands composite operations."""
+"""Translates the function names of a history to those of a model, and expands composite operations into their parts."""
 
 from __future__ import annotations
 
@@ -12,7 +12,8 @@ from .base import Model
 
 
 def normalize_history(history: History, model: Model) -> History:
-    """Returns the history with only the model's functions, or the same object if it uses no others.
+    """Returns the history with aliases resolved and composite operations expanded, or the same object if it has
+    neither.
 
     A composite operation, such as the drain of a queue, is expanded into its parts, which run one after the other
     between its invocation and its completion. If other operations have events in that interval, the history does not

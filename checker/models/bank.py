@@ -21,7 +21,7 @@ from .base import Model, ModelError, State
 
 
 class _UnknownBalances(msgspec.Struct, frozen=True):
-    """The state before the first read.
+    """The state of a bank whose balances are unknown because no read has returned them yet.
 
     `accounts` has a triple for each account that a transfer touched: its name, the net change of its balance, and the
     lowest value that this net change has ever had.
@@ -67,7 +67,9 @@ class Bank(Model):
             self.init = _make_state(balances)
 
     def judge(self, history: History, meter: BudgetMeter) -> Verdict | None:
-        """Checks the balances of each read. If they pass and the bank must be linearizable, the search decides."""
+        """Checks the balances in each read. If they pass and linearizability is required, leaves the verdict to the
+        search.
+        """
         verdict = Verdict(verdict=VALID, model=self.name, way="totals", operations=len(history))
         reads = [op for op in history if op.f == "read" and op.type == OK]
         total, source = self._expected_total(reads, history)
@@ -153,7 +155,8 @@ class Bank(Model):
         return _make_state(balances)
 
     def _step_first_read(self, state: _UnknownBalances, op: Op) -> State | None:
-        """The first read reveals the balances. It must list every touched account, and none may have been overdrawn.
+        """Applies the first read, which must list every account used so far, with balances that the earlier transfers
+        allow.
 
         Let s be the net change of an account and m the lowest net change that it ever had. From an initial balance b,
         the account never falls below b + m and ends at b + s. So a suitable b exists unless the read returns less than
@@ -172,7 +175,9 @@ class Bank(Model):
         return _make_state(balances)
 
     def _step_transfer_before_read(self, state: _UnknownBalances, op: Op) -> State | None:
-        """Records a transfer. An account whose lowest net change is m began with at least -m, out of the total."""
+        """Records a transfer before the first read. An account whose net change fell to -m must have started with at
+        least m.
+        """
         source, target, amount = _parse_transfer(op.value)
         source = _account_name(source)
         target = _account_name(target)

@@ -40,7 +40,7 @@ class Start(enum.Enum):
 
 
 class Effect(NamedTuple):
-    """An operation in assignment form: it requires one state (or `NOTHING`) and produces one (or `NOTHING`).
+    """Describes an operation by the one state that it requires and the one that it produces. Either may be `NOTHING`.
 
     A read of v is (v, NOTHING), a write of v is (NOTHING, v), and a cas from a to b is (a, b).
     """
@@ -50,7 +50,8 @@ class Effect(NamedTuple):
 
 
 class Assignment(NamedTuple):
-    """The effects of n operations as arrays of shape (n,). States are numbered, and `NO_STATE` stands for `NOTHING`.
+    """Holds the `Effect` of n operations as arrays of shape (n,). States are numbered, and `NO_STATE` stands for
+    `NOTHING`.
 
     `matters` is False for operations that appear in no linearization, such as failures that observed nothing.
     `initial` is the number of the initial state, and `states` is the count of state numbers.
@@ -118,7 +119,9 @@ class Model:
         return False
 
     def effect(self, op: Op) -> Effect | None:
-        """Returns the operation in assignment form, or None if it has no such form."""
+        """Returns the state that the operation requires and the state that it produces, or None if it does not fit that
+        form.
+        """
         return None
 
     def assignment(self, columns: Columns) -> Assignment | None:
@@ -241,7 +244,9 @@ def validate_operations(history: Iterable[Op], model: Model) -> None:
 
 
 def _select_suspect_operations(history: History, model: Model) -> Iterable[Op]:
-    """Returns the operations that the model may reject, in order. For a columnar history it builds no others."""
+    """Returns, in order, the operations that the model may reject. A columnar history creates no `Op` for the other
+    rows.
+    """
     operations = history.operations
     if not isinstance(operations, ColumnarOperations):
         return history

@@ -130,7 +130,8 @@ _ALTERNATIVES = {
     "stack": ("queue", "unordered-queue"),
     "mutex": ("reentrant-lock", "semaphore"),
     "rw-register": ("long-fork",),
-    "fencing-lock": ("owner-lock",),  # An acquire may return a lease instead of a token.
+    # An acquire may return a lease instead of a fencing token, so the owner lock is an alternative.
+    "fencing-lock": ("owner-lock",),
     "comments": ("cas-register",),
 }
 """Maps an inferred model to the other models that the same history may have been recorded for."""
@@ -205,7 +206,7 @@ def _advice_for_unknown_functions(functions: Collection[str]) -> str:
 
 
 def alternative_models(name: str, history: History) -> list[str]:
-    """Returns the other models that a history may have been recorded for, given that `name` was inferred for it.
+    """Returns the models other than the inferred model `name` that the history might also be meant for.
 
     A model that is preferred for the history's functions counts even if the responses do not look like its own.
     """

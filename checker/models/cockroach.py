@@ -37,7 +37,9 @@ class Comments(InvariantModel, GrowOnlySet):
         Checking the latest visible write is enough, because the earlier ones require a subset of the same rows.
         """
         writes = [op for op in operations if op.f == "write" and op.type != FAIL]
-        first_writes: dict[Hashable, Op] = {}  # Among writes of equal values, the first requires the fewest rows.
+        # If several writes have equal values, the first is kept, because it requires the fewest other rows to be
+        # visible.
+        first_writes: dict[Hashable, Op] = {}
         for op in writes:
             first_writes.setdefault(freeze(op.value), op)
         acknowledged = sorted((op for op in writes if op.type == OK), key=lambda op: op.returned or 0)
@@ -193,7 +195,8 @@ def _to_micro_operations(
         if count == 1:
             mops.append(["w", key, number, number])
         else:
-            # A second inc that returns the same number is a lost update. Written values must stay unique.
+            # If a second inc returns the same number, an update was lost. The two writes still need distinct values for
+            # the analysis.
             mops.append(["w", key, [number, count], number])
     return mops
 

@@ -39,7 +39,8 @@ def split_keys_from_values(history: History) -> History:
 
 
 def _are_pairs_plain_values(lookups: Sequence[Op], updates: Sequence[Op]) -> bool:
-    """Returns whether lookups return whole written pairs, and some pair does not start with the apparent key."""
+    """Returns whether the pairs are plain values: reads return whole pairs, and some pair does not start with the key.
+    """
     written = {freeze(op.value) for op in updates}
     responses: set[tuple[Hashable, Any]] = {
         (freeze(_lookup_key(op)), freeze(op.result)) for op in lookups if op.type == OK and op.result is not None

@@ -64,7 +64,7 @@ class EtcdState(NamedTuple):
     compacted: int = -1  # Revisions below this one can no longer be read.
     keys: Entries = ()
     leases: frozenset[int] = frozenset()
-    past: tuple[tuple[int, Entries], ...] = ()  # the contents at old revisions
+    past: tuple[tuple[int, Entries], ...] = ()  # This holds the contents of the store at earlier revisions.
 
 
 class Etcd(BuiltInModel):
@@ -184,7 +184,8 @@ class Etcd(BuiltInModel):
 
 
 class _NarrowedEtcd(Etcd):
-    """Rejects an order as soon as a new revision contradicts any response, and forgets revisions that are never read.
+    """An etcd model for one history. It prunes orders that contradict a recorded revision, and forgets unread
+    revisions.
 
     Proof: each revision is created once. So an indeterminate operation cannot have created a revision that an
     acknowledged update created. And if any response shows that a key was modified at a revision, the key must have that
@@ -209,7 +210,7 @@ class _NarrowedEtcd(Etcd):
         if op.f == RANGE:
             self._record_range(op.value, op.result)
         elif has_put or any(result.get("Deleted") for result in results):
-            # This transaction created its revision, whatever its position in the order is.
+            # The response shows that this transaction created the revision, wherever the transaction is linearized.
             self._acknowledged_revisions.add(op.result.get("Revision") or 0)
         for step, result in zip(steps, results, strict=False):
             self._record_range(step.get("Range") or {}, result)

@@ -64,7 +64,7 @@ class Echo(InvariantModel):
 
 
 def _echo_candidates(result: Any) -> list[Hashable]:
-    """Returns the parts of a response that may be the echo: the whole result, and its field `echo`."""
+    """Returns the parts of a response that may hold the echoed request: the whole result, and its field `echo`."""
     candidates = [freeze(result)]
     if isinstance(result, Mapping):
         candidates += [freeze(result[name]) for name in ("echo", ":echo") if name in result]

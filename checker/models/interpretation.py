@@ -1,4 +1,4 @@
-"""Defines an interpretation: one reading of a history whose results or fields are ambiguous."""
+"""Defines `Interpretation`: one way to understand a history whose results or fields are ambiguous."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class MeaningChoice(NamedTuple):
 
 
 class Interpretation(NamedTuple):
-    """A history and a model that the algorithms can check as they are.
+    """A history and a model in which all ambiguous results have been given one meaning, ready to be checked.
 
     A fallback is a plausible interpretation that checks less than the others. If only a fallback makes the history
     valid, the user has to choose: accepting it could hide a violation, and rejecting it could blame a correct store.

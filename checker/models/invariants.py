@@ -34,7 +34,7 @@ class KeyAnalysis(NamedTuple):
 
     @property
     def verdict(self) -> str:
-        """A forbidden anomaly makes the key invalid, even if other questions remain open."""
+        """The verdict on the key. A forbidden anomaly makes it invalid, even if other checks were inconclusive."""
         if any(anomaly.forbidden for anomaly in self.anomalies):
             return INVALID
         if self.unknown_reason is not None:

@@ -147,7 +147,8 @@ def _completed_mops(op: Op) -> Any:
 
 
 def _as_mops(op: Op, payload: Any) -> Any:
-    """Returns the value or result of `op` as micro-operations. That of a keyed send or poll has to be wrapped."""
+    """Converts the value or result of `op` to a list of micro-operations. A single send or poll with a key is wrapped.
+    """
     if op.key is None or op.f not in {"send", "poll"}:
         return payload
     if op.f == "send":
@@ -285,11 +286,13 @@ class _PollIndex:
 
     def __init__(self, transactions: Sequence[_KafkaTransaction], logs: _LogIndex) -> None:
         self.polled: set[_MessageId] = set()
-        # For each key, the last successful seeking poll, which counts as a read of the whole log.
+        # For each key, this holds the last successful poll that seeks to an offset, which counts as a read of the whole
+        # log.
         self.last_full_polls = {
             untyped_text(op.key): op for op, *_ in transactions if _is_seeking_poll(op) and op.type == OK
         }
-        # The messages in any seeking poll, or in a poll that was invoked after the last one of their key.
+        # These are the messages returned by a poll that seeks, or by a poll invoked after the last such poll of their
+        # key.
         self.survivors: set[_MessageId] = set()
         # For each key, the highest offset that a successful operation polled, and that operation.
         self.highest_offsets: dict[str, tuple[int, Op]] = {}
@@ -430,8 +433,9 @@ def _find_cycles(transactions: Sequence[_KafkaTransaction], meter: BudgetMeter) 
     try:
         sorter.prepare()
     except CycleError as error:
-        cycle = error.args[1][:0:-1]  # reversed, and without the repeated first node
-    # Maps a transaction to its earliest point, and to the transaction whose invocation sets that point.
+        cycle = error.args[1][:0:-1]  # The slice reverses the cycle and drops its repeated first node.
+    # Maps a transaction to the earliest position at which it can take effect, and to the transaction that sets this
+    # bound.
     earliest: dict[int, tuple[int, int]] = {}
     while ready := sorter.get_ready():  # This visits every transaction that does not depend on a cycle.
         for index in meter.iter_with_budget(ready):

@@ -46,7 +46,7 @@ class KeyValue(Register):
 
 
 class _NarrowedKeyValue(ObservedPrefixModel, KeyValue):
-    """Distinguishes only the lists that are a prefix of a list that some operation requires.
+    """A key-value model that merges all lists which are not a prefix of a list that some operation observes.
 
     The proof is the same as for `strings._NarrowedStrings`. Values other than lists are never merged, because they
     reject appends.
@@ -63,7 +63,7 @@ class _NarrowedKeyValue(ObservedPrefixModel, KeyValue):
 
     def _add_prefixes(self, elements: tuple[Hashable, ...]) -> None:
         length = len(elements)
-        # Once a prefix is in the set, all shorter ones are too.
+        # If a prefix is already in the set, all shorter prefixes are in it too.
         while length and elements[:length] not in self._prefixes:
             self._prefixes.add(elements[:length])
             length -= 1

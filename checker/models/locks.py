@@ -47,7 +47,8 @@ class Mutex(_LockModel):
         return None
 
     def suits(self, history: History) -> bool:
-        """Returns false if acquires return fencing tokens. Other locks return 1 and 0, or the process."""
+        """Returns False if acquires return fencing tokens. The results 1, 0 and the process ID do not count as tokens.
+        """
         acquires = (op for op in history if op.f in {"acquire", *_ACQUIRE_ALIASES} and op.type == OK)
         granted = [op for op in acquires if op.result is not False]
         are_numbers = all(op.value is None and is_integer(op.result) for op in granted)
@@ -169,8 +170,9 @@ only the holder can release it.
         return text
 
     def refuses(self, op: Op) -> str:
-        # The result false normally means "refused". It is a malformed token in Splitbrain's own runs, which record
-        # refusals as failures, and for a user's subclass, whose results are not interpreted.
+        # The result false normally means that the acquire was refused. In two cases it is a malformed token instead: in
+        # Splitbrain's runs, which record refusals as failures, and in a user's subclass, whose results are not
+        # interpreted.
         is_refusal = op.result is False and not op.workload and is_builtin_model(self)
         if op.f == "acquire" and op.type == OK and not is_integer(op.result) and not is_refusal:
             return f"an acquire must answer with its token, a whole number, this is {op.result!r}"

@@ -54,7 +54,8 @@ class LongFork(BuiltInModel):
                     )
                     return verdict
                 writer = writers.get((key, value))
-                # If a key has no write at all, the history may be incomplete, so its value is not held against it.
+                # If a key has no write at all, the history may be incomplete, so a read of that key is not reported as
+                # an anomaly.
                 if writer is None and value is not None and key in written_keys:
                     message = f"{_describe_read(op, key, value)}, which nobody wrote"
                     return _mark_invalid(verdict, "garbage-read", [op], message)

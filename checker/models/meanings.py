@@ -69,7 +69,7 @@ class ResultSample(NamedTuple):
 
 
 class Meaning:
-    """One meaning of a function's results. This base class ignores them.
+    """Defines one way to interpret the results of an update function. This base class ignores the results.
 
     `name` is the value that `--meaning` takes, and `clause` completes the sentence "The history is valid if ...".
     `is_fallback` marks a meaning that checks less than its competitors; see `Interpretation`. Unless `uses_results` is
@@ -87,7 +87,8 @@ class Meaning:
         return False
 
     def can_read(self, sample: ResultSample) -> bool:
-        """Returns whether `step` can handle the results. Unlike `fits`, this also accepts an unlikely meaning."""
+        """Returns whether `step` can handle the results. Unlike `fits`, this is also true if the meaning is unlikely.
+        """
         return True
 
     def needs_check(self, op: Op) -> bool:
@@ -110,7 +111,7 @@ class Meaning:
 
 
 class OpaqueStatus(Meaning):
-    """The results may be status codes, row counts or revisions, which the model cannot predict."""
+    """Ignores results that the model cannot predict, such as status codes, row counts or revisions."""
 
     is_fallback = True
     clause = "the results of {f} are only acknowledgements or revisions"
@@ -129,7 +130,8 @@ class OpaqueStatus(Meaning):
 
 
 class ConstantStatus(OpaqueStatus):
-    """The results of a counter's adds are a constant status. Growing numbers would be its values, not revisions."""
+    """Treats the results of a counter's adds as a constant status. Growing numbers are counter values, not revisions.
+    """
 
     clause = "the results of {f} are only acknowledgements"
 
@@ -158,7 +160,7 @@ def _are_revisions(calls: Sequence[Op]) -> bool:
 
 
 class Success(Meaning):
-    """False means that the update was not applied, for whatever reason."""
+    """Treats the result as a success flag: false means that the update was not applied, for whatever reason."""
 
     name = "success"
     clause = "{f} returns whether it succeeded, and may fail for any reason"
@@ -177,7 +179,7 @@ class Success(Meaning):
 
 
 class HttpStatus(Meaning):
-    """The results are HTTP statuses, among them errors. Successes may also be null or an acknowledgement."""
+    """Treats the results as HTTP statuses, including errors. A success may also be null or an acknowledgement."""
 
     name = "http"
     clause = "{f} returns an HTTP status"
@@ -188,7 +190,7 @@ class HttpStatus(Meaning):
         if not USUAL_STATUSES.issuperset(codes) or all(outcome_of_status(code) == OK for code in codes):
             return False
         if sample.calls[0].f in {"cas", "acquire", "release"} and StrictCondition().fits(sample):
-            return False  # That meaning also checks the refusals.
+            return False  # `StrictCondition` fits too and is preferred, because it also checks the refusals.
         return self.can_read(sample)
 
     def can_read(self, sample: ResultSample) -> bool:
@@ -207,7 +209,7 @@ def is_echo(op: Op) -> bool:
 
 
 class EchoedArgument(Meaning):
-    """An update whose argument looks like a refusal, such as a write of false, returns that argument."""
+    """Treats a result that looks like a refusal as a copy of the argument, as when a write of false returns false."""
 
     name = "echo"
     clause = "{f} returns its argument or an acknowledgement"
@@ -221,14 +223,14 @@ class EchoedArgument(Meaning):
 
 
 class EvidentSuccess(Success):
-    """The results are success flags that cannot be echoes of the arguments."""
+    """Treats the results as success flags, in a history where they cannot be copies of the arguments."""
 
     def fits(self, sample: ResultSample) -> bool:
         return super().fits(sample) and not EchoedArgument().fits(sample)
 
 
 class SuccessOrEcho(Success):
-    """The results are success flags, although each refusal could also be an echo of the argument."""
+    """Treats the results as success flags, although each apparent refusal could also be a copy of the argument."""
 
     is_fallback = True
 
@@ -237,7 +239,7 @@ class SuccessOrEcho(Success):
 
 
 class AppliedOrUnknown(Success):
-    """False means either that the element was already there or that it was not added."""
+    """Treats the result false as ambiguous: either the element was already present, or it was not added."""
 
     def outcome(self, op: Op) -> str:
         if _parse_flag(op.result) is False:
@@ -246,7 +248,7 @@ class AppliedOrUnknown(Success):
 
 
 class DeleteSuccess(Success):
-    """A delete returns whether it succeeded, although its flag usually says whether the key existed.
+    """Treats a delete's result as a success flag, although such a flag usually says whether the key existed.
 
     If every false result came when the key may have been missing, the usual meaning applies, and this one does not fit.
     """
@@ -279,7 +281,7 @@ class DeleteSuccess(Success):
 
 
 class AddSuccess(Success):
-    """An add to a set returns whether it succeeded. This fits if a refused element was not added by another call."""
+    """Treats the result of an add to a set as a success flag. This fits if no other call added a refused element."""
 
     is_fallback = True
 
@@ -298,7 +300,7 @@ def _end_position(op: Op) -> int:
 
 
 class StrictCondition(Success):
-    """A cas or a try-lock returns false only if its condition does not hold."""
+    """Assumes that a cas or a try-lock returns false only if its condition does not hold."""
 
     name = "strict"
     clause = "{f} is refused only when its condition does not hold"
@@ -307,9 +309,9 @@ class StrictCondition(Success):
     def fits(self, sample: ResultSample) -> bool:
         results = sample.results
         if all(map(is_integer, results)) and sample.has_null_result:
-            return False  # Numbers and nulls are values.
+            return False  # Numbers and nulls are stored values, not success flags.
         if all(map(_is_zero, results)) and not _is_cas_with_only_zeros(sample):
-            return False  # Zero alone is the usual return code for success.
+            return False  # If every result is zero, that is more likely the usual return code for success.
         return all(_parse_flag(result) is not None for result in results)
 
     def needs_check(self, op: Op) -> bool:
@@ -328,12 +330,12 @@ def _is_zero(result: Any) -> bool:
 
 
 def _is_cas_with_only_zeros(sample: ResultSample) -> bool:
-    """Returns whether every cas returned 0. Only the states can show if that is a refusal, a value or a success."""
+    """Returns whether every cas returned 0, which could be a refusal, a stored value or a success code."""
     return bool(sample.calls) and all(op.f == "cas" and _is_zero(op.result) for op in sample.calls)
 
 
 class UncheckedCondition(StrictCondition):
-    """A cas or a try-lock returns a flag, but it may be refused for any reason."""
+    """Assumes that a cas or a try-lock returns a success flag, and may be refused for any reason."""
 
     name = Success.name
     clause = Success.clause
@@ -341,7 +343,7 @@ class UncheckedCondition(StrictCondition):
 
 
 class RowCount(UncheckedCondition):
-    """A write returns how many rows it changed, 1 or 0."""
+    """Treats the result of a write as the number of rows that it changed, 1 or 0."""
 
     is_fallback = True
 
@@ -350,7 +352,8 @@ class RowCount(UncheckedCondition):
 
 
 class ContendedCondition(StrictCondition):
-    """A cas or a try-lock may also lose against a concurrent update, as in Redlock or in Redis' WATCH."""
+    """Assumes that a cas or a try-lock may also fail because of a concurrent update, as with Redlock or Redis' WATCH.
+    """
 
     name = "contended"
     clause = "{f} may also be refused because another update runs at the same time"
@@ -377,15 +380,17 @@ def contended_refusals(refusals: Sequence[Op], updates: Sequence[Op]) -> list[Op
         positions.sort()
     contended = []
     for op in refusals:
-        # These are the updates that started before this one ended, minus those that ended before it started.
+        # The overlapping updates are those that started before this one ended, minus those that ended before it
+        # started.
         overlap_count = bisect_left(starts[op.key], op.returned or 0) - bisect_left(ends[op.key], op.invoked)
-        if overlap_count > 1:  # The refusal itself is one of them.
+        if overlap_count > 1:  # The count includes the refused update itself.
             contended.append(op)
     return contended
 
 
 class NoPermitLeft(StrictCondition):
-    """A semaphore refuses an acquire only if a permit is held. That is true for any number of permits."""
+    """Assumes that a semaphore refuses an acquire only while a permit is held, which is true for any number of permits.
+    """
 
     def step(self, model: Model, state: State, op: Op) -> State | None:
         return state or None
@@ -396,7 +401,7 @@ class ContendedNoPermitLeft(ContendedCondition, NoPermitLeft):
 
 
 class NullIsRefusal(StrictCondition):
-    """A refusal is null, and a success is not, as with Redis' SET NX."""
+    """Treats a null result as a refusal and any other result as a success, as with Redis' SET NX."""
 
     name = "null-refused"
     clause = "{f} returns null when its condition does not hold"
@@ -411,7 +416,7 @@ class NullIsRefusal(StrictCondition):
 
 
 class TokenOrFalse(StrictCondition):
-    """A fencing lock returns its token, or false if it is held."""
+    """Assumes that a fencing lock returns its token, or false if the lock is already held."""
 
     def fits(self, sample: ResultSample) -> bool:
         return any(success_flag(result) is False for result in sample.results)
@@ -425,7 +430,8 @@ class TokenOrFalse(StrictCondition):
         return OK
 
     def step(self, model: Model, state: State, op: Op) -> State | None:
-        # Without this, a fencing lock would take the refusal for a token that is too small, and so justify it.
+        # The refusal is passed on as indeterminate. Otherwise a fencing lock would treat false as a token that is too
+        # small, and so wrongly accept the refusal.
         return super().step(model, state, msgspec.structs.replace(op, type=INFO, result=None))
 
 
@@ -434,7 +440,8 @@ class ContendedTokenOrFalse(ContendedCondition, TokenOrFalse):
 
 
 class ZeroIsSuccess(Meaning):
-    """An acquire returns 0 as its first token or as a return code. `uses_results` is set if the model checks tokens."""
+    """Treats 0 from an acquire as the first token or a success code. `uses_results` is set if the model checks tokens.
+    """
 
     name = "zero-granted"
     clause = "0 from {f} is a success"
@@ -447,7 +454,7 @@ class ZeroIsSuccess(Meaning):
 
 
 class ZeroIsRefusal(TokenOrFalse):
-    """A try-lock returns 0 in place of a token if the lock is held."""
+    """Treats 0 from a try-lock as a refusal because the lock is held, and not as a token."""
 
     name = "zero-refused"
     clause = "{f} returns 0 when the lock is held"
@@ -475,7 +482,8 @@ class ContendedZeroIsRefusal(ContendedCondition, ZeroIsRefusal):
 def _has_ambiguous_zero(sample: ResultSample) -> bool:
     """Returns whether an acquire returned 0, and no other result shows how the lock reports a refusal."""
     results = sample.results
-    if not any(_is_zero(op.result) and not op.workload for op in sample.calls):  # Runs record refusals as failures.
+    # Splitbrain's runs record refusals as failures, so a zero in their histories is not ambiguous.
+    if not any(_is_zero(op.result) and not op.workload for op in sample.calls):
         return False
     if not all(map(is_integer, results)) or (sample.has_null_result and any(results)):
         return False
@@ -483,7 +491,8 @@ def _has_ambiguous_zero(sample: ResultSample) -> bool:
 
 
 def _step_read(model: Model, state: State | None, op: Op) -> State | None:
-    """Applies a read that has the result of `op`. Returns None if no read in this state can return that result."""
+    """Applies a read that returns the result of `op`. Returns None if a read cannot return that result in this state.
+    """
     if state is None:
         return None
     read = msgspec.structs.replace(op, f="read" if "read" in model.functions else "get", value=None)
@@ -493,7 +502,7 @@ def _step_read(model: Model, state: State | None, op: Op) -> State | None:
 
 
 class _ObservedValue(Meaning):
-    """The result is the whole value of the object, before or after the update."""
+    """Treats the result as the whole value of the object, before or after the update."""
 
     uses_results = True
     checks_state = True
@@ -532,10 +541,12 @@ class OldValue(_ObservedValue):
 
 
 class ReplacedValue(OldValue):
-    """A put or a delete returns the value that it replaced, and null if there was none."""
+    """Assumes that a put or a delete returns the previous value, or null if there was none."""
 
     def fits(self, sample: ResultSample) -> bool:
-        """Stores return many other things from a write, so the results must be values that the key can have had."""
+        """Returns whether every result is a value that the key may have held. Stores return many other things from a
+        write.
+        """
         if not sample.has_null_result and _is_one_status_code(sample.results) and not _is_cas_with_only_zeros(sample):
             return False
         finds_initial_value = any(_step_read(sample.model, sample.model.init, op) is not None for op in sample.calls)
@@ -566,7 +577,7 @@ def _written_value(op: Op) -> Any:
 
 
 class ComparedValue(ReplacedValue):
-    """A cas returns the value that it found, as compare-and-exchange instructions do."""
+    """Assumes that a cas returns the value that it found, as compare-and-exchange instructions do."""
 
     clause = "{f} returns the value that it found"
 
@@ -583,7 +594,7 @@ class ComparedValue(ReplacedValue):
 
 
 class ValueAfterCas(ReplacedValue):
-    """A cas returns the value that it left, whether it changed the value or not."""
+    """Assumes that a cas returns the value of the register after the call, whether or not the cas changed it."""
 
     name = "new"
     clause = "{f} returns the value that it left"
@@ -603,7 +614,7 @@ class ValueAfterCas(ReplacedValue):
 
 
 class _DerivedValue(Meaning):
-    """The result is computed from the state, so the state must be known from the start."""
+    """Base class for results that are computed from the state, such as a length. The initial state must be known."""
 
     uses_results = True
     checks_state = True
@@ -677,7 +688,7 @@ class Existed(_DerivedValue):
 
 
 class Replaced(Existed):
-    """A write returns whether the key existed.
+    """Assumes that a write returns whether the key already existed.
 
     Most stores acknowledge every write with true or 1, so this meaning only fits if both results occur.
     """

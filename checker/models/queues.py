@@ -23,7 +23,7 @@ EMPTY = "empty"
 
 
 class QueueMarker(enum.Enum):
-    """A placeholder among the elements of a state."""
+    """A placeholder that stands among the real elements in the state of a queue."""
 
     STUCK = "an element that nobody takes"  # See `ElementContainer.narrowed`.
     TAKEN = "one of these, or none"  # See `UnorderedQueue`.
@@ -80,7 +80,7 @@ class ElementContainer(BuiltInModel):
         return op.f == self.takes and isinstance(error, str) and error.removeprefix(":") == EMPTY
 
     def narrowed(self, operations: Sequence[Op]) -> Model:
-        """Returns a model whose states end at the first element that no take returns.
+        """Returns a model whose states are cut off at the first element that is never removed.
 
         Proof: in every order of these operations that element stays in the container, and so do the elements after it
         in a queue, or below it in a stack. All that matters about them is that the container is not empty.
@@ -154,7 +154,8 @@ class Queue(DrainableQueue):
         return (*state, element)
 
     def suits(self, history: History) -> bool:
-        """A test that ends with a drain looks for lost elements, usually in a queue that does not promise an order."""
+        """Returns False if the history has a drain: such a test looks for lost elements, and usually expects no order.
+        """
         return "drain" not in history.functions()
 
 
@@ -181,7 +182,7 @@ class UnorderedQueue(DrainableQueue):
     """
 
     name = "unordered-queue"
-    all_dequeues_completed = False  # Only a narrowed model can know that.
+    all_dequeues_completed = False  # Only `narrowed`, which sees all operations, can set this to True.
 
     def parse_initial_value(self, init: Any) -> State | None:
         if isinstance(init, list | tuple):
@@ -201,12 +202,15 @@ class UnorderedQueue(DrainableQueue):
         element = freeze(op.result)
         if element not in state:
             return None
-        # Among equal elements remove the last, because the others have more markers that can account for them.
+        # Among equal elements, remove the last one: more indeterminate dequeues (markers) could have removed the
+        # earlier ones.
         index = len(state) - 1 - state[::-1].index(element)
         return _canonical_state(state[:index] + state[index + 1 :])
 
     def readonly(self, op: Op) -> bool:
-        """An empty response clears the markers, so it is read-only only if no dequeue is indeterminate."""
+        """Returns True for an empty response if no dequeue is indeterminate. Otherwise such a response clears the
+        markers.
+        """
         return self.all_dequeues_completed and self.is_empty_response(op)
 
     def narrowed(self, operations: Sequence[Op]) -> Model:
@@ -237,7 +241,7 @@ def _canonical_state(state: tuple[Hashable, ...]) -> tuple[Hashable, ...]:
 
 
 def _may_be_empty(state: Sequence[Hashable]) -> bool:
-    """Returns whether each element can be matched with a separate marker that comes after it."""
+    """Returns whether indeterminate dequeues may have emptied the queue: each element needs its own later marker."""
     free_markers = 0
     for item in reversed(state):
         if item is QueueMarker.TAKEN:

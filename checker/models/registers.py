@@ -62,7 +62,7 @@ class Register(BuiltInModel):
         return Effect((actual,), NOTHING)
 
     def assignment(self, columns: Columns) -> Assignment | None:
-        """Uses the code of each value as the number of the state that holds it."""
+        """Computes the effects of all operations at once. Each state is numbered with the code of its value."""
         values = columns.values
         first_of_pair, second_of_pair = values.element_codes()
         is_read = columns.f == columns.function_code("read")
@@ -75,7 +75,7 @@ class Register(BuiltInModel):
         is_mismatch = is_failed & is_cas & (error_tags >= 0) & (error_tags == mismatch_code)
         expected = np.where(is_cas, first_of_pair[columns.value], columns.result)
         actual = np.where(is_mismatch, second_of_pair[columns.error], expected)
-        # A cas that reports a mismatch with the very value that it expected has no assignment form.
+        # A cas that failed although it saw the expected value cannot be described by a required and a produced state.
         is_contradictory = is_mismatch & (actual == expected)
         if is_contradictory.any() or not (is_read | is_write | is_delete | is_cas).all():
             return None
@@ -133,7 +133,7 @@ class Register(BuiltInModel):
     def refuses(self, op: Op) -> str:
         if op.f == "cas" and not (isinstance(op.value, list | tuple) and len(op.value) == 2):
             return f"the value of a cas must be [expected, new], this is {op.value!r}"
-        # Only the built-in models get their results interpreted. A subclass would count this cas as a success.
+        # Only built-in models interpret results. A user's subclass would count a cas that returned false as a success.
         if op.f == "cas" and op.type == OK and op.result is False and not is_builtin_model(self):
             return "it returned false, so it changed nothing: record its type as fail"
         return ""

@@ -1,4 +1,4 @@
-"""Wraps a built-in model so that it also checks the results of updates, by the meanings that `results.py` chose."""
+"""Wraps a built-in model so that it also checks the results of updates, using the meanings chosen by `results.py`."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class ResultCheckingModel(Model):
 
     def readonly(self, op: Op) -> bool:
         if self.is_refusal(op):
-            # If the initial value is unknown, a refusal can reveal it.
+            # A refusal is not read-only if the initial value is unknown, because the refusal can reveal that value.
             return not isinstance(self.model, UnknownInitModel)
         return self.model.readonly(op)
 

@@ -1,4 +1,4 @@
-"""Decides how the built-in models read the results of updates.
+"""Infers what the results of updates mean in a history, for the built-in models.
 
 The models' own `step` ignores these results, and the fast algorithms rely on that. A history in which they are all null
 or echo the argument, as in Jepsen and in Splitbrain's runs, is therefore checked as it is. Otherwise `interpretations`
@@ -45,7 +45,7 @@ _HTTP = meanings.HttpStatus()
 ECHOED_AMOUNTS = "add that repeat the amount"
 _FLAG_NAMES = frozenset({"ok", "success", "succeeded", "applied", "[applied]", "swapped", "acquired"})
 
-# The candidate meanings for each cls of update.
+# These are the candidate meanings for the results of each kind of update.
 _PLAIN = (meanings.EvidentSuccess(), meanings.EchoedArgument(), meanings.SuccessOrEcho(), _HTTP)
 _WRITE = (*_PLAIN, meanings.ReplacedValue(), meanings.Created(), meanings.Replaced(), _STATUS, meanings.RowCount())
 _DELETE = (meanings.Existed(), meanings.ReplacedValue(), meanings.DeleteSuccess(), _STATUS, _HTTP)
@@ -173,7 +173,7 @@ def _is_part_of_request(model: Model, op: Op) -> bool:
 
 
 def interpretations(recorded: History, history: History, model: Model) -> list[Interpretation]:
-    """Returns the possible interpretations of the results of updates, fallbacks last.
+    """Returns the possible interpretations of the results of updates. The lenient fallback interpretations come last.
 
     `history` is `recorded` with the model's names for the functions. Raises `ModelError` if the results do not fit a
     meaning that the user chose.
@@ -186,7 +186,7 @@ def interpretations(recorded: History, history: History, model: Model) -> list[I
     if not functions:
         return [Interpretation(history, model, ignored=ignored)]
     samples, fitting = _fit_meanings(history, model, functions)
-    # If no meaning fits all results of a function, its evident refusals still must not count as successes.
+    # Even if no meaning fits all results of a function, calls that were clearly refused must not count as successes.
     unfitting = (samples[f] for f, options in fitting.items() if options == [_IGNORED] and f not in model.meanings)
     refusals = {op.invoked: FAIL for sample in unfitting for op in _evident_refusals(sample)}
     if refusals:
@@ -210,7 +210,9 @@ def interpretations(recorded: History, history: History, model: Model) -> list[I
 def _fit_meanings(
     history: History, model: Model, functions: Sequence[str]
 ) -> tuple[dict[str, ResultSample], dict[str, list[Meaning]]]:
-    """Returns the sample of each function, and the meanings to try for those whose results add something."""
+    """Returns the successful calls of each function, and the meanings to try for each function with informative
+    results.
+    """
     operations = list(history)
     samples = {}
     fitting = {}
@@ -228,7 +230,8 @@ def _evident_refusals(sample: ResultSample) -> list[Op]:
     refusals = [op for op in sample.calls if _is_refusal(op)]
     if refusals or sample.calls[0].f != "acquire":
         return refusals
-    # Null in place of a lock's token is a refusal, unless those acquires are needed to explain the releases.
+    # An acquire that returns null instead of a token was refused, unless its client later released the lock
+    # successfully.
     nulls = [op for op in sample.calls if op.result is None]
     possible_acquires = sum(op.f == "acquire" and op.type != FAIL for op in sample.operations) - len(nulls)
     releases = sum(op.f == "release" and op.type == OK and not _is_refusal(op) for op in sample.operations)
@@ -261,7 +264,7 @@ def _is_refusal(op: Op) -> bool:
 
 
 def _is_fallback(meaning: Meaning, options: Sequence[Meaning]) -> bool:
-    """A meaning only counts as a fallback if a stricter meaning fits too."""
+    """Returns whether the meaning is only a fallback, which is the case if a stricter meaning fits too."""
     return meaning.is_fallback and not all(option.is_fallback for option in options)
 
 
@@ -271,7 +274,9 @@ def _is_guess(options: Sequence[Meaning]) -> bool:
 
 
 def _ignored_echoes(history: History, model: Model, interpreted: Sequence[str]) -> list[Ignored]:
-    """Lists a counter's echoes as ignored: two increments by 1 that both return 1 could also be a lost update."""
+    """Lists counter results that equal the argument as ignored. Two increments by 1 that both return 1 may be a lost
+    update.
+    """
     if not isinstance(_unwrap_model(model), Counter) or "add" in interpreted or history.workloads():
         return []
     echoes = (op for op in history if op.f == "add" and op.type == OK and op.result is not None)
@@ -304,7 +309,9 @@ def _build_interpretation(
     samples: Mapping[str, ResultSample],
     relaxations: dict[Hashable, Interpretation],
 ) -> Interpretation:
-    """Builds one interpretation. `relaxations` caches the relaxed ones, which many interpretations share."""
+    """Builds the interpretation for one choice of meanings. `relaxations` caches the shared variants that ignore
+    results.
+    """
     choices = [MeaningChoice(f, meaning.name, meaning.clause.format(f=f)) for f, meaning in chosen.items()]
     ignored = []
     # Both dicts map an invocation to its new type. `outcomes` has every call that did not plainly succeed, for the

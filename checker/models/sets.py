@@ -55,11 +55,13 @@ class ElementSet(_SetModel):
         return op.f == "contains" or _boolean_result(op) is False
 
     def blind(self, op: Op) -> bool:
-        """An update without a boolean result sets the state of its element, whatever that state was."""
+        """Returns True for an update without a boolean result, which sets its element's state whatever that state was.
+        """
         return op.f != "contains" and _boolean_result(op) is None
 
     def effect(self, op: Op) -> Effect | None:
-        """An update returns true if it changed the set, and false if it did not."""
+        """Returns the operation's effect, given that an update returns true if it changed the set and false otherwise.
+        """
         result = _boolean_result(op)
         element = freeze(op.value)
         present = self.init | {element}
@@ -153,7 +155,8 @@ def read_elements(op: Op) -> tuple[Hashable, ...]:
 
 
 class _ElementTimeline(NamedTuple):
-    """The operations that decide the fate of one element in set-full. Reads are ordered by their invocations."""
+    """Holds the operations that show whether one element of a set-full test was lost. Reads are ordered by invocation.
+    """
 
     add: Op
     known: Op | None  # the first operation whose completion proves that the element was added
@@ -172,10 +175,11 @@ class FullSet(InvariantModel, GrowOnlySet):
 
     name = "set-full"
     algorithm = "lost elements"
-    aliases: ClassVar[Mapping[str, str]] = {"broadcast": "add"}  # Maelstrom's broadcast workload
+    # Maelstrom's broadcast workload calls an add "broadcast".
+    aliases: ClassVar[Mapping[str, str]] = {"broadcast": "add"}
     options = frozenset({"linearizable"})
     waits = True
-    any_start = True  # Only the added elements are checked.
+    any_start = True  # Any initial contents are accepted, because only the added elements are checked.
 
     def analyze_key(self, operations: Sequence[Op], meter: BudgetMeter) -> KeyAnalysis:
         """Compares, for each element, the last read that contains it with the last read that lacks it."""

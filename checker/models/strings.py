@@ -75,7 +75,7 @@ an absent key is the empty string.
 
 
 class ObservedPrefixModel(BuiltInModel):
-    """Mixin for the narrowed models of values that grow by appends.
+    """Mixin for values that grow by appends. It merges all states that are not a prefix of an observed value.
 
     A value is unobservable if no get or cas of the history can match it, even after more appends. All such values
     behave alike, so they share the state `unobservable`.
@@ -100,7 +100,7 @@ class ObservedPrefixModel(BuiltInModel):
 
 
 class _NarrowedStrings(ObservedPrefixModel, KeyValueStrings):
-    """Distinguishes only the strings that are a prefix of a string that a get returned or a cas expected.
+    """A string model that merges all strings which are not a prefix of one that a get returned or a cas expected.
 
     Proof: any other string equals none of those, and appends only make it longer. So until the next put or delete,
     every get and cas is illegal, whichever string it is. The state after a put or delete does not depend on it either.

@@ -22,7 +22,7 @@ from .strings import KeyValueStrings
 
 
 class _UnrevealedState(msgspec.Struct, frozen=True):
-    """The state until a response reveals the value.
+    """The state of an object whose initial value is unknown, until a response reveals the value.
 
     For an accumulating model, `updates` is the result of applying the updates so far to an empty object. For other
     models it is None. This class is not a NamedTuple, because it would then equal the state (None,) of a register.
@@ -147,11 +147,13 @@ class UnknownInitModel(Model):
         return self.model.step(before, op)
 
     def readonly(self, op: Op) -> bool:
-        """Only an indeterminate operation can be read-only, because any response may reveal the value."""
+        """Returns True only for an indeterminate read-only operation, because any response may reveal the unknown
+        value.
+        """
         return op.type == INFO and self.model.readonly(op)
 
     def effect(self, op: Op) -> Effect | None:
-        """Only an operation that is legal in every state keeps its assignment form."""
+        """Returns the wrapped model's effect only for an operation that is legal in every state."""
         if self._infer_state is not None:
             return None
         effect = self.model.effect(op)

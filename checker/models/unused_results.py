@@ -32,14 +32,14 @@ def find_unused_results(history: History, model: Model, meter: BudgetMeter) -> l
 
 
 def _has_result(op: Op) -> bool:
-    """Returns whether the operation returned more than an echo or an acknowledgement."""
+    """Returns whether the operation returned something other than its own argument or an acknowledgement."""
     if op.type != OK or op.result is None or freeze(op.result) == freeze(op.value):
         return False
     return not (isinstance(op.result, str) and success_flag(op.result))
 
 
 def _functions_that_ignore_results(history: History, model: Model, meter: BudgetMeter) -> set[str]:
-    """Replays the first operations, and returns the functions for which `step` never looked at the result."""
+    """Replays the first operations, and returns the functions whose results make no difference to `step`."""
     operations = [with_declared_fields(model, op) for op in islice(history, _PROBED_OPERATIONS)]
     undecided = {op.f for op in operations if _has_result(op)}
     ignoring: set[str] = set()

@@ -96,7 +96,9 @@ def describe_exception(error: Exception) -> str:
 
 
 def operation_signature(model: Model, op: Op) -> Hashable:
-    """Returns everything about an operation that `step` may depend on. Searches treat equal signatures alike."""
+    """Returns the parts of an operation that `step` may depend on. The searches treat equal signatures as
+    interchangeable.
+    """
     error = None
     if op.type == FAIL:
         error = freeze(op.error)
@@ -193,7 +195,8 @@ class _StepGuard:
                 f"step of {self._name} changed the state that it was given, at {_describe_op(op)}: "
                 "return a new state instead"
             )
-        # A boolean is most likely meant as "legal" or "illegal", unless the states or values contain booleans.
+        # A boolean from `step` most likely means "legal" or "illegal" by mistake, unless states or values contain
+        # booleans.
         if isinstance(after, bool) and not _has_boolean((model.init, state, op.value, op.result)):
             raise ModelError(
                 f"step of {self._name} returned {after} for {_describe_op(op)}, which is not a state: "
@@ -252,7 +255,7 @@ def _has_boolean(values: Any) -> bool:
 
 
 def _require_hashable(state: Any, origin: str) -> None:
-    """`origin` is the subject and the verb of the error message, such as "the init of model m is"."""
+    """Raises `ModelError` if the state is unhashable. `origin` starts the message, as in "the init of model m is"."""
     try:
         hash(state)
     except TypeError:

@@ -51,7 +51,7 @@ def _all_spellings(name: str) -> set[str]:
     spellings = {name, name.upper(), "-".join(words), "".join(words), "".join(capitalized), "-".join(capitalized)}
     spellings |= {words[0] + "".join(capitalized[1:])}
     spellings |= {spelling.replace("Etag", "ETag") for spelling in spellings}
-    return spellings | {f":{spelling}" for spelling in spellings}  # EDN keywords
+    return spellings | {f":{spelling}" for spelling in spellings}  # The variants with a leading colon are EDN keywords.
 
 
 _CANONICAL_NAMES = {
@@ -65,13 +65,14 @@ FIELDS = frozenset({"value", *(spelling for spelling, name in _CANONICAL_NAMES.i
 
 
 class CallOutcome(enum.StrEnum):
-    """What a response says. The model stores it in `Op.error` when it changes the type of an operation to `fail`."""
+    """The outcome that a response reports. The model stores it in `Op.error` when it changes an operation to `fail`."""
 
-    APPLIED = "applied"  # for a read: the store returned the key's state
+    APPLIED = "applied"  # For a read, this means that the store returned the key's state.
     REFUSED = "the condition did not hold"
     MISSING = "the key did not exist"
-    DECLINED = "the key did not exist, or the condition did not hold"  # a delete returned false
-    FAILED = "failed"  # for a reason that says nothing about the key
+    # This is the outcome of a delete that returned false.
+    DECLINED = "the key did not exist, or the condition did not hold"
+    FAILED = "failed"  # The call failed for a reason that says nothing about the key.
     UNKNOWN = "unknown"
 
 
@@ -80,7 +81,8 @@ class ConditionKind(enum.Enum):
 
     EQUALS = "has"
     DIFFERS = "does not have"
-    PRECEDES = "is just before"  # the client proposes the new version
+    # The client proposes the new version, and the current version must be the one before it.
+    PRECEDES = "is just before"
     EXISTS = "exists"
     ABSENT = "does not exist"
 
@@ -102,7 +104,7 @@ class VersionedCall(NamedTuple):
 _INDETERMINATE_PATTERN = re.compile(r"maybe|indeterminate")
 _OUTCOME_PATTERNS = (
     (CallOutcome.UNKNOWN, _INDETERMINATE_PATTERN),
-    # S3 reports a race with another request in this way. The condition may have held.
+    # S3 uses these errors to report a race with another request, so the condition may have held.
     (CallOutcome.FAILED, re.compile(r"conditionalrequestconflict|transactionconflict|unsupported")),
     (CallOutcome.MISSING, re.compile(r"nosuch(key|object)|(key|object)(notfound|doesnotexist)|#404")),
     (CallOutcome.REFUSED, re.compile(r"condition(al)?(check)?failed|#(304|409|412)")),
@@ -174,7 +176,7 @@ class ParsedPayload(NamedTuple):
 
     value: Any
     parts: dict[str, Any]
-    unused: Sequence[Any] = ()  # the names of other entries beside the value
+    unused: Sequence[Any] = ()  # These are the names of the other entries beside the value.
 
 
 class VersionLayout:
@@ -232,7 +234,8 @@ class VersionLayout:
             self._results_are_values = only_creates and results <= values and not self._results_are_statuses
 
     def plain_result(self, op: Op) -> Any:
-        """Returns the result of a successful update unless it is empty, an echo or a status."""
+        """Returns the result of a successful update, unless that result is empty, a copy of the argument or a status.
+        """
         if op.f in READS or op.type != OK:
             return None
         result = self.parse_response(op).value
@@ -268,7 +271,7 @@ class VersionLayout:
             result = outer.pop("value", None)
         payload = ParsedPayload(result, {})
         if op.f not in READS and freeze(result) == freeze(op.value):
-            payload = ParsedPayload(None, {})  # an echo
+            payload = ParsedPayload(None, {})  # The response only repeats the request, so it carries no information.
         elif ends_with_status(result) and len(result) == 1:
             payload = ParsedPayload(None, {"status": result[0]})
         elif ends_with_status(result):
@@ -299,7 +302,7 @@ class VersionLayout:
         elif requested is not None and requested != _ANY_ZOOKEEPER_VERSION:
             conditions.append(VersionCondition(ConditionKind.EQUALS, requested))
             if version == requested:
-                version = None  # an echo
+                version = None  # The response only repeats the version from the request.
         if version is None and self._results_are_versions:
             version = _normalize_version(self.plain_result(op))
         if self.drops_version(op):
@@ -356,7 +359,7 @@ class VersionLayout:
         texts = [str(status) for status in self._collect_statuses(op, request, response)]
         reported = next(filter(None, map(_outcome_of_text, texts)), None)
         if op.type == FAIL:
-            # The recorder says that nothing happened. Only an error that explicitly says "maybe" overrules that.
+            # The recorder marked the operation as failed. Only an error that explicitly says "maybe" overrides that.
             if any(_INDETERMINATE_PATTERN.search(text.lower()) for text in texts):
                 return CallOutcome.UNKNOWN
             if reported in {CallOutcome.REFUSED, CallOutcome.MISSING}:
@@ -398,10 +401,11 @@ def _split_payload(content: Any) -> ParsedPayload:
         unused = [name for name in rest if name != value_name and _CANONICAL_NAMES.get(name) != "key"]
         return ParsedPayload(rest[value_name], parts, unused)
     if parts.keys() <= set(_STATUS_NAMES) and rest:
-        return ParsedPayload(content, {})  # a document that happens to have an entry such as "status"
+        # The map is a stored document that happens to have an entry such as "status".
+        return ParsedPayload(content, {})
     for name, part in content.items():
         if _CANONICAL_NAMES.get(name) in {"status", "code"} and part is not None and not _is_status(part):
-            rest[name] = part  # a document's own status, such as "paid"
+            rest[name] = part  # This status belongs to the stored document, such as "paid", and not to the protocol.
             parts.pop(_CANONICAL_NAMES[name], None)
     return ParsedPayload(rest or None, parts)
 

@@ -48,7 +48,7 @@ _REFUSALS = frozenset({CallOutcome.REFUSED, CallOutcome.MISSING, CallOutcome.DEC
 
 
 class Numbering(enum.StrEnum):
-    """Versions change with each write by exactly 1, by any increase, or without any order."""
+    """Says how a version changes with each write: by exactly 1, by any increase, or without any order."""
 
     COUNTER = "counter"
     GROWING = "growing"
@@ -152,7 +152,7 @@ class Versioned(Model):
         if any(call.outcome is CallOutcome.REFUSED and call.conditions for call in calls):
             return True
         versions = _collect_versions(calls)
-        # Other fields of these names are metadata: the version of a schema or of the server, or the store's revision.
+        # Versions under other names are metadata: the version of a schema or of the server, or the store's revision.
         if layout.version_name not in {"etag", "version"} or not versions:
             return False
         is_constant = len(versions) == 1 and versions != {0}
@@ -161,7 +161,9 @@ class Versioned(Model):
         return not (layout.has_inline_versions and _reads_return_what_was_written(operations))
 
     def prepared(self, history: History) -> Model:
-        """Does nothing. The override makes `needs_whole_history` true, because `interpretations` needs it all."""
+        """Returns the model unchanged. Overriding this makes `needs_whole_history` true, which `interpretations`
+        requires.
+        """
         return self
 
     def interpretations(self, history: History) -> list[Interpretation]:
@@ -192,7 +194,9 @@ class Versioned(Model):
         return sorted(candidates, key=lambda reading: reading.is_fallback)
 
     def _candidate_layouts(self, operations: Sequence[Op]) -> Iterator[tuple[VersionLayout, list[MeaningChoice], bool]]:
-        """Yields each layout that fits, with the choices that it makes and whether it is a fallback."""
+        """Yields each plausible location of versions in the history, with the guesses it makes and whether it is a
+        fallback.
+        """
         for layout, choices, is_fallback in self._candidate_write_layouts(operations):
             revisions = (layout.parse_call(op).version for op in operations if op.f in READS)
             if layout.version_name != "revision" or not any(map(is_integer, revisions)):
@@ -210,7 +214,7 @@ class Versioned(Model):
     def _candidate_write_layouts(
         self, operations: Sequence[Op]
     ) -> Iterator[tuple[VersionLayout, list[MeaningChoice], bool]]:
-        """Yields a layout for each meaning that a plain version in a write can have."""
+        """Yields one `VersionLayout` for each possible meaning of an unlabeled version in a write request."""
         layout = VersionLayout(operations)
         ambiguous = [op for op in operations if layout.written_version(op) is not None]
         if not ambiguous:
@@ -220,10 +224,12 @@ class Versioned(Model):
         if "written-version" in self.meanings:
             names = [self.meanings["written-version"]]
         elif any(call.version is not None for call in calls):
-            names = ["expected"]  # the responses have the new versions
+            # The responses hold the new versions, so the version in a request must be the expected one.
+            names = ["expected"]
         else:
             names = ["expected", "new"]
-        # A table does not separate the request from the response, unless a write with a version was refused.
+        # A table row does not show whether its version belongs to the request or the response, unless such a write was
+        # refused.
         are_equally_likely = not layout.has_inline_versions and all(call.outcome not in _REFUSALS for call in calls)
         for name in names:
             choice = _make_choice("written-version", name)._replace(is_guess=len(names) > 1 and are_equally_likely)
@@ -265,10 +271,11 @@ class Versioned(Model):
             if call.version is None:
                 continue
             if call.version == 0 and (op.f in WRITES or call.value not in {None, ""}):
-                first_version = 0  # as in ZooKeeper
+                first_version = 0  # Versions start at 0, as they do in ZooKeeper.
             if call.value is None and op.key in deleted_keys and call.version not in _NO_VERSION:
                 tombstones.add((op.key, call.version))
-            # Numbers may start again after a delete, so there the same version can belong to any value.
+            # Version numbers may restart after a delete, so in a history with deletes one version can belong to any
+            # value.
             if call.value is not None and not (is_integer(call.version) and op.key in deleted_keys):
                 values_by_version.setdefault((op.key, call.version), set()).add(call.value)
         model.first_version = first_version
@@ -282,7 +289,8 @@ class Versioned(Model):
         return model
 
     def as_register(self, operations: Sequence[Op]) -> Interpretation | None:
-        """Returns the history of the values alone, in which stale reads and lost updates are found in linear time.
+        """Returns the history without versions, as a register, in which stale reads and lost updates are found in
+        linear time.
 
         A conditional write becomes a cas if its version belongs to one known value, and a plain write otherwise.
         Returns None if the keys do not start empty, or if an empty value could be mistaken for a missing key.
@@ -326,7 +334,8 @@ class Versioned(Model):
         return model
 
     def _refusal_variants(self, model: Versioned, operations: list[Op]) -> Iterator[tuple[str, list[Op]]]:
-        """Yields the operations with all their refusals, and then without those that a race may explain."""
+        """Yields the operations twice: with all refused writes, and then without the refusals that a race may explain.
+        """
         updates = [op for op in operations if op.f not in READS]
         refusals = [op for op in updates if op.type == FAIL and model.observes(op)]
         chosen = self.meanings.get("refusal")
@@ -352,7 +361,9 @@ class Versioned(Model):
         return call
 
     def signature(self, op: Op) -> Hashable:
-        """Returns all that `step` depends on. The search counts timed-out writes with equal signatures as one kind."""
+        """Returns the parts of an operation that `step` depends on. Timed-out writes with equal signatures are
+        interchangeable.
+        """
         return op.f, op.key, self._canonical_call(op)
 
     def step(self, state: State, op: Op) -> State | None:
@@ -394,7 +405,7 @@ class Versioned(Model):
         return self._step_write(entry, call)
 
     def _step_refusal(self, entry: VersionedEntry, op: Op, call: VersionedCall) -> VersionedEntry | None:
-        """Requires that one of the conditions does not hold."""
+        """Applies a refused operation, which is legal only if one of its conditions does not hold."""
         refuting = [self._assume_condition(entry, op.key, condition, holds=False) for condition in call.conditions]
         possible = [state for state in refuting if state is not None]
         if len(possible) > 1:
@@ -502,7 +513,9 @@ class Versioned(Model):
         return None
 
     def _next_version(self, entry: VersionedEntry, *, is_same_value: bool) -> Hashable:
-        """Returns the version after a write. A tag may be a hash of the value, and a no-op may keep its revision."""
+        """Returns the version after a write. An ETag may be a hash of the value, and a no-op write may keep its
+        revision.
+        """
         current = entry.version
         if self.numbering is Numbering.OPAQUE:
             if not entry.exists or is_same_value or isinstance(current, HiddenVersion):

@@ -45,7 +45,7 @@ def type_mismatch_warnings(history: History) -> list[str]:
 
 
 def _iter_field(history: History, name: str) -> Iterator[Any]:
-    """Yields each key, value or result at least once. For a columnar history it builds no `Op` objects."""
+    """Yields each distinct key, value or result at least once. For a columnar history, no `Op` objects are created."""
     if isinstance(history.operations, ColumnarOperations):
         columns = history.columns
         codes = np.flatnonzero(np.bincount(getattr(columns, name))).tolist()

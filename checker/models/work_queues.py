@@ -41,7 +41,8 @@ class WorkQueue(InvariantModel):
         """Follows each element from its enqueue to its last delivery."""
         enqueues: dict[Hashable, Op] = {}
         deliveries: dict[Hashable, list[Op]] = {}
-        empty_receive_starts: list[int] = []  # of the receives that are indeterminate or returned nil
+        # These are the invocation positions of the receives that are indeterminate or returned nil.
+        empty_receive_starts: list[int] = []
         last_empty_drain = -1
         for op in meter.iter_with_budget(sorted(operations, key=_end_position)):
             if op.f == "enqueue":
@@ -125,7 +126,9 @@ def _find_invalid_deliveries(
 def _find_reordering(
     enqueues: Mapping[Hashable, Op], deliveries: Mapping[Hashable, Sequence[Op]], empty_receive_starts: Sequence[int]
 ) -> Iterator[KeyAnomaly]:
-    """Yields the first overtaken element that the empty and indeterminate receives before it cannot excuse."""
+    """Yields the first element that was delivered out of order, unless earlier empty or indeterminate receives explain
+    it.
+    """
 
     def enqueue_of(receive: Op) -> Op:
         return enqueues[freeze(_delivered_element(receive))]

@@ -61,7 +61,9 @@ class KeyCheck(msgspec.Struct):
 
     @property
     def reason(self) -> str:
-        """The reason why the object is undecided, with the part that was hardest; "" if the object is decided."""
+        """The reason why the object is undecided, including its most concurrent period. It is "" if the object is
+        decided.
+        """
         outcome = self.result.outcome
         if not isinstance(outcome, GaveUp):
             return ""
@@ -114,7 +116,7 @@ def check_key(model: Model, operations: Sequence[Op], meter: BudgetMeter, *, har
         raised_exception = True
     outcome = result.outcome
     if isinstance(outcome, Valid):
-        outcome = Valid(())  # A witness would only take memory, and time to send from a worker.
+        outcome = Valid(())  # The witness is dropped because it would use memory, and take time to send from a worker.
     return KeyResult(
         outcome,
         result.algorithm,
@@ -127,7 +129,7 @@ def check_key(model: Model, operations: Sequence[Op], meter: BudgetMeter, *, har
 
 
 def _run_key_algorithms(model: Model, operations: Sequence[Op], meter: BudgetMeter, *, hard: bool) -> AlgorithmResult:
-    meter.check_deadline()  # The last of many objects may have no time left at all.
+    meter.check_deadline()  # When there are many objects, the time may be up before the last ones are started.
     if hard:
         list_algorithms = algorithms.thorough_algorithms
     else:
@@ -138,7 +140,7 @@ def _run_key_algorithms(model: Model, operations: Sequence[Op], meter: BudgetMet
 
 
 def describe_hardest_window(operations: Sequence[Op], position: int) -> str:
-    """Describes the window with the highest concurrency among those that start no later than `position`.
+    """Describes the period with the most concurrent operations, among the periods that start no later than `position`.
 
     A window lasts from one moment without any open operation to the next. Only the set of possible states carries over
     from one window to the next, so the cost of a search is the sum of its costs in each window. `operations` must be in

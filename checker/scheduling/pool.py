@@ -1,4 +1,4 @@
-"""Checks the objects of a large history in worker processes. A worker that dies or overruns leaves its object unknown.
+"""Checks the objects of a large history in worker processes. If a worker dies or times out, its object is undecided.
 
 Workers run under a memory limit, and are killed at their deadline because not every algorithm checks the clock.
 
@@ -68,7 +68,7 @@ class _WorkerSetup(NamedTuple):
 
 class _RunningTask(NamedTuple):
     check_index: int
-    deadline_seconds: float | None  # on the scale of `BudgetMeter.elapsed_seconds`
+    deadline_seconds: float | None  # The deadline is measured on the same clock as `BudgetMeter.elapsed_seconds`.
 
 
 def count_available_cores() -> int:
@@ -174,7 +174,7 @@ class KeyWorkerPool:
         process = self._context.Process(
             target=_run_worker, args=(worker_end, inherited_connections, self._setup), daemon=True
         )
-        # A Ctrl-C that arrived after the fork, but before the worker ignores it, would print a traceback.
+        # SIGINT is blocked here, since a Ctrl-C between the fork and the worker's signal setup would print a traceback.
         previous_mask = signal.pthread_sigmask(signal.SIG_BLOCK, _STOP_SIGNALS)
         try:
             process.start()
@@ -231,7 +231,7 @@ def _dead_worker_result(exit_code: int) -> KeyResult:
         reason = f"its worker process was ended by {signal.Signals(-exit_code).name}"
     else:
         reason = f"its worker process was ended with exit status {exit_code}"
-    out_of_memory = exit_code == -signal.SIGKILL  # the signal that the kernel's OOM killer sends
+    out_of_memory = exit_code == -signal.SIGKILL  # The kernel's OOM killer sends SIGKILL.
     if out_of_memory:
         reason += ", as the system does when memory runs out"
     return KeyResult(GaveUp(reason), out_of_memory=out_of_memory)
@@ -247,8 +247,8 @@ def _run_worker(connection: Connection, inherited_connections: Sequence[Connecti
     # A worker that kept the parent's end of a pipe open would never see the end of file when the parent exits.
     for inherited in inherited_connections:
         inherited.close()
-    os.environ["OPENBLAS_NUM_THREADS"] = "1"  # These threads are not needed, and take 32 MB per core.
-    gc.freeze()  # A collection would touch, and so copy, every page of the inherited history.
+    os.environ["OPENBLAS_NUM_THREADS"] = "1"  # OpenBLAS threads are not needed in a worker, and take 32 MB per core.
+    gc.freeze()  # A garbage collection would touch every page of the inherited history, and so force a copy of it.
     _limit_memory(setup.memory_bytes)
     while True:
         try:
@@ -266,7 +266,7 @@ def _die_with_parent(parent_pid: int) -> None:
     """Asks Linux to kill this process when its parent exits for any reason."""
     if sys.platform == "linux":
         ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
-        if os.getppid() != parent_pid:  # The parent exited before the call.
+        if os.getppid() != parent_pid:  # The parent exited before the prctl call took effect.
             os.kill(os.getpid(), signal.SIGKILL)
 
 

@@ -69,11 +69,11 @@ class KeyScheduler:
 
     def _run_hard_pass(self) -> None:
         if self._meter.seconds_left() == 0:
-            return  # Another attempt would only replace the more informative reasons from the first pass.
+            return  # A second pass would only overwrite the more informative reasons from the first pass.
         self._run_pass(self._undecided_checks(), hard=True)
         if len(self._checks) > 1 and self._worker_count > 1:
-            # Workers split the memory budget. An object that ran out of memory gets another attempt with all of it,
-            # because more workers must never mean fewer verdicts.
+            # Workers split the memory budget. An object that ran out of memory is retried with the whole budget,
+            # because using more workers must never leave more objects undecided.
             retries = [check for check in self._undecided_checks() if check.result.out_of_memory]
             self._check_in_process(retries, self._divide_budget(len(retries)), hard=True, until_seconds=math.inf)
 

@@ -59,11 +59,11 @@ class ProblemArrays(NamedTuple):
 
     requires: Int64Array
     produces: Int64Array
-    kinds: Int8Array  # Values of `OpKind`.
-    invoked: Int64Array  # Positions in the order of events.
-    returned: Int64Array  # Positions in the order of events; NEVER for an info operation.
+    kinds: Int8Array  # The entries are values of `OpKind`.
+    invoked: Int64Array  # The entries are the positions of the invocations in the history.
+    returned: Int64Array  # The entries are the positions of the returns, or NEVER for an indeterminate operation.
     initial_state: int
-    state_count: int  # Only meaningful in assignment form.
+    state_count: int  # This count is meaningful only if `has_assignment_form` is true.
     rows: Int64Array  # Each operation's row in the history's columns, or its index in the source `Problem`.
     table_classes: Int64Array | None = None  # Each operation's class in the `TransitionTable`; None in assignment form.
 
@@ -74,7 +74,9 @@ class ProblemArrays(NamedTuple):
 
     @property
     def classes(self) -> Int64Array:
-        """Returns the class of each operation, numbered from 0 without gaps. The result is not cached."""
+        """Numbers the classes of interchangeable operations from 0, and returns each operation's class. Nothing is
+        cached.
+        """
         if self.table_classes is not None:
             return self.table_classes
         # Operations that only produce a state get the lowest numbers, then those that only require one, then the rest.
@@ -115,7 +117,9 @@ def from_assignment_form(
     state_count: int,
     rows: Int64Array,
 ) -> ProblemArrays:
-    """Builds a problem in assignment form. An operation that produces the state that it requires becomes a reader."""
+    """Builds the arrays from each operation's required and produced state. An operation that keeps the state is a
+    reader.
+    """
     is_reader = (produces == NONE) | (produces == requires)
     update_kinds = np.where(requires == NONE, OpKind.BLIND, OpKind.OTHER)
     kinds = np.where(is_reader, OpKind.READER, update_kinds).astype(np.int8)
@@ -124,7 +128,7 @@ def from_assignment_form(
 
 
 def from_columns(model: Model, columns: Columns) -> ProblemArrays | None:
-    """Encodes a columnar history in assignment form, or returns None if the model has no vectorized `assignment`.
+    """Encodes a columnar history by required and produced states. Returns None if `model.assignment` cannot give them.
 
     The `rows` of the result are rows of `columns`.
     """
@@ -138,7 +142,8 @@ def from_columns(model: Model, columns: Columns) -> ProblemArrays | None:
     requires, produces = assignment.requires[rows], assignment.produces[rows]
     initial_state, state_count = assignment.initial, assignment.states
     if state_count > _MAX_STATES_PER_OP * len(rows):
-        # This is one key of many, and most of the numbered values belong to other keys.
+        # These operations belong to one key of many, so most numbered values do not occur here and the states are
+        # renumbered.
         initial_state, state_count = renumber_states(requires, produces, initial_state)
     invoked, returned = columns.invoked[rows], columns.returned[rows]
     return from_assignment_form(
@@ -285,13 +290,15 @@ def encode_events(arrays: ProblemArrays) -> Int32Array:
 
 
 class OrderFound(NamedTuple):
-    """The operations are linearizable. `order` holds the indices of a linearization, if a witness was requested."""
+    """Reports that the operations are linearizable. `order` holds the indices of a linearization, if one was requested.
+    """
 
     order: Int64Array | None = None
 
 
 class Refuted(NamedTuple):
-    """No linearization exists. `evidence` holds the indices of operations that show it, if the algorithm has any."""
+    """Reports that no linearization exists. `evidence` holds the indices of operations that prove it, if any are known.
+    """
 
     evidence: tuple[int, ...] = ()
 
@@ -327,7 +334,8 @@ def make_step_arrays(
 
 
 class TransitionTable:
-    """Stores the transitions of a model without assignment form in arrays that kernels can read. It is filled lazily.
+    """Caches the transitions of a model that declares no effects, in arrays that compiled code can read. It is filled
+    lazily.
 
     The key of a transition is `state * width + class`. A dense table stores the next state in `cells[key]`, and `keys`
     is empty. A table that grows too large becomes a hash table with linear probing over `keys` and `cells`.

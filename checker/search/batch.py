@@ -63,14 +63,17 @@ def find_valid_objects(model: Model, objects: Sequence[SelectedOperations], mete
                 objects_passed = search_meter.progress[0] // positions_per_object
             searched_objects = np.unique(object_of_op)
             is_valid[searched_objects[searched_objects < objects_passed]] = True
-            is_remaining = object_of_op > objects_passed  # This skips the object at which the search stopped.
+            # The comparison is strict in order to skip the object at which the search stopped.
+            is_remaining = object_of_op > objects_passed
         batch = batch.select(np.flatnonzero(is_remaining), batch.returned)
         restarts += 1
     return is_valid.tolist()
 
 
 def _build_batch(model: Model, objects: Sequence[SelectedOperations]) -> tuple[ProblemArrays, int] | None:
-    """Returns the batch and the number of event positions per object, or None if the model has no assignment form."""
+    """Joins the objects into one history, and returns it with the number of event positions per object. Returns None if
+    the model declares no effects.
+    """
     columns, object_of_row = concatenate_objects(objects)
     arrays = from_columns(model, columns)
     if arrays is None:
@@ -84,7 +87,7 @@ def _build_batch(model: Model, objects: Sequence[SelectedOperations]) -> tuple[P
     produces = np.where(arrays.produces == NONE, NONE, state_offsets + arrays.produces)
     requires = np.concatenate([np.full(len(objects), NONE), requires])
     produces = np.concatenate([all_objects * arrays.state_count + arrays.initial_state, produces])
-    # The batch starts in a state that belongs to no object.
+    # The joined history starts in a state that none of the objects uses.
     initial_state, state_count = renumber_states(requires, produces, len(objects) * arrays.state_count)
 
     # The first two positions of each object are the invocation and the return of its initial write.

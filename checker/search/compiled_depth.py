@@ -37,12 +37,12 @@ from .arrays import (
 from .kernels import hash_int, kernel, lowest_set_bit, step
 from .problem import NEVER, OpKind
 
-# Statuses that the kernels return.
+# The compiled functions return one of these status codes.
 _SUCCESS = 0  # `_search` found a linearization, or `_descend` found a new node.
-_EXHAUSTED = 1  # There is nothing left to try.
-_MISSING_TRANSITION = 2  # The table lacks the cell in `cursor[_MISSING_KEY]`. The search state is unchanged.
+_EXHAUSTED = 1  # The search has no moves left to try.
+_MISSING_TRANSITION = 2  # The transition table lacks the entry `cursor[_MISSING_KEY]`. The search state is unchanged.
 _OUT_OF_NODES = 3  # The node table is full, or too many nodes were visited without progress.
-_PAUSED = 4  # It is time to check the budget.
+_PAUSED = 4  # The search paused so that the caller can check the budget.
 
 _READER = int(OpKind.READER)
 _BLIND = int(OpKind.BLIND)
@@ -58,8 +58,8 @@ _REHASH_CHUNK_NODES = 1 << 17
 _HASH_BYTES_PER_NODE = 20
 """An upper bound on the memory per node in `_NodeStore.buckets` and `_NodeStore.next_node`."""
 
-# The numbers of used info operations are packed four to a word. The top bit of each counter is kept free, so that all
-# four counters can be compared with one subtraction.
+# Each counter of used indeterminate operations takes 16 bits, so four fit in a word. The top bit of each counter stays
+# zero, so that all four can be compared with one subtraction.
 _COUNTERS_PER_WORD = 4
 _COUNTER_BITS = 16
 _MAX_COUNTER = (1 << 15) - 1
@@ -68,23 +68,23 @@ _COUNTER_TOP_BITS = -9223231297218904064  # 0x8000800080008000 as a signed integ
 # Columns of `_EventTable.operations`.
 _CLASS = 0
 _KIND = 1
-_SLOT = 2  # The operation's bit while it is open.
-_RETURN_EVENT = 3  # The index of its return in `events`.
-_GROUP = 4  # The group of an info operation, or -1.
+_SLOT = 2  # This column holds the bit that represents the operation while it is open.
+_RETURN_EVENT = 3  # This column holds the index of the operation's return in `events`.
+_GROUP = 4  # This column holds the group of an indeterminate operation, or -1.
 _OPERATION_COLUMNS = 5
 
 # Columns of `groups`, which has one row per group of info operations.
 _GROUP_CLASS = 0
-_IS_OBSERVER = 1  # Whether the operations depend on the state, that is, are not blind writes.
-_AVAILABLE = 2  # How many were invoked before the current event.
-_USED = 3  # How many have taken effect on the current path.
+_IS_OBSERVER = 1  # This is 1 if the group's operations depend on the state, that is, are not blind writes.
+_AVAILABLE = 2  # This counts the group's operations that were invoked before the current event.
+_USED = 3  # This counts the group's operations that have taken effect on the current path.
 _GROUP_COLUMNS = 4
 
 # Columns of `_NodeStore.nodes`.
 _NODE_EVENT = 0
 _NODE_STATE = 1
 _NODE_DONE = 2
-_NODE_USED = 3  # The first word of packed counters.
+_NODE_USED = 3  # The packed counters of used indeterminate operations start in this column.
 
 # Columns of `_NodeStore.path`.
 _PATH_NODE = 0
@@ -108,7 +108,7 @@ _MAX_STALLED_NODES = 11  # How many nodes may be visited without reaching a furt
 _STEPS = 12
 _PAUSE_AT_STEPS = 13
 _MISSING_KEY = 14  # The key of the transition that the table lacks.
-_SLOT_OPS = 15  # The start of a list that holds the operation in each slot.
+_SLOT_OPS = 15  # The list of the operation in each slot starts at this index.
 _OPEN_UPDATES = _SLOT_OPS + SLOT_COUNT  # The start of the list of open updates, in invocation order.
 _CURSOR_SIZE = _OPEN_UPDATES + SLOT_COUNT + 1
 
@@ -118,7 +118,7 @@ _CLOSES = -1
 
 
 class _NodeStore(NamedTuple):
-    """Holds the visited nodes in a hash table that is keyed by (event, state, done), and the current path."""
+    """Holds the current search path, and the visited search nodes in a hash table keyed by (event, state, done)."""
 
     nodes: Int64Array
     buckets: Int32Array  # The newest node with each key; -1 for a free bucket.
@@ -130,14 +130,16 @@ class _EventTable(NamedTuple):
     """Holds the input of the search, which does not change while the search runs."""
 
     operations: Int32Array
-    events: Int32Array  # See `arrays.encode_events`.
-    info_ops: Int64Array  # Sorted by group, and by invocation within each group.
+    events: Int32Array  # `arrays.encode_events` describes the encoding.
+    info_ops: Int64Array  # The indeterminate operations are sorted by group, and by invocation within each group.
     group_starts: Int64Array  # The index in `info_ops` at which each group starts.
 
 
 @kernel
 def _assign_slots(events: Int32Array, operations: Int32Array) -> bool:
-    """Gives each completed operation the lowest slot that is free at its invocation. Returns False if none is free."""
+    """Gives each completed operation the lowest bit (slot) that is free at its invocation. Returns False if none is
+    free.
+    """
     occupied = int64(0)
     all_slots = (int64(1) << SLOT_COUNT) - 1
     for event in range(len(events)):
@@ -220,7 +222,8 @@ def _advance(
     order: Int64Array,
     order_length: int,
 ) -> int:
-    """Linearizes the open readers that are legal now (reduction 1), and passes the returns of linearized operations.
+    """Linearizes the open reads that are legal now, and moves past the returns of operations that are already
+    linearized.
 
     Unless `order` is empty, the readers are written to it from index `order_length` on. Returns the new length of the
     order, or UNKNOWN if the table lacks a transition.
@@ -297,7 +300,8 @@ def _add_node(store: _NodeStore, groups: Int64Array, cursor: Int64Array) -> bool
     while other >= 0 and comparisons < _MAX_COMPARISONS:
         is_dominated = True
         for word in range(_NODE_USED, nodes.shape[1]):
-            # The subtraction borrows the top bit of a counter exactly if the other node has used more of that group.
+            # The subtraction clears a counter's top bit exactly if the other node has used more operations of that
+            # group.
             if ((nodes[new, word] | _COUNTER_TOP_BITS) - nodes[other, word]) & _COUNTER_TOP_BITS != _COUNTER_TOP_BITS:
                 is_dominated = False
         if is_dominated:
@@ -338,7 +342,7 @@ def _has_observer(operations: Int32Array, steps: StepArrays, groups: Int64Array,
 def _try_candidate(
     operations: Int32Array, steps: StepArrays, groups: Int64Array, cursor: Int64Array, candidate: int
 ) -> int:
-    """Returns the state after a candidate move, NONE if the move is illegal or pruned, or UNKNOWN.
+    """Tries to linearize one candidate operation. Returns the next state, NONE if it is illegal or pruned, or UNKNOWN.
 
     The candidates are numbered: first the open updates in invocation order, then the groups of info operations.
     """
@@ -371,7 +375,7 @@ def _try_candidate(
                 and operations[other, _RETURN_EVENT] < operations[index, _RETURN_EVENT]
                 and cursor[_DONE] & int64(1) << operations[other, _SLOT] == 0
             ):
-                return NONE  # An update of the same class that returns earlier goes first (reduction 4).
+                return NONE  # An interchangeable update that returns earlier must be linearized first (reduction 4).
     return next_state
 
 
@@ -379,7 +383,7 @@ def _try_candidate(
 def _passes_return(
     operations: Int32Array, returning_op: int, steps: StepArrays, cursor: Int64Array, next_state: int, move: int
 ) -> int:
-    """Returns 1 if the move, which leads to `next_state`, gets past the next return, and 0 otherwise.
+    """Returns 1 if the move that leads to `next_state` lets the search get past the next return event, and 0 otherwise.
 
     Returns UNKNOWN if the table lacks a transition.
     """
@@ -472,7 +476,8 @@ def _search(
     """Searches until the problem is decided or the caller has to act, and returns a status. A new call resumes."""
     nodes, path = store.nodes, store.path
     if cursor[_NODE_COUNT] == 0:
-        cursor[_DONE] = 0  # An earlier call may have been interrupted here by a missing transition.
+        # Reset the mask, because a missing transition may have interrupted an earlier call at this point.
+        cursor[_DONE] = 0
         _seek_event(event_table.operations, event_table.events, groups, cursor, 0)
         if _advance(event_table.operations, event_table.events, steps, groups, cursor, order, 0) == UNKNOWN:
             return _MISSING_TRANSITION
@@ -549,7 +554,8 @@ def search(
     patience: int | None = None,
     witness: bool = False,
 ) -> OrderFound | Refuted | GaveUp:
-    """Decides the problem, or gives up after `limit` nodes in total or `patience` nodes without progress.
+    """Searches depth-first for a linearization. Gives up after `limit` nodes, or after `patience` nodes without
+    progress.
 
     The operations must be in invocation order. `depth.search` explains `oldest_first`. Raises `OutOfBudgetError`.
     """
@@ -602,7 +608,9 @@ def search(
 
 
 def _find_blocking_op(event_table: _EventTable, furthest_event: int) -> tuple[int, ...]:
-    """Returns the operation whose return no path got past, if any. It is the first suspect for the explanation."""
+    """Returns the operation whose return no search path got past, if any. The explanation examines that operation
+    first.
+    """
     if furthest_event >= len(event_table.events):
         return ()
     index, is_return = divmod(int(event_table.events[furthest_event]), 2)

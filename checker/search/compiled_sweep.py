@@ -38,7 +38,7 @@ _MAX_GENERATION = 1 << 29
 
 
 class CompiledSweep:
-    """A compiled sweep that can be resumed. Its state consists only of the frontier and the open operations.
+    """Runs the compiled frontier sweep, and can be resumed. Its state is only the frontier and the open operations.
 
     `width` and `relaxed` have the same meaning as in `sweep.Sweep`.
     """
@@ -86,7 +86,7 @@ class CompiledSweep:
         self._resize(min(limit, _INITIAL_CAPACITY), min(limit, _QUEUE_FACTOR * _INITIAL_CAPACITY), kernel.USED)
 
     def decide(self) -> OrderFound | Refuted | GaveUp:
-        """Decides the problem, or gives up if there are too many configurations. Raises `OutOfBudgetError`."""
+        """Checks linearizability. Gives up if there are too many configurations. Raises `OutOfBudgetError`."""
         result = self.run()
         if result.give_up_reason is not None:
             return GaveUp(result.give_up_reason)
@@ -97,7 +97,8 @@ class CompiledSweep:
         if self._width:
             return GaveUp(f"a beam of {self._width} configurations found no order")
         if self._relaxed:
-            return Refuted()  # The exact sweep might fail at an earlier operation, so there is no evidence.
+            # This sweep was relaxed. An exact sweep might fail at an earlier operation, so no evidence is reported.
+            return Refuted()
         return Refuted((result.impossible_op,))
 
     def run(self, upto: int | None = None) -> SweepResult:
@@ -152,7 +153,9 @@ class CompiledSweep:
         self._memory = self._memory._replace(steps=make_step_arrays(self.arrays, self._table, self._input.classes))
 
     def _add_group_columns(self) -> None:
-        """Doubles the number of columns for groups of info operations, and widens the rows for their counters."""
+        """Doubles the room for groups of indeterminate operations, and widens each configuration's row for the new
+        counters.
+        """
         moves = self._memory.moves
         group_count = moves.shape[1] - SLOT_COUNT
         new_group_count = max(_MIN_NEW_GROUPS, group_count)
@@ -177,7 +180,9 @@ class CompiledSweep:
         return capacity, len(self._memory.rows) - 2 * capacity
 
     def _resize(self, capacity: int, queue_capacity: int, row_words: int) -> None:
-        """Reallocates the rows and the hash tables. The frontier is kept, and an unfinished closure starts over."""
+        """Reallocates the rows and hash tables. The frontier is kept, but the processing of the current return starts
+        over.
+        """
         scalars = self._memory.scalars
         frontier = self._memory.rows[: scalars[kernel.FRONTIER_SIZE]].copy()
         # The old arrays are released first, so that the old and the new ones are never in memory together.
@@ -197,7 +202,7 @@ class CompiledSweep:
         """Returns an independent copy in which a future operation is replaced by a reader that requires `state`."""
         inputs = self._input
         memory = copy.deepcopy(self._memory)
-        # The reader gets a new class of its own.
+        # The new reader gets an operation class that no other operation has.
         classes = inputs.classes.copy()
         classes[index] = len(memory.steps.requires)
         kinds = inputs.kinds.copy()

@@ -101,7 +101,8 @@ class _ReturnTable:
 def search(
     problem: Problem, meter: BudgetMeter, limit: int, *, oldest_first: bool = False, patience: int = NO_LIMIT
 ) -> Outcome:
-    """Decides the problem, or gives up after `limit` nodes in total or `patience` nodes without progress.
+    """Searches depth-first for a linearization. Gives up after `limit` nodes, or after `patience` nodes without
+    progress.
 
     By default, moves that get past the next return are tried first. With 20 to 50 clients, this was measured to need 2
     to 10 times fewer nodes than trying the oldest invocations first. Occasionally `oldest_first` is better, so both
@@ -123,7 +124,7 @@ def search(
         if move is None:
             path.pop()
             if not path:
-                # The evidence is the first return that no path got past.
+                # The evidence is the operation with the first return that no search path got past.
                 return Invalid(problem.operations_at([table.returning_ops[furthest]]))
             continue
         node, linearized = move
@@ -142,7 +143,8 @@ def search(
 
 
 class _VisitedNodes:
-    """Remembers the visited nodes, grouped by everything except their use of info operations.
+    """Remembers the visited search nodes, grouped by everything except the indeterminate operations that they have
+    used.
 
     A visited node *dominates* a new one if the two are equal, except that the visited node has used no more info
     operations of any class (reduction 2). Every continuation of the new node is then also a continuation of the visited
@@ -155,7 +157,9 @@ class _VisitedNodes:
         self._used_counts: dict[tuple[int, int, int], list[tuple[int, ...]]] = {}
 
     def add(self, node: _Node) -> bool:
-        """Records the node. Returns False instead if a visited node dominates it."""
+        """Records a search node. Returns False instead if an equal node that used no more indeterminate operations was
+        visited.
+        """
         passed, state, done, used = node
         visited = self._used_counts.setdefault((passed, state, done), [])
         if used in visited or any(all(map(le, other, used)) for other in visited[:_MAX_COMPARISONS]):
@@ -166,7 +170,7 @@ class _VisitedNodes:
 
 
 def _successors_by_progress(problem: Problem, table: _ReturnTable, node: _Node) -> Iterator[_Move]:
-    """Yields the moves that get past a return first, then the others. Both groups are in invocation order."""
+    """Yields the moves that get the search past a return event first, and then the others, each in invocation order."""
     return iter(sorted(_successors(problem, table, node), key=lambda move: move[0][0] == node[0]))
 
 
@@ -177,8 +181,8 @@ def _successors(problem: Problem, table: _ReturnTable, node: _Node) -> Iterator[
         return
     step = problem.transitions.step
     for index, bit, op_class, earlier_bits in table.updates[passed]:
-        # Of the open updates of one class, the one that returns first goes first (reduction 4). If a continuation takes
-        # another one now, the two can be swapped.
+        # Among interchangeable open updates, the one that returns first is linearized first (reduction 4). This loses
+        # nothing: in a linearization that takes another one first, the two can be swapped.
         if done & bit or earlier_bits & ~done:
             continue
         next_state = step(state, op_class)
@@ -186,8 +190,8 @@ def _successors(problem: Problem, table: _ReturnTable, node: _Node) -> Iterator[
             successor, readers = _advance(problem, table, (passed, next_state, done | bit, used))
             yield successor, [index, *readers]
     for group, (op_class, indices) in enumerate(table.info_ops):
-        # Info operations of one class are counted instead of being told apart (reduction 2). One that leaves the state
-        # unchanged, or whose resulting state is not observed, is skipped: removing it from a linearization is harmless.
+        # Interchangeable indeterminate operations are only counted (reduction 2). Such an operation is skipped if it
+        # leaves the state unchanged or if nothing observes its result, because a linearization stays valid without it.
         if used[group] < table.available[passed][group]:
             next_state = step(state, op_class)
             if next_state not in {ILLEGAL, state} and _has_observer(problem, table, passed, next_state, done):
@@ -210,7 +214,8 @@ def _has_observer(problem: Problem, table: _ReturnTable, passed: int, state: int
 
 
 def _advance(problem: Problem, table: _ReturnTable, node: _Node) -> _Move:
-    """Linearizes the open readers that are legal now, and passes the returns of operations that are linearized.
+    """Linearizes the open reads that are legal now, and moves past the returns of operations that are already
+    linearized.
 
     Eager reads (reduction 1) lose no linearization. In any continuation, the reader can be moved to the front, because
     it is legal there and does not change the state.

@@ -25,7 +25,7 @@ _MAX_RELAXED_CONFIGURATIONS = 1 << 9
 
 
 class ObjectSearch:
-    """Resolves the info operations of a problem as far as possible, and runs algorithms on the remaining problem.
+    """Runs the search algorithms on one object, after resolving as many of its indeterminate operations as possible.
 
     With `witness`, a valid outcome includes a linearization. With `large`, the compiled searches are used. A caller may
     clear `compiled` to force the plain Python searches.
@@ -66,7 +66,7 @@ class ObjectSearch:
 
     @property
     def has_info_ops(self) -> bool:
-        """Checks whether any info operation could not be resolved."""
+        """Checks whether any indeterminate operation remains whose outcome could not be inferred."""
         return bool((self.arrays.returned == NEVER).any())
 
     @property
@@ -78,7 +78,7 @@ class ObjectSearch:
         return bool(open_counts.max(initial=0) > SLOT_COUNT)
 
     def check_info_ops(self) -> Outcome:
-        """Returns Invalid if a value was observed before its only producer, an info operation, was invoked."""
+        """Returns Invalid if a value was observed before its only writer, an indeterminate operation, was invoked."""
         return self._refutation or GaveUp("every answer may come from operations that had been invoked")
 
     def check_zones(self) -> Outcome:
@@ -91,7 +91,7 @@ class ObjectSearch:
         """Runs the depth-first search, which gives up after `limit` nodes or `patience` nodes without progress."""
         if not self.compiled:
             return depth.search(self._plain_problem, meter, limit, oldest_first=oldest_first, patience=patience)
-        from . import compiled_depth  # Importing numba takes a second.
+        from . import compiled_depth  # The import is late because importing numba takes a second.
 
         result = compiled_depth.search(
             self.arrays, self._table, meter, limit, oldest_first=oldest_first, patience=patience, witness=self._witness
@@ -103,7 +103,7 @@ class ObjectSearch:
         if relaxed and not (self.compiled and self.arrays.has_assignment_form):
             limit = min(limit, _MAX_RELAXED_CONFIGURATIONS)
         if self.compiled:
-            from .compiled_sweep import CompiledSweep  # Importing numba takes a second.
+            from .compiled_sweep import CompiledSweep  # The import is late because importing numba takes a second.
 
             result = CompiledSweep(self.arrays, self._table, meter, limit, width=width, relaxed=relaxed).decide()
             # The compiled sweep does not record a linearization, so a witness needs a second run in plain Python.

@@ -1,4 +1,4 @@
-"""Infers the declarations of a model with few states by trying every class of operations in every state.
+"""Infers the effect of each operation for a model with few states, by trying every kind of operation in every state.
 
 This lets a model that only defines `step` use the same reductions as one that declares readers, blind writes and
 effects.
@@ -22,7 +22,8 @@ _TIME_DIVISOR = 20
 
 
 def infer_declarations(arrays: ProblemArrays, transitions: Transitions, meter: BudgetMeter) -> ProblemArrays:
-    """Returns the problem with inferred operation kinds, and in assignment form if all operations fit that form.
+    """Returns the problem with inferred operation kinds and, where possible, each operation's required and produced
+    state.
 
     Returns the problem unchanged if the model has too many states.
 
@@ -36,7 +37,7 @@ def infer_declarations(arrays: ProblemArrays, transitions: Transitions, meter: B
         return arrays
     state_count = len(next_states)
     is_legal = next_states != ILLEGAL
-    # The following arrays have one entry per class.
+    # The following arrays have one entry per class of interchangeable operations.
     is_reader = (~is_legal | (next_states == np.arange(state_count)[:, None])).all(axis=0)
     result_state = next_states.max(axis=0, initial=ILLEGAL)
     has_one_result = (~is_legal | (next_states == result_state)).all(axis=0)
@@ -48,7 +49,7 @@ def infer_declarations(arrays: ProblemArrays, transitions: Transitions, meter: B
     is_assignment = (is_reader | has_one_result) & ((legal_count <= 1) | is_always_legal)
     if not is_assignment.all():
         return arrays._replace(kinds=kinds)
-    # A class that is never legal requires an extra state that nothing produces.
+    # Operations that are never legal are made to require an extra state that nothing produces.
     unreachable_state = state_count
     only_legal_state = np.where(legal_count == 1, is_legal.argmax(axis=0), unreachable_state)
     requires = np.where(is_always_legal, NONE, only_legal_state)

@@ -34,7 +34,8 @@ _Function = TypeVar("_Function", bound=Callable[..., object])
 def _can_cache_on_disk() -> bool:
     """Checks whether numba can write its cache next to the modules, in the user's cache or in NUMBA_CACHE_DIR."""
     try:
-        njit(cache=True)(_can_cache_on_disk)  # Any function of this file would do.
+        # This probes numba's cache directory. Any function of this file would serve.
+        njit(cache=True)(_can_cache_on_disk)
     except RuntimeError as error:
         warnings.warn(
             f"the checker compiles its search anew in each process, which takes some ten seconds: {error};"
@@ -129,7 +130,8 @@ def hash_int(number: int) -> int:
 @kernel
 def step(steps: StepArrays, state: int, op_class: int) -> int:
     """Returns the state after an operation of the class, NONE if it is illegal, or UNKNOWN if the table lacks it."""
-    if len(steps.cells) == 0:  # Assignment form.
+    # Without a transition table, each operation is described by its required and produced state.
+    if len(steps.cells) == 0:
         requires, produces = steps.requires[op_class], steps.produces[op_class]
         if requires != NONE and requires != state:  # noqa: PLR1714 - a tuple is slower to compile and to test
             return NONE
@@ -138,7 +140,7 @@ def step(steps: StepArrays, state: int, op_class: int) -> int:
         return int(produces)
     key = state * steps.width + op_class
     size = len(steps.keys)
-    if size == 0:  # A dense table.
+    if size == 0:  # A hash table size of 0 means that the transition table is dense.
         if key < len(steps.cells):
             return int(steps.cells[key])
         return UNKNOWN

@@ -34,7 +34,8 @@ _MAX_WAITING_EVENTS = 1024
 
 
 class CannotCheckOnlineError(Exception):
-    """The object cannot be checked while its history grows, for example because the frontier exceeded its limit."""
+    """Raised when an object cannot be checked while its history grows, for example because the frontier is too large.
+    """
 
 
 def require_plain_result(model: Model, op: Op) -> None:
@@ -81,16 +82,20 @@ class OnlineSweep:
         self._meter = meter
         self._limit = limit
         # The next three collections identify an operation by the position of its invocation.
-        self._running_ops: dict[int, Op] = {}  # These have not ended yet in the history.
+        # These operations have been invoked, but their completion has not arrived yet.
+        self._running_ops: dict[int, Op] = {}
         self._presumed_info_ops: set[int] = set()
-        self._open_op_indices: dict[int, int] = {}  # The sweep has processed their invocation, but not their return.
+        # The sweep has processed the invocations of these operations, but not their returns.
+        self._open_op_indices: dict[int, int] = {}
         self._waiting_events: list[tuple[int, int, Op]] = []  # A heap of (position, is_return, operation).
         self._problem = _GrowingProblem(model)
         self._sweep = Sweep(self._problem, meter, limit)
 
     @property
     def processed_until(self) -> int:
-        """Returns the position before which all events can be processed: the invocation of the oldest running op."""
+        """Returns the position up to which events can be processed, which is the invocation of the oldest running
+        operation.
+        """
         return next(iter(self._running_ops), NEVER)
 
     @property
@@ -161,7 +166,7 @@ class OnlineSweep:
         return True
 
     def _add_info_op(self, op: Op) -> None:
-        """Makes one more info operation of its class available to all configurations."""
+        """Lets every configuration use one more indeterminate operation of this operation's class."""
         problem, sweep = self._problem, self._sweep
         index = problem.add(op)
         op_class = problem.classes[index]
@@ -176,7 +181,9 @@ class OnlineSweep:
         sweep.available[op_class] += 1
 
     def _trim_frontier(self) -> None:
-        """Discards the trails that led to the frontier, and the info operations that every configuration has used."""
+        """Frees memory: discards the recorded paths to the frontier, and indeterminate operations that all
+        configurations used.
+        """
         sweep = self._sweep
         used_by_all = list(map(min, zip(*(used for *_, used in sweep.frontier), strict=True)))
         if not any(used_by_all):

@@ -67,7 +67,7 @@ _READER, _BLIND, _OTHER = OpKind  # Looking up an enum member takes longer than 
 
 
 class Transitions:
-    """Caches the model's transition function over numbered states and numbered classes of operations.
+    """Caches the model's transition function. States and classes of interchangeable operations are numbered.
 
     Two operations are in the same class if they have the same effect or the same `operation_signature`, which covers
     everything that `Model.step` may inspect. `size_bytes` estimates the memory that the states occupy.
@@ -83,7 +83,7 @@ class Transitions:
             self._signature = partial(user_model_guard.operation_signature, model)
         self.states: list[State] = [model.init]
         self._state_numbers: dict[State, int] = {model.init: 0}
-        self._representatives: list[Op] = []  # One operation of each class.
+        self._representatives: list[Op] = []  # This list holds one example operation of each class.
         self._class_numbers: dict[Hashable, int] = {}
         self._rows: list[dict[int, int]] = [{}]
         self.size_bytes = 0

@@ -1,4 +1,5 @@
-"""Resolves info operations before the search: drops the unobservable ones and gives the forced ones a return.
+"""Simplifies indeterminate operations before the search: drops unobservable ones, and completes those that were
+observed.
 
 Both reductions need the assignment form, in which each operation requires at most one state and produces at most one.
 An operation that observes "the value is not v" does not fit that form, so an object with one is not reduced.
@@ -31,7 +32,7 @@ from .problem import NEVER
 
 
 class _Observations(NamedTuple):
-    """Records for each state the completed operation that requires it and returns first.
+    """Records, for each state, the earliest returning completed operation that observed it.
 
     Both arrays have an extra last entry, so that they can be indexed with NONE (-1).
     """
@@ -41,7 +42,7 @@ class _Observations(NamedTuple):
 
 
 def resolve(arrays: ProblemArrays) -> ProblemArrays | Refuted:
-    """Returns an equivalent problem with fewer info operations. The problem must be in assignment form."""
+    """Returns an equivalent problem with fewer indeterminate operations. `arrays.has_assignment_form` must be true."""
     assert arrays.has_assignment_form
     info_ops = np.flatnonzero(arrays.returned == NEVER)
     if not len(info_ops):
@@ -54,13 +55,14 @@ def resolve(arrays: ProblemArrays) -> ProblemArrays | Refuted:
     producer_counts[arrays.initial_state] += 1
     dropped: list[Int64Array] = []
     while len(info_ops):
-        # Drop the unobservable operations (reduction 5).
+        # Drop the indeterminate operations whose effect nothing can observe (reduction 5).
         is_observable = _observable_states(arrays, observations, info_ops)[arrays.produces[info_ops]]
         dropped.append(info_ops[~is_observable])
         np.subtract.at(producer_counts, arrays.produces[info_ops[~is_observable]], 1)
         info_ops = info_ops[is_observable]
 
-        # Give the forced operations a return (reduction 6).
+        # An indeterminate operation that is the only source of an observed value took effect, so it gets a return
+        # (reduction 6).
         produced = arrays.produces[info_ops]
         is_forced = (producer_counts[produced] == 1) & (observations.first_return[produced] != NEVER)
         if not is_forced.any():
@@ -91,7 +93,7 @@ def _record_observations(
 
 
 def _observable_states(arrays: ProblemArrays, observations: _Observations, info_ops: Int64Array) -> BoolArray:
-    """Computes the set A: the states that completed operations require, closed backwards over info operations."""
+    """Returns the states that completed operations require, directly or through chains of indeterminate operations."""
     is_observable: BoolArray = observations.first_return != NEVER
     conditional_ops = info_ops[arrays.requires[info_ops] >= 0]
     while True:

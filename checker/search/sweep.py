@@ -1,4 +1,4 @@
-"""The frontier sweep: a breadth-first search that carries all possible configurations through the events in order.
+"""Implements the frontier sweep: a breadth-first search that tracks every partial linearization, event by event.
 
 A *configuration* is a tuple (state, done, hideable, used):
 
@@ -47,13 +47,15 @@ Trail = tuple["Trail | None", int]
 
 
 class Reductions(NamedTuple):
-    """Switches the reductions of the sweep on or off. No switch may change a verdict."""
+    """Switches the pruning rules (reductions) of the sweep on or off. No switch may change a verdict."""
 
-    hidden_writes: bool = True  # Reduction 3.
-    earliest_first: bool = True  # Reduction 4.
-    fewest_used: bool = True  # Reduction 2, within the closure of one return.
+    hidden_writes: bool = True  # Reduction 3 handles writes that are overwritten before any operation observes them.
+    earliest_first: bool = True  # Reduction 4 linearizes interchangeable updates in the order of their returns.
+    # Reduction 2 keeps only the paths that used the fewest indeterminate operations, while one return is processed.
+    fewest_used: bool = True
     dominance: bool = True  # Drops dominated configurations from the frontier.
-    merging: bool = True  # Reduction 7, which only the compiled sweep implements.
+    # Reduction 7 merges states that nothing observes any more. Only the compiled sweep implements it.
+    merging: bool = True
 
 
 ALL_REDUCTIONS = Reductions()
@@ -68,7 +70,7 @@ class SweepResult(NamedTuple):
 
 
 class Sweep:
-    """Holds the frontier and the open operations of one sweep.
+    """Runs the frontier sweep in plain Python. Holds the current configurations (the frontier) and the open operations.
 
     A nonzero `width` selects a beam search, which keeps that many configurations and prefers those that have used the
     fewest info operations. Its result is conclusive only if it finds a linearization. With `relaxed`, info operations
@@ -95,7 +97,8 @@ class Sweep:
         self.width = width
         self.relaxed = relaxed
         self.reductions = reductions
-        self.info_classes = list(problem.info_ops_by_class)  # The class of each entry of a configuration's `used`.
+        # Entry i is the class whose used operations are counted in `used[i]` of a configuration.
+        self.info_classes = list(problem.info_ops_by_class)
         self.available = dict.fromkeys(self.info_classes, 0)  # The number of info operations invoked, by class.
         self.bits: dict[int, int] = {}  # The bit of each open operation, by index.
         self.readers: dict[int, int] = {}  # The entries of `bits` that belong to readers.
@@ -106,7 +109,7 @@ class Sweep:
         self._watched_from = watched_from
 
     def decide(self) -> Outcome:
-        """Decides the problem, or gives up when the frontier exceeds the limit. Raises `OutOfBudgetError`."""
+        """Checks linearizability. Gives up when the frontier exceeds the limit. Raises `OutOfBudgetError`."""
         result = self.run()
         if result.give_up_reason is not None:
             return GaveUp(result.give_up_reason)
@@ -155,7 +158,7 @@ class Sweep:
     def process_invocation(self, index: int) -> None:
         """Processes the invocation of an operation that has a return."""
         used_bits = sum(self.bits.values())
-        bit = ~used_bits & (used_bits + 1)  # The lowest free bit.
+        bit = ~used_bits & (used_bits + 1)  # This expression isolates the lowest zero bit of `used_bits`.
         self.bits[index] = bit
         kind = self.problem.kinds[index]
         if kind != OpKind.READER:
@@ -163,7 +166,7 @@ class Sweep:
             if kind == OpKind.BLIND:
                 self.blind_bits |= bit
             return
-        # A reader is linearized at once in every configuration in which it is legal (reduction 1).
+        # A read is linearized at once in every configuration in which it is legal (reduction 1).
         self.meter.spend(len(self.frontier) // _CONFIGURATIONS_PER_STEP)
         self.readers[index] = bit
         op_class = self.problem.classes[index]
@@ -179,7 +182,8 @@ class Sweep:
         self.frontier = frontier
 
     def _prune(self, reached: dict[_Configuration, Trail | None]) -> dict[_Configuration, Trail | None]:
-        """Returns the configurations that no other one dominates, truncated to the width of the beam."""
+        """Returns the configurations that no other one makes redundant. A beam search keeps only as many as its width.
+        """
         frontier = reached
         if len(reached) > 1 and self.reductions.dominance:
             frontier = {}
@@ -197,7 +201,7 @@ class Sweep:
         return frontier
 
     def _dominates(self, strong: _Configuration, weak: _Configuration) -> bool:
-        """Checks whether every continuation of `weak` is also one of `strong`. Both must have the same state.
+        """Checks whether `strong` can be continued in every way that `weak` can. Both must have the same state.
 
         That is the case if three conditions hold:
 
@@ -232,7 +236,8 @@ class _Path(NamedTuple):
 
 
 class _Closure:
-    """Computes all extensions of a frontier by sequences of open operations that end in the returning operation."""
+    """Processes one return: extends each configuration by open operations until the returning operation is linearized.
+    """
 
     def __init__(self, sweep: Sweep, target: int) -> None:
         self.sweep = sweep
@@ -257,7 +262,8 @@ class _Closure:
                 self._add_reached(configuration, trail)
                 continue
             if hideable & bit:
-                # The target can be hidden: it is linearized directly before the blind write that made it hideable.
+                # The returning write can be linearized unobserved, directly before an earlier blind write that
+                # overwrites it.
                 self._add_reached((state, done | bit, hideable, used), (trail, ~self.target))
             self._enqueue(_Path(configuration, is_unobserved=False, trail=trail))
         max_beam_paths = BEAM_PATHS_PER_CONFIGURATION * sweep.width
@@ -279,7 +285,7 @@ class _Closure:
         self.reached.setdefault((state, done & ~self.target_bit, hideable & ~self.target_bit, used), trail)
 
     def _enqueue(self, path: _Path) -> None:
-        """Queues a path, unless an otherwise equal path has used no more info operations of any class.
+        """Queues a path, unless an otherwise equal path has used no more indeterminate operations of any class.
 
         Without this check, two info operations could lead back and forth between the same states.
         """
@@ -295,7 +301,7 @@ class _Closure:
         self._queue.append(path)
 
     def _extend_by_open_updates(self, path: _Path) -> None:
-        """Extends the path by each open update that is worth trying.
+        """Extends the search path by each open update that the pruning rules allow.
 
         A blind write is not tried directly after an unobserved write. That order would hide the first write, and it is
         already covered by the first write's bit in `hideable` (reduction 3).
@@ -340,7 +346,9 @@ class _Closure:
             if (path.is_unobserved and is_blind) or (hides_writes and not self._has_observer(next_state, done)):
                 continue
             if any(not bit & (done | hideable) for bit in self._updates_by_class.get(op_class, {}).values()):
-                continue  # An open update of this class goes first, because an info op can wait forever (reduction 4).
+                # An interchangeable open update goes first, because an indeterminate operation has no deadline
+                # (reduction 4).
+                continue
             next_used = used
             if not sweep.relaxed:
                 next_used = (*used[:group], used[group] + 1, *used[group + 1 :])
@@ -350,7 +358,8 @@ class _Closure:
             self._add_extension(_Path((next_state, done, next_hideable, next_used), hides_writes, (path.trail, index)))
 
     def _add_extension(self, path: _Path) -> None:
-        """Linearizes the open readers that are now legal (reduction 1), and then records or queues the result."""
+        """Linearizes the open reads that have become legal (reduction 1), and then records or queues the extended path.
+        """
         (state, done_before, hideable, used), is_unobserved, trail = path
         done = done_before
         problem = self.sweep.problem
@@ -364,7 +373,7 @@ class _Closure:
             self._enqueue(_Path((state, done, hideable, used), is_unobserved and done == done_before, trail))
 
     def _must_wait(self, index: int, bit: int, done: int, hideable: int) -> bool:
-        """Checks whether an open update of the same class returns earlier and therefore goes first (reduction 4).
+        """Checks whether an interchangeable open update returns earlier, and so must be linearized first (reduction 4).
 
         The reduction swaps the two updates in a continuation, so this update must be able to take the position of the
         earlier one. If the earlier one is hideable, its position may lie in the past. In that case both orders are
@@ -400,7 +409,9 @@ class _Closure:
 
 
 def trail_to_order(problem: Problem, trail: Trail | None) -> list[int]:
-    """Returns the linearization that a trail describes. A hidden write goes directly before the latest blind write."""
+    """Returns the linearization that a search path describes. An unobserved write goes just before the write that hid
+    it.
+    """
     entries = []
     while trail is not None:
         trail, entry = trail

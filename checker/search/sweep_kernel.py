@@ -1,4 +1,4 @@
-"""The numba kernel of the compiled frontier sweep, which `compiled_sweep.py` drives.
+"""Implements the inner loops of the frontier sweep for numba. `compiled_sweep.py` calls them.
 
 This is the algorithm of `sweep.py`, which defines configurations and explains why the sweep is exact. `problem.py`
 lists the numbered reductions. Each reduction is restated here at the code that relies on it.
@@ -22,12 +22,12 @@ from .kernels import SOURCE_CHECKSUM, hash_int, inner_kernel, kernel, lowest_set
 from .problem import NEVER, OpKind
 from .sweep import BEAM_PATHS_PER_CONFIGURATION
 
-# Statuses that the kernels return.
-CONTINUE = 0  # An inner kernel completed its work. `run` never returns this.
+# The compiled functions return one of these status codes.
+CONTINUE = 0  # An inner function completed its work. The entry point never returns this status.
 FINISHED = 1  # All requested events were processed.
 IMPOSSIBLE = 2  # The returning operation cannot be linearized. The frontier is still the one before its return.
-MISSING_TRANSITION = 3  # The table lacks the cell (MISSING_STATE, MISSING_CLASS).
-PAUSED = 4  # It is time to check the budget.
+MISSING_TRANSITION = 3  # The transition table lacks the entry (MISSING_STATE, MISSING_CLASS).
+PAUSED = 4  # The sweep paused so that the caller can check the budget.
 OUT_OF_SLOTS = 5  # More than SLOT_COUNT operations are open.
 OUT_OF_ROWS = 6  # There is no room for another configuration.
 OUT_OF_GROUPS = 7  # There is no column for another group of info operations.
@@ -41,16 +41,16 @@ BY_CLASS_ROWS = 2
 # Columns of `SweepMemory.rows`. Each row is a configuration.
 STATE = 0
 DONE = 1  # The bit mask of the open operations that are linearized.
-HIDEABLE = 2  # The bit mask of the open blind writes that can be hidden before another blind write.
+HIDEABLE = 2  # This masks the open blind writes that can be linearized unobserved, just before another blind write.
 UNOBSERVED = 3  # In a queued path: 1 if nothing has observed the effect of the last operation yet.
-NEXT = 4  # The next row in a linked list.
-USED = 5  # The first word of the packed counters of used info operations.
+NEXT = 4  # This column links to the next row in a linked list.
+USED = 5  # The packed counters of used indeterminate operations start in this column.
 # Two columns are reused for the configurations after a return, once their first meaning is no longer needed.
 _IS_DOMINATED = UNOBSERVED
 _TOTAL_USED = NEXT
 
 # Rows of `SweepMemory.moves`.
-CLASS = 0  # NONE marks a free group column.
+CLASS = 0  # This row holds the class of the operation, or NONE if the group column is free.
 RETURN = 1  # The position of an open operation's return.
 GOES_AFTER = 2  # The bit mask of the open updates of the same class that must be linearized first (reduction 4).
 KIND = 3  # The `OpKind` of a group.
@@ -74,11 +74,11 @@ FEWEST_USED = 3
 DOMINANCE = 4
 MERGING = 5
 RELAXED = 6  # Whether info operations may be used any number of times.
-BEAM_WIDTH = 7  # 0 for an exact sweep.
+BEAM_WIDTH = 7  # The beam width is 0 for an exact sweep.
 CAPACITY = 8  # The maximum number of rows in the frontier.
 # Entries of `SweepMemory.scalars` that hold the progress of the sweep.
 EVENT = 9  # The index of the current event.
-PHASE = 10  # How far the current return has been processed.
+PHASE = 10  # This entry says how far the current return has been processed.
 FRONTIER_SIZE = 11
 REACHED_COUNT = 12  # The number of configurations after the current return.
 QUEUE_SIZE = 13
@@ -89,13 +89,13 @@ STEPS = 16  # The steps taken in this call of `run`.
 OPEN = 17
 READERS = 18
 BLIND_WRITES = 19
-UNCONDITIONAL = 20  # In assignment form: the operations that require no state.
+UNCONDITIONAL = 20  # This masks the operations that require no particular state. It is used only in assignment form.
 # Entries of `SweepMemory.scalars` that identify the transition that the table lacks.
 MISSING_STATE = 21
 MISSING_CLASS = 22
 SCALAR_COUNT = 23
 
-# Values of PHASE.
+# The entry PHASE has one of these values.
 NOT_STARTED = 0
 _EXTENDING = 1
 _PRUNING = 2
@@ -107,8 +107,8 @@ HASH_TABLE_COUNT = 2
 _ROW_BITS = 32
 _ROW_MASK = (1 << _ROW_BITS) - 1
 
-# The numbers of used info operations are packed four to a word. The top bit of each counter is kept free, so that all
-# four counters can be compared with one subtraction.
+# Each counter of used indeterminate operations takes 16 bits, so four fit in a word. The top bit of each counter stays
+# zero, so that all four can be compared with one subtraction.
 COUNTERS_PER_WORD = 4
 MAX_COUNTER = (1 << 15) - 1
 _COUNTER_BITS = 16
@@ -122,7 +122,7 @@ _MAX_COMPARISONS = 64
 
 
 class SweepMemory(NamedTuple):
-    """Holds the arrays that the closure of a return works on. The constants above describe their layout.
+    """Holds the arrays that are used while a return is processed. The constants above describe their layout.
 
     `rows` has three regions: the frontier from row 0, the configurations after the current return from row CAPACITY,
     and the queue of paths towards that return from row 2 * CAPACITY. `hash_tables` indexes the last two regions.
@@ -139,11 +139,11 @@ class SweepMemory(NamedTuple):
 class SweepInput(NamedTuple):
     """Holds the arrays that only the event handlers need: the operations, and two indexes of those that are open."""
 
-    events: Int32Array  # See `arrays.encode_events`.
+    events: Int32Array  # `arrays.encode_events` describes the encoding.
     classes: Int64Array
     kinds: Int8Array
     returned: Int64Array
-    slot_of_op: Int8Array  # Valid while the operation is open.
+    slot_of_op: Int8Array  # An entry is valid only while its operation is open.
     by_class: Int64Array
 
 
@@ -178,12 +178,13 @@ def run(
     return FINISHED
 
 
-# ---- Events
+# ---- Handlers for invocations and returns
 
 
 @inner_kernel
 def _process_invocation(inputs: SweepInput, memory: SweepMemory, index: int) -> int:
-    """Assigns a slot to an operation that has a return."""
+    """Processes the invocation of a completed operation, and assigns it a bit (slot) in the masks of open operations.
+    """
     scalars, moves = memory.scalars, memory.moves
     if scalars[OPEN] == (1 << SLOT_COUNT) - 1:
         return OUT_OF_SLOTS
@@ -216,7 +217,7 @@ def _process_invocation(inputs: SweepInput, memory: SweepMemory, index: int) -> 
 
 @inner_kernel
 def _read_eagerly(memory: SweepMemory, slot: int) -> bool:
-    """Linearizes a new reader in every configuration in which it is legal (reduction 1).
+    """Linearizes a newly invoked read in every configuration in which it is legal (reduction 1).
 
     This loses nothing, because the reader can be moved to the front of any continuation. Returns False, without
     changing a configuration, if the table lacks a transition.
@@ -236,7 +237,9 @@ def _read_eagerly(memory: SweepMemory, slot: int) -> bool:
 
 @inner_kernel
 def _order_within_class(by_class: Int64Array, moves: Int64Array, op_class: int, slot: int) -> None:
-    """Orders a new update among the open updates of its class by return (reduction 4). Info operations come last."""
+    """Orders a new update among interchangeable open updates by return (reduction 4). Indeterminate operations come
+    last.
+    """
     bit = 1 << slot
     others = by_class[OPEN_UPDATES, op_class]
     while others:
@@ -275,7 +278,9 @@ def _release_slot(inputs: SweepInput, memory: SweepMemory, index: int) -> None:
 
 @inner_kernel
 def _process_info_op(inputs: SweepInput, memory: SweepMemory, index: int) -> int:
-    """Counts an info operation in the group of its class, instead of giving it a slot (reduction 2)."""
+    """Counts an indeterminate operation in its group of interchangeable ones, instead of giving it a slot (reduction
+    2).
+    """
     moves, requires = memory.moves, memory.steps.requires
     op_class = inputs.classes[index]
     move = inputs.by_class[GROUP_MOVE, op_class]
@@ -372,12 +377,12 @@ def _discard_used_info_ops(memory: SweepMemory, by_class: Int64Array) -> None:
             by_class[GROUP_MOVE, op_class] = NONE
 
 
-# ---- The closure of a return. `target` is the slot of the returning operation.
+# ---- Extending configurations until the returning operation, whose slot is `target`, is linearized
 
 
 @inner_kernel
 def _start_closure(memory: SweepMemory, target: int) -> bool:
-    """Queues the configurations of the frontier as the first paths. Returns False if there is no room."""
+    """Starts to process a return by queueing every configuration of the frontier. Returns False if there is no room."""
     scalars, rows = memory.scalars, memory.rows
     bit = 1 << target
     scalars[GENERATION] += 1
@@ -389,7 +394,8 @@ def _start_closure(memory: SweepMemory, target: int) -> bool:
         if not done & bit:
             if not _enqueue(memory, state, done, hideable, 0, row, NO_MOVE):
                 return False
-            # A hideable target can also be linearized directly before the write that made it hideable (reduction 3).
+            # The returning write may also be linearized unobserved, just before the blind write that overwrites it
+            # (reduction 3).
             if not hideable & bit:
                 continue
         if not _add_reached(memory, state, done | bit, hideable, bit, row, NO_MOVE):
@@ -399,7 +405,7 @@ def _start_closure(memory: SweepMemory, target: int) -> bool:
 
 @inner_kernel
 def _extend_queued_paths(memory: SweepMemory, target: int, max_steps: int) -> int:
-    """Extends every path in the queue, including the paths that this adds to it."""
+    """Extends every search path in the queue, including the paths that are queued along the way."""
     scalars = memory.scalars
     width = scalars[BEAM_WIDTH]
     while scalars[CURSOR] < scalars[QUEUE_SIZE]:
@@ -423,7 +429,8 @@ def _extend_path(memory: SweepMemory, row: int, target: int) -> int:
     scalars, rows, moves = memory.scalars, memory.rows, memory.moves
     candidates = scalars[OPEN] & ~rows[row, DONE] & ~scalars[READERS]
     if rows[row, UNOBSERVED]:
-        # A blind write would hide the unobserved write before it. HIDEABLE already covers that order (reduction 3).
+        # A blind write here would overwrite an unobserved write. The HIDEABLE mask already covers that order (reduction
+        # 3).
         candidates &= ~scalars[BLIND_WRITES]
     updates = _filter_legal(memory, rows[row, STATE], candidates)
     if updates == UNKNOWN:
@@ -491,7 +498,8 @@ def _try_move(memory: SweepMemory, row: int, move: int, target: int) -> int:
             return CONTINUE
     if is_info and _get_used(rows, row, move - SLOT_COUNT) == MAX_COUNTER:
         return COUNTER_OVERFLOW
-    readers = _filter_legal(memory, next_state, scalars[READERS] & ~next_done)  # Eager reads (reduction 1).
+    # Reads that have become legal are linearized at once (reduction 1).
+    readers = _filter_legal(memory, next_state, scalars[READERS] & ~next_done)
     if readers == UNKNOWN:
         return MISSING_TRANSITION
     next_done |= readers
@@ -592,7 +600,7 @@ def _is_still_required(states: Int64Array, state: int, done: int) -> bool:
 def _enqueue(
     memory: SweepMemory, state: int, done: int, hideable: int, unobserved: int, parent: int, move: int
 ) -> bool:
-    """Queues a path, unless an otherwise equal path has used no more info operations of any group.
+    """Queues a path, unless an otherwise equal path has used no more indeterminate operations of any group.
 
     Without this check, two info operations could lead back and forth between the same states. Returns False if there is
     no room.
@@ -606,7 +614,7 @@ def _enqueue(
     if head != NONE:
         if _is_redundant_path(scalars, rows, head, row):
             return True
-        # The head stays in the hash table, and the new path is linked in after it.
+        # The first path of the list stays in the hash table, and the new path is linked in after it.
         rows[row, NEXT] = rows[head, NEXT]
         rows[head, NEXT] = row
     else:
@@ -722,7 +730,7 @@ def _has_used_no_more(rows: Int64Array, row: int, other: int) -> bool:
 
 @inner_kernel
 def _dominates(scalars: Int64Array, rows: Int64Array, strong: int, weak: int) -> bool:
-    """Checks whether every continuation of `weak` is also one of `strong`. Both must have the same state.
+    """Checks whether `strong` can be continued in every way that `weak` can. Both must have the same state.
 
     Each open operation that only one of the two has linearized must be a reader that `strong` has linearized, or a
     blind write that `strong` can still either hide or use (reduction 3). `strong` must be able to hide every
@@ -739,7 +747,7 @@ def _dominates(scalars: Int64Array, rows: Int64Array, strong: int, weak: int) ->
 
 @inner_kernel
 def _drop_dominated(scalars: Int64Array, rows: Int64Array, hash_tables: Int64Array, max_steps: int) -> bool:
-    """Removes the dominated configurations from those after the return.
+    """Removes each configuration after the return that another one makes redundant (dominates).
 
     The configurations are linked into one list per state and compared within that list. Returns False if it is time to
     check the budget; the next call then resumes at CURSOR.
@@ -779,7 +787,7 @@ def _drop_dominated(scalars: Int64Array, rows: Int64Array, hash_tables: Int64Arr
 
 @inner_kernel
 def _mark_dominated(scalars: Int64Array, rows: Int64Array, row: int, other: int) -> bool:
-    """Compares `row` with the list that starts at `other`, and marks the dominated side of each pair.
+    """Compares `row` with each row in the linked list that starts at `other`, and marks the redundant row of each pair.
 
     Returns True if `row` itself is dominated.
     """
@@ -805,7 +813,8 @@ def _truncate_to_beam(scalars: Int64Array, rows: Int64Array, group_count: int) -
         rows[row, _TOTAL_USED] = 0
         for group in range(group_count):
             rows[row, _TOTAL_USED] += _get_used(rows, row, group)
-    cutoff = 0  # The smallest total for which the configurations up to that total fill the beam.
+    # The cutoff is the smallest count of used operations at which the configurations up to that count fill the beam.
+    cutoff = 0
     while _count_rows_up_to(rows, start, end, cutoff) < scalars[BEAM_WIDTH]:
         cutoff += 1
     room_at_cutoff = scalars[BEAM_WIDTH] - _count_rows_up_to(rows, start, end, cutoff - 1)

@@ -1,4 +1,4 @@
-"""Defines what the modules of this package share: the four session guarantees, their results, and sessions."""
+"""Defines the four session guarantees, the result of checking one, and how operations are grouped into sessions."""
 
 from __future__ import annotations
 

@@ -118,7 +118,7 @@ def _result_as_dict(result: GuaranteeResult) -> dict[str, Any]:
 
 
 def _combine_results(results: Sequence[GuaranteeResult], undecided_keys: int) -> GuaranteeResult:
-    """Combines the results of several objects: a violation beats an undecided result, which beats one that holds."""
+    """Combines the results of several objects: violated if any is violated, else undecided if any is undecided."""
     for holds in (False, None):
         for result in results:
             if result.holds is holds:
@@ -160,7 +160,7 @@ def _describe_staleness(read: StaleRead) -> str:
 
 def _format_milliseconds(milliseconds: float) -> str:
     if milliseconds == 0:
-        return "0"  # not "-0"
+        return "0"  # This avoids printing "-0".
     if abs(milliseconds) < 100:
         return f"{milliseconds:.3g}"
     return f"{milliseconds:,.0f}"

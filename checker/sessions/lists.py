@@ -75,7 +75,7 @@ def read_elements(op: Op) -> Elements:
 
 
 def representative_reads(operations: Sequence[Op], reads: ElementsByRead) -> list[Op]:
-    """Returns the reads that must be examined to see every order of elements that any read showed.
+    """Returns a subset of the reads that together show every order of elements that any read returned.
 
     This is only the longest read if all others are prefixes of it. Otherwise it is all reads, the shortest first.
     """
@@ -158,7 +158,9 @@ def _writes_follow_reads_violations(
                 if op.f == "read":
                     elements = reads[op.invoked]
                     if len(representatives) == 1:
-                        elements = elements[last_index + 1 :]  # All reads are prefixes, so only the new part matters.
+                        # All reads are prefixes of one list, so only the elements beyond the previous read need
+                        # checking.
+                        elements = elements[last_index + 1 :]
                     for element in elements:
                         index = read.indices.get(element, len(read.indices))
                         if index > last_index:

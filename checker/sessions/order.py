@@ -1,4 +1,4 @@
-"""Decides whether blocks of versions can be ordered consistently with real time and with additional constraints."""
+"""Decides whether groups of register versions (blocks) have an order that respects real time and given constraints."""
 
 from __future__ import annotations
 
@@ -20,9 +20,10 @@ def has_order(ends: Sequence[int], starts: Sequence[int], edges: Sequence[tuple[
         if source != target:
             in_degree[target] += 1
             successors.setdefault(source, []).append(target)
-    # Removed blocks are deleted lazily from both of these.
+    # Blocks that are already ordered are deleted lazily from the stack and the heap below.
     by_end = sorted(range(len(ends)), key=ends.__getitem__, reverse=True)  # a stack, with the earliest end on top
-    ready = [(starts[block], block) for block in by_end if not in_degree[block]]  # a heap of blocks without edges
+    # This is a heap of the blocks that have no incoming edges.
+    ready = [(starts[block], block) for block in by_end if not in_degree[block]]
     heapify(ready)
     is_removed = [False] * len(ends)
     while by_end:

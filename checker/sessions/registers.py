@@ -46,7 +46,8 @@ from .staleness import MAX_LISTED_EVENTS, MAX_WORST_READS, StaleRead, StaleReads
 
 
 class _BlockSpans(NamedTuple):
-    """Places each block in time: its first version had taken effect by `ends`, and its last not before `starts`."""
+    """Holds time bounds for each block: its first version took effect by `ends`, and its last one not before `starts`.
+    """
 
     ends: Int64Array
     starts: Int64Array
@@ -55,16 +56,16 @@ class _BlockSpans(NamedTuple):
 class _Versions(NamedTuple):
     """The versions of a register. A version has the index of its update; the initial value has the last index."""
 
-    # These four are indexed by version.
+    # The next four arrays are indexed by version.
     is_version: BoolArray  # false for reads, and for updates that are not known to have taken effect
     block: Int64Array  # Block 0 starts with the initial value.
     index_in_block: Int64Array
     end: Int64Array  # the position by which the version had certainly taken effect
-    # This is indexed by state, and is meaningful for the states that some operation observed.
+    # The next array is indexed by state, and is meaningful only for the states that some operation observed.
     by_state: Int64Array
-    # These two are indexed by block.
+    # The next two arrays are indexed by block.
     spans: _BlockSpans
-    rank: Int64Array  # the rank in the order L; see the module's docstring
+    rank: Int64Array  # This is the block's rank in the order that the module's docstring calls L.
     # True if the updates, regardless of any guarantee, have an order that respects real time.
     respects_real_time: bool
 
@@ -176,7 +177,7 @@ def _find_ambiguity(register: _RegisterHistory, resolved: ProblemArrays) -> str 
 
 
 def _build_versions(ops: ProblemArrays, resolved: ProblemArrays, blocks: zones.Blocks) -> _Versions:
-    initial = len(ops.rows)  # the version of the initial value
+    initial = len(ops.rows)  # The initial value gets the version number after those of all operations.
     updates = resolved.rows[resolved.produces != NONE]
     is_version = np.zeros(initial + 1, np.bool_)
     is_version[updates] = is_version[initial] = True
@@ -218,7 +219,7 @@ def _build_versions(ops: ProblemArrays, resolved: ProblemArrays, blocks: zones.B
 def _tighten_ends(
     ops: ProblemArrays, updates: Int64Array, block: Int64Array, end: Int64Array
 ) -> tuple[Int64Array, bool]:
-    """Lowers the `end` of each update to the smallest among itself and the later updates of its block.
+    """Lowers each update's deadline `end` to the earliest deadline of itself and the later updates in its cas chain.
 
     A version must have taken effect before its successors did. `updates` must be sorted by block, and by position in
     the block. Returns their new ends, and whether each block respects real time internally, which it does unless an
@@ -229,19 +230,21 @@ def _tighten_ends(
     offset = block[updates] * limit
     latest_invocation = np.maximum.accumulate(ops.invoked[updates] + offset) - offset
     is_consistent = not (end[updates] < latest_invocation).any()
-    stand_in_for_never = limit - 1  # NEVER itself would reach into the ranges of other blocks.
+    stand_in_for_never = limit - 1  # Using NEVER itself would overflow into the number ranges of other blocks.
     shifted_ends = np.minimum(end[updates], stand_in_for_never) + offset
     tightened = np.minimum.accumulate(shifted_ends[::-1])[::-1] - offset
     return np.where(tightened == stand_in_for_never, NEVER, tightened), is_consistent
 
 
 def _can_order_blocks(spans: _BlockSpans, rank: Int64Array, edges: Int64Array) -> bool:
-    """Computes `has_order` for all blocks, but passes it only those in ranges that backward edges cover.
+    """Checks whether all blocks can be ordered. Only blocks that an edge against the order `rank` spans need the full
+    test.
 
     `edges` has the shape (n, 2). The module's docstring explains why the other blocks cannot be on a cycle.
     """
     backward_edges = edges[rank[edges[:, 0]] > rank[edges[:, 1]]]
-    # Real time has edges too. For each block, find the highest rank among the blocks that ended before it started.
+    # Real-time order adds edges too. For each block, find the highest rank among the blocks that ended before it
+    # started.
     by_end = np.argsort(spans.ends, kind="stable")
     running_max_rank = np.concatenate([[-1], np.maximum.accumulate(rank[by_end])])
     max_predecessor_rank = running_max_rank[np.searchsorted(spans.ends[by_end], spans.starts)]
@@ -277,7 +280,7 @@ class _SessionAccesses:
         is_write = np.repeat([False, True], [len(reads), len(writes)])
         version = np.concatenate([versions.by_state[ops.requires[reads]], writes])
         order = np.lexsort((is_write, op_index, first_op_of_session[session[op_index]]))
-        # These four have one entry per access.
+        # The next four arrays have one entry per read or write access.
         self._op_index = op_index[order]
         self._is_write = is_write[order]
         self._version = version[order]

@@ -49,7 +49,7 @@ class StaleReads(NamedTuple):
 
 
 class _Append(NamedTuple):
-    """An append that took effect. `end` is the position by which it certainly had, and `end_time` is its timestamp."""
+    """An append that took effect. It had certainly done so by the position `end`, whose timestamp is `end_time`."""
 
     invoked: int
     invoke_time: int | None
@@ -87,7 +87,7 @@ def find_stale_list_reads(operations: Sequence[Op], until: int = NEVER) -> Stale
     if len(representatives) == 1:
         longest_list = lists[representatives[0].invoked]
         appends = [appends_by_element.pop(element, _NO_APPEND) for element in longest_list]
-        appends += appends_by_element.values()  # those that no read shows
+        appends += appends_by_element.values()  # The remaining appends are those whose elements no read returned.
         stale = _find_stale_prefixes(reads, lists, appends)
     else:
         appends = list(appends_by_element.values())
@@ -141,7 +141,9 @@ def _find_proper_prefixes(lists: Collection[Elements]) -> set[Elements]:
 def _find_effective_appends(
     operations: Sequence[Op], reads: Sequence[Op], lists: ElementsByRead
 ) -> dict[Hashable, _Append]:
-    """Returns, by element, the appends that were acknowledged or observed by a read. The earlier of the two counts."""
+    """Maps each element to its append, if that was acknowledged or read. The earlier of those two events becomes its
+    `end`.
+    """
     first_read: dict[Hashable, Op] = {}
     for op in sorted(reads, key=lambda read: -(read.returned or 0)):
         first_read.update(dict.fromkeys(lists[op.invoked], op))

@@ -84,7 +84,7 @@ def analyze_history(
     findings = Findings(TransactionTable(history.operations))
     try:
         table = build_table(history, meter, of_lists=of_lists)
-        # Inference holds about a dozen micro-operation columns at once, and as many edge columns.
+        # Dependency inference holds about a dozen arrays per micro-operation at once, and as many per edge.
         meter.spend(1, 8 * (len(table.elements) + 16 * len(table.kind)))
         findings = Findings(table)
         if of_lists:
@@ -157,7 +157,9 @@ def _forbids_any(consistency_model: str, counts: dict[str, int]) -> bool:
 
 
 def _stronger_model_fails(consistency_model: str, stronger_model: str, cause: str) -> Decision:
-    """Returns the unknown verdict for a model that can only be confirmed through a stronger one, which failed."""
+    """Returns an unknown result for a consistency model that can only be confirmed through a stronger one, which is
+    violated.
+    """
     reason = (
         f"the checker can't find all that {consistency_model} forbids, "
         f"and the stronger {stronger_model} does not hold: {cause}"

@@ -25,7 +25,7 @@ SERIALIZABLE_BY_SUFFIX = {"": "serializable", PROCESS_SUFFIX: "strong-session-se
 """The models that forbid every cycle, by the kind of edges that they add to the dependencies."""
 CYCLE_KINDS = ("G0", "G1c", "G-single", "G-nonadjacent", "G2-item")
 
-# The anomalies of `visibility.py`, which are searched for only if the cycles do not decide the model.
+# `visibility.py` finds these anomalies. They are searched for only if the dependency cycles leave the verdict open.
 OBSERVED_TXN_VANISHES = "observed-transaction-vanishes"
 FRACTURED_READ = "fractured-read"
 G_MONOTONIC = "G-monotonic"
@@ -118,11 +118,12 @@ _IMPLIED_ANOMALIES: dict[str, tuple[str, ...]] = {
     "G0": ("G1c",),
     "G-single": ("G-nonadjacent",),
     "G-nonadjacent": ("G2-item",),
-    "incompatible-order": ("G1a",),  # One of the two lists was never committed.
+    "incompatible-order": ("G1a",),  # Of two incompatible lists, one was never committed, which is an aborted read.
     "dirty-update": ("G1a",),
-    "future-read": ("G1c",),  # The transaction depends on itself.
+    "future-read": ("G1c",),  # A transaction that reads its own later write depends on itself.
     "lost-update": ("G2-item",),
-    LOST_WRITE: ("G-single-realtime",),  # A model that allows stale reads allows them indefinitely.
+    # A model that allows stale reads allows them forever, so a lost write only violates the real-time models.
+    LOST_WRITE: ("G-single-realtime",),
 }
 """Maps an anomaly to those that it implies. A model that forbids an implied anomaly also forbids the original one.
 
@@ -146,7 +147,7 @@ The checker confirms such a model only by confirming the stronger one.
 
 
 class OrderQuery(NamedTuple):
-    """States what a version order must satisfy for a model to hold.
+    """States what a version order must satisfy for a consistency model to hold.
 
     The order must produce no cycle of `cycle_kind` or of a more severe kind, including the edges that `suffix` names.
     `cycle_kind` is None if the version order does not matter. If `stronger_model` is set, the query is about that model
@@ -182,12 +183,12 @@ def canonical_name(name: str) -> str:
 
 @cache
 def forbids(model: str, anomaly: str) -> bool:
-    """Checks whether the anomaly rules out the model."""
+    """Checks whether the consistency model forbids the anomaly."""
     return not _with_implied_anomalies(anomaly).isdisjoint(_forbidden_anomalies(model))
 
 
 def summarize_models(anomalies: Iterable[str]) -> Mapping[str, list[str]]:
-    """Classifies the models for a history with these anomalies.
+    """Classifies the consistency models by whether a history with these anomalies can satisfy them.
 
     `all_not` lists the models that are ruled out, `not` the weakest of those, and `may_hold` the strongest of the rest.
     """

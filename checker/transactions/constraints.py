@@ -1,4 +1,4 @@
-"""Turns the known facts about a history's version order into a scheduling problem for one consistency model.
+"""Expresses what is known about a history's version order as ordering constraints for one consistency model.
 
 A history does not always reveal the order in which the versions of a key were installed. A consistency model holds if
 *some* version order produces no cycle that the model forbids. `OrderFacts` holds the facts that every version order
@@ -23,7 +23,7 @@ from .table import NEVER, TransactionTable
 INITIAL = -1
 """The fictitious transaction that wrote the initial version of every key."""
 
-# The kinds of cycles that depend on the version order. A model that forbids one also forbids those listed before it.
+# These kinds of cycles depend on the version order. A model that forbids one also forbids those listed before it.
 G_SINGLE = "G-single"
 G_NONADJACENT = "G-nonadjacent"
 G2_ITEM = "G2-item"
@@ -83,7 +83,7 @@ class OrderFacts(NamedTuple):
 
 
 class OrderConstraints:
-    """A set of nodes that must be put into a serial order.
+    """Holds graph nodes for transactions, and the constraints that a serial order of these nodes must satisfy.
 
     The nodes are transactions (or their halves), one node for `INITIAL`, and auxiliary nodes that encode real time.
 
@@ -196,7 +196,7 @@ class OrderConstraints:
             versions = sorted(
                 (first_return, writer) for writer, (first_return, _) in spans.items() if writer != INITIAL
             )
-            chain_base = len(self.time_hints) - 1  # Node chain_base + i follows the first i versions.
+            chain_base = len(self.time_hints) - 1  # Node `chain_base + i` is ordered after the first i versions.
             for index, (first_return, writer) in enumerate(versions):
                 last_invocation = spans[writer][1]
                 earlier_count = bisect_left(versions, (last_invocation, INITIAL))

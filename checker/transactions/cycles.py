@@ -164,7 +164,7 @@ def _charge_graph_pass(meter: BudgetMeter, graph: CsrGraph) -> None:
 
 
 def _kinds_without_cycle(graph: DependencyGraph, extra_edges: int) -> list[str]:
-    """Returns the kinds of cycles that the dependencies and `extra_edges` do not form, so that more edges still could.
+    """Returns the kinds of cycles that do not yet occur in the graph of dependencies plus `extra_edges`.
 
     Each kind is decided in linear time, from the strongly connected components of the edges that it may use. For
     G-nonadjacent, these are the components of `_build_nonadjacent_rw_graph`. That graph also covers G-single, because a
@@ -194,7 +194,7 @@ def _build_nonadjacent_rw_graph(graph: CsrGraph, extra_edges: int) -> CsrGraph:
     leaves_first_copy = leaves_second_copy | is_rw
     first_copy_target = np.where(is_rw, graph.target + count, graph.target)
     second_copy_target = np.where(is_auxiliary, graph.target + count, graph.target)
-    # Both halves are sorted by source and the second has the higher numbers, so the concatenation is sorted too.
+    # Both halves are sorted by source node, and the second half has higher node numbers, so the result is sorted too.
     source = np.concatenate([graph.source[leaves_first_copy], graph.source[leaves_second_copy] + count])
     target = np.concatenate([first_copy_target[leaves_first_copy], second_copy_target[leaves_second_copy]])
     kind = np.concatenate([graph.kind[leaves_first_copy], graph.kind[leaves_second_copy]])
@@ -208,7 +208,7 @@ def _kinds_closed_by_real_time(graph: DependencyGraph, candidates: list[str]) ->
         starts, _ = _find_realtime_starts(graph, kind)
         return len(starts) > 0
 
-    # The paths of the last candidate include those of all others, so one test settles the common case.
+    # The last candidate kind allows all paths that the others allow, so testing it first settles the common case.
     if not candidates or not has_path_to_the_past(candidates[-1]):
         return []
     kinds = {kind for kind in candidates if kind != "G-nonadjacent" and has_path_to_the_past(kind)}
@@ -238,7 +238,7 @@ def _find_realtime_starts(graph: DependencyGraph, kind: str) -> tuple[Ints, Ints
     )
     run_kernel(kernels.find_earliest_returns, columns, order, base_edges, earliest, earliest_via_rw)
     if kind == "G-single":
-        # `earliest_via_rw` is correct only after a second pass.
+        # The kernel runs twice, because `earliest_via_rw` is correct only after the second pass.
         run_kernel(kernels.find_earliest_returns, columns, order, base_edges, earliest, earliest_via_rw)
         earliest = earliest_via_rw
     starts = np.flatnonzero(earliest[: graph.txn_count] < graph.table.invoked)
@@ -321,7 +321,7 @@ class _ComponentSearch:
         if len(subgraph.target) > _MAX_EDGES_OF_SMALL_COMPONENT:
             max_visits = _MAX_EDGE_VISITS
         visits_left = max_visits
-        edge_kinds = subgraph.kind.copy()  # A removed edge gets the kind 0.
+        edge_kinds = subgraph.kind.copy()  # The array is copied because an edge is removed by setting its kind to 0.
         best_cycle: list[int] = []
         best_length = NEVER
         while len(starts) and visits_left > 0:
@@ -352,12 +352,13 @@ class _ComponentSearch:
         return self._build_cycle(best_cycle)
 
     def find_any_cycle(self, mask: int) -> Cycle:
-        """Returns some cycle over the kinds of edges in `mask`."""
+        """Returns any one cycle that uses only the kinds of edges in `mask`."""
         start = np.flatnonzero(self.subgraph.kind & mask)[:1]
         rule = PathRule(BASE_ONLY, mask, initial_state=0, accepting_states=0b01)
         path, _ = self._find_return_path(start, np.zeros(self.subgraph.node_count, np.int32), rule, _MAX_EDGE_VISITS)
         cycle = self._build_cycle([int(start[0]), *path])
-        assert cycle is not None  # A shortest path without states visits no node twice.
+        # This search tracks no path state, so its shortest path visits no node twice and always gives a cycle.
+        assert cycle is not None
         return cycle
 
     def _find_return_path(self, edges: Ints, component: Ints, rule: PathRule, max_visits: int) -> tuple[list[int], int]:
@@ -394,7 +395,7 @@ class _PathFinder:
             returned = np.full(graph.txn_count, NEVER, np.int64)
         self.graph = graph
         self.returned = returned
-        self.edges_visited = 0  # By the most recent search.
+        self.edges_visited = 0  # This counts the edges that the most recent search visited.
         columns = [np.zeros(2 * graph.node_count, np.int64) for _ in range(6)]
         self._buffers = kernels.SearchBuffers._make([*columns, np.zeros(4, np.int64)])
 
@@ -459,7 +460,8 @@ def _find_realtime_cycle(graph: DependencyGraph, kind: str, report: CycleReport,
     if any(f"{more_severe}-realtime" in report.counts for more_severe in _IMPLIED_BY.get(kind, ())):
         return
     if kind in {"G-nonadjacent", "G2-item"} and {"G0-realtime", "G1c-realtime"} & report.counts.keys():
-        return  # The paths for these kinds need not contain an rw edge, so they may only repeat the known cycles.
+        # Paths of these kinds need not contain an rw edge, so the search might only find the known cycles again.
+        return
     _charge_graph_pass(meter, graph)
     all_starts, returned = _find_realtime_starts(graph, kind)
     invoked = graph.table.invoked[all_starts]

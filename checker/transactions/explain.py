@@ -103,7 +103,7 @@ def _explain_edge(step: CycleStep, findings: Findings, names: dict[int, str]) ->
 
 
 def _find_observed_write(findings: Findings, writer: int, read: int) -> int:
-    """Returns the write of transaction `writer` that produced the version which `read` returned."""
+    """Returns the write in transaction `writer` that produced the version which `read` returned."""
     table = findings.table
     value = table.value[read]
     if findings.is_list_append:

@@ -51,7 +51,7 @@ def lost_update_example(
 
 
 class Findings:
-    """Everything that was inferred from a history."""
+    """Holds the dependency edges and the anomalies that were inferred from a transaction history."""
 
     def __init__(self, table: TransactionTable) -> None:
         self.table = table

@@ -29,8 +29,8 @@ class EdgeList:
 
     def __init__(self, node_count: int) -> None:
         self.node_count = node_count
-        self._batches: list[tuple[Ints, ...]] = []  # Columns (source, target, mop, kind).
-        self._edges: list[tuple[int, int, int, int]] = []  # Rows (source, target, kind, mop).
+        self._batches: list[tuple[Ints, ...]] = []  # Each batch holds the columns (source, target, mop, kind).
+        self._edges: list[tuple[int, int, int, int]] = []  # Each entry is one edge (source, target, kind, mop).
 
     def extend(self, source: Ints, target: Ints, kind: Ints | int, mop: Ints) -> None:
         """Adds a batch of edges, except for self-loops."""
@@ -46,7 +46,8 @@ class EdgeList:
 
     def add_all_pairs(self, sources: Sequence[tuple[int, int]], targets: Sequence[tuple[int, int]], kind: int) -> None:
         """Connects every source to every target, in linear space. Sources and targets are given as (txn, mop)."""
-        distinct_targets = list(dict(reversed(targets)).items())[::-1]  # Keeps the first mop of each transaction.
+        # Reversing twice keeps the first micro-operation of each transaction.
+        distinct_targets = list(dict(reversed(targets)).items())[::-1]
         if len(sources) * len(distinct_targets) >= MIN_PAIRS_FOR_AUXILIARY_NODES:
             self._connect_through_auxiliary_nodes(sources, distinct_targets, kind)
             return
@@ -69,8 +70,8 @@ class EdgeList:
         """
         size = len(targets)
         index_of_target = {target: index for index, (target, _) in enumerate(targets)}
-        prefix = self.node_count - 1  # P(i) is node prefix + i, for 1 <= i <= size.
-        suffix = self.node_count + size  # S(i) is node suffix + i, for 0 <= i < size.
+        prefix = self.node_count - 1  # The auxiliary node P(i) has the number prefix + i, for 1 <= i <= size.
+        suffix = self.node_count + size  # The auxiliary node S(i) has the number suffix + i, for 0 <= i < size.
         self.node_count += 2 * size
         for index, (target, mop) in enumerate(targets):
             self._edges.append((prefix + index + 1, target, kernels.AUXILIARY, mop))

@@ -23,7 +23,8 @@ _MAX_LOOKAHEAD_NODES = 32
 
 
 class GreedyScheduler:
-    """Tracks which nodes have run and what the others are waiting for."""
+    """Builds a serial order greedily. Tracks which graph nodes have been scheduled and what the others are waiting for.
+    """
 
     def __init__(self, constraints: OrderConstraints, meter: BudgetMeter) -> None:
         node_count = len(constraints.time_hints)
@@ -44,11 +45,11 @@ class GreedyScheduler:
                     self._keys_read[reader].append(key)
                     self._add_edge(writer, reader)
 
-        # State per node.
+        # The following lists have one entry per node.
         self._pending_predecessors = [len(nodes) for nodes in self._predecessors]
         self._has_run = [False] * node_count
         self._is_risky = [False] * node_count
-        # State per key.
+        # The following lists have one entry per key.
         self._current_writer = [-1] * len(constraints.writers)
         self._pending_readers = [0] * len(constraints.writers)
         self._blocked_writers: list[list[int]] = [[] for _ in constraints.writers]
@@ -90,7 +91,9 @@ class GreedyScheduler:
         return sorted(stuck_nodes, key=self._time_hints.__getitem__)
 
     def _block_on_pending_readers(self, node: int) -> bool:
-        """Blocks the node if it would overwrite a version that others have yet to read. Returns True if it did."""
+        """Blocks the node if it would overwrite a version that other nodes still have to read. Returns True if it is
+        blocked.
+        """
         for key in self._keys_written[node]:
             if self._pending_readers[key] > self._keys_read[node].count(key):
                 self._blocked_writers[key].append(node)
@@ -98,7 +101,7 @@ class GreedyScheduler:
         return False
 
     def _find_delayed_readers(self, node: int) -> list[tuple[int, int]]:
-        """Returns (key, reader) for each reader of the node's versions that may be unable to run right after it.
+        """Returns (key, reader) for each reader of the node's writes that may be unable to run directly after the node.
 
         Such a reader either waits for another node too, or writes.
         """
@@ -155,7 +158,8 @@ class GreedyScheduler:
             if not self._pending_predecessors[successor]:
                 heappush(self._ready_heap, (self._time_hints[successor], successor))
             elif self._pending_predecessors[successor] == 1:
-                # If the last pending predecessor is a risky writer, it may have become safe.
+                # If only one predecessor is still pending and it is a postponed (risky) writer, it may now be safe to
+                # run.
                 self._mark_ready([other for other in self._predecessors[successor] if self._is_risky[other]])
 
     def _mark_ready(self, nodes: list[int]) -> None:

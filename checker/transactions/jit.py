@@ -27,7 +27,7 @@ def compile_threshold(element_count: int) -> Iterator[None]:
 
 
 def compile_parts_if_large(total_element_count: int) -> contextlib.AbstractContextManager[None]:
-    """Returns a context for running kernels on small parts of a larger input.
+    """Returns a context in which kernels are compiled even for small arrays, if the total input is large.
 
     If the whole input was large enough for compiled code, numba is already loaded, so the parts may as well use it.
     """

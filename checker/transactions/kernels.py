@@ -14,12 +14,13 @@ from .table import ABORTED, NEVER, READ, WRITE
 Column: TypeAlias = Any
 """A list of integers in plain Python, and a numpy array in compiled code. No static type covers both."""
 
-# Kinds of edges. Each is one bit, so that a set of kinds is a bit mask.
+# These are the kinds of edges. Each is one bit, so that a set of kinds is a bit mask.
 WW = 1
 WR = 2
 RW = 4
 PROCESS = 8
-AUXILIARY = 16  # Leaves an auxiliary node, and continues the edge that entered that node. See `EdgeList.add_all_pairs`.
+# This kind of edge leaves an auxiliary node and continues the edge that entered it. See `EdgeList.add_all_pairs`.
+AUXILIARY = 16
 REALTIME = 32
 
 # Modes of a path search. A search tracks one bit of state along each path, whose meaning depends on the mode.
@@ -28,7 +29,7 @@ SINGLE_RW = 1  # Also takes at most one rw edge. State 1 means that the rw edge 
 NONADJACENT_RW = 2  # Also takes rw edges, but not two in a row. State 1 means that the last edge was rw.
 LEADING_RW = 3  # Takes an rw edge first, and any edges afterwards. State 1 means that the first edge has been taken.
 
-# Indices into `SearchBuffers.counters`.
+# These constants are indices into `SearchBuffers.counters`.
 EDGES_LEFT = 0  # How many more edges the search may examine.
 VISIT_STAMP = 1  # Marks the entries of `visited` that belong to the current start, so that they never need clearing.
 BEST_START = 2  # Output: the index of the start with the shortest path.

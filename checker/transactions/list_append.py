@@ -75,7 +75,8 @@ class ListVersions:
         positions = np.flatnonzero(self.writer >= 0)
         duplicates = positions[self.position[self.writer[positions]] != positions]
         self.is_consistent[self.key[duplicates]] = False
-        # That test misses duplicates of an element that was never appended, so such a key is checked read by read too.
+        # The test above misses duplicates of an element that was never appended, so such a key is also checked read by
+        # read.
         self.is_consistent[self.key[self.writer < 0]] = False
 
     def look_up_appends(self, keys: Ints, values: Ints) -> Ints:
@@ -86,7 +87,7 @@ class ListVersions:
         return appends
 
     def consistent_reads(self) -> Ints:
-        """Returns the reads of the consistent keys."""
+        """Returns the reads of the keys whose reads all agree on one version order."""
         return np.flatnonzero((self.table.kind == READ) & self.is_consistent[self.table.key])
 
     def end_positions(self, reads: Ints) -> Ints:
@@ -112,7 +113,7 @@ def infer_dependencies(findings: Findings, meter: BudgetMeter, *, linearizable_k
     _report_premature_mops(findings, checks.is_premature)
     _report_lost_updates(findings, versions, checks.prior_read)
     is_final = checks.is_final
-    del checks  # Frees the other three columns before the edges are built.
+    del checks  # Deleting the tuple frees its other three arrays before the edges are built.
     _mark_observed_as_committed(findings, versions, suspect_reads)
     _check_suspect_reads(findings, versions, suspect_reads, is_final, meter)
     _report_aborted_appends(findings, versions)
@@ -130,7 +131,7 @@ def infer_dependencies(findings: Findings, meter: BudgetMeter, *, linearizable_k
         findings.build_order_facts = partial(_build_order_facts, findings, versions, is_final, write_orders)
 
 
-# Anomalies that involve no cycle
+# ---- Finding the anomalies that involve no cycle
 
 
 def _check_within_transactions(versions: ListVersions) -> kernels.InternalCheckColumns:
@@ -176,7 +177,7 @@ def _reordered_append_example(table: TransactionTable, append: int) -> AnomalyEx
 
 
 def _report_lost_updates(findings: Findings, versions: ListVersions, prior_read: Ints) -> None:
-    """Reports each version of a key that several committed transactions read and then appended to."""
+    """Reports lost updates: versions of a key that several committed transactions read and then appended to."""
     table = findings.table
     is_update = (prior_read >= 0) & (table.status[table.txn] == COMMITTED) & versions.is_consistent[table.key]
     updates = np.flatnonzero(is_update)
@@ -258,7 +259,9 @@ def _incompatible_order_example(versions: ListVersions, read: int) -> AnomalyExa
 
 
 def _report_aborted_appends(findings: Findings, versions: ListVersions) -> None:
-    """For consistent keys, reports reads of aborted appends (G1a) and committed appends after them (dirty update)."""
+    """Reports reads of aborted appends (G1a), and committed appends after aborted ones (dirty update), in consistent
+    keys.
+    """
     table = findings.table
     aborted = np.flatnonzero((versions.writer >= 0) & (table.status[table.txn[versions.writer]] == ABORTED))
     aborted = aborted[versions.is_consistent[versions.key[aborted]]]
@@ -321,7 +324,7 @@ def _intermediate_read_example(table: TransactionTable, read: int, append: int) 
     return bad_read_example(table, read, problem, writer)
 
 
-# Edges
+# ---- Building the dependency edges
 
 
 def _next_committed_positions(findings: Findings, versions: ListVersions) -> Ints:
@@ -342,12 +345,12 @@ def _is_unread_append(findings: Findings, versions: ListVersions) -> npt.NDArray
 
 
 def _add_observed_edges(findings: Findings, versions: ListVersions) -> None:
-    """Adds the ww, wr and rw edges that follow from the observed version order of the consistent keys."""
+    """Adds the ww, wr and rw edges that follow from the version order, for keys whose reads all agree on that order."""
     table = findings.table
     edges = findings.edges
     next_committed = np.append(_next_committed_positions(findings, versions), NEVER)
 
-    # ww: from each committed append to the next one.
+    # A ww edge leads from each committed append to the next one.
     positions = np.flatnonzero(next_committed[:-1] == np.arange(len(versions.key)))
     positions = positions[versions.is_consistent[versions.key[positions]]]
     is_same_key = versions.key[positions][1:] == versions.key[positions][:-1]
@@ -355,7 +358,7 @@ def _add_observed_edges(findings: Findings, versions: ListVersions) -> None:
     later = versions.writer[positions[1:][is_same_key]]
     edges.extend(table.txn[earlier], table.txn[later], kernels.WW, later)
 
-    # wr: from the append of a read's last element to the read.
+    # A wr edge leads from the append of a read's last element to that read.
     reads = versions.consistent_reads()
     read_ends = versions.end_positions(reads)
     last_appends: Ints = np.full(len(reads), -1, np.int64)
@@ -363,8 +366,8 @@ def _add_observed_edges(findings: Findings, versions: ListVersions) -> None:
         last_appends = np.where(table.length[reads] > 0, versions.writer[np.maximum(read_ends - 1, 0)], -1)
     _add_read_dependencies(findings, reads, last_appends)
 
-    # rw: from a read to the first committed append that it lacks. A read that ends with its transaction's own append
-    # needs no rw edge, because the stronger ww edge connects the same transactions.
+    # An rw edge leads from a read to the first committed append that it lacks. A read that ends with its transaction's
+    # own append needs no rw edge, because the stronger ww edge connects the same transactions.
     overwrites = next_committed[read_ends]
     reads_own_append = (last_appends >= 0) & (table.txn[last_appends] == table.txn[reads])
     has_rw_edge = (overwrites < versions.first[table.key[reads] + 1]) & ~reads_own_append
@@ -380,7 +383,9 @@ def _add_read_dependencies(findings: Findings, reads: Ints, last_appends: Ints) 
 
 
 def _add_suspect_read_edges(findings: Findings, versions: ListVersions, suspect_reads: Ints) -> None:
-    """Adds the wr edges of inconsistent keys. These are the only edges that do not depend on the version order."""
+    """Adds the wr edges for keys whose reads disagree. These are the only edges that do not depend on the version
+    order.
+    """
     table = findings.table
     reads = suspect_reads[table.length[suspect_reads] > 0]
     last_elements = table.elements[table.start[reads] + table.length[reads] - 1]
@@ -468,7 +473,7 @@ def _merge_with_observed_order(
     return merged
 
 
-# Input for the version order search
+# ---- Preparing the input for the version order search
 
 
 def _has_unordered_appends(findings: Findings, versions: ListVersions) -> bool:

@@ -70,7 +70,7 @@ def _find_missing_write(operations: list[Op], read: Op, *, of_lists: bool) -> Op
 
 
 def _find_external_mops(table: TransactionTable, *, of_lists: bool) -> tuple[Ints, Ints]:
-    """Returns the external reads and writes.
+    """Returns the reads and writes that are external, that is, that involve other transactions.
 
     A read is external if it committed and precedes its transaction's external writes of the key. Every append is
     external, but only a transaction's last write of a register is.
@@ -80,7 +80,7 @@ def _find_external_mops(table: TransactionTable, *, of_lists: bool) -> tuple[Int
     if not of_lists:
         writes = _last_per_group(txn_key_pairs, writes)
     reads = np.flatnonzero((table.kind != WRITE) & (table.status[table.txn] == COMMITTED))
-    # The index -1 selects the appended NEVER.
+    # NEVER is appended to the array so that the index -1, which means "not found", selects it.
     first_write_in_txn = np.append(writes, NEVER)[_index_of_first(txn_key_pairs[writes], txn_key_pairs[reads])]
     return reads[first_write_in_txn > reads], writes
 
@@ -112,7 +112,8 @@ def _find_suspect_lists(table: TransactionTable, reads: Ints, appends: Ints) -> 
         read_invoked = np.full(len(table.keys), -1, np.int64)
         read_invoked[table.key[last_reads]] = table.invoked[table.txn[last_reads]]
         appends = appends[table.returned[table.txn[appends]] <= read_invoked[table.key[appends]]]
-        # Of those, keep the ones that the read lacks. To compare them, pack each (key, value) into one integer.
+        # Of those appends, keep the ones that the read lacks. For the comparison, each (key, value) is packed into one
+        # integer.
         sizes = table.length[last_reads]
         element_indices = np.repeat(table.start[last_reads] - np.cumsum(sizes) + sizes, sizes) + np.arange(sizes.sum())
         keys = np.concatenate([table.key[appends], np.repeat(table.key[last_reads], sizes)]).astype(np.int64)

@@ -24,7 +24,7 @@ _WriterPair = tuple[int, int, int]
 
 
 class UndecidedError(Exception):
-    """The greedy scheduler found no order, and the history is too large for the exact search."""
+    """Raised when the greedy scheduler found no order and the history is too large for the exact search."""
 
 
 def find_unorderable_subset(facts: OrderFacts, cycle_kind: str, suffix: str, meter: BudgetMeter) -> OrderFacts | None:
@@ -114,7 +114,8 @@ def has_order(constraints: OrderConstraints, meter: BudgetMeter) -> bool:
         if not undecided:
             return True
         if constraints.needs_serial_order:
-            pairs = undecided  # Otherwise decided pairs must be checked again; see `_PartialOrder.propagate`.
+            # Without the need for a serial order, decided pairs must be checked again; see `_PartialOrder.propagate`.
+            pairs = undecided
         key, first, second = undecided[0]
         for earlier, later in ((second, first), (first, second)):  # The branch pushed last is tried first.
             branch = order.copy()

@@ -25,14 +25,17 @@ _MAX_TRANSACTIONS = 24
 
 
 class ProofStep(NamedTuple):
-    """Assuming this order of two writes produces this cycle. If `assumption` is None, the cycle always exists."""
+    """One step of a proof: the assumed order of two writes produces `cycle`. Without an assumption, the cycle always
+    exists.
+    """
 
     assumption: WriteOrder | None
     cycle: Cycle
 
 
 class Refutation:
-    """Shows that a consistency model does not hold, although the edges that are certain form no forbidden cycle.
+    """Proves that a consistency model is violated under every version order, although the known edges form no forbidden
+    cycle.
 
     `kind` is the mildest anomaly that the proof needs: every version order has a cycle that is at least that severe.
     `proof` is empty if the contradiction appears only when the orders of several pairs are assumed at once.
@@ -40,7 +43,8 @@ class Refutation:
 
     def __init__(self, findings: Findings, facts: OrderFacts, consistency_model: str, meter: BudgetMeter) -> None:
         query = consistency.order_query(consistency_model)
-        assert query.cycle_kind is not None  # Otherwise no version order would have been searched.
+        # A version order is searched for only if the consistency model forbids some kind of cycle.
+        assert query.cycle_kind is not None
         core = minimize_unorderable_subset(facts, query.cycle_kind, query.suffix, meter)
         self._findings = findings
         self.txns = core.transactions()
@@ -83,7 +87,9 @@ class Refutation:
 
 
 def _build_proof(findings: Findings, facts: OrderFacts, consistency_model: str) -> list[ProofStep]:
-    """Returns steps that each rule out one order, given the steps before. The last two are both orders of one pair."""
+    """Returns proof steps that each rule out one order of two writes. The last two steps rule out both orders of one
+    pair.
+    """
     cycle = _find_forbidden_cycle(findings, facts, consistency_model)
     if cycle:
         return [ProofStep(None, cycle)]

@@ -167,7 +167,8 @@ def _add_edges(
         write = mops.write_by_version.get(version)
         if write is not None and committed[txn[write]]:
             edges.add(txn[write], txn[read], kernels.WR, read)
-    committed_writes: dict[int, dict[int, int]] = {}  # By key and value.
+    # Maps a key and then a value to the committed write of that value.
+    committed_writes: dict[int, dict[int, int]] = {}
     for (key, value), write in mops.write_by_version.items():
         if committed[txn[write]]:
             committed_writes.setdefault(key, {})[value] = write
@@ -192,7 +193,8 @@ def _add_edges(
                 if order is assumed_order:
                     edges.add_all_pairs(find_writers(key, [earlier_value]), later_writers, kernels.WW)
                 edges.add_all_pairs(readers.get((key, earlier_value), ()), later_writers, kernels.RW)
-        # Every write follows the initial value. A write that follows another write is already reached through that one.
+        # Every write follows the initial value. A write that follows another write needs no edge, since a path already
+        # exists.
         first_writers = [
             (txn[write], write) for value, write in write_by_value.items() if value not in values_with_predecessor
         ]

@@ -25,7 +25,7 @@ from ..values import short_repr
 Ints: TypeAlias = npt.NDArray[np.signedinteger[Any]]
 """A column of integers. Each column uses the narrowest type that fits its contents."""
 
-# Kinds of micro-operations. An append to a list counts as a write.
+# These are the kinds of micro-operations. An append to a list counts as a write.
 READ = 0
 WRITE = 1
 
@@ -137,7 +137,7 @@ class TransactionTable:
 
 
 class _NotAnIntegerError(Exception):
-    """The history contains a value that is not a 64-bit integer."""
+    """Raised when the history contains a value that is not a 64-bit integer."""
 
 
 class _IntegerEncoder:
@@ -299,7 +299,9 @@ def _fill_transaction_columns(table: TransactionTable) -> None:
 
 
 def _split_into_sessions(process: Ints, status: Ints) -> Ints:
-    """Gives a process a new number after each indeterminate transaction, which may commit later than the next one."""
+    """Gives a process a new ID after each indeterminate transaction, because that may commit after the process's next
+    one.
+    """
     order = np.argsort(process, kind="stable")
     is_same_process = process[order][1:] == process[order][:-1]
     follows_indeterminate = status[order][:-1] == INDETERMINATE
@@ -376,7 +378,7 @@ def _store_revisions(
         if len(table.length) and isinstance(value, list | tuple):
             value = value[-1] if value else None
         key_code = key_codes.get(freeze(key))
-        if key_code is None:  # only uncommitted transactions read this key, and the table leaves their reads out
+        if key_code is None:  # Only uncommitted transactions read this key, and the table omits their reads.
             continue
         value_code = int(encoder.encode([value])[0])
         if value_code == NIL:

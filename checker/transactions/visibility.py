@@ -139,7 +139,8 @@ class _ReadsFromGraph:
         for read, writer in self._iter_required_writes(rule):
             if read.source is None or self._is_list_append:
                 return self._missed_write_example(read, writer, rule)
-            # The order of a register's versions is open, but the version that was read has to be the later one.
+            # The version order of a register is unknown, but the version that was read must be later than the required
+            # write.
             predecessors.setdefault(read.source, set()).add(writer)
             reasons.setdefault((writer, read.source), read)
         for writer, source in pairwise(_find_cycle(predecessors)):
@@ -148,7 +149,9 @@ class _ReadsFromGraph:
         return None
 
     def _iter_required_writes(self, rule: _VisibilityRule) -> Iterator[tuple[_ObservedRead, int]]:
-        """Yields (read, writer) if the read must reflect that writer of its key, and there is no sign that it does."""
+        """Yields (read, writer) if the read is required to see that writer's write of its key, and nothing shows that
+        it does.
+        """
         ancestors = self._compute_ancestors() if rule.is_transitive else {}
         for txn, reads in self._meter.iter_with_budget(self._reads_by_txn.items()):
             for index, read in enumerate(reads):
@@ -173,9 +176,11 @@ class _ReadsFromGraph:
                     yield read, writer
 
     def _compute_ancestors(self) -> dict[int, int]:
-        """Returns, as a bit set, the transactions that each one has read from, directly or not."""
+        """Returns, for each transaction, a bit set of the transactions that it has read from, directly or indirectly.
+        """
         ancestors: dict[int, int] = {}
-        # The reads form no cycle: that would be G1c, which all these models forbid, and the check would have ended.
+        # The reads-from graph has no cycle here. A cycle would be G1c, which these models all forbid and which is
+        # checked first.
         for txn in TopologicalSorter({txn: self._direct_sources(txn) for txn in self._reads_by_txn}).static_order():
             ancestors[txn] = 0
             for source in self._direct_sources(txn):
@@ -198,7 +203,8 @@ class _ReadsFromGraph:
         The graph has three kinds of nodes: a transaction's commit (its index), ("snapshot", txn), and
         ("replaced", key, writer) for the moment at which that writer's version of the key is overwritten.
         """
-        predecessors: dict[Hashable, list[Hashable]] = {}  # Lists, so that the cycle does not depend on hash order.
+        # The values are lists, not sets, so that the reported cycle does not depend on hash order.
+        predecessors: dict[Hashable, list[Hashable]] = {}
 
         def add_edge(earlier: Hashable, later: Hashable) -> None:
             predecessors.setdefault(later, []).append(earlier)

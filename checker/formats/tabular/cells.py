@@ -35,7 +35,7 @@ _AMBIGUOUS_FAILURES = frozenset({"failed", "failure", "error"})
 
 
 class CellError(ValueError):
-    """A cell is ambiguous or malformed. The message explains how to write it unambiguously."""
+    """Raised for an ambiguous or malformed cell. The message explains how to write the cell unambiguously."""
 
 
 def normalize_cell(cell: Any) -> str:
@@ -139,7 +139,7 @@ def normalize_event_type(word: Any) -> Any:
 def parse_event_type(cell: Any) -> str:
     """Returns invoke, ok, fail or info. Raises `CellError` if the cell is unknown or ambiguous."""
     word = normalize_cell(cell).removeprefix(":")
-    if word == "true":  # The column has a name such as "success".
+    if word == "true":  # The cell "true" occurs in a column with a name such as "success".
         return OK
     if word not in _EVENT_TYPES:
         raise CellError(

@@ -155,7 +155,7 @@ def _column_name(header_cell: Any, number: int) -> str:
 def _correct_role_by_content(role: str | None, name: str, cells: Sequence[Any]) -> str | None:
     """Corrects misleading names. People often put the function under "type", and the status under "result"."""
     if role == "type" and is_status_name(name) and are_http_statuses(cells):
-        return None  # `apply_http_statuses` reads this as an extra column.
+        return None  # The column gets no role, because `apply_http_statuses` reads it later as an extra column.
     if role in {"f", "result"} and all(map(is_status_word, cells)):
         return "type"
     if normalize_cell(name) == "type" and not any(map(is_status_word, cells)):

@@ -64,7 +64,7 @@ _UPDATE_FUNCTIONS = ECHOED_FUNCTIONS | {"set", "increment", "incr", "inc", "decr
 _T = TypeVar("_T")
 
 
-# Events
+# ---- Field aliases in JSON and EDN events
 
 
 def is_row(event: Mapping[str, Any]) -> bool:
@@ -161,7 +161,7 @@ def reject_unrecognized_value_field(events: Sequence[Mapping[str, Any]]) -> None
             raise HistoryError(f"no {f} has a value: if {name!r} holds it, name it 'value', otherwise remove it")
 
 
-# Tables
+# ---- Reading the rows of a table
 
 
 class TableRow(NamedTuple):
@@ -242,7 +242,7 @@ class _TableReader:
         self._columns, self._extra_columns = assign_roles(header, [row.cells for row in rows])
         self._header_text = ", ".join(str(cell) for cell in header if normalize_cell(cell))
         self._warnings: list[str] = []
-        # A result column counts even if all its cells are empty, but not if it turned out to hold the status.
+        # A result column is used even if all its cells are empty, but not if it turned out to hold statuses.
         result_positions = {position for position, name in enumerate(header) if is_result(str(name))}
         if "type" in self._columns:
             result_positions.discard(self._columns["type"].position)
@@ -290,7 +290,7 @@ class _TableReader:
             has_unknown_column = not all(is_known(column.name) for column in self._extra_columns)
             return has_unknown_column and 200 in codes and codes <= USUAL_STATUSES
         if any(normalize_cell(row.cells[value.position]) == "200" for row in self._rows):
-            return False  # 200 occurs as a value, so a read could really return it.
+            return False  # The number 200 also occurs as a written value, so a read could really return it.
         reads = (row.cells for row in self._rows if normalize_cell(row.cells[f.position]) in {"get", "read"})
         return any(
             normalize_cell(cells[value.position]) and normalize_cell(cells[result.position]) == "200" for cells in reads
@@ -470,7 +470,9 @@ class _TableReader:
         return times
 
     def _check_thousands_separators(self, columns: Sequence[Column]) -> None:
-        """Raises an error or warns if 1.500 ms may mean 1500 ms. Both readings give the same order of operations."""
+        """Raises an error or warns if a time such as 1.500 may mean 1500. The order of the operations is the same
+        either way.
+        """
         example = thousands_point_example(row.cells[column.position] for row in self._rows for column in columns)
         if example is None:
             return

@@ -58,7 +58,7 @@ def load_csv(source: Source) -> History:
     separator = detect_separator(text)
     if separator is None:
         raise HistoryError(_NO_HEADER_MESSAGE, 1)
-    # The limit is global, and its default is too small for a read of a large set.
+    # The csv module's field size limit is global, and its default is too small for a read of a large set.
     csv.field_size_limit(max(csv.field_size_limit(), limits.MAX_LINE_BYTES))
     rows = _parse_rows(text, separator)
     header_index = find_header(rows)

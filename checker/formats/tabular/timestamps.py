@@ -128,7 +128,8 @@ def infer_unit(numbers: npt.NDArray[Any], *, has_decimal_point: bool = False) ->
         if is_unambiguous or is_fractional or too_fast_for_nanoseconds:
             return TimeUnit(nanoseconds=None)
     if is_fractional and could_be_seconds:
-        if mean_interval * _MILLISECOND < _MIN_PLAUSIBLE_INTERVAL_NS:  # Milliseconds would be implausibly fast.
+        # If the unit were milliseconds, the operations would be implausibly fast.
+        if mean_interval * _MILLISECOND < _MIN_PLAUSIBLE_INTERVAL_NS:
             return TimeUnit(_SECOND)
         return TimeUnit(_SECOND, "seconds")
     if is_fractional or (too_fast_for_nanoseconds and mean_interval > _MAX_COUNTER_STEP and numbers.max() < _SECOND):
@@ -272,7 +273,9 @@ def _from_datetime_object(value: datetime | date | time | timedelta) -> Timestam
 
 
 class LateFractionError(Exception):
-    """A fractional time appeared after the lookahead saw only integers. The unit must be inferred from all events."""
+    """Raised when a fractional time follows a sample of only integer times. The unit must then be inferred from all
+    events.
+    """
 
 
 class EventTimes:
@@ -285,7 +288,7 @@ class EventTimes:
         """Infers the unit from the first `lookahead` events, or from all if it is None. This consumes `events`."""
         raw_times = []
         timestamps = []
-        # Any error is raised again, with its line number, when the history itself is read.
+        # Errors are ignored here, because they are raised again with a line number when the history itself is read.
         with suppress(HistoryError, TornError, ValueError, RecursionError):
             for _, event in islice(events, lookahead):
                 raw_time = _event_time(event)

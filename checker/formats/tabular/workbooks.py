@@ -76,7 +76,8 @@ def _require_area(rows: int, columns: int) -> None:
 
 
 def _compact_archive(data: bytes) -> bytes | None:
-    """Enforces the limits on a zipped workbook. Returns a copy without gaps if it needs one, otherwise None."""
+    """Enforces size limits on a zipped workbook. Returns a copy without empty rows and columns if needed, or else None.
+    """
     with zipfile.ZipFile(io.BytesIO(data)) as archive:
         size = sum(member.file_size for member in archive.infolist())
         if size > limits.MAX_WORKBOOK_BYTES:
