@@ -53,7 +53,7 @@ from .budget import Budget
 from .check import Interrupted, check
 from .explain import rules
 from .history import History, HistoryError, Op
-from .ignored import Ignored
+from .ignored_input import Ignored
 from .models.base import Model, ModelError
 from .models.catalog import MODELS, make_model
 from .recorder import HistoryWriter

@@ -95,7 +95,7 @@ def main(arguments: list[str] | None = None) -> int:
             return _report_error(f"--{name} must be a number above 0, not {limit:g}")
     was_interrupted = False
     try:
-        verdict = _run_check(args)
+        verdict = _check_history_file(args)
     except Interrupted as interruption:
         verdict = interruption.verdict
         was_interrupted = True
@@ -115,7 +115,7 @@ def main(arguments: list[str] | None = None) -> int:
     return _EXIT_UNKNOWN
 
 
-def _run_check(args: argparse.Namespace) -> Verdict:
+def _check_history_file(args: argparse.Namespace) -> Verdict:
     init = None
     if args.init is not None:
         init = parse_initial_value(args.init)
@@ -156,15 +156,15 @@ def _print_verdict(verdict: Verdict, args: argparse.Namespace) -> None:
     for warning in verdict.warnings:
         print_to_stderr(f"{args.file}: {warning}")
     if args.json:
-        _print_line(escape_json_controls(msgspec.json.encode(verdict.as_dict()).decode()))
+        _print_to_stdout(escape_json_controls(msgspec.json.encode(verdict.as_dict()).decode()))
         return
     if verdict.reason:
-        _print_line(f"{verdict.verdict}: {escape_controls(verdict.reason)}")
+        _print_to_stdout(f"{verdict.verdict}: {escape_controls(verdict.reason)}")
     else:
-        _print_line(verdict.verdict)
+        _print_to_stdout(verdict.verdict)
     for ignored in verdict.ignored_lines():
-        _print_line(f"ignored: {escape_single_line(ignored)}")
-    _print_line(f"{verdict.operations:,} operations, {verdict.way}, {verdict.took()}")
+        _print_to_stdout(f"ignored: {escape_single_line(ignored)}")
+    _print_to_stdout(f"{verdict.operations:,} operations, {verdict.way}, {verdict.took()}")
 
 
 def _report_error(message: str) -> int:
@@ -173,7 +173,7 @@ def _report_error(message: str) -> int:
     return _EXIT_USAGE
 
 
-def _print_line(text: str) -> None:
+def _print_to_stdout(text: str) -> None:
     """Prints to standard output. A closed pipe (as with `| head`) is ignored, so the exit status stays meaningful."""
     try:
         print(text, flush=True)

@@ -4,30 +4,31 @@ The algorithms themselves are in `fast/` and `search/`; splitting a history and 
 algorithm is either exact or reports only what it can prove, so the order affects nothing but speed. The near-linear
 algorithms come first. The searches follow, and share one budget. "Reductions" are numbered as in `search/`.
 
-1. Batched search (`search/batch.py`) checks many small registers at once, before any is checked alone. It can only
-   prove "valid": an order of the concatenated objects contains an order of each of them.
+1. Batched search (`search/batched_register_search.py`) checks many small registers at once, before any is checked
+   alone. It can only prove "valid": an order of the concatenated objects contains an order of each of them.
 2. The algorithms for particular data types (`append_only.py`, `counters.py`, `queues.py`, `stacks.py`, `locks.py` and
-   `identifiers.py` in `fast/`) apply if the model is of that type and values are unique. They prove both verdicts, by
+   `unique_ids.py` in `fast/`) apply if the model is of that type and values are unique. They prove both verdicts, by
    the theorem at the top of each file, and verify the theorem's precondition as they go.
-3. Settling (`search/resolve_info_ops.py`) applies if every operation declares the state that it requires and the state
-   that it produces. It proves "invalid" or shrinks the problem, by reductions 5 and 6.
-4. Zones (`fast/zones.py`) applies if every required value has one producer and no indeterminate operation is left. It
-   proves both verdicts (Gibbons & Korach 1997, with chains of cas operations treated as blocks).
-5. Depth-first search (`search/depth.py`, `search/compiled_depth.py`) always applies. It runs first with a small node
-   limit and later with a large one, in two orders. It proves both verdicts (Lowe 2017: an operation is linearized only
-   when a return forces it).
+3. Resolving indeterminate operations (`search/resolve_info_ops.py`) applies if every operation declares the state that
+   it requires and the state that it produces. It proves "invalid" or shrinks the problem, by reductions 5 and 6.
+4. Zones (`fast/register_zones.py`) applies if every required value has one producer and no indeterminate operation is
+   left. It proves both verdicts (Gibbons & Korach 1997, with chains of cas operations treated as blocks).
+5. Depth-first search (`search/depth_first.py`, `search/compiled_depth_first.py`) always applies. It runs first with a
+   small node limit and later with a large one, in two orders. It proves both verdicts (Lowe 2017: an operation is
+   linearized only when a return forces it).
 6. The relaxed sweep applies if indeterminate operations are left. It allows more than the store may do, so it can only
    prove "invalid".
 7. Beam search also applies if indeterminate operations are left. It finds an order or gives up, so it can only prove
    "valid".
-8. The sweep (`search/sweep.py`, `search/compiled_sweep.py`) runs if no order was found, or earlier if the history looks
-   invalid. It proves both verdicts, because it drops only configurations that another one dominates (reductions 1 to 4,
-   and 7).
+8. The sweep (`search/frontier_sweep.py`, `search/compiled_frontier_sweep.py`) runs if no order was found, or earlier if
+   the history looks invalid. It proves both verdicts, because it drops only configurations that another one dominates
+   (reductions 1 to 4, and 7).
 
 Transactions are checked by their dependencies instead (`transactions/`), as in Elle. This proves both verdicts for
 lists. For registers, "valid" means only that no contradiction was found.
 
-The searches (5 to 8) exist in plain Python and in compiled form. `search/dispatch.py` explains why and chooses one.
+The searches (5 to 8) exist in plain Python and in compiled form. `search/algorithm_dispatch.py` explains why and
+chooses one.
 """
 
 from __future__ import annotations
@@ -36,13 +37,13 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any, NamedTuple
 
 from .budget import BudgetMeter, OutOfBudgetError
-from .fast import append_only, counters, identifiers, locks, queues, stacks
+from .fast import append_only, counters, locks, queues, stacks, unique_ids
 from .history import Op
 from .models.base import Model
 from .models.sets import ElementSet
-from .search.dispatch import ObjectSearch
-from .search.problem import Problem
-from .search.sweep import Sweep
+from .search.algorithm_dispatch import ObjectSearch
+from .search.frontier_sweep import Sweep
+from .search.problem_encoding import Problem
 from .verdict import GaveUp, Invalid, Outcome
 
 Algorithms = Iterator[tuple[str, Callable[[], Outcome]]]
@@ -81,8 +82,7 @@ class MeteredOperations(Sequence[Op]):
 
 
 def build_problem(model: Model, operations: Sequence[Op], meter: BudgetMeter | None = None) -> Problem:
-    """Builds the search problem, after merging model states that no operation tells apart. Raises `OutOfBudgetError`.
-    """
+    """Builds the search problem, merging model states that no operation tells apart. Raises `OutOfBudgetError`."""
     metered = operations
     if meter is not None:
         metered = MeteredOperations(operations, meter)
@@ -94,7 +94,7 @@ def quick_algorithms(problem: Problem, meter: BudgetMeter, *, witness: bool = Tr
 
     If `witness` is true, a `Valid` outcome includes its linearization.
     """
-    yield from _data_type_algorithms(problem, meter)
+    yield from _iter_data_type_algorithms(problem, meter)
     # Each element of a set is a separate object, so a history of a set has very many tiny problems.
     if isinstance(problem.model, ElementSet) and len(problem.input_operations) <= _MAX_OPS_FOR_DIRECT_SWEEP:
         yield "sweep", lambda: Sweep(problem, meter, 1 << 8).decide()
@@ -104,15 +104,15 @@ def quick_algorithms(problem: Problem, meter: BudgetMeter, *, witness: bool = Tr
     yield "depth first", lambda: search.run_depth_first(meter, max(1 << 15, 4 * len(search)), patience=1 << 14)
 
 
-def _data_type_algorithms(problem: Problem, meter: BudgetMeter) -> Algorithms:
+def _iter_data_type_algorithms(problem: Problem, meter: BudgetMeter) -> Algorithms:
     """Yields the algorithms for particular data types. Each gives up at once if the model is of another type."""
-    yield "prefixes", lambda: append_only.decide(problem)
-    yield "counter", lambda: counters.decide(problem, meter)
-    yield "queue", lambda: queues.decide(problem)
-    yield "unordered queue", lambda: queues.decide_unordered(problem)
-    yield "stack", lambda: stacks.decide(problem)
-    yield "sessions", lambda: locks.decide(problem)
-    yield "identifiers", lambda: identifiers.decide(problem)
+    yield "prefixes", lambda: append_only.check_append_only_history(problem)
+    yield "counter", lambda: counters.check_counter_history(problem, meter)
+    yield "queue", lambda: queues.check_fifo_queue_history(problem)
+    yield "unordered queue", lambda: queues.check_unordered_queue_history(problem)
+    yield "stack", lambda: stacks.check_stack_history(problem)
+    yield "sessions", lambda: locks.check_lock_history(problem)
+    yield "identifiers", lambda: unique_ids.check_unique_id_history(problem)
 
 
 def thorough_algorithms(problem: Problem, meter: BudgetMeter, *, witness: bool = True) -> Algorithms:
@@ -146,9 +146,9 @@ def thorough_algorithms(problem: Problem, meter: BudgetMeter, *, witness: bool =
     yield "sweep", lambda: search.run_sweep(meter, 1 << 24)
 
 
-def refuting_algorithms(problem: Problem, meter: BudgetMeter) -> Algorithms:
+def iter_refuting_algorithms(problem: Problem, meter: BudgetMeter) -> Algorithms:
     """Yields the algorithms that are good at proving a small object invalid."""
-    yield from _data_type_algorithms(problem, meter)
+    yield from _iter_data_type_algorithms(problem, meter)
     if len(problem) <= _MAX_OPS_FOR_DIRECT_SWEEP:
         yield "sweep", lambda: Sweep(problem, meter, 1 << 8).decide()
     search = ObjectSearch(problem, meter)
@@ -179,7 +179,7 @@ def run_algorithms(algorithms: Algorithms, meter: BudgetMeter) -> AlgorithmResul
             name, run = algorithm
             result = AlgorithmResult(run(), name, result.out_of_memory)
         except OutOfBudgetError as error:
-            reason = _describe_exhaustion(error, name, meter.progress, meter.steps - steps_before)
+            reason = _describe_budget_exhaustion(error, name, meter.progress, meter.steps - steps_before)
             out_of_memory = error.out_of_memory or result.out_of_memory
             result = AlgorithmResult(GaveUp(reason), name or result.algorithm, out_of_memory)
             if meter.is_exhausted():
@@ -188,7 +188,9 @@ def run_algorithms(algorithms: Algorithms, meter: BudgetMeter) -> AlgorithmResul
             return result
 
 
-def _describe_exhaustion(error: OutOfBudgetError, algorithm: str | None, progress: tuple[int, int], steps: int) -> str:
+def _describe_budget_exhaustion(
+    error: OutOfBudgetError, algorithm: str | None, progress: tuple[int, int], steps: int
+) -> str:
     if not algorithm:
         return f"{error} before the next algorithm could start"
     reason = f"{error} by the algorithm {algorithm!r}"
@@ -198,16 +200,18 @@ def _describe_exhaustion(error: OutOfBudgetError, algorithm: str | None, progres
     return reason
 
 
-def can_refute(model: Model, operations: Sequence[Op], meter: BudgetMeter) -> bool:
+def can_prove_invalid(model: Model, operations: Sequence[Op], meter: BudgetMeter) -> bool:
     """Checks whether a cheap algorithm proves one object invalid. False does not mean that the object is valid."""
     try:
         problem = build_problem(model, operations, meter)
     except OutOfBudgetError:
         return False
-    return isinstance(run_algorithms(refuting_algorithms(problem, meter), meter).outcome, Invalid)
+    return isinstance(run_algorithms(iter_refuting_algorithms(problem, meter), meter).outcome, Invalid)
 
 
-def decide(model: Model, operations: Sequence[Op], meter: BudgetMeter, *, witness: bool = True) -> Outcome:
+def check_object_linearizability(
+    model: Model, operations: Sequence[Op], meter: BudgetMeter, *, witness: bool = True
+) -> Outcome:
     """Checks whether operations on one object are linearizable, with the quick algorithms first and full search after
     them.
 

@@ -4,7 +4,7 @@ Steps are deterministic: the same history with the same step budget gives the sa
 divided among the keys before any are spent, so the verdict does not depend on the number of workers either.
 
 Memory is limited in three ways. Searches declare how much they are about to allocate, the meter measures the resident
-size of the process, and worker processes run under a resource limit (see `scheduling/pool.py`).
+size of the process, and worker processes run under a resource limit (see `scheduling/worker_pool.py`).
 """
 
 from __future__ import annotations
@@ -90,7 +90,7 @@ class Budget(msgspec.Struct, frozen=True):
                 raise ValueError(f"the {name} of a budget must be a number, not below 0, or None: this is {limit!r}")
 
 
-def require_budget(budget: object) -> None:
+def validate_budget_type(budget: object) -> None:
     """Raises `TypeError` unless the argument is a `Budget` or None."""
     if not isinstance(budget, Budget | None):
         raise TypeError(f"expected a Budget, such as Budget(seconds=10), or None, this is {budget!r}")
@@ -104,7 +104,7 @@ class OutOfBudgetError(Exception):
         self.out_of_memory = out_of_memory
 
 
-def resident_bytes() -> int:
+def read_resident_set_bytes() -> int:
     """Returns the resident set size of this process. On systems without /proc, returns its peak instead."""
     try:
         return int(_STATM.read_bytes().split()[1]) * resource.getpagesize()
@@ -137,7 +137,7 @@ class BudgetMeter:
         self._next_measure_time = self._next_progress_time = self.started + _MEASURE_INTERVAL_SECONDS
         self._baseline_bytes: int
         if parent is None:
-            self._baseline_bytes = resident_bytes()
+            self._baseline_bytes = read_resident_set_bytes()
         else:
             self._baseline_bytes = parent._baseline_bytes  # noqa: SLF001
             self.on_progress = parent.on_progress
@@ -197,7 +197,7 @@ class BudgetMeter:
         if budget.bytes is None or now < self._next_measure_time:
             return
         self._next_measure_time = now + _MEASURE_INTERVAL_SECONDS
-        used_bytes = resident_bytes() - self._baseline_bytes
+        used_bytes = read_resident_set_bytes() - self._baseline_bytes
         if used_bytes > _MEMORY_TOLERANCE * budget.bytes:
             raise OutOfBudgetError(
                 f"the check took {used_bytes:,} bytes, more than the {budget.bytes:,} of its budget", out_of_memory=True
@@ -246,7 +246,7 @@ class BudgetMeter:
             return None
         return max(0, self.budget.steps - self.steps)
 
-    def make_share(self, *, steps: int | None = None, seconds: float | None = None) -> BudgetMeter:
+    def make_sub_meter(self, *, steps: int | None = None, seconds: float | None = None) -> BudgetMeter:
         """Returns a meter for the rest of this budget, further limited to `steps` and `seconds` if they are given."""
         budget = Budget(
             steps=_tighter_limit(self.steps_left(), steps),

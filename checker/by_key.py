@@ -11,10 +11,10 @@ from typing import overload
 import numpy as np
 
 from .columns import Columns
-from .history import ColumnarOperations, History, Op, select_inexact_ops
+from .history import ColumnarOperations, History, Op, reindex_ops_not_fitting_columns
 from .models.base import Model, needs_whole_history
-from .models.embedded_keys import has_partial_keys
-from .models.user_model_guard import is_builtin_model, partition_key
+from .models.keys_in_values import has_keyed_and_unkeyed_operations
+from .models.user_model_guard import call_partition_safely, is_builtin_model
 from .values import Integers
 
 _MIN_OPS_FOR_COLUMNS = 200
@@ -22,8 +22,7 @@ _MIN_OPS_FOR_COLUMNS = 200
 
 
 class SelectedOperations(Sequence[Op]):
-    """Presents some rows of a columnar history (all if `rows` is None) as a sequence. Each `Op` is created on demand.
-    """
+    """Presents rows of a columnar history (all if `rows` is None) as a sequence. Each `Op` is created on demand."""
 
     def __init__(self, history_columns: Columns, inexact_ops: Mapping[int, Op], rows: Integers | None) -> None:
         self.history_columns = history_columns
@@ -65,7 +64,11 @@ class SelectedOperations(Sequence[Op]):
         rows = indices
         if self._rows is not None:
             rows = self._rows[indices]
-        return tuple(ColumnarOperations(self.history_columns.take(rows), select_inexact_ops(self._inexact_ops, rows)))
+        return tuple(
+            ColumnarOperations(
+                self.history_columns.take(rows), reindex_ops_not_fitting_columns(self._inexact_ops, rows)
+            )
+        )
 
     def __len__(self) -> int:
         return self._length
@@ -87,14 +90,14 @@ class SelectedOperations(Sequence[Op]):
         return iter(self.operations_at(np.arange(len(self), dtype=np.int64)))
 
 
-def concatenate_objects(objects: Sequence[SelectedOperations]) -> tuple[Columns, Integers]:
+def concatenate_object_columns(objects: Sequence[SelectedOperations]) -> tuple[Columns, Integers]:
     """Concatenates the columns of several objects of one history. Also returns the index of each row's object."""
     rows_by_object = [operations.rows for operations in objects]
     object_indices = np.repeat(np.arange(len(objects)), [len(rows) for rows in rows_by_object])
     return objects[0].history_columns.take(np.concatenate(rows_by_object)), object_indices
 
 
-def has_unspecified_partition(model: Model) -> bool:
+def is_user_model_without_partition(model: Model) -> bool:
     """Checks whether a model is user-defined and does not override `partition`.
 
     The state of such a model may describe one key or all keys, and the checker cannot tell which.
@@ -112,7 +115,7 @@ def find_keyless_function(history: History, model: Model) -> str | None:
     If some operations have a key and others do not, and the model does not define `partition`, then an operation
     without a key is assumed to affect all keys.
     """
-    if not has_unspecified_partition(model) or not has_partial_keys(history):
+    if not is_user_model_without_partition(model) or not has_keyed_and_unkeyed_operations(history):
         return None
     return next(op.f for op in history if op.key is None)
 
@@ -126,7 +129,7 @@ def split_by_object(history: History, model: Model) -> dict[Hashable, Sequence[O
         return _split_columns_by_key(history.columns, history.kept)
     ops_by_object: dict[Hashable, list[Op]] = {}
     for op in history:
-        ops_by_object.setdefault(partition_key(model, op), []).append(op)
+        ops_by_object.setdefault(call_partition_safely(model, op), []).append(op)
     return dict(ops_by_object)
 
 

@@ -14,25 +14,25 @@ from typing import Any
 import msgspec
 
 from . import algorithms
-from .budget import Budget, BudgetMeter, OutOfBudgetError, require_budget
+from .budget import Budget, BudgetMeter, OutOfBudgetError, validate_budget_type
 from .by_key import find_keyless_function, split_by_object
 from .explain import explanation
-from .history import History, Op, require_history
-from .models import results
-from .models.aliases import normalize_history
-from .models.base import Model, ModelError, show, validate_operations
-from .models.embedded_keys import reject_implicit_keys, require_keys_on_reads, split_keys_from_values
-from .models.interpretation import Interpretation, MeaningChoice
-from .models.result_checking import ResultCheckingModel
+from .history import History, Op, validate_history_type
+from .models import update_result_inference
+from .models.base import Model, ModelError, format_frozen_value, validate_operations
+from .models.function_aliases import normalize_history_functions
+from .models.history_interpretation import Interpretation, MeaningChoice
+from .models.history_warnings import collect_history_warnings, collect_type_mismatch_warnings
+from .models.keys_in_values import reject_reads_with_key_like_arguments, require_keys_on_reads, split_keys_from_values
+from .models.result_checking_model import ResultCheckingModel
 from .models.unused_results import find_unused_results
-from .models.user_model_guard import is_builtin_model, require_model
-from .models.versioned import Versioned
-from .models.warnings import history_warnings, type_mismatch_warnings
+from .models.user_model_guard import is_builtin_model, validate_model_instance
+from .models.versioned_key_value import Versioned
 from .scheduling.key_check import KeyCheck, KeyResult
 from .scheduling.scheduler import KeyScheduler, Progress
 from .unused_fields import find_unused_fields
 from .verdict import INVALID, UNKNOWN, VALID, GaveUp, Invalid, Valid, Verdict, worst_verdict
-from .verify_witness import find_witness_error
+from .verify_witness import find_linearization_error
 
 _EXPLAIN_SECONDS = 2.0
 """The time that an interrupted check may still spend on explaining a violation that it has already proved."""
@@ -88,18 +88,18 @@ def check(
             in the history mean (see `Interpretation`).
         Interrupted: The user pressed Ctrl-C.
     """
-    require_history(history)
-    require_model(model)
-    require_budget(budget)
+    validate_history_type(history)
+    validate_model_instance(model)
+    validate_budget_type(budget)
     meter = BudgetMeter(budget or Budget())
-    keyed, normalized = _normalize(history, model)
+    keyed, normalized = _normalize_keys_and_functions(history, model)
     validate_operations(normalized, model)
     require_keys_on_reads(normalized, model)
     interpretations = _list_interpretations(keyed, normalized, model)
-    attempt = _InterpretationSearch(meter, workers, progress).best_attempt(interpretations)
+    attempt = _InterpretationSearch(meter, workers, progress).find_best_attempt(interpretations)
     verdict = attempt.verdict
     if verdict.verdict == INVALID and attempt.key_checks is not None:
-        reject_implicit_keys(normalized, model)
+        reject_reads_with_key_like_arguments(normalized, model)
 
     verdict.warnings = [*verdict.warnings, *_collect_warnings(keyed, normalized, attempt)]
     verdict.ignored = [*find_unused_fields(history, model), *verdict.ignored, *attempt.interpretation.ignored]
@@ -119,7 +119,7 @@ def check(
     return verdict
 
 
-class _Attempt(msgspec.Struct):
+class _InterpretationVerdict(msgspec.Struct):
     """The verdict under one interpretation of an ambiguous history. `key_checks` is None if the model has its own
     algorithm.
     """
@@ -161,16 +161,16 @@ class _InterpretationSearch:
         self._workers = workers
         self._progress = progress
         # The keys of this cache are the id() of each relaxed interpretation.
-        self._relaxed_attempts: dict[int, _Attempt] = {}
+        self._relaxed_attempts: dict[int, _InterpretationVerdict] = {}
 
-    def best_attempt(self, interpretations: Sequence[Interpretation]) -> _Attempt:
+    def find_best_attempt(self, interpretations: Sequence[Interpretation]) -> _InterpretationVerdict:
         """Returns the first interpretation that is valid, or else an undecided one, or else the most plausible invalid
         one.
 
         Raises `ModelError` if the history is invalid for all usual interpretations and valid for a fallback.
         """
         if len(interpretations) == 1:
-            return self._check_one(interpretations[0], self._meter)
+            return self._check_interpretation(interpretations[0], self._meter)
         usual_attempts = self._check_until_valid([option for option in interpretations if not option.is_fallback])
         attempts = list(usual_attempts)
         if all(attempt.verdict.verdict == INVALID for attempt in usual_attempts):
@@ -179,20 +179,22 @@ class _InterpretationSearch:
             if attempt.verdict.verdict != VALID:
                 continue
             if attempt.interpretation.is_fallback:
-                raise ModelError(_ambiguity_message(self._most_plausible(usual_attempts), attempt.interpretation))
+                raise ModelError(
+                    _format_ambiguity_message(self._pick_most_plausible_attempt(usual_attempts), attempt.interpretation)
+                )
             return attempt
         for attempt in attempts:
             if attempt.verdict.verdict == UNKNOWN:
                 return attempt
-        return self._most_plausible(attempts)
+        return self._pick_most_plausible_attempt(attempts)
 
-    def _check_until_valid(self, interpretations: Sequence[Interpretation]) -> list[_Attempt]:
+    def _check_until_valid(self, interpretations: Sequence[Interpretation]) -> list[_InterpretationVerdict]:
         """Checks the interpretations until one is valid.
 
         A wrong interpretation is usually refuted at once. So each gets a small share of the budget first, and the
         undecided ones then share the rest.
         """
-        attempts: dict[int, _Attempt] = {}
+        attempts: dict[int, _InterpretationVerdict] = {}
         undecided = list(range(len(interpretations)))
         for is_final_round in (False, True):
             for position, index in enumerate(undecided):
@@ -201,7 +203,7 @@ class _InterpretationSearch:
                     is_only_candidate = shares == 1 and all(a.verdict.verdict == INVALID for a in attempts.values())
                     if not is_only_candidate:
                         shares = _FIRST_ROUND_SHARES * len(interpretations)
-                attempts[index] = self._check_one(interpretations[index], self._make_share(shares))
+                attempts[index] = self._check_interpretation(interpretations[index], self._make_budget_share(shares))
                 if attempts[index].verdict.verdict == VALID:
                     return list(attempts.values())
             undecided = [index for index in undecided if attempts[index].verdict.verdict == UNKNOWN]
@@ -209,17 +211,17 @@ class _InterpretationSearch:
                 break
         return list(attempts.values())
 
-    def _make_share(self, shares: int) -> BudgetMeter:
+    def _make_budget_share(self, shares: int) -> BudgetMeter:
         """Divides the remaining budget into `shares` equal parts, and returns a meter for one of them."""
         seconds = self._meter.seconds_left()
         steps = self._meter.steps_left()
-        return self._meter.make_share(seconds=seconds and seconds / shares, steps=steps and steps // shares)
+        return self._meter.make_sub_meter(seconds=seconds and seconds / shares, steps=steps and steps // shares)
 
-    def _most_plausible(self, attempts: Sequence[_Attempt]) -> _Attempt:
+    def _pick_most_plausible_attempt(self, attempts: Sequence[_InterpretationVerdict]) -> _InterpretationVerdict:
         """Returns the invalid attempt whose violation comes last: it most likely has the intended interpretation."""
         for attempt in attempts:
             attempt.explain(self._meter)
-        furthest = max(attempts, key=_Attempt.violation_position)
+        furthest = max(attempts, key=_InterpretationVerdict.violation_position)
         if furthest.interpretation.is_fallback:
             # A stricter interpretation may notice the same violation earlier, and then explains it more simply.
             for attempt in attempts:
@@ -227,16 +229,16 @@ class _InterpretationSearch:
                     return attempt
         return furthest
 
-    def _check_one(self, interpretation: Interpretation, meter: BudgetMeter) -> _Attempt:
+    def _check_interpretation(self, interpretation: Interpretation, meter: BudgetMeter) -> _InterpretationVerdict:
         history = interpretation.history
         if interpretation.relaxed is not None:
-            relaxed = self._check_relaxed(interpretation.relaxed)
+            relaxed = self._check_relaxed_interpretation(interpretation.relaxed)
             if relaxed.verdict.verdict == INVALID:
                 relaxed.verdict.operations = len(history)
                 return msgspec.structs.replace(relaxed, interpretation=interpretation)
         whole_history_verdict = _check_whole_history(history, interpretation.model, meter)
         if whole_history_verdict is not None:
-            return _Attempt(interpretation, interpretation.model, whole_history_verdict)
+            return _InterpretationVerdict(interpretation, interpretation.model, whole_history_verdict)
         model = interpretation.model.prepared(history)
         untried = KeyResult(GaveUp("not tried"))
         key_checks = [KeyCheck(key, ops, untried) for key, ops in split_by_object(history, model).items()]
@@ -244,22 +246,26 @@ class _InterpretationSearch:
             KeyScheduler(model, key_checks, meter, self._workers, self._progress).run()
         except KeyboardInterrupt:
             raise Interrupted(self._interrupted_verdict(history, model, key_checks, meter)) from None
-        return _Attempt(interpretation, model, _merge_key_verdicts(history, model, key_checks), key_checks)
+        return _InterpretationVerdict(
+            interpretation, model, _merge_key_verdicts(history, model, key_checks), key_checks
+        )
 
-    def _check_relaxed(self, relaxed: Interpretation) -> _Attempt:
+    def _check_relaxed_interpretation(self, relaxed: Interpretation) -> _InterpretationVerdict:
         """Checks an interpretation that ignores the results of updates. The verdict is cached, since several may share
         it.
         """
         if id(relaxed) not in self._relaxed_attempts:
             # The results of updates prune the search. The relaxed history lacks them and can be slower, so its budget
             # is limited.
-            self._relaxed_attempts[id(relaxed)] = self._check_one(relaxed, self._make_share(_RELAXED_SHARES))
+            self._relaxed_attempts[id(relaxed)] = self._check_interpretation(
+                relaxed, self._make_budget_share(_RELAXED_SHARES)
+            )
         return self._relaxed_attempts[id(relaxed)]
 
     def _interrupted_verdict(
         self, history: History, model: Model, key_checks: list[KeyCheck], meter: BudgetMeter
     ) -> Verdict:
-        _mark_interrupted(key_checks)
+        _mark_keys_interrupted(key_checks)
         verdict = _merge_key_verdicts(history, model, key_checks)
         verdict.seconds = round(self._meter.elapsed_seconds(), 6)
         if meter is not self._meter:  # This was one of several interpretations, and another may still be valid.
@@ -270,7 +276,7 @@ class _InterpretationSearch:
         return verdict
 
 
-def _normalize(history: History, model: Model) -> tuple[History, History]:
+def _normalize_keys_and_functions(history: History, model: Model) -> tuple[History, History]:
     """Returns the history after each of two steps: splitting keys from values, and adopting the model's function names.
 
     The first step is skipped for a user-defined model, which expects values as they were recorded.
@@ -278,36 +284,37 @@ def _normalize(history: History, model: Model) -> tuple[History, History]:
     keyed = history
     if is_builtin_model(model):
         keyed = split_keys_from_values(history)
-    return keyed, normalize_history(keyed, model)
+    return keyed, normalize_history_functions(keyed, model)
 
 
 def _list_interpretations(keyed: History, normalized: History, model: Model) -> list[Interpretation]:
     if isinstance(model, Versioned):
         return model.interpretations(normalized)
-    return results.interpretations(keyed, normalized, model)
+    return update_result_inference.list_result_interpretations(keyed, normalized, model)
 
 
-def _ambiguity_message(invalid: _Attempt, valid: Interpretation) -> str:
+def _format_ambiguity_message(invalid: _InterpretationVerdict, valid: Interpretation) -> str:
     """Returns the message that asks the user to choose between two interpretations."""
     invalid_choices = invalid.interpretation.choices
-    strict = [choice for choice in invalid_choices if choice.option not in _option_names(valid.choices)]
-    lenient = [choice for choice in valid.choices if choice.option not in _option_names(invalid_choices)]
+    strict = [choice for choice in invalid_choices if choice.option not in _format_option_names(valid.choices)]
+    lenient = [choice for choice in valid.choices if choice.option not in _format_option_names(invalid_choices)]
     return (
-        f"the history is invalid if {_join_clauses(strict)}, and valid if {_join_clauses(lenient)}: "
-        f"choose with --meaning {','.join(_option_names(strict))} or --meaning {','.join(_option_names(lenient))}. "
+        f"the history is invalid if {_join_choice_clauses(strict)}, and valid if {_join_choice_clauses(lenient)}: "
+        f"choose with --meaning {','.join(_format_option_names(strict))} or --meaning "
+        f"{','.join(_format_option_names(lenient))}. "
         f"In the first case: {invalid.verdict.explanation}"
     )
 
 
-def _option_names(choices: Sequence[MeaningChoice]) -> list[str]:
+def _format_option_names(choices: Sequence[MeaningChoice]) -> list[str]:
     return [choice.option for choice in choices]
 
 
-def _join_clauses(choices: Sequence[MeaningChoice]) -> str:
+def _join_choice_clauses(choices: Sequence[MeaningChoice]) -> str:
     return " and ".join(choice.clause for choice in choices)
 
 
-def _collect_warnings(keyed: History, normalized: History, attempt: _Attempt) -> list[str]:
+def _collect_warnings(keyed: History, normalized: History, attempt: _InterpretationVerdict) -> list[str]:
     """Returns the warnings from normalizing the history, about its content, and about meanings that were guessed."""
     warnings = []
     if normalized is not keyed:
@@ -318,7 +325,7 @@ def _collect_warnings(keyed: History, normalized: History, attempt: _Attempt) ->
     if interpretation.relaxed and isinstance(interpretation.model, ResultCheckingModel):
         # This model counts a call that returned false as `ok`. Only the relaxed history marks such a call as failed.
         history = interpretation.relaxed.history
-    warnings += history_warnings(history, attempt.model)
+    warnings += collect_history_warnings(history, attempt.model)
 
     suffix = ""
     if attempt.verdict.verdict == INVALID:
@@ -343,7 +350,7 @@ def _report_merged_keys(history: History, model: Model, meter: BudgetMeter, verd
     ops_by_key: dict[Hashable, list[Op]] = {}
     for op in history:
         ops_by_key.setdefault(op.key, []).append(op)
-    if all(check(History(ops), model, meter.make_share().budget).verdict == VALID for ops in ops_by_key.values()):
+    if all(check(History(ops), model, meter.make_sub_meter().budget).verdict == VALID for ops in ops_by_key.values()):
         raise ModelError(
             f"{warning}, and the verdict depends on it: the history is invalid together and valid key by key. Add "
             f"partition(self, op) to model {model.name}: it returns op.key if step knows one key, None if it knows all"
@@ -364,17 +371,19 @@ def _check_whole_history(history: History, model: Model, meter: BudgetMeter) -> 
         # The rule is named after the first forbidden anomaly, which for transactions is Elle's name. A model that has
         # only one rule, such as the bank, lists no anomalies and gives the rule its own name.
         verdict.rule = next((kind for kind, row in verdict.anomalies.items() if row["forbidden"]), model.name)
-        verdict.warnings = [*verdict.warnings, *type_mismatch_warnings(history)]
+        verdict.warnings = [*verdict.warnings, *collect_type_mismatch_warnings(history)]
     return verdict
 
 
-def find_witness(history: History, model: Model, budget: Budget | None = None) -> dict[Hashable, tuple[Op, ...]] | None:
+def find_linearization_witness(
+    history: History, model: Model, budget: Budget | None = None
+) -> dict[Hashable, tuple[Op, ...]] | None:
     """Returns a linearization of each object of a valid history, or None if none was found.
 
     Each order is replayed against the model. A wrong one is a bug of the checker, and raises `AssertionError`.
     """
     meter = BudgetMeter(budget or Budget())
-    keyed, normalized = _normalize(history, model)
+    keyed, normalized = _normalize_keys_and_functions(history, model)
     for interpretation in _list_interpretations(keyed, normalized, model):
         if interpretation.is_fallback or interpretation.model.judge(interpretation.history, meter) is not None:
             return None
@@ -391,11 +400,11 @@ def _find_linearizations(
     """Returns a verified linearization of every object, or None if any object is invalid or undecided."""
     orders: dict[Hashable, tuple[Op, ...]] = {}
     for key, operations in objects.items():
-        outcome = algorithms.decide(model, operations, meter)
+        outcome = algorithms.check_object_linearizability(model, operations, meter)
         if not isinstance(outcome, Valid):
             return None
         try:
-            error = find_witness_error(model, operations, algorithms.MeteredOperations(outcome.witness, meter))
+            error = find_linearization_error(model, operations, algorithms.MeteredOperations(outcome.witness, meter))
         except OutOfBudgetError:
             return None
         if error:
@@ -404,7 +413,7 @@ def _find_linearizations(
     return orders
 
 
-def _mark_interrupted(key_checks: Sequence[KeyCheck]) -> None:
+def _mark_keys_interrupted(key_checks: Sequence[KeyCheck]) -> None:
     """Adds a remark about the Ctrl-C to the reason of every undecided key."""
     for key_check in key_checks:
         result = key_check.result
@@ -420,7 +429,7 @@ def _add_explanation(verdict: Verdict, model: Model, key_checks: Sequence[KeyChe
     }
     if invalid_objects:
         stopwatch = BudgetMeter(Budget())
-        explanation.explain(verdict, model, invalid_objects, meter)
+        explanation.add_explanation_to_verdict(verdict, model, invalid_objects, meter)
         verdict.explanation_seconds = round(stopwatch.elapsed_seconds(), 6)
 
 
@@ -430,7 +439,7 @@ def _merge_key_verdicts(history: History, model: Model, key_checks: Sequence[Key
     decisive = [key_check for key_check in key_checks if key_check.verdict == overall]
     reason = ""
     if overall == UNKNOWN:
-        reason = _describe_undecided(decisive)
+        reason = _describe_undecided_keys(decisive)
     return Verdict(
         verdict=overall,
         reason=reason,
@@ -441,12 +450,12 @@ def _merge_key_verdicts(history: History, model: Model, key_checks: Sequence[Key
     )
 
 
-def _describe_undecided(undecided: Sequence[KeyCheck]) -> str:
+def _describe_undecided_keys(undecided: Sequence[KeyCheck]) -> str:
     """Returns the reason for an unknown verdict, which describes the first undecided key and counts the others."""
     first = undecided[0]
     reason = f"{len(first.operations):,} operations: {first.reason}"
     if first.key is not None:
-        reason = f"key {show(first.key)}, {reason}"
+        reason = f"key {format_frozen_value(first.key)}, {reason}"
     if len(undecided) > 1:
         reason += f"; {len(undecided) - 1} more keys are undecided"
     if not first.result.raised_exception:

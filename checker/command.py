@@ -14,17 +14,21 @@ from typing import Any
 import msgspec
 
 from . import timestamp_order
-from .ambiguities import require_clear_echoes, require_clear_fields, require_clear_model
+from .ambiguous_verdicts import (
+    reject_if_counter_results_are_ambiguous,
+    reject_if_ignored_field_changes_verdict,
+    reject_if_other_model_changes_verdict,
+)
 from .budget import Budget, BudgetMeter, OutOfBudgetError
-from .check import Interrupted, check, find_witness
+from .check import Interrupted, check, find_linearization_witness
 from .formats import files
-from .formats.http_fields import has_http_outcomes
+from .formats.http_status_fields import has_http_outcomes
 from .history import History, HistoryError, Op
-from .models.aliases import normalize_function_name, resolve_alias
 from .models.base import Model, ModelError, Start
 from .models.catalog import infer_model_name, make_model
-from .models.embedded_keys import split_keys_from_values
-from .models.results import has_informative_result
+from .models.function_aliases import normalize_function_name, resolve_function_alias
+from .models.keys_in_values import split_keys_from_values
+from .models.update_result_inference import has_informative_result
 from .scheduling.scheduler import Progress
 from .user_models import is_file_reference, load_model
 from .verdict import INVALID, UNKNOWN, VALID, Verdict
@@ -92,11 +96,11 @@ def check_file(
         history, chosen_model = _choose_model(history, model, init, options)
         meter = BudgetMeter(budget)
         verdict = check(history, chosen_model, budget, workers=workers, progress=progress)
-        require_clear_fields(history, chosen_model, meter, verdict)
-        require_clear_echoes(history, verdict, meter, init, options)
+        reject_if_ignored_field_changes_verdict(history, chosen_model, meter, verdict)
+        reject_if_counter_results_are_ambiguous(history, verdict, meter, init, options)
         if model is None:
-            require_clear_model(history, verdict, meter, init, options)
-        time_warnings = timestamp_order.timestamp_warnings(history.columns)
+            reject_if_other_model_changes_verdict(history, verdict, meter, init, options)
+        time_warnings = timestamp_order.collect_backwards_timestamp_warnings(history.columns)
         if time_warnings and order is None and verdict.verdict != UNKNOWN:
             _require_same_verdict_by_time(history, chosen_model, meter, verdict)
         verdict.warnings = [*history.warnings, *time_warnings, *verdict.warnings]
@@ -119,7 +123,9 @@ def relate_to_original(
     # Line numbers in the converted copy would not match the user's original file.
     ignored_in_copy = [msgspec.structs.replace(ignored, line=None) for ignored in verdict.ignored]
     verdict.ignored = [*ignored_in_copy, *original.ignored]
-    require_clear_echoes(_normalize_function_names(original, None), verdict, BudgetMeter(budget), init, options)
+    reject_if_counter_results_are_ambiguous(
+        _normalize_function_names(original, None), verdict, BudgetMeter(budget), init, options
+    )
 
 
 def _remaining_budget(read_meter: BudgetMeter) -> Budget:
@@ -182,9 +188,9 @@ def _require_same_verdict_by_time(history: History, model: Model, meter: BudgetM
     """Raises `HistoryError` if the timestamps could be the true order of the events and give the opposite verdict."""
     if not timestamp_order.can_order_by_time(history.columns):
         return
-    verdict_by_time = check(timestamp_order.reorder_by_time(history), model, meter.make_share().budget).verdict
+    verdict_by_time = check(timestamp_order.reorder_by_time(history), model, meter.make_sub_meter().budget).verdict
     if verdict_by_time not in {UNKNOWN, verdict.verdict}:
-        (warning,) = timestamp_order.timestamp_warnings(history.columns)
+        (warning,) = timestamp_order.collect_backwards_timestamp_warnings(history.columns)
         raise HistoryError(
             f"{warning.partition(': ')[0]}, and the verdict depends on it: the history is {verdict.verdict} in the "
             f"order of its events and {verdict_by_time} in the order of their times. "
@@ -209,25 +215,25 @@ def recheck_whole_file(
     history = _normalize_function_names(history, model)
     chosen_model = model or make_model(infer_model_name(history))
     is_same_model = chosen_model.name == verdict.model
-    if verdict.verdict != INVALID or not is_same_model or _is_reinterpreted(history, chosen_model):
+    if verdict.verdict != INVALID or not is_same_model or _needs_whole_file_interpretation(history, chosen_model):
         revised = check(history, chosen_model, budget)
         revised.warnings = list(dict.fromkeys([*verdict.warnings, *history.warnings, *revised.warnings]))
         if verdict.verdict == VALID and revised.verdict != INVALID and is_same_model:
             verdict = msgspec.structs.replace(verdict, ignored=revised.ignored, warnings=revised.warnings)
         else:
             verdict = revised
-    require_clear_fields(history, chosen_model, meter, verdict)
+    reject_if_ignored_field_changes_verdict(history, chosen_model, meter, verdict)
     if model is None:
-        require_clear_echoes(history, verdict, meter)
-        require_clear_model(history, verdict, meter)
+        reject_if_counter_results_are_ambiguous(history, verdict, meter)
+        reject_if_other_model_changes_verdict(history, verdict, meter)
     return verdict
 
 
-def _is_reinterpreted(history: History, model: Model) -> bool:
+def _needs_whole_file_interpretation(history: History, model: Model) -> bool:
     """Checks whether `check` interprets the whole history differently than `Checker` interprets its single events."""
     if split_keys_from_values(history) is not history or has_http_outcomes(history):
         return True
-    return any(has_informative_result(model, resolve_alias(op, model)) for op in history if not op.workload)
+    return any(has_informative_result(model, resolve_function_alias(op, model)) for op in history if not op.workload)
 
 
 def _select_workload(history: History, workload: str | None) -> History:
@@ -246,14 +252,14 @@ def _write_witness_or_warn(path: str | Path, history: History, model: Model, bud
     if verdict.verdict != VALID:
         verdict.warnings.append(f"no witness was written: the verdict is {verdict.verdict}")
         return
-    orders = find_witness(history, model, budget)
+    orders = find_linearization_witness(history, model, budget)
     if orders is None:
         verdict.warnings.append("no witness was written: no order was found within the budget")
         return
-    write_witness(path, orders)
+    write_witness_file(path, orders)
 
 
-def write_witness(path: str | Path, orders: Mapping[Hashable, Sequence[Op]]) -> None:
+def write_witness_file(path: str | Path, orders: Mapping[Hashable, Sequence[Op]]) -> None:
     """Writes the linearization of each object as JSON lines, one operation per line.
 
     The field `place` numbers the operations of each object from 1. Raises `OSError` with `filename` set to `path`.

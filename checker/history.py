@@ -31,7 +31,7 @@ from .columns import (
     ColumnsBuilder,
     none_if_unknown,
 )
-from .ignored import Ignored
+from .ignored_input import Ignored
 from .values import NONE_CODE, TOO_DEEP, Integers, short_repr, thaw
 from .values import freeze as freeze  # noqa: PLC0414 - most modules import it from here
 
@@ -151,21 +151,25 @@ class EventPairer:
         Events of the nemesis are skipped. A malformed event raises `HistoryError` and leaves the pairer unchanged.
         """
         if type(event) is not dict and not isinstance(event, Mapping):
-            raise HistoryError(f"an event must be a map, this is {_quote(event)}", line)
-        process = event_process(event)
+            raise HistoryError(f"an event must be a map, this is {_quote_value(event)}", line)
+        process = get_event_process(event)
         if process == NEMESIS:
             return None
         if not isinstance(process, int | str) or isinstance(process, bool) or process == "":
-            raise HistoryError(f'an event needs a "process" (a number or a name), this one has {_quote(process)}', line)
+            raise HistoryError(
+                f'an event needs a "process" (a number or a name), this one has {_quote_value(process)}', line
+            )
         event_type = event.get("type")
         if event_type is None:
             raise HistoryError(f'an event needs a "type", one of {", ".join(TYPES)}', line)
         if event_type not in TYPES:
-            raise HistoryError(f"unknown type {_quote(event_type)}, expected one of {', '.join(TYPES)}", line)
+            raise HistoryError(f"unknown type {_quote_value(event_type)}, expected one of {', '.join(TYPES)}", line)
         index = self._validate_index(event, line)
         time = event.get("t", event.get("time"))
         if time is not None and (not isinstance(time, int | float) or isinstance(time, bool)):
-            raise HistoryError(f"the time of an event must be a number of nanoseconds, this is {_quote(time)}", line)
+            raise HistoryError(
+                f"the time of an event must be a number of nanoseconds, this is {_quote_value(time)}", line
+            )
         completed = None
         if event_type == INVOKE:
             self._add_invocation(process, _OpenInvocation(self.position, line, event))
@@ -186,7 +190,7 @@ class EventPairer:
         if index is None:
             return self._last_index
         if not isinstance(index, int) or isinstance(index, bool):
-            raise HistoryError(f"the index of an event must be a whole number, this is {_quote(index)}", line)
+            raise HistoryError(f"the index of an event must be a whole number, this is {_quote_value(index)}", line)
         if self._last_index is not None and index <= self._last_index:
             raise HistoryError(
                 f"index {index} after {self._last_index}: events must stand in the order of their index", line
@@ -196,11 +200,13 @@ class EventPairer:
     def _add_invocation(self, process: int | str, invocation: _OpenInvocation) -> None:
         f = invocation.event.get("f")
         if not isinstance(f, str):
-            raise HistoryError(f'an event needs an "f" (what was asked), this one has {_quote(f)}', invocation.line)
+            raise HistoryError(
+                f'an event needs an "f" (what was asked), this one has {_quote_value(f)}', invocation.line
+            )
         previous = self.open.get(process)
         if previous is not None:
             raise HistoryError(
-                f"process {process} invokes {f} while its {previous.event['f']}{_line_suffix(previous.line)} "
+                f"process {process} invokes {f} while its {previous.event['f']}{_format_line_suffix(previous.line)} "
                 "is still open: expected the completion of that one first",
                 invocation.line,
             )
@@ -218,31 +224,31 @@ class EventPairer:
         completed_f = event.get("f", f)
         if f != completed_f:
             raise HistoryError(
-                f"process {process} invoked {f}{_line_suffix(invocation.line)}, "
-                f"but this completes {_quote(completed_f)}",
+                f"process {process} invoked {f}{_format_line_suffix(invocation.line)}, "
+                f"but this completes {_quote_value(completed_f)}",
                 line,
             )
         key = invocation.event.get("key")
         completed_key = event.get("key")
         if completed_key is not None and completed_key != key:
             raise HistoryError(
-                f"process {process} invoked {f} of key {_quote(key)}{_line_suffix(invocation.line)}, "
-                f"but this completes one of key {_quote(completed_key)}",
+                f"process {process} invoked {f} of key {_quote_value(key)}{_format_line_suffix(invocation.line)}, "
+                f"but this completes one of key {_quote_value(completed_key)}",
                 line,
             )
         invoke_time = invocation.event.get("t", invocation.event.get("time"))
         return_time = event.get("t", event.get("time"))
         if invoke_time is not None and return_time is not None and return_time < invoke_time:
             raise HistoryError(
-                f"this completes {f} of process {process} at {_quote(return_time)}, "
-                f"before it was invoked{_line_suffix(invocation.line)}, at {_quote(invoke_time)}",
+                f"this completes {f} of process {process} at {_quote_value(return_time)}, "
+                f"before it was invoked{_format_line_suffix(invocation.line)}, at {_quote_value(invoke_time)}",
                 line,
             )
         del self.open[process]
         return _make_operation(process, invocation, position, event_type, event)
 
 
-def event_process(event: Mapping[str, Any]) -> Any:
+def get_event_process(event: Mapping[str, Any]) -> Any:
     """Returns the process of an event. Many recorders call this field `client`."""
     process = event.get("process")
     if process is None:
@@ -321,11 +327,11 @@ class HistoryBuilder:
         columns, order = self.columns.finish()
         inexact_ops = self._inexact_ops
         if order is not None and inexact_ops:
-            inexact_ops = select_inexact_ops(inexact_ops, order)
+            inexact_ops = reindex_ops_not_fitting_columns(inexact_ops, order)
         return History.of_columns(columns, inexact_ops)
 
 
-def select_inexact_ops(inexact_ops: Mapping[int, Op], rows: Integers) -> dict[int, Op]:
+def reindex_ops_not_fitting_columns(inexact_ops: Mapping[int, Op], rows: Integers) -> dict[int, Op]:
     """Re-keys the operations that the columns cannot represent exactly, to match the row numbers of
     `columns.take(rows)`.
     """
@@ -445,7 +451,9 @@ class History:
         if workload_codes is None:
             workload_codes = np.zeros(len(columns), dtype=np.int64)
         rows: Integers = np.flatnonzero(workload_codes == code)
-        return History.of_columns(columns.take(rows), select_inexact_ops(self._inexact_ops, rows)).with_notes_of(self)
+        return History.of_columns(
+            columns.take(rows), reindex_ops_not_fitting_columns(self._inexact_ops, rows)
+        ).with_notes_of(self)
 
     def with_notes_of(self, original: History) -> History:
         """Copies the reader's warnings and ignored parts from the history that this one was made from; returns self."""
@@ -522,7 +530,7 @@ class History:
         )
 
 
-def require_history(history: object) -> None:
+def validate_history_type(history: object) -> None:
     """Raises `HistoryError` if the argument is not a `History`."""
     if not isinstance(history, History):
         raise HistoryError(
@@ -600,7 +608,7 @@ def _encode_operation(op: Op, builder: ColumnsBuilder) -> tuple[tuple[int, ...],
     return row, is_exact
 
 
-def has_log_messages(value: Any) -> bool:
+def has_kafka_style_messages(value: Any) -> bool:
     """Checks whether the value of a completion lists messages that were sent to or polled from a log such as Kafka.
 
     These messages were observed even if the operation as a whole failed or timed out.
@@ -610,7 +618,7 @@ def has_log_messages(value: Any) -> bool:
     return any(isinstance(step, list) and step and step[0] in _LOG_FUNCTIONS for step in value)
 
 
-def extra_fields(event: Mapping[str, Any]) -> dict[str, Any] | None:
+def extract_extra_fields(event: Mapping[str, Any]) -> dict[str, Any] | None:
     """Returns the fields of an event that `Op` has no attribute for. A null field counts as absent."""
     known = EVENT_FIELDS
     if "worker" in event and "workload" in event:
@@ -619,11 +627,11 @@ def extra_fields(event: Mapping[str, Any]) -> dict[str, Any] | None:
         return None
     extra = {name: content for name, content in event.items() if name not in known and content is not None}
     if event.get("process") is None:
-        extra.pop("client", None)  # This field names the process; see `event_process`.
+        extra.pop("client", None)  # This field names the process; see `get_event_process`.
     return extra or None
 
 
-def as_event_fields(extra: Mapping[str, Any]) -> dict[str, Any]:
+def rename_columns_clashing_with_event_fields(extra: Mapping[str, Any]) -> dict[str, Any]:
     """Renames the extra columns of a table whose names mean something else in an event, such as `index`."""
     fields = {}
     for name, content in extra.items():
@@ -634,9 +642,9 @@ def as_event_fields(extra: Mapping[str, Any]) -> dict[str, Any]:
     return fields
 
 
-def split_result(kind: str, argument: Any, returned: Any) -> tuple[Any, dict[str, Any] | None]:
+def split_completion_value(kind: str, argument: Any, returned: Any) -> tuple[Any, dict[str, Any] | None]:
     """Returns `Op.result` and `Op.result_fields` for a completion of type `kind` that carries the value `returned`."""
-    if kind == OK or has_log_messages(returned):
+    if kind == OK or has_kafka_style_messages(returned):
         return returned, None
     if returned is None or returned == argument:
         return None, None
@@ -652,8 +660,8 @@ def _make_operation(
 ) -> Op:
     """Creates an operation from an invocation and its completion. `completion` is empty if there was none."""
     request = invocation.event
-    result, result_fields = split_result(op_type, request.get("value"), completion.get("value"))
-    extra = extra_fields(completion)
+    result, result_fields = split_completion_value(op_type, request.get("value"), completion.get("value"))
+    extra = extract_extra_fields(completion)
     if extra is not None:
         result_fields = extra | (result_fields or {})
     if op_type == INFO:
@@ -676,18 +684,18 @@ def _make_operation(
         op=request.get("op"),
         workload=str(request.get("workload") or ""),
         line=invocation.line,
-        fields=extra_fields(request),
+        fields=extract_extra_fields(request),
         result_fields=result_fields,
     )
 
 
-def _quote(value: Any) -> str:
+def _quote_value(value: Any) -> str:
     if value is None:
         return "nothing"
     return short_repr(value)
 
 
-def _line_suffix(line: int | None) -> str:
+def _format_line_suffix(line: int | None) -> str:
     if line is None:
         return ""
     return f" (line {line})"

@@ -1,8 +1,8 @@
 """Checks a history while it grows: `Checker` takes one event at a time and reports a violation as soon as it is proved.
 
 Each object has an online algorithm. Lists are checked against the chain of their reads (`fast/append_only_online.py`).
-All other objects are checked by a frontier sweep that lags behind the open operations (`search/online.py`). Both forget
-what is already decided.
+All other objects are checked by a frontier sweep that lags behind the open operations (`search/online_sweep.py`). Both
+forget what is already decided.
 
 Some objects cannot be checked online, for example because the frontier grows too large or the model needs the whole
 history. These are checked with `check` from time to time, as long as their operations fit into memory.
@@ -21,18 +21,18 @@ from typing import Any
 
 import msgspec
 
-from .budget import Budget, BudgetMeter, OutOfBudgetError, require_budget
-from .by_key import has_unspecified_partition
+from .budget import Budget, BudgetMeter, OutOfBudgetError, validate_budget_type
+from .by_key import is_user_model_without_partition
 from .check import check
 from .fast.append_only_online import DuplicateAppendError, OnlineListChecker
-from .history import EventPairer, History, Op, event_process, extra_fields, freeze
-from .ignored import NEMESIS_EVENTS, IgnoredKind, IgnoredTally
-from .models.aliases import resolve_alias
-from .models.base import Model, ModelError, needs_whole_history, show, validate_operations
+from .history import EventPairer, History, Op, extract_extra_fields, freeze, get_event_process
+from .ignored_input import NEMESIS_EVENTS, IgnoredKind, IgnoredTally
+from .models.base import Model, ModelError, format_frozen_value, needs_whole_history, validate_operations
+from .models.function_aliases import resolve_function_alias
 from .models.lists import AppendList
-from .models.results import has_informative_result
-from .models.user_model_guard import describe_exception, partition_key, require_model
-from .search.online import CannotCheckOnlineError, OnlineSweep
+from .models.update_result_inference import has_informative_result
+from .models.user_model_guard import call_partition_safely, describe_exception, validate_model_instance
+from .search.online_sweep import CannotCheckOnlineError, OnlineSweep
 from .timestamp_order import TimestampMonitor
 from .unused_fields import count_unused_fields
 from .verdict import INVALID, UNKNOWN, VALID, Verdict, worst_verdict
@@ -125,7 +125,7 @@ class _StreamedObject:
             if self._list_checker is not None:
                 self.impossible_op = self._list_checker.complete(op)
                 if self.impossible_op:
-                    self.possible_states = [show(tuple(self._list_checker.chain))]
+                    self.possible_states = [format_frozen_value(tuple(self._list_checker.chain))]
             elif self._sweep is not None:
                 self._sweep.complete(op)
                 self.impossible_op = self._sweep.advance()
@@ -153,7 +153,7 @@ class _StreamedObject:
         assert op is not None
         message = op.f
         if self.key is not None:
-            message += f" of key {show(self.key)}"
+            message += f" of key {format_frozen_value(self.key)}"
         message += f" by process {op.process} fits no order of the operations before it"
         if self.possible_states:
             message += f"; possible was {' or '.join(self.possible_states[:_MAX_STATES_IN_MESSAGE])}"
@@ -186,8 +186,8 @@ class Checker:
     """
 
     def __init__(self, model: Model, budget: Budget | None = None) -> None:
-        require_model(model)
-        require_budget(budget)
+        validate_model_instance(model)
+        validate_budget_type(budget)
         self.model = model
         self.budget = budget or Budget()
         self.verdict: Verdict | None = None
@@ -232,11 +232,11 @@ class Checker:
             return None
         self._timestamps.observe(event.get("t", event.get("time")), line)
         if completed is None:
-            self._add_invocation(event_process(event), event, position, line)
+            self._add_invocation(get_event_process(event), event, position, line)
             return None
 
         count_unused_fields(self._ignored, completed, self.model)
-        completed = resolve_alias(completed, self.model)
+        completed = resolve_function_alias(completed, self.model)
         streamed = self._objects[self._open_keys.pop(completed.process)]
         validate_operations([completed], self.model)
         bytes_before = streamed.stored_bytes
@@ -259,7 +259,7 @@ class Checker:
             count_unused_fields(ignored, op, self.model)
             if self.verdict is None and op.process in self._open_keys:
                 streamed = self._objects[self._open_keys.pop(op.process)]
-                streamed.add_completion(resolve_alias(op, self.model))
+                streamed.add_completion(resolve_function_alias(op, self.model))
                 if streamed.impossible_op is not None:
                     self._record_violation(streamed)
         if self._invalid_object is not None:
@@ -282,16 +282,16 @@ class Checker:
             value=event.get("value"),
             invoked=position,
             line=line,
-            fields=extra_fields(event),
+            fields=extract_extra_fields(event),
         )
-        op = resolve_alias(op, self.model)
+        op = resolve_function_alias(op, self.model)
         validate_operations([op], self.model)
         is_single_object = needs_whole_history(type(self.model))
         key = None
         if not is_single_object:
-            key = partition_key(self.model, op)
+            key = call_partition_safely(self.model, op)
         self._open_keys[process] = key
-        if self._objects and has_unspecified_partition(self.model) and (key is None) != (None in self._objects):
+        if self._objects and is_user_model_without_partition(self.model) and (key is None) != (None in self._objects):
             raise ModelError(
                 f"{op.f} of process {op.process} has {'no' if key is None else 'a'} key, unlike the operations before "
                 f"it: add partition(self, op) to model {self.model.name}, which returns op.key if step knows one key, "
@@ -374,13 +374,13 @@ def _check_remaining_objects(model: Model, budget: Budget, objects: Sequence[_St
             return verdict
         rows |= {row["key"]: row for row in verdict.per_key}
     if verdict.verdict != INVALID:
-        verdict = _merge_rows(model, verdict, list(rows.values()))
+        verdict = _merge_per_key_rows(model, verdict, list(rows.values()))
     verdict.operations = sum(streamed.op_count for streamed in objects)
     verdict.per_key = list(rows.values())
     return verdict
 
 
-def _merge_rows(model: Model, offline_verdict: Verdict, rows: Sequence[Mapping[str, Any]]) -> Verdict:
+def _merge_per_key_rows(model: Model, offline_verdict: Verdict, rows: Sequence[Mapping[str, Any]]) -> Verdict:
     """Returns the worst verdict among the rows, with the warnings and ignored parts of `offline_verdict`."""
     overall = worst_verdict(row["verdict"] for row in rows)
     decisive = [row for row in rows if row["verdict"] == overall]

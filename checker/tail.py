@@ -18,19 +18,19 @@ from typing import Any, BinaryIO, NamedTuple
 from .budget import Budget
 from .check import Interrupted, check
 from .command import INTERRUPTED_REASON
-from .formats import limits
+from .formats import input_limits
 from .formats.fast_reader import has_key_value_pairs
 from .formats.files import split_key_from_value
-from .formats.jsonl import constant_to_edn
-from .formats.tabular.rows import ResultFields, rename_fields
-from .history import INVOKE, NEMESIS, OK, History, HistoryError, event_process
-from .ignored import NEMESIS_EVENTS, Ignored, IgnoredKind
-from .models.aliases import normalize_function_name
+from .formats.jsonl import non_finite_float_to_string
+from .formats.tabular.rows_to_history import ResultFields, rename_aliased_fields
+from .history import INVOKE, NEMESIS, OK, History, HistoryError, get_event_process
+from .ignored_input import NEMESIS_EVENTS, Ignored, IgnoredKind
 from .models.base import Model, ModelError
-from .models.catalog import infer_model_name, make_model, models_for_functions
-from .models.versioned import Versioned
+from .models.catalog import find_models_supporting_functions, infer_model_name, make_model
+from .models.function_aliases import normalize_function_name
+from .models.versioned_key_value import Versioned
 from .streaming import Checker
-from .values import TOO_DEEP, require_shallow
+from .values import TOO_DEEP, enforce_nesting_limit
 from .verdict import INVALID, UNKNOWN, Verdict
 
 _POLL_SECONDS = 0.05
@@ -105,7 +105,7 @@ def follow_file(
                 verdict = follow_file(options._replace(keyed=True, idle_seconds=0.0), budget)
             raise Interrupted(verdict) from None
         if growing_file.was_replaced:
-            return _finish_replaced_file(feeder, growing_file.line_count)
+            return _conclude_after_file_replaced(feeder, growing_file.line_count)
         feeder.feed_partial_line(growing_file, is_writer_done=not growing_file.has_parent_exited)
     verdict = feeder.finish()
     if verdict.verdict == INVALID and _should_restart_with_keys(options, growing_file.line_count):
@@ -123,7 +123,7 @@ def _should_restart_with_keys(options: FollowOptions, line_count: int) -> bool:
     return has_key_value_pairs(History.from_events(events).columns)
 
 
-def _finish_replaced_file(feeder: _LineFeeder, line_count: int) -> Verdict:
+def _conclude_after_file_replaced(feeder: _LineFeeder, line_count: int) -> Verdict:
     """Returns the violation in the lines read before the file was truncated or replaced, or raises `HistoryError`."""
     message = f"the file was truncated or replaced after {line_count} lines: --follow needs a file that only grows"
     with contextlib.suppress(HistoryError, ModelError):
@@ -185,7 +185,7 @@ class _LineFeeder:
         if event.get("type") == INVOKE and isinstance(event.get("f"), str) and event["f"] not in self._functions:
             self._functions.add(event["f"])
             previous_candidates = self._candidate_models
-            self._candidate_models = models_for_functions(self._functions)
+            self._candidate_models = find_models_supporting_functions(self._functions)
             fits_no_model = not self._candidate_models and not self._functions <= Versioned.functions
             if len(previous_candidates) == 1 and fits_no_model:
                 # Checking with this model will produce an error that names the unsupported function.
@@ -201,7 +201,7 @@ class _LineFeeder:
 
         Models that have the same functions can differ in their results, so guessing waits for the first real result.
         """
-        process = str(event_process(event))
+        process = str(get_event_process(event))
         value = event.get("value")
         if event.get("type") == INVOKE:
             self._open_arguments[process] = value
@@ -227,7 +227,7 @@ class _LineFeeder:
             return
         line = growing_file.line_count + 1
         try:
-            json.loads(text, parse_constant=constant_to_edn)
+            json.loads(text, parse_constant=non_finite_float_to_string)
         except (ValueError, RecursionError) as error:
             problem = f"expected one JSON object per line, this is {text[:40]!r} ({error})"
             if is_writer_done and not self._options.allow_torn_tail:
@@ -244,7 +244,7 @@ class _LineFeeder:
             history = self._buffered_history()
             model = make_model(infer_model_name(history))
             verdict = check(history, model, self._budget)
-            nemesis_lines = [line for line, event in self._buffered_events if event_process(event) == NEMESIS]
+            nemesis_lines = [line for line, event in self._buffered_events if get_event_process(event) == NEMESIS]
             if nemesis_lines:
                 verdict.ignored.append(Ignored(IgnoredKind.EVENT, NEMESIS_EVENTS, len(nemesis_lines), nemesis_lines[0]))
         elif self.checker is None or not self.checker.operations:
@@ -263,8 +263,8 @@ class _LineFeeder:
 
 def _parse_event(line: int, text: bytes, model: Model | None) -> dict[str, Any]:
     try:
-        event = json.loads(text, parse_constant=constant_to_edn)
-        require_shallow(event, depth=0)
+        event = json.loads(text, parse_constant=non_finite_float_to_string)
+        enforce_nesting_limit(event, depth=0)
     except RecursionError:
         raise HistoryError(TOO_DEEP, line) from None
     except ValueError as error:
@@ -274,7 +274,7 @@ def _parse_event(line: int, text: bytes, model: Model | None) -> dict[str, Any]:
         raise HistoryError(problem, line) from None
     if not isinstance(event, dict):
         raise HistoryError(f"expected one JSON object per line, this is {text[:40]!r}", line)
-    rename_fields(event)
+    rename_aliased_fields(event)
     if isinstance(event.get("f"), str):
         event["f"] = normalize_function_name(event["f"], model)
     return event
@@ -315,8 +315,8 @@ class _GrowingFile:
     def _split_block(self, block: bytes) -> Iterator[tuple[int, bytes]]:
         """Yields the non-blank lines that a block completes, and keeps the rest in `partial_line`."""
         self._last_bytes_read = (self._last_bytes_read + block)[-_COMPARED_BYTES:]
-        if len(self.partial_line) + len(block.partition(b"\n")[0]) > limits.MAX_LINE_BYTES:
-            raise limits.long_line_error(self.line_count + 1)
+        if len(self.partial_line) + len(block.partition(b"\n")[0]) > input_limits.MAX_LINE_BYTES:
+            raise input_limits.make_line_too_long_error(self.line_count + 1)
         if b"\n" not in block:
             self.partial_line += block
             return

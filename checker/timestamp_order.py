@@ -35,7 +35,7 @@ class TimestampMonitor:
         self._previous_time = time
 
 
-def timestamp_warnings(columns: Columns) -> list[str]:
+def collect_backwards_timestamp_warnings(columns: Columns) -> list[str]:
     """Returns a warning about the first timestamp that goes backwards, or an empty list if none does.
 
     `info` completions have no position in the order of events, so their timestamps are ignored. The line of a
@@ -64,8 +64,7 @@ def timestamp_warnings(columns: Columns) -> list[str]:
 
 
 def can_order_by_time(columns: Columns) -> bool:
-    """Checks whether the events have timestamps but no indices, in which case the timestamps may give the true order.
-    """
+    """Checks whether all events have timestamps and none has an index, so that timestamps may give the true order."""
     is_completed = columns.type != INFO_CODE
     return bool(
         np.all(columns.invoke_index == UNKNOWN)

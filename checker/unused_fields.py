@@ -8,9 +8,9 @@ import numpy as np
 
 from .columns import OK_CODE
 from .history import OK, ColumnarOperations, History, Op
-from .ignored import Ignored, IgnoredKind, IgnoredTally
+from .ignored_input import Ignored, IgnoredKind, IgnoredTally
 from .models.base import Model
-from .models.user_model_guard import declared_fields
+from .models.user_model_guard import get_declared_fields
 
 
 def find_unused_fields(history: History, model: Model) -> list[Ignored]:
@@ -27,7 +27,7 @@ def find_unused_fields(history: History, model: Model) -> list[Ignored]:
 
 def count_unused_fields(tally: IgnoredTally, op: Op, model: Model, count: int = 1) -> None:
     """Adds the unused fields of an operation to `tally`, on behalf of `count` operations with the same fields."""
-    for name in set(_optional_fields(op)) - declared_fields(model):
+    for name in set(_optional_fields(op)) - get_declared_fields(model):
         if name == "value":  # `Op.result_fields` explains when a completion has an extra field named "value".
             tally.add(IgnoredKind.RESULT, "failed or indeterminate operations", op.line, count)
         else:

@@ -9,7 +9,7 @@ from types import ModuleType
 from typing import Any
 
 from .models.base import Model, ModelError
-from .models.user_model_guard import describe_exception, require_model
+from .models.user_model_guard import describe_exception, validate_model_instance
 
 EXITED_WHILE_LOADING = "ended the program while it was loaded: put what it runs under if __name__ == '__main__'"
 _FILE_REFERENCE = re.compile(r"(?P<file>.+\.py)(?::(?P<name>\w+))?")
@@ -94,5 +94,5 @@ def _instantiate_model(model_class: Any, file: str) -> Model:
             f"{file}:{model_class.__name__} can't be made without arguments: {describe_exception(error)}"
         ) from error
     model.name = model.name or model_class.__name__
-    require_model(model)
+    validate_model_instance(model)
     return model

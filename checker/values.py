@@ -77,7 +77,7 @@ def freeze(value: Any) -> Hashable:
     return value  # type: ignore[no-any-return]
 
 
-def is_list(frozen: Hashable) -> TypeGuard[tuple[Hashable, ...]]:
+def is_frozen_list(frozen: Hashable) -> TypeGuard[tuple[Hashable, ...]]:
     """Checks whether a frozen value is a list. Frozen maps and sets are tuples too, but start with a `Shape` tag."""
     return isinstance(frozen, tuple) and not (frozen and isinstance(frozen[0], Shape))
 
@@ -101,7 +101,7 @@ def _thaw_map_key(key: Hashable) -> Any:
     return thaw(key)
 
 
-def untyped_text(frozen: Hashable) -> str:
+def format_ignoring_type(frozen: Hashable) -> str:
     """Returns the text of a frozen value regardless of its type: 1, 1.0 and "1" all give "1", and :x gives "x"."""
     if isinstance(frozen, Truth):
         return frozen.value
@@ -122,18 +122,18 @@ def short_repr(value: Any) -> str:
     return truncate_text(repr(value))
 
 
-def match_to_keys(mapping: Mapping[Any, Any], keys: Collection[Hashable]) -> dict[Any, Any]:
+def match_names_to_history_keys(mapping: Mapping[Any, Any], keys: Collection[Hashable]) -> dict[Any, Any]:
     """Returns a copy of `mapping` whose names are replaced by the keys of a history that they refer to.
 
     The names in a JSON object are always strings, so `{"1": 5}` may refer to the key 1. A name that is not among `keys`
-    is replaced if exactly one key has the same `untyped_text`.
+    is replaced if exactly one key has the same `format_ignoring_type`.
     """
     keys_by_text: dict[str, list[Hashable]] = {}
     for key in keys:
-        keys_by_text.setdefault(untyped_text(key), []).append(key)
+        keys_by_text.setdefault(format_ignoring_type(key), []).append(key)
     matched = {}
     for name, value in mapping.items():
-        candidates = keys_by_text.get(untyped_text(freeze(name)), [])
+        candidates = keys_by_text.get(format_ignoring_type(freeze(name)), [])
         if len(candidates) == 1 and freeze(name) not in keys:
             matched[candidates[0]] = value
         else:
@@ -181,7 +181,7 @@ class ValueTable:
         kind = type(value)
         codes, key = self._codes, value
         if kind is not int and kind is not str:
-            codes, key = self._locate(value, self.intern)
+            codes, key = self._locate_code_entry(value, self.intern)
         code = codes.get(key)
         if code is None:
             code = codes[key] = len(self._stored)
@@ -189,7 +189,7 @@ class ValueTable:
             if kind is list and codes is self._pair_codes:
                 if type(value[0]) is not Truth and type(value[1]) is not Truth:
                     form = _STORED_AS_PAIR
-            elif kind is list and codes is self._list_codes and _is_plain(value):
+            elif kind is list and codes is self._list_codes and _is_msgpack_safe(value):
                 form = _STORED_AS_BYTES
             if form == _STORED_AS_OBJECT:
                 self._stored.append(value)
@@ -202,10 +202,10 @@ class ValueTable:
 
     def find_code(self, value: Any) -> int | None:
         """Returns the code of a value, or None if the value was never interned."""
-        codes, key = self._locate(value, self.find_code)
+        codes, key = self._locate_code_entry(value, self.find_code)
         return codes.get(key)
 
-    def _locate(self, value: Any, element_code: Callable[[Any], int | None]) -> tuple[dict[Any, int], Any]:
+    def _locate_code_entry(self, value: Any, element_code: Callable[[Any], int | None]) -> tuple[dict[Any, int], Any]:
         """Returns the dictionary in which the code of a value belongs, and the value's key in that dictionary."""
         kind = type(value)
         if kind is list or kind is tuple:
@@ -218,7 +218,7 @@ class ValueTable:
             if key is not None:
                 return self._list_codes, key
         if kind not in _SCALAR_TYPES:
-            require_shallow(value)
+            enforce_nesting_limit(value)
         return self._codes, freeze(value)
 
     def may_contain(self, value: Any) -> bool:
@@ -254,7 +254,7 @@ class ValueTable:
         return self._cached_element_codes
 
 
-def require_shallow(value: Any, depth: int = 1) -> None:
+def enforce_nesting_limit(value: Any, depth: int = 1) -> None:
     """Raises `RecursionError` if a value has more than `MAX_NESTING` levels."""
     if _is_scalar(value):
         return
@@ -265,17 +265,19 @@ def require_shallow(value: Any, depth: int = 1) -> None:
         items = value.values()
     if not _SCALAR_TYPES.issuperset(map(type, items)):
         for item in items:
-            require_shallow(item, depth + 1)
+            enforce_nesting_limit(item, depth + 1)
 
 
-def _is_plain(value: list[Any], depth: int = 1) -> bool:
+def _is_msgpack_safe(value: list[Any], depth: int = 1) -> bool:
     """Checks whether a list holds only what msgpack preserves: integers, strings, booleans, None and such lists."""
     kinds = set(map(type, value))
     if kinds <= _PLAIN_TYPES:
         return True
     if depth == MAX_NESTING:
         return False
-    return kinds <= _PLAIN_OR_LIST_TYPES and all(_is_plain(item, depth + 1) for item in value if type(item) is list)
+    return kinds <= _PLAIN_OR_LIST_TYPES and all(
+        _is_msgpack_safe(item, depth + 1) for item in value if type(item) is list
+    )
 
 
 def _pack_list(value: Sequence[Any]) -> bytes | None:
@@ -284,20 +286,20 @@ def _pack_list(value: Sequence[Any]) -> bytes | None:
     Returns None if the list contains a map, a set, an integer beyond 64 bits or a lone surrogate.
     """
     try:
-        if type(value) is list and _is_plain(value):
+        if type(value) is list and _is_msgpack_safe(value):
             return _pack(value)
-        require_shallow(value)
-        return _pack(_canonicalize(value))
+        enforce_nesting_limit(value)
+        return _pack(_canonicalize_value(value))
     except (TypeError, OverflowError, UnicodeEncodeError):
         return None
 
 
-def _canonicalize(value: Any) -> Any:
+def _canonicalize_value(value: Any) -> Any:
     """Returns the form that a value shares with all equal values. Raises `TypeError` for maps, sets and non-JSON."""
     if isinstance(value, Truth):
         return value is Truth.TRUE
     if isinstance(value, list | tuple):
-        return [_canonicalize(item) for item in value]
+        return [_canonicalize_value(item) for item in value]
     if isinstance(value, float) and value == value // 1:
         return int(value)  # A whole float becomes an integer, because 1.0 equals 1.
     if isinstance(value, bool | str | int | float | None) and value == value:  # noqa: PLR0124 - excludes NaN

@@ -12,9 +12,9 @@ from typing import Any
 
 import msgspec
 
-from .explain import graphs
+from .explain import precedence_graph
 from .history import Op
-from .ignored import Ignored, describe_ignored
+from .ignored_input import Ignored, describe_ignored_input
 
 VALID, INVALID, UNKNOWN = "valid", "invalid", "unknown"
 _WORST_FIRST = (INVALID, UNKNOWN, VALID)
@@ -118,14 +118,14 @@ class Verdict(msgspec.Struct, kw_only=True):
 
     def ignored_lines(self) -> list[str]:
         """Describes the ignored parts of the input for a terminal."""
-        return describe_ignored(self.ignored)
+        return describe_ignored_input(self.ignored)
 
     def graph(self) -> Any:
-        """Returns the core as a `networkx.MultiDiGraph`; see `explain/graphs.py`.
+        """Returns the core as a `networkx.MultiDiGraph`; see `explain/precedence_graph.py`.
 
         Raises `ImportError` if networkx is not installed.
         """
-        return graphs.build_core_graph(self.core)
+        return precedence_graph.build_core_graph(self.core)
 
 
 def worst_verdict(verdicts: Iterable[str]) -> str:

@@ -9,10 +9,10 @@ from collections.abc import Sequence
 
 from .history import FAIL, Op
 from .models.base import Model, State
-from .models.user_model_guard import with_declared_fields
+from .models.user_model_guard import strip_undeclared_fields
 
 
-def find_witness_error(model: Model, operations: Sequence[Op], order: Sequence[Op]) -> str:
+def find_linearization_error(model: Model, operations: Sequence[Op], order: Sequence[Op]) -> str:
     """Returns the reason why `order` is not a linearization of one object's operations, or "" if it is one.
 
     Every completed operation must appear exactly once, except that failed operations must not appear unless they
@@ -32,7 +32,7 @@ def find_witness_error(model: Model, operations: Sequence[Op], order: Sequence[O
     state: State | None = model.init
     latest_invocation = -1
     for op in order:
-        state = model.step(state, with_declared_fields(model, op))
+        state = model.step(state, strip_undeclared_fields(model, op))
         if state is None:
             return f"{op.f} of process {op.process} is illegal in its place"
         if op.returned is not None and op.returned < latest_invocation:

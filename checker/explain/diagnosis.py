@@ -22,7 +22,7 @@ class Diagnosis(NamedTuple):
     """The rule that was violated; see `rules.py`."""
 
 
-def distinct_operations(operations: Sequence[Op | None]) -> list[Op]:
+def sort_and_deduplicate_operations(operations: Sequence[Op | None]) -> list[Op]:
     """Returns the operations in order of invocation, without duplicates and without None."""
     by_invocation = {op.invoked: op for op in operations if op is not None}
     return [by_invocation[position] for position in sorted(by_invocation)]

@@ -3,11 +3,12 @@
 The work is done in these steps:
 
 1. `severity.py` finds the worst violation in each invalid object.
-2. `first_failure.py` finds the first impossible event. For large registers, `local_window.py` does that.
-3. `states.py` finds the states that the impossible operation could have observed.
-4. `registers.py`, `lists.py`, `data_types.py` and `results.py` look for a reason that needs no search.
-5. `minimize.py` finds a minimal core.
-6. `message.py` puts the result into words.
+2. `first_failure.py` finds the first impossible event. For large registers, `large_register_failure.py` does that.
+3. `possible_states.py` finds the states that the impossible operation could have observed.
+4. `register_violations.py`, `list_violations.py`, `data_type_violations.py` and `update_result_violations.py` look for
+   a reason that needs no search.
+5. `minimal_core.py` finds a minimal core.
+6. `violation_message.py` puts the result into words.
 
 An explanation may cost a few times as much as the check did. If it raises an exception, the verdict stays invalid and
 gets a warning.
@@ -27,23 +28,33 @@ from ..models.base import Model, State
 from ..models.lists import AppendList
 from ..models.queues import ElementContainer
 from ..models.registers import Register
-from ..models.result_checking import ResultCheckingModel
+from ..models.result_checking_model import ResultCheckingModel
 from ..models.sets import GrowOnlySet
-from ..models.versioned import Versioned
+from ..models.versioned_key_value import Versioned
 from ..sessions import guarantees
 from ..verdict import UNKNOWN, Valid, Verdict
-from . import data_types, initial_value, lists, minimize, registers, responses, results, rules, type_mismatch
+from . import (
+    data_type_violations,
+    initial_value_hint,
+    list_violations,
+    minimal_core,
+    register_violations,
+    response_formatting,
+    rules,
+    type_mismatch,
+    update_result_violations,
+)
 from .diagnosis import Diagnosis
-from .first_failure import FirstFailure, failure_at, find_first_failure
-from .message import FailureAnalysis, compose_message, find_originals
-from .minimize import MinimalCore
+from .first_failure import FirstFailure, build_failure_at_position, find_first_failure
+from .minimal_core import MinimalCore
 from .model_cache import make_caching_model
+from .possible_states import find_possible_states
 from .severity import WorstViolation, find_worst_violation
-from .states import find_possible_states
-from .value_lifetimes import trace_values
+from .value_lifetimes import collect_value_lifetimes
+from .violation_message import FailureAnalysis, compose_violation_message, find_original_operations
 
 if TYPE_CHECKING:
-    from .local_window import EncodedFailure
+    from .large_register_failure import EncodedFailure
 
 _MAX_LOCATED_OBJECTS = 16
 """The earliest violation is looked for in at most this many invalid objects."""
@@ -83,7 +94,9 @@ class InvalidObject(NamedTuple):
     evidence: Sequence[Op] = ()
 
 
-def explain(verdict: Verdict, model: Model, invalid: Mapping[Hashable, InvalidObject], meter: BudgetMeter) -> None:
+def add_explanation_to_verdict(
+    verdict: Verdict, model: Model, invalid: Mapping[Hashable, InvalidObject], meter: BudgetMeter
+) -> None:
     """Fills in the verdict with an explanation of the worst violation, or of the earliest among equally bad ones.
 
     A bug in the explanation must not discard the proof that the history is invalid, so exceptions become warnings.
@@ -91,7 +104,7 @@ def explain(verdict: Verdict, model: Model, invalid: Mapping[Hashable, InvalidOb
     explain_meter = _make_explanation_meter(meter)
     try:
         model = make_caching_model(model, explain_meter)
-        violations = _classify_objects(model, invalid, explain_meter)
+        violations = _find_worst_violation_per_object(model, invalid, explain_meter)
         try:
             _explain_worst_object(verdict, model, invalid, violations, explain_meter)
         except OutOfBudgetError:
@@ -115,7 +128,7 @@ def _make_explanation_meter(check_meter: BudgetMeter) -> BudgetMeter:
     return BudgetMeter(Budget(steps=budget.steps, seconds=seconds, bytes=budget.bytes))
 
 
-def _classify_objects(
+def _find_worst_violation_per_object(
     model: Model, invalid: Mapping[Hashable, InvalidObject], meter: BudgetMeter
 ) -> dict[Hashable, WorstViolation]:
     """Finds the worst violation in each object, using at most a third of the remaining budget."""
@@ -125,7 +138,7 @@ def _classify_objects(
     steps = meter.steps_left()
     if steps is not None:
         steps //= 3
-    share = meter.make_share(seconds=seconds, steps=steps)
+    share = meter.make_sub_meter(seconds=seconds, steps=steps)
     return {
         key: find_worst_violation(model, operations, evidence, share)
         for key, (operations, evidence) in islice(invalid.items(), _MAX_CLASSIFIED_OBJECTS)
@@ -156,14 +169,14 @@ def _explain_worst_object(
     verdict.key = key
     verdict.first_impossible = location.impossible.as_dict()
     # This provisional explanation remains if the budget runs out in the following steps.
-    headline = responses.format_headline(model, location.impossible)
+    headline = response_formatting.format_explanation_opening(model, location.impossible)
     verdict.explanation = f"{headline}, but no order of the operations explains that."
 
     if location.encoded_failure is not None:
         _explain_from_window(verdict, model, key, location.encoded_failure, ops_by_key, meter)
     else:
         ops_by_key[key] = list(ops_by_key[key])
-        failure = location.failure or failure_at(model, key, location.operations, location.end, meter)
+        failure = location.failure or build_failure_at_position(model, key, location.operations, location.end, meter)
         _explain_from_all_operations(verdict, model, failure, ops_by_key, meter)
 
     if len(invalid) > 1:
@@ -195,9 +208,13 @@ class _FailureLocation(NamedTuple):
 
 def _locate_failure(model: Model, key: Hashable, violation: WorstViolation, meter: BudgetMeter) -> _FailureLocation:
     if _should_use_arrays(model, violation.operations):
-        from . import local_window  # The import is late because this module imports numba, which takes a second.
+        from . import (
+            large_register_failure,  # The import is late because this module imports numba, which takes a second.
+        )
 
-        encoded_failure = local_window.locate_failure(model, violation.operations, violation.evidence, meter)
+        encoded_failure = large_register_failure.locate_first_impossible_event(
+            model, violation.operations, violation.evidence, meter
+        )
         if encoded_failure is not None:
             return _FailureLocation(key, violation.operations, encoded_failure.impossible, encoded_failure)
     operations = list(violation.operations)
@@ -216,22 +233,26 @@ def _explain_from_window(
     """Explains the violation in a large register using only the operations near the first one that cannot be
     linearized.
     """
-    from . import local_window  # The import is late because this module imports numba, which takes a second.
+    from . import large_register_failure  # The import is late because this module imports numba, which takes a second.
 
     last_ops, state = failure.last_linearized(_MAX_REPORTED_OPS)
-    _fill_prefix(verdict, model, failure.prefix_length, last_ops, last_ops, state)
+    _store_linearizable_prefix(verdict, model, failure.prefix_length, last_ops, last_ops, state)
 
-    window = local_window.extract_window(failure, key)
-    lifetimes = trace_values(model, window.prefix)
-    sources = local_window.find_unavailable_sources(failure, ops_by_key[key])
-    diagnosis = registers.diagnose(failure.impossible, lifetimes, sources) or Diagnosis(None, [])
+    window = large_register_failure.extract_operations_around_failure(failure, key)
+    lifetimes = collect_value_lifetimes(model, window.prefix)
+    sources = large_register_failure.find_late_or_failed_writers(failure, ops_by_key[key])
+    diagnosis = register_violations.diagnose_register_violation(failure.impossible, lifetimes, sources) or Diagnosis(
+        None, []
+    )
     core = _core_from_diagnosis(model, window, diagnosis, meter)
-    possible = local_window.possible_states_in_window(failure, window, meter)
-    core = core or minimize.search_for_core(model, window, meter)
+    possible = large_register_failure.possible_states_in_window(failure, window, meter)
+    core = core or minimal_core.search_for_minimal_core(model, window, meter)
 
     in_window = {op.invoked for op in window.relevant}
     recorded = window.relevant + [op for op in diagnosis.core if op.invoked not in in_window]
-    _report_analysis(verdict, model, window, FailureAnalysis(possible, diagnosis, core, recorded), ops_by_key, meter)
+    _store_analysis_in_verdict(
+        verdict, model, window, FailureAnalysis(possible, diagnosis, core, recorded), ops_by_key, meter
+    )
 
 
 def _explain_from_all_operations(
@@ -241,36 +262,40 @@ def _explain_from_all_operations(
     all_ops = ops_by_key[failure.key]
     if isinstance(failure.outcome_before, Valid):
         with contextlib.suppress(OutOfBudgetError):
-            _fill_prefix_from_witness(verdict, model, failure.outcome_before.witness, failure.relevant)
+            _store_prefix_from_witness(verdict, model, failure.outcome_before.witness, failure.relevant)
 
     seconds = meter.seconds_left()
     if seconds is not None:
         seconds /= 3
-    possible = find_possible_states(model, failure, meter.make_share(seconds=seconds))
-    diagnosis = _diagnose(model, failure, all_ops) or Diagnosis(None, [])
+    possible = find_possible_states(model, failure, meter.make_sub_meter(seconds=seconds))
+    diagnosis = _diagnose_without_search(model, failure, all_ops) or Diagnosis(None, [])
     core = (
         _core_from_diagnosis(model, failure, diagnosis, meter)
         or _core_from_evidence(model, failure, meter)
-        or minimize.search_for_core(model, failure, meter)
+        or minimal_core.search_for_minimal_core(model, failure, meter)
     )
-    _report_analysis(verdict, model, failure, FailureAnalysis(possible, diagnosis, core, all_ops), ops_by_key, meter)
+    _store_analysis_in_verdict(
+        verdict, model, failure, FailureAnalysis(possible, diagnosis, core, all_ops), ops_by_key, meter
+    )
 
-    if core is None and minimize.brute_force_finds_order(model, all_ops):
+    if core is None and minimal_core.brute_force_finds_order(model, all_ops):
         verdict.explanation = _DISAGREEMENT
         verdict.warnings = [*verdict.warnings, _DISAGREEMENT]
     elif not failure.is_certain:
         verdict.explanation += " (Whether an earlier operation is impossible was not decided within the budget.)"
 
 
-def _diagnose(model: Model, failure: FirstFailure, all_ops: Sequence[Op]) -> Diagnosis | None:
+def _diagnose_without_search(model: Model, failure: FirstFailure, all_ops: Sequence[Op]) -> Diagnosis | None:
     """Tries to explain the violation by a direct argument for the model's data type, without a search."""
     if isinstance(model, Register) and not any(op.f == "append" for op in failure.prefix):
-        return registers.diagnose(failure.impossible, trace_values(model, failure.prefix), all_ops)
+        return register_violations.diagnose_register_violation(
+            failure.impossible, collect_value_lifetimes(model, failure.prefix), all_ops
+        )
     if isinstance(model, AppendList):
-        return lists.diagnose(model, failure.impossible, failure.prefix, all_ops)
+        return list_violations.diagnose_list_read(model, failure.impossible, failure.prefix, all_ops)
     if isinstance(model, Versioned | ResultCheckingModel):
-        return results.diagnose(model, failure.impossible, failure.prefix)
-    return data_types.diagnose(model, failure.impossible, failure.prefix, all_ops)
+        return update_result_violations.diagnose_update_result(model, failure.impossible, failure.prefix)
+    return data_type_violations.diagnose_data_type_violation(model, failure.impossible, failure.prefix, all_ops)
 
 
 def _core_from_diagnosis(
@@ -278,20 +303,22 @@ def _core_from_diagnosis(
 ) -> MinimalCore | None:
     if not diagnosis.core:
         return None
-    return minimize.core_from_candidates(model, failure, diagnosis.core, meter, from_any_state=diagnosis.from_any_state)
+    return minimal_core.minimize_candidates_to_core(
+        model, failure, diagnosis.core, meter, from_any_state=diagnosis.from_any_state
+    )
 
 
 def _core_from_evidence(model: Model, failure: FirstFailure, meter: BudgetMeter) -> MinimalCore | None:
     # The writers of the values in the evidence can be found only if the model declares the effect of every operation.
     if not failure.evidence or any(model.effect(op) is None for op in failure.prefix):
         return None
-    candidates = minimize.add_sources(model, failure, failure.evidence)
+    candidates = minimal_core.add_writers_of_required_values(model, failure, failure.evidence)
     if len(candidates) > _MAX_EVIDENCE_OPS:
         return None
-    return minimize.core_from_candidates(model, failure, candidates, meter)
+    return minimal_core.minimize_candidates_to_core(model, failure, candidates, meter)
 
 
-def _report_analysis(
+def _store_analysis_in_verdict(
     verdict: Verdict,
     model: Model,
     failure: FirstFailure,
@@ -306,21 +333,21 @@ def _report_analysis(
     verdict.possible_states = [_format_state(model, state) for state in analysis.possible.states]
     verdict.possible_states_complete = analysis.possible.is_complete
     if core is not None:
-        verdict.core = _core_rows(core, analysis.recorded)
+        verdict.core = _format_core_rows(core, analysis.recorded)
         if core.from_any_state:
             verdict.core_from = "any state"
         else:
             verdict.core_from = "the initial state"
 
-    mismatch = type_mismatch.describe_mismatch(model, failure.impossible, ops_by_key[failure.key], meter)
+    mismatch = type_mismatch.describe_type_mismatch(model, failure.impossible, ops_by_key[failure.key], meter)
     if mismatch is not None:
         diagnosis = diagnosis._replace(reason="; ".join(filter(None, [diagnosis.reason, mismatch])))
-    verdict.explanation = compose_message(model, failure.impossible, analysis._replace(diagnosis=diagnosis))
+    verdict.explanation = compose_violation_message(model, failure.impossible, analysis._replace(diagnosis=diagnosis))
 
     # If a failed update wrote the observed value, that update is a more likely source than a different initial value.
     if core is not None and any(op.type == FAIL and not model.observes(op) for op in core.operations):
         return
-    hint = initial_value.suggest_initial_value(model, failure, ops_by_key, meter)
+    hint = initial_value_hint.suggest_initial_value(model, failure, ops_by_key, meter)
     if hint is not None:
         verdict.explanation += f" {hint}"
 
@@ -358,15 +385,15 @@ def _add_weaker_guarantees(
         verdict.explanation += f" {verdict.promises['sentence']}"
 
 
-def _fill_prefix_from_witness(verdict: Verdict, model: Model, order: Sequence[Op], recorded: Sequence[Op]) -> None:
+def _store_prefix_from_witness(verdict: Verdict, model: Model, order: Sequence[Op], recorded: Sequence[Op]) -> None:
     """Stores the end of `order`, a linearization of the operations before the failure, in the verdict."""
     state: State | None = model.init
     for op in order[:-_MAX_REPORTED_OPS]:
         state = model.step(state, op)
-    _fill_prefix(verdict, model, len(order), order[-_MAX_REPORTED_OPS:], recorded, state)
+    _store_linearizable_prefix(verdict, model, len(order), order[-_MAX_REPORTED_OPS:], recorded, state)
 
 
-def _fill_prefix(
+def _store_linearizable_prefix(
     verdict: Verdict, model: Model, length: int, last_ops: Sequence[Op], recorded: Sequence[Op], state: State | None
 ) -> None:
     """Stores the last operations of the longest linearizable prefix, each with the state after it.
@@ -374,7 +401,7 @@ def _fill_prefix(
     `length` is the length of the whole prefix, and `state` is the state before `last_ops`.
     """
     verdict.prefix_length = length
-    originals = find_originals(last_ops, recorded)
+    originals = find_original_operations(last_ops, recorded)
     for op in last_ops:
         state = model.step(state, op)
         verdict.prefix.append({"op": originals[op.invoked].as_dict(), "state": _format_state(model, state)})
@@ -387,7 +414,7 @@ def _format_state(model: Model, state: State) -> str:
     return f"{text[:_STATE_EXCERPT_LENGTH]} ... {text[-_STATE_EXCERPT_LENGTH:]}"
 
 
-def _core_rows(core: MinimalCore, recorded: Sequence[Op]) -> list[dict[str, Any]]:
+def _format_core_rows(core: MinimalCore, recorded: Sequence[Op]) -> list[dict[str, Any]]:
     """Returns the operations of the minimal core as recorded. The field `taken_as` says how the core weakened each one.
 
     - "ok" or "fail": The operation is used as it was recorded.
@@ -395,7 +422,7 @@ def _core_rows(core: MinimalCore, recorded: Sequence[Op]) -> list[dict[str, Any]
     - "write": It is a cas of which only the new value is needed.
     - "part": It is a read of a list, and only the elements that the core appends are needed.
     """
-    originals = find_originals(core.operations, recorded)
+    originals = find_original_operations(core.operations, recorded)
     rows = []
     for op in core.operations[-_MAX_REPORTED_OPS:]:
         original = originals[op.invoked]

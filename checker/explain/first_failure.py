@@ -19,7 +19,7 @@ from .. import algorithms
 from ..budget import BudgetMeter
 from ..history import FAIL, INFO, Op
 from ..models.base import Model
-from ..search.problem import can_affect_verdict
+from ..search.problem_encoding import can_affect_verdict
 from ..verdict import Invalid, Outcome, Valid
 
 _MAX_STEPS_BACK = 3
@@ -38,7 +38,7 @@ class FirstFailure(NamedTuple):
     impossible: Op
     """The operation whose return is the first impossible event."""
     prefix: list[Op]
-    """The operations as they were known right after that event; see `prefix_at`."""
+    """The operations as they were known right after that event; see `truncate_history_at`."""
     evidence: tuple[Op, ...]
     """Operations that show that the prefix is invalid, if an algorithm provided any."""
     outcome_before: Outcome | None
@@ -52,7 +52,7 @@ class FirstFailure(NamedTuple):
         return isinstance(self.outcome_before, Valid)
 
 
-def prefix_at(model: Model, operations: Sequence[Op], end: int) -> list[Op]:
+def truncate_history_at(model: Model, operations: Sequence[Op], end: int) -> list[Op]:
     """Returns the history as it was just after position `end`: operations that were still open become indeterminate.
 
     Updates that were still in flight become indeterminate, and reads that were in flight are dropped. A dequeue that
@@ -66,13 +66,13 @@ def prefix_at(model: Model, operations: Sequence[Op], end: int) -> list[Op]:
         if op.returned is None or op.returned <= end:
             prefix.append(op)
         elif op.type != FAIL:
-            pending = as_indeterminate(op)
+            pending = make_op_indeterminate(op)
             if not model.readonly(pending):
                 prefix.append(pending)
     return prefix
 
 
-def as_indeterminate(op: Op) -> Op:
+def make_op_indeterminate(op: Op) -> Op:
     """Returns the operation as if its response had never arrived, which constrains a linearization less."""
     return msgspec.structs.replace(op, type=INFO, result=None, result_fields=None, error=None, returned=None)
 
@@ -91,20 +91,24 @@ def find_first_failure(
 
     def refute_prefix(end: int) -> int | None:
         nonlocal outcome_before, latest_evidence
-        outcome = algorithms.decide(model, prefix_at(model, relevant, end), meter)
+        outcome = algorithms.check_object_linearizability(model, truncate_history_at(model, relevant, end), meter)
         if isinstance(outcome, Invalid):
             latest_evidence = outcome.evidence
-            return last_return(latest_evidence)
+            return last_return_position(latest_evidence)
         outcome_before = outcome
         return None
 
-    end = returns[bisect_returns(returns, last_return(latest_evidence), refute_prefix)]
+    end = returns[bisect_first_impossible_return(returns, last_return_position(latest_evidence), refute_prefix)]
     if outcome_before is None:
-        outcome_before = algorithms.decide(model, prefix_at(model, relevant, end - 1), meter)
+        outcome_before = algorithms.check_object_linearizability(
+            model, truncate_history_at(model, relevant, end - 1), meter
+        )
     return _build_failure(model, key, relevant, end, latest_evidence, outcome_before)
 
 
-def bisect_returns(returns: Sequence[int], evidence_end: int, refute_prefix: Callable[[int], int | None]) -> int:
+def bisect_first_impossible_return(
+    returns: Sequence[int], evidence_end: int, refute_prefix: Callable[[int], int | None]
+) -> int:
     """Finds by bisection the first return that cannot be linearized, and returns its index in the sorted list
     `returns`.
 
@@ -135,10 +139,14 @@ def bisect_returns(returns: Sequence[int], evidence_end: int, refute_prefix: Cal
     return high
 
 
-def failure_at(model: Model, key: Hashable, operations: Sequence[Op], end: int, meter: BudgetMeter) -> FirstFailure:
+def build_failure_at_position(
+    model: Model, key: Hashable, operations: Sequence[Op], end: int, meter: BudgetMeter
+) -> FirstFailure:
     """Builds the `FirstFailure` of a history whose first impossible event is already known to be at `end`."""
     relevant = [op for op in operations if can_affect_verdict(model, op)]
-    outcome_before = algorithms.decide(model, prefix_at(model, relevant, end - 1), meter)
+    outcome_before = algorithms.check_object_linearizability(
+        model, truncate_history_at(model, relevant, end - 1), meter
+    )
     return _build_failure(model, key, relevant, end, (), outcome_before)
 
 
@@ -146,13 +154,13 @@ def _build_failure(
     model: Model, key: Hashable, relevant: list[Op], end: int, evidence: Sequence[Op], outcome_before: Outcome
 ) -> FirstFailure:
     impossible = next(op for op in relevant if op.returned == end)
-    prefix = prefix_at(model, relevant, end)
+    prefix = truncate_history_at(model, relevant, end)
     in_prefix = {op.invoked for op in prefix}
     if not all(op.invoked in in_prefix and (op.returned or 0) <= end for op in evidence):
         evidence = ()  # The evidence proves a longer prefix invalid, and may not apply to this shorter prefix.
     return FirstFailure(key, relevant, impossible, prefix, tuple(evidence), outcome_before)
 
 
-def last_return(operations: Sequence[Op]) -> int:
+def last_return_position(operations: Sequence[Op]) -> int:
     """Returns the position of the last return among the operations, or -1 if none of them returned."""
     return max((op.returned for op in operations if op.returned is not None), default=-1)

@@ -9,7 +9,7 @@ from typing import Any
 from ..budget import BudgetMeter
 from ..history import Op
 from ..models.base import Model, State
-from ..models.user_model_guard import with_declared_fields
+from ..models.user_model_guard import strip_undeclared_fields
 
 
 def make_caching_model(model: Model, meter: BudgetMeter) -> Model:
@@ -34,7 +34,7 @@ def make_caching_model(model: Model, meter: BudgetMeter) -> Model:
 def _make_time_limited_step(model: Model, meter: BudgetMeter) -> Callable[[State, Op], State | None]:
     def time_limited_step(state: State, op: Op) -> State | None:
         meter.check_deadline()
-        return model.step(state, with_declared_fields(model, op))
+        return model.step(state, strip_undeclared_fields(model, op))
 
     return time_limited_step
 

@@ -29,13 +29,13 @@ from ..models.base import Model
 from ..models.lists import AppendList
 from ..models.queues import ElementContainer
 from ..models.registers import Register
-from ..models.sets import GrowOnlySet, read_elements
-from ..search import arrays
-from ..search.arrays import Int64Array, ProblemArrays
-from ..search.problem import OpKind, can_affect_verdict
+from ..models.sets import GrowOnlySet, get_elements_returned_by_read
+from ..search import array_encoding
+from ..search.array_encoding import Int64Array, ProblemArrays
+from ..search.problem_encoding import OpKind, can_affect_verdict
 from ..verdict import Invalid, Outcome, Valid
 from . import rules
-from .first_failure import as_indeterminate
+from .first_failure import make_op_indeterminate
 from .value_lifetimes import BEFORE_ALL, NEVER
 
 _MIN_OPS_FOR_ARRAYS = 10_000
@@ -59,16 +59,16 @@ def find_worst_violation(
     model: Model, operations: Sequence[Op], evidence: Sequence[Op], meter: BudgetMeter
 ) -> WorstViolation:
     """Classifies a non-linearizable object. `evidence` comes from the algorithm that refuted its history."""
-    worst = _classify(model, operations, meter)
+    worst = _classify_violation(model, operations, meter)
     if not worst.operations:
         return worst._replace(operations=operations, evidence=evidence)
     return worst
 
 
-def _classify(model: Model, operations: Sequence[Op], meter: BudgetMeter) -> WorstViolation:
+def _classify_violation(model: Model, operations: Sequence[Op], meter: BudgetMeter) -> WorstViolation:
     """Returns the most severe violation. Its `operations` field is empty if only the whole history demonstrates it."""
     if isinstance(operations, SelectedOperations) and operations.is_exact and len(operations) >= _MIN_OPS_FOR_ARRAYS:
-        encoded = arrays.from_columns(model, operations.columns)
+        encoded = array_encoding.encode_columns_by_state_effects(model, operations.columns)
         if encoded is not None:
             return _classify_large_register(model, operations, encoded, meter)
     if isinstance(model, ElementContainer):
@@ -89,13 +89,16 @@ class _ReadAnalysis:
         self._updates = [op for op in operations if op.invoked not in read_positions]
 
     def classify(self) -> WorstViolation:
-        """Returns the most severe violation. Its `operations` field is empty if only the whole history demonstrates it.
-        """
+        """Returns the most severe violation. Its `operations` field is empty if only the whole history shows it."""
         if not self._reads:
             return WorstViolation(rules.NO_ORDER, ())
         is_collection = isinstance(self._model, AppendList | GrowOnlySet)
         with_stale_reads = self._check_allowing_stale(self._reads)
-        if isinstance(with_stale_reads, Invalid) and not is_collection and isinstance(self._check([]), Invalid):
+        if (
+            isinstance(with_stale_reads, Invalid)
+            and not is_collection
+            and isinstance(self._check_updates_with_reads([]), Invalid)
+        ):
             if isinstance(self._model, Register):
                 return WorstViolation(rules.REPLACED_TWICE, self._updates)
             return WorstViolation(rules.NO_ORDER, self._updates)
@@ -105,7 +108,9 @@ class _ReadAnalysis:
         else:
             last_reads = self._find_reads_missing_update()
         if last_reads:
-            return WorstViolation(rules.LOST, self._with_updates(last_reads), lost_from=last_reads[0].invoked)
+            return WorstViolation(
+                rules.LOST, self._combine_reads_with_updates(last_reads), lost_from=last_reads[0].invoked
+            )
 
         if isinstance(with_stale_reads, Invalid):
             return self._classify_wrong_reads()
@@ -113,24 +118,24 @@ class _ReadAnalysis:
             return WorstViolation(rules.STALE, ())
         return WorstViolation(None, ())
 
-    def _with_updates(self, reads: Iterable[Op]) -> list[Op]:
+    def _combine_reads_with_updates(self, reads: Iterable[Op]) -> list[Op]:
         return sorted([*self._updates, *reads], key=lambda op: op.invoked)
 
-    def _decide(self, operations: Sequence[Op]) -> Outcome:
-        return algorithms.decide(self._model, operations, self._meter, witness=False)
+    def _check_linearizability(self, operations: Sequence[Op]) -> Outcome:
+        return algorithms.check_object_linearizability(self._model, operations, self._meter, witness=False)
 
-    def _check(self, reads: Sequence[Op]) -> Outcome:
+    def _check_updates_with_reads(self, reads: Sequence[Op]) -> Outcome:
         """Checks the linearizability of all updates together with the given reads."""
-        return self._decide(self._with_updates(reads))
+        return self._check_linearizability(self._combine_reads_with_updates(reads))
 
     def _check_with_optional_updates(self, reads: Sequence[Op]) -> Outcome:
         """Checks the updates together with these reads, as if no update had been acknowledged."""
         read_positions = {op.invoked for op in reads}
-        operations = self._with_updates(reads)
+        operations = self._combine_reads_with_updates(reads)
         for index, op in enumerate(operations):
             if op.type == OK and op.invoked not in read_positions:
-                operations[index] = as_indeterminate(op)
-        return self._decide(operations)
+                operations[index] = make_op_indeterminate(op)
+        return self._check_linearizability(operations)
 
     def _check_allowing_stale(self, reads: Sequence[Op]) -> Outcome:
         """Checks the updates together with these reads, as if the reads had been invoked before everything else."""
@@ -138,19 +143,18 @@ class _ReadAnalysis:
         read_invocations = {op.invoked: index for index, op in enumerate(reads)}
         shift = len(reads)
         operations = []
-        for op in self._with_updates(reads):
+        for op in self._combine_reads_with_updates(reads):
             returned = op.returned
             if returned is not None:
                 returned += shift
             invoked = read_invocations.get(op.invoked, op.invoked + shift)
             operations.append(replace(op, invoked=invoked, returned=returned))
         operations.sort(key=lambda op: op.invoked)
-        return self._decide(operations)
+        return self._check_linearizability(operations)
 
     def _find_reads_missing_update(self) -> Sequence[Op]:
-        """Returns the last consecutive reads with equal results if they show that an update was lost, or else no reads.
-        """
-        results = [self._result_of(op) for op in self._reads]
+        """Returns the last consecutive reads with equal results if they show a lost update, or else no reads."""
+        results = [self._get_read_result(op) for op in self._reads]
         run_start = len(results) - 1
         while run_start > 0 and results[run_start - 1] == results[-1]:
             run_start -= 1
@@ -161,27 +165,26 @@ class _ReadAnalysis:
         late_reads = [op for op in final_run if op.invoked > last_acknowledgement]
         if (
             self._can_prove_loss(late_reads)
-            and isinstance(self._check(late_reads), Invalid)
+            and isinstance(self._check_updates_with_reads(late_reads), Invalid)
             and isinstance(self._check_with_optional_updates(late_reads), Valid)
         ):
             return final_run
         return []
 
-    def _result_of(self, read: Op) -> object:
+    def _get_read_result(self, read: Op) -> object:
         effect = self._model.effect(read)
         if effect is None:
             return freeze(read.result)
         return effect.requires
 
     def _find_reads_missing_element(self) -> Sequence[Op]:
-        """Returns the last consecutive reads of a list or set that all lack an element which was already acknowledged.
-        """
+        """Returns the last consecutive reads of a list or set that all lack an already acknowledged element."""
         acknowledged_at = {
             freeze(op.value): op.returned for op in self._updates if op.type == OK and op.returned is not None
         }
         final_run: list[Op] = []
         for read in reversed(self._reads):
-            absent = acknowledged_at.keys() - set(read_elements(read))
+            absent = acknowledged_at.keys() - set(get_elements_returned_by_read(read))
             missing = [element for element in absent if acknowledged_at[element] < read.invoked]
             if not missing:
                 break
@@ -200,10 +203,10 @@ class _ReadAnalysis:
         index = self._bisect_reads(reads)
         wrong_read = reads[index]
         if isinstance(self._check_allowing_stale([wrong_read]), Invalid):
-            return WorstViolation(rules.INVENTED, self._with_updates([wrong_read]))
+            return WorstViolation(rules.INVENTED, self._combine_reads_with_updates([wrong_read]))
         pair = [reads[self._bisect_reads(reads[:index], wrong_read)], wrong_read]
         if isinstance(self._check_allowing_stale(pair), Invalid):
-            return WorstViolation(rules.DIVERGED, self._with_updates(pair))
+            return WorstViolation(rules.DIVERGED, self._combine_reads_with_updates(pair))
         return WorstViolation(rules.DIVERGED, ())
 
     def _bisect_reads(self, reads: Sequence[Op], *extra_reads: Op) -> int:
@@ -264,7 +267,7 @@ def _classify_large_register(
         is_included = np.ones(len(selection), np.bool_)
         is_included[encoded.rows[np.setdiff1d(reads, chosen_reads)]] = False
         subset = SelectedOperations(selection.history_columns, {}, selection.rows[is_included])
-        outcome = algorithms.decide(model, subset, meter, witness=False)
+        outcome = algorithms.check_object_linearizability(model, subset, meter, witness=False)
         if not isinstance(outcome, Invalid):
             return None
         if rule == rules.LOST:

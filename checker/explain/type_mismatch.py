@@ -16,31 +16,33 @@ from ..budget import BudgetMeter
 from ..by_key import SelectedOperations
 from ..history import Op
 from ..models.base import Model
-from ..models.etcd import Etcd
-from ..models.versioned import Versioned
-from ..models.warnings import scalar_leaves
+from ..models.etcd import EtcdModel
+from ..models.history_warnings import iter_nested_scalars
+from ..models.versioned_key_value import Versioned
 from ..values import Truth
 from ..verdict import Valid
-from . import phrases
+from . import text_formatting
 
 
-def describe_mismatch(model: Model, impossible: Op, all_ops: Sequence[Op], meter: BudgetMeter) -> str | None:
+def describe_type_mismatch(model: Model, impossible: Op, all_ops: Sequence[Op], meter: BudgetMeter) -> str | None:
     """Describes a value that was written as one type and read back as another, or returns None if there is none.
 
     To find out whether this is the only problem, the history is checked again with numeric strings converted.
     """
-    if isinstance(model, Etcd | Versioned):
+    if isinstance(model, EtcdModel | Versioned):
         return None  # The versions of these models are always numbers, whatever the type of the stored values.
     mismatch = _find_mismatch(impossible, all_ops)
     if mismatch is None:
         return None
     written, observed = mismatch
     text = (
-        f"{phrases.format_value(written)} was written as {_describe_type(written)} and read back as "
+        f"{text_formatting.format_value(written)} was written as {_describe_type(written)} and read back as "
         f"{_describe_type(observed)}, which are different values: values are never converted here"
     )
-    converted = [_convert_operation(op) for op in all_ops]
-    if model.init == _parse_integers(model.init) and isinstance(algorithms.decide(model, converted, meter), Valid):
+    converted = [_parse_integers_in_operation(op) for op in all_ops]
+    if model.init == _parse_integers(model.init) and isinstance(
+        algorithms.check_object_linearizability(model, converted, meter), Valid
+    ):
         return f"{text}. If they were, this object would be linearizable: types are all that is wrong with it"
     return text
 
@@ -51,8 +53,8 @@ def _find_mismatch(impossible: Op, all_ops: Sequence[Op]) -> tuple[Any, Any] | N
     if impossible.f == "cas" and isinstance(impossible.value, list | tuple):
         expected = impossible.value[0]
     observed_by_counterpart = {}
-    for observed in scalar_leaves([impossible.result, impossible.error, expected]):
-        counterpart = _to_other_type(observed)
+    for observed in iter_nested_scalars([impossible.result, impossible.error, expected]):
+        counterpart = _swap_number_and_string(observed)
         if counterpart is not None:
             observed_by_counterpart[counterpart] = observed
     if not observed_by_counterpart:
@@ -64,14 +66,14 @@ def _find_mismatch(impossible: Op, all_ops: Sequence[Op]) -> tuple[Any, Any] | N
         return None
 
     arguments = (op.value for op in all_ops if op is not impossible or op.f != "cas")
-    written = {leaf for argument in arguments for leaf in scalar_leaves(argument)}
+    written = {leaf for argument in arguments for leaf in iter_nested_scalars(argument)}
     for counterpart, observed in observed_by_counterpart.items():
         if counterpart in written and observed not in written:
             return counterpart, observed
     return None
 
 
-def _to_other_type(leaf: Any) -> Any:
+def _swap_number_and_string(leaf: Any) -> Any:
     """Converts a numeric string to a number and a number to a string. Returns None for booleans and other strings."""
     if isinstance(leaf, Truth):
         return None
@@ -96,7 +98,7 @@ def _parse_integers(value: Any) -> Any:
     return value
 
 
-def _convert_operation(op: Op) -> Op:
+def _parse_integers_in_operation(op: Op) -> Op:
     return msgspec.structs.replace(
         op, value=_parse_integers(op.value), result=_parse_integers(op.result), error=_parse_integers(op.error)
     )

@@ -1,8 +1,8 @@
 """Traces each value of a register: which operations produced it, which observed it, and when it could be current.
 
 This works for operations in assignment form, which means that `Model.effect` describes each one by the state that it
-requires and the state that it produces. The model is asked for each effect only once. `registers.py` turns the result
-into reasons, and `states.py` uses it to find the states that were possible.
+requires and the state that it produces. The model is asked for each effect only once. `register_violations.py` turns
+the result into reasons, and `possible_states.py` uses it to find the states that were possible.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ class ValueLifetimes(NamedTuple):
     def is_replacement(self, op: Op) -> bool:
         """Checks whether the operation requires one value and produces another, as a successful cas does."""
         effect = self.effects.get(op.invoked)
-        return effect is not None and effect.requires is not NOTHING and new_state(effect) is not NOTHING
+        return effect is not None and effect.requires is not NOTHING and get_produced_state(effect) is not NOTHING
 
     def required_states(self) -> set[State]:
         """Returns the states that completed operations depend on, directly or through the operations that produce those
@@ -73,7 +73,7 @@ class ValueLifetimes(NamedTuple):
         return required
 
 
-def trace_values(model: Model, operations: Iterable[Op]) -> ValueLifetimes:
+def collect_value_lifetimes(model: Model, operations: Iterable[Op]) -> ValueLifetimes:
     """Collects the lifetime of each value. The operations must be in order of invocation."""
     by_state: dict[State, ValueLifetime] = {}
     effects: dict[int, Effect] = {}
@@ -84,7 +84,7 @@ def trace_values(model: Model, operations: Iterable[Op]) -> ValueLifetimes:
             is_assignment_form = False
             continue
         effects[op.invoked] = effect
-        produced = new_state(effect)
+        produced = get_produced_state(effect)
         if produced is not NOTHING and op.type != FAIL:
             by_state.setdefault(produced, ValueLifetime([], [])).producers.append(op)
         if effect.requires is not NOTHING and op.returned is not None:
@@ -92,7 +92,7 @@ def trace_values(model: Model, operations: Iterable[Op]) -> ValueLifetimes:
     return ValueLifetimes(model, by_state, effects, is_assignment_form)
 
 
-def new_state(effect: Effect) -> State:
+def get_produced_state(effect: Effect) -> State:
     """Returns the state that an operation produces, or NOTHING if the operation leaves the state unchanged."""
     if effect.produces == effect.requires:
         return NOTHING
@@ -102,8 +102,8 @@ def new_state(effect: Effect) -> State:
 class ValueBlock(msgspec.Struct):
     """A written value, the chain of values that cas operations derived from it, and the reads of all these values.
 
-    The operations of a block are contiguous in every linearization; see `fast/zones.py`. Block a must precede block b
-    if and only if `a.first_return < b.last_invocation`.
+    The operations of a block are contiguous in every linearization; see `fast/register_zones.py`. Block a must precede
+    block b if and only if `a.first_return < b.last_invocation`.
     """
 
     first_return: int
@@ -117,7 +117,7 @@ class ValueBlock(msgspec.Struct):
         self.last_invocation = max(self.last_invocation, invoked)
 
 
-def build_blocks(lifetimes: ValueLifetimes) -> list[ValueBlock] | None:
+def group_into_cas_chain_blocks(lifetimes: ValueLifetimes) -> list[ValueBlock] | None:
     """Groups linearizable operations into blocks. Returns None unless each required value has exactly one source.
 
     Indeterminate updates whose value no operation requires are left out, because a linearization need not contain them.
@@ -168,7 +168,7 @@ def _build_block(lifetimes: ValueLifetimes, replaced_by: dict[State, Op], state:
         producer = replaced_by.get(state)
         if producer is None:
             break
-        state = new_state(lifetimes.effects[producer.invoked])
+        state = get_produced_state(lifetimes.effects[producer.invoked])
 
     first_later_return = NEVER
     for value, first_return in reversed(chain):
@@ -178,23 +178,24 @@ def _build_block(lifetimes: ValueLifetimes, replaced_by: dict[State, Op], state:
     return block
 
 
-def possible_values(
+def find_readable_values(
     lifetimes: ValueLifetimes, blocks: Sequence[ValueBlock], invoked: int
 ) -> tuple[list[State], list[State]]:
     """Returns the values that a read could return if it were invoked at `invoked` and completed after all other events.
 
     The first list holds the values from `blocks`. Adding the read to a block moves the block's last invocation to
-    `invoked` or later. The other operations are linearizable without the read, so by the theorem in `fast/zones.py`,
-    the only possible new conflict is with a block that must both precede and follow the extended block. Within its
-    block, the read must also be invoked before any operation on a later value of the chain has returned.
+    `invoked` or later. The other operations are linearizable without the read, so by the theorem in
+    `fast/register_zones.py`, the only possible new conflict is with a block that must both precede and follow the
+    extended block. Within its block, the read must also be invoked before any operation on a later value of the chain
+    has returned.
 
     The second list holds the values that only unobserved indeterminate updates produce. Such a write can always be
     linearized just before the read, because the first return in its block is that of the read, which comes after every
     invocation. Such a cas extends the block whose last value it requires.
     """
-    unobserved = _unobserved_updates(lifetimes)
+    unobserved = _group_unobserved_updates(lifetimes)
     # Maps each value of the second list to the last invocation of its block, or to BEFORE_ALL if that is irrelevant.
-    extra_values = {new_state(lifetimes.effects[op.invoked]): BEFORE_ALL for op in unobserved.get(NOTHING, ())}
+    extra_values = {get_produced_state(lifetimes.effects[op.invoked]): BEFORE_ALL for op in unobserved.get(NOTHING, ())}
     # Every block with a return before `invoked` must precede the read. The horizon is the last invocation in those
     # blocks.
     horizon = max((block.last_invocation for block in blocks if block.first_return < invoked), default=BEFORE_ALL)
@@ -215,15 +216,17 @@ def possible_values(
         if can_extend(block, last_invocation):
             values.update(dict.fromkeys(state for state, later_return in block.links if later_return >= invoked))
             last_value, _ = block.links[-1]
-            derived = _derive_by_cas(lifetimes, unobserved, last_value, last_invocation)
+            derived = _find_values_reachable_by_cas(lifetimes, unobserved, last_value, last_invocation)
             extra_values.update((state, position) for state, position in derived.items() if can_extend(block, position))
     for state in list(extra_values):
         if extra_values[state] == BEFORE_ALL:
-            extra_values.update(dict.fromkeys(_derive_by_cas(lifetimes, unobserved, state, BEFORE_ALL), BEFORE_ALL))
+            extra_values.update(
+                dict.fromkeys(_find_values_reachable_by_cas(lifetimes, unobserved, state, BEFORE_ALL), BEFORE_ALL)
+            )
     return list(values), [state for state in extra_values if state not in values]
 
 
-def _unobserved_updates(lifetimes: ValueLifetimes) -> dict[State, list[Op]]:
+def _group_unobserved_updates(lifetimes: ValueLifetimes) -> dict[State, list[Op]]:
     """Returns the indeterminate updates whose new value no operation requires, grouped by the state they require."""
     required = lifetimes.required_states()
     updates: dict[State, list[Op]] = {}
@@ -234,7 +237,7 @@ def _unobserved_updates(lifetimes: ValueLifetimes) -> dict[State, list[Op]]:
     return updates
 
 
-def _derive_by_cas(
+def _find_values_reachable_by_cas(
     lifetimes: ValueLifetimes, unobserved: dict[State, list[Op]], last_value: State, last_invocation: int
 ) -> dict[State, int]:
     """Returns the values that a chain of indeterminate, unobserved cas operations could make of a block's last value.
@@ -246,7 +249,7 @@ def _derive_by_cas(
     while stack:
         state, position = stack.pop()
         for op in unobserved.get(state, ()):
-            next_state = new_state(lifetimes.effects[op.invoked])
+            next_state = get_produced_state(lifetimes.effects[op.invoked])
             next_position = max(position, op.invoked)
             if next_position < earliest.get(next_state, NEVER):
                 earliest[next_state] = next_position

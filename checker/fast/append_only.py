@@ -10,8 +10,8 @@ returned before an operation of an earlier level was invoked, which one pass dec
 so far. The algorithm is exact if each element that is read was inserted only once.
 
 An info update whose element was read has taken effect, and it has no return that constrains its position. An info
-update whose element was never read is dropped (reduction 5 in `search/problem.py`). Every read after it would contain
-the element, so it can only come after all reads, where it can as well be left out.
+update whose element was never read is dropped (reduction 5 in `search/problem_encoding.py`). Every read after it would
+contain the element, so it can only come after all reads, where it can as well be left out.
 """
 
 from __future__ import annotations
@@ -21,15 +21,15 @@ from collections.abc import Hashable
 
 from ..history import freeze
 from ..models.lists import AppendList
-from ..models.sets import GrowOnlySet, read_elements
-from ..search.problem import NEVER, Problem
+from ..models.sets import GrowOnlySet, get_elements_returned_by_read
+from ..search.problem_encoding import NEVER, Problem
 from ..verdict import GaveUp, Invalid, Outcome, Valid
 
 _Content = tuple[Hashable, ...]
 """The elements that a read returned."""
 
 
-def decide(problem: Problem) -> Outcome:
+def check_append_only_history(problem: Problem) -> Outcome:
     """Checks an append-only list or a grow-only set. Gives up if an element that was read was inserted twice."""
     if not isinstance(problem.model, AppendList | GrowOnlySet):
         return GaveUp("the object is no list or set that only grows")
@@ -37,7 +37,7 @@ def decide(problem: Problem) -> Outcome:
     reads: dict[int, _Content] = {}
     for index, op in problem.iter_with_budget(enumerate(problem.operations)):
         if op.f == "read":
-            reads[index] = read_elements(op)
+            reads[index] = get_elements_returned_by_read(op)
         else:
             inserts.setdefault(freeze(op.value), []).append(index)
     levels = _build_levels(problem, inserts, reads)

@@ -29,15 +29,14 @@ import msgspec
 
 from ..history import FAIL, INFO, OK, Op, freeze
 from ..models.lists import AppendList
-from ..search.online import require_plain_result
+from ..search.online_sweep import reject_result_needing_whole_history
 
 
 class DuplicateAppendError(Exception):
-    """Raised when an element is appended twice, because its value then no longer determines its position in the list.
-    """
+    """Raised when an element is appended twice, so that its value no longer determines its position in the list."""
 
 
-class _Append(msgspec.Struct):
+class _InvokedAppend(msgspec.Struct):
     """An append that has been invoked."""
 
     invoked: int
@@ -52,11 +51,11 @@ class OnlineListChecker:
     def __init__(self, model: AppendList) -> None:
         self._model = model
         self.chain: list[Hashable] = list(model.init)
-        self._appends: dict[Hashable, _Append] = {}
+        self._appends: dict[Hashable, _InvokedAppend] = {}
         self._latest_chain_invocation = -1  # The latest invocation among the appends in the chain.
         self._longest_read = len(model.init)
         # The appends that had not been read when they returned, in the order of their returns.
-        self._unread_appends: deque[_Append] = deque()
+        self._unread_appends: deque[_InvokedAppend] = deque()
         # The `chain_length` and the return of completed appends in the chain. Both lists are increasing, so the first
         # entry beyond a given length has the earliest return of all appends beyond that length.
         self._chain_lengths: list[int] = []
@@ -75,14 +74,14 @@ class OnlineListChecker:
         element = freeze(value)
         if element in self._appends:
             raise DuplicateAppendError(f"the element {element!r} is appended twice")
-        self._appends[element] = _Append(position)
+        self._appends[element] = _InvokedAppend(position)
 
     def complete(self, op: Op) -> Op | None:
         """Records that an operation ended. Returns the read that this makes impossible, or None.
 
         Raises `CannotCheckOnlineError`.
         """
-        require_plain_result(self._model, op)
+        reject_result_needing_whole_history(self._model, op)
         del self._open_ops[op.invoked]
         if op.f == "read":
             min_length = self._min_read_lengths.pop(op.invoked)

@@ -11,19 +11,19 @@ adds of each amount that have been used. At the return of x, it is enough to try
 end in x (just-in-time linearization, Lowe 2017). Adds commute, so adds that come directly before an add x, with no read
 in between, can as well come after it. Each sequence therefore consists of steps of the form "some adds that bring the
 sum to the result of an open read, and then that read", followed by x. The sweep also uses these reductions, which are
-numbered as in `search/problem.py`:
+numbered as in `search/problem_encoding.py`:
 
 - A read is linearized as soon as it is legal (reduction 1).
 - Adds of the same amount are used in the order of their returns, and info adds last (reductions 2 and 4).
 - If two configurations differ only in their reads, the one that has linearized more of them is kept.
 - If no amount is negative, a configuration is dropped when its sum exceeds the result of an outstanding read.
 
-If all adds have the same amount, there is never a choice (`_decide_single_amount`). With several amounts, the cost
-depends on how many subsets of the adds have the same sum. In general the problem is NP-complete, because subset sum can
-be encoded as adds that are concurrent with one read. So the sweep first runs as a beam search, which keeps the few
-configurations that have used the fewest info adds. If that reaches the end of the history, there is a linearization.
-The enumeration of subsets is charged to the budget, and it abandons a branch as soon as the remaining adds cannot
-supply the missing amount (`_ReachableSums`).
+If all adds have the same amount, there is never a choice (`_check_counter_with_equal_adds`). With several amounts, the
+cost depends on how many subsets of the adds have the same sum. In general the problem is NP-complete, because subset
+sum can be encoded as adds that are concurrent with one read. So the sweep first runs as a beam search, which keeps the
+few configurations that have used the fewest info adds. If that reaches the end of the history, there is a
+linearization. The enumeration of subsets is charged to the budget, and it abandons a branch as soon as the remaining
+adds cannot supply the missing amount (`_ReachableSums`).
 """
 
 from __future__ import annotations
@@ -37,10 +37,10 @@ from typing import NamedTuple
 
 from ..budget import BudgetMeter
 from ..models.counters import Counter
-from ..models.meanings import NewValue
-from ..models.result_checking import ResultCheckingModel
-from ..search.problem import NEVER, Problem
-from ..search.sweep import CONFIGURATION_BYTES, Trail, trail_to_order
+from ..models.result_checking_model import ResultCheckingModel
+from ..models.update_result_meanings import NewValue
+from ..search.frontier_sweep import CONFIGURATION_BYTES, Trail, reconstruct_linearization
+from ..search.problem_encoding import NEVER, Problem
 from ..verdict import GaveUp, Invalid, Outcome, Valid
 
 _NARROW_WIDTH = 24
@@ -55,18 +55,18 @@ _Configuration = tuple[int, int, int, tuple[int, ...]]
 _Frontier = dict[_Configuration, Trail | None]
 
 
-def decide(problem: Problem, meter: BudgetMeter) -> Outcome:
+def check_counter_history(problem: Problem, meter: BudgetMeter) -> Outcome:
     """Checks a counter. Gives up if the search needs too many configurations. Raises `OutOfBudgetError`."""
     if isinstance(problem.model, ResultCheckingModel) and isinstance(problem.model.model, Counter):
-        return _decide_with_results(problem, problem.model)
+        return _check_counter_with_add_results(problem, problem.model)
     if not isinstance(problem.model, Counter):
         return GaveUp("the object is no counter")
-    invalid_read = _first_read_out_of_bounds(problem, problem.model.init)
+    invalid_read = _find_first_read_out_of_bounds(problem, problem.model.init)
     if invalid_read is not None:
         return Invalid(problem.operations_at([invalid_read]))
     amounts = {op.value for op in problem.operations if op.f == "add"} - {0}
     if len(amounts) == 1:
-        return _decide_single_amount(problem, amounts.pop(), {})
+        return _check_counter_with_equal_adds(problem, amounts.pop(), {})
     if NEVER in problem.returned:
         outcome = _CounterSweep(problem, problem.model.init, meter, _NARROW_WIDTH).run()
         if not isinstance(outcome, GaveUp):
@@ -74,7 +74,7 @@ def decide(problem: Problem, meter: BudgetMeter) -> Outcome:
     return _CounterSweep(problem, problem.model.init, meter, _FULL_WIDTH).run()
 
 
-def _decide_with_results(problem: Problem, model: ResultCheckingModel) -> Outcome:
+def _check_counter_with_add_results(problem: Problem, model: ResultCheckingModel) -> Outcome:
     """Checks a counter whose adds all have the same amount and return the old or the new value.
 
     Such a counter passes through each sum only once, so the result of an add determines the sum to which it applies.
@@ -93,10 +93,10 @@ def _decide_with_results(problem: Problem, model: ResultCheckingModel) -> Outcom
             first_add = add_by_old_sum.setdefault(old_sum, index)
             if first_add != index:
                 return Invalid(problem.operations_at([first_add, index]))
-    return _decide_single_amount(problem, amount, add_by_old_sum)
+    return _check_counter_with_equal_adds(problem, amount, add_by_old_sum)
 
 
-def _first_read_out_of_bounds(problem: Problem, initial: int) -> int | None:
+def _find_first_read_out_of_bounds(problem: Problem, initial: int) -> int | None:
     """Returns the first read whose result is below or above every sum that the adds so far allow, or None."""
     # These are the sums of the positive and of the negative amounts, over the adds invoked and returned so far.
     invoked_positive = invoked_negative = returned_positive = returned_negative = 0
@@ -123,7 +123,7 @@ def _first_read_out_of_bounds(problem: Problem, initial: int) -> int | None:
     return None
 
 
-def _decide_single_amount(problem: Problem, amount: int, add_by_old_sum: Mapping[int, int]) -> Valid | Invalid:
+def _check_counter_with_equal_adds(problem: Problem, amount: int, add_by_old_sum: Mapping[int, int]) -> Valid | Invalid:
     """Checks a counter whose nonzero adds all have the same amount.
 
     An add is linearized only when a return forces it, and then the open add that returns first is chosen. If the
@@ -217,7 +217,7 @@ class _CounterSweep:
             if not reached:
                 return Invalid(problem.operations_at([index]))
             self._finish_return(index, reached)
-        return Valid(problem.operations_at(trail_to_order(problem, next(iter(self._frontier.values())))))
+        return Valid(problem.operations_at(reconstruct_linearization(problem, next(iter(self._frontier.values())))))
 
     def _process_invocation(self, index: int) -> None:
         op = self._problem.operations[index]
@@ -270,8 +270,7 @@ class _CounterSweep:
     def _extend_until_linearized(
         self, target: int, start: _Configuration, start_trail: Trail | None, reached: _Frontier
     ) -> None:
-        """Adds to `reached` each configuration that follows from `start` by linearizing open operations up to `target`.
-        """
+        """Adds to `reached` each configuration that results from `start` by linearizing operations up to `target`."""
         op = self._problem.operations[target]
         is_add = op.f == "add"
         target_bit = self._bits[target]
@@ -281,7 +280,9 @@ class _CounterSweep:
             (total, adds, reads, used), trail = stack.pop()
             self._meter.spend(1, len(visited) * CONFIGURATION_BYTES)
             if is_add:
-                successor = self._read_eagerly((total + op.value, adds | target_bit, reads, used), (trail, target))
+                successor = self._linearize_legal_reads(
+                    (total + op.value, adds | target_bit, reads, used), (trail, target)
+                )
                 if successor is not None:
                     reached.setdefault(*successor)
             wanted_sums = {result for read, result in self._open_reads.items() if not reads & self._bits[read]}
@@ -290,16 +291,18 @@ class _CounterSweep:
             if self._is_monotonic:
                 # The sum cannot decrease, so the read with the smallest result must be linearized next.
                 wanted_sums = {min(wanted_sums)}
-            pools = self._build_pools(adds | target_bit, used)
+            pools = self._group_available_adds_by_amount(adds | target_bit, used)
             for wanted_sum in wanted_sums:
-                subsets = _subsets_with_sum(wanted_sum - total, pools, used, self._meter, grows=self._is_monotonic)
+                subsets = _iter_add_subsets_with_sum(
+                    wanted_sum - total, pools, used, self._meter, grows=self._is_monotonic
+                )
                 for next_used, subset in subsets:
                     next_trail = trail
                     next_adds = adds
                     for add in subset:
                         next_trail = (next_trail, add)
                         next_adds |= self._bits.get(add, 0)
-                    successor = self._read_eagerly((wanted_sum, next_adds, reads, next_used), next_trail)
+                    successor = self._linearize_legal_reads((wanted_sum, next_adds, reads, next_used), next_trail)
                     if successor is None or successor[0] in visited:
                         continue
                     visited.add(successor[0])
@@ -309,7 +312,7 @@ class _CounterSweep:
                     else:
                         stack.append(successor)
 
-    def _read_eagerly(
+    def _linearize_legal_reads(
         self, configuration: _Configuration, trail: Trail | None
     ) -> tuple[_Configuration, Trail | None] | None:
         """Linearizes the open reads that are legal now. Returns None if an open read can never become legal."""
@@ -323,7 +326,7 @@ class _CounterSweep:
                     return None
         return (total, adds, reads, used), trail
 
-    def _build_pools(self, excluded_bits: int, used: tuple[int, ...]) -> list[_AddPool]:
+    def _group_available_adds_by_amount(self, excluded_bits: int, used: tuple[int, ...]) -> list[_AddPool]:
         """Groups the open adds outside `excluded_bits` and the unused info adds by amount, largest amount first."""
         pools = []
         for amount in {**self._open_adds, **self._info_adds}:
@@ -391,7 +394,7 @@ class _ReachableSums(NamedTuple):
         return total == 0
 
 
-def _subsets_with_sum(
+def _iter_add_subsets_with_sum(
     target_sum: int, pools: list[_AddPool], used: tuple[int, ...], meter: BudgetMeter, *, grows: bool
 ) -> Iterator[tuple[tuple[int, ...], list[int]]]:
     """Yields each choice of adds with the target sum, as (new counts of used indeterminate adds, indices of the adds).
@@ -421,7 +424,7 @@ def _subsets_with_sum(
         if pool_index < len(pools) - 1:
             counts = range(max_count, -1, -1)
         else:
-            counts = _exact_counts(missing, amount, max_count)
+            counts = _find_add_count_for_total(missing, amount, max_count)
         for count in counts:
             next_used = used_so_far
             if count > completed_count:
@@ -433,7 +436,7 @@ def _subsets_with_sum(
         yield from choose_from(0, target_sum, used, [])
 
 
-def _exact_counts(total: int, amount: int, max_count: int) -> list[int]:
+def _find_add_count_for_total(total: int, amount: int, max_count: int) -> list[int]:
     """Returns a list with the one count up to `max_count` for which count * amount is `total`, or an empty list."""
     count, remainder = divmod(total, amount)
     if remainder or not 0 <= count <= max_count:

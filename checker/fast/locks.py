@@ -6,8 +6,8 @@ While a holder has the lock, every operation of another holder is illegal. The o
 an order of critical sections.
 
 Section i must precede section j if and only if i's acquire returned before j's release was invoked. These two events
-are the earliest return in i and the latest invocation in j, so the theorem in `zones.py` applies (Gibbons & Korach
-1997): the history is linearizable if and only if no two sections must each precede the other.
+are the earliest return in i and the latest invocation in j, so the theorem in `register_zones.py` applies (Gibbons &
+Korach 1997): the history is linearizable if and only if no two sections must each precede the other.
 
 A section without a release must come last. An info release is assumed to have taken effect, because closing its section
 can only help. An info acquire is left out, because no operation of its holder follows it. Fencing tokens determine the
@@ -23,7 +23,7 @@ import msgspec
 
 from ..history import freeze
 from ..models.locks import FencingLock, OwnerLock, ReentrantLock, lock_holder
-from ..search.problem import NEVER, Problem
+from ..search.problem_encoding import NEVER, Problem
 from ..verdict import GaveUp, Invalid, Outcome, Valid
 
 
@@ -36,11 +36,11 @@ class _CriticalSection(msgspec.Struct):
 
     @property
     def zone_key(self) -> tuple[int, bool]:
-        """Returns the key that sorts critical sections in the same way as `zones.decide` sorts blocks."""
+        """The key that sorts critical sections in the same way as `register_zones.py` sorts blocks."""
         return min(self.earliest_return, self.latest_invocation), self.earliest_return < self.latest_invocation
 
 
-def decide(problem: Problem) -> Outcome:
+def check_lock_history(problem: Problem) -> Outcome:
     """Checks a lock with an owner. Gives up if two operations of one holder overlap."""
     model = problem.model
     if not isinstance(model, OwnerLock | FencingLock):
@@ -56,7 +56,7 @@ def decide(problem: Problem) -> Outcome:
             ops_by_holder.setdefault(lock_holder(op), []).append(index)
     sections: list[_CriticalSection] = []
     for holder_ops in ops_by_holder.values():
-        holder_sections = _split_into_sections(problem, holder_ops, reentrant=isinstance(model, ReentrantLock))
+        holder_sections = _split_into_critical_sections(problem, holder_ops, reentrant=isinstance(model, ReentrantLock))
         if isinstance(holder_sections, Invalid | GaveUp):
             return holder_sections
         sections += holder_sections
@@ -70,10 +70,10 @@ def decide(problem: Problem) -> Outcome:
                 return Invalid(problem.operations_at([earlier, later]))
     else:
         sections.sort(key=lambda section: section.zone_key)
-    return _linearize_sections(problem, sections)
+    return _linearize_critical_sections(problem, sections)
 
 
-def _split_into_sections(
+def _split_into_critical_sections(
     problem: Problem, holder_ops: list[int], *, reentrant: bool
 ) -> list[_CriticalSection] | Invalid | GaveUp:
     """Splits the operations of one holder, given in invocation order, into critical sections."""
@@ -105,7 +105,7 @@ def _split_into_sections(
     return sections
 
 
-def _linearize_sections(problem: Problem, sections: list[_CriticalSection]) -> Valid | Invalid:
+def _linearize_critical_sections(problem: Problem, sections: list[_CriticalSection]) -> Valid | Invalid:
     """Concatenates the sorted sections, or returns the first and last operations of two sections that conflict."""
     released_last: _CriticalSection | None = None
     for section in sections:

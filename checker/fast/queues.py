@@ -1,4 +1,6 @@
-"""Checks queues with distinct elements in O(n log n) time. `matching.py` defines spans, free gaps and empty takes.
+"""Checks queues with distinct elements in O(n log n) time.
+
+`put_take_matching.py` defines spans, free gaps and empty takes.
 
 A history of a queue with distinct elements is invalid if and only if an element is dequeued without having been
 enqueued, or twice, or before it was enqueued, or out of order, or if a dequeue found the queue empty although its whole
@@ -7,10 +9,10 @@ interval is covered by spans. See Henzinger, Sezgin & Vafeiadis 2013 ("Aspect-or
 also constructs a linearization if none of these violations occurs.
 
 *Ordering the elements.* Element a must precede element b if a's enqueue ends before b's enqueue starts, or if a's
-dequeue ends before b's dequeue starts. The intervals are narrowed as in `matching.Element`, and an element that is
-never dequeued counts as dequeued after the end of the history. If these two relations contradict each other for no
-pair, then some remaining element can always be next. Let a be the remaining element whose enqueue ends first, and b the
-one whose dequeue ends first. If neither can be next, then b's dequeue ends before a's starts, and a's enqueue ends
+dequeue ends before b's dequeue starts. The intervals are narrowed as in `put_take_matching.Element`, and an element
+that is never dequeued counts as dequeued after the end of the history. If these two relations contradict each other for
+no pair, then some remaining element can always be next. Let a be the remaining element whose enqueue ends first, and b
+the one whose dequeue ends first. If neither can be next, then b's dequeue ends before a's starts, and a's enqueue ends
 before b's starts, which is a contradicting pair.
 
 *Constructing the linearization.* Linearize each enqueue at the latest start of any enqueue up to it in this order.
@@ -36,27 +38,36 @@ from bisect import bisect_left, bisect_right
 from itertools import accumulate
 
 from ..models.queues import Queue, UnorderedQueue
-from ..search.problem import NEVER, Problem
+from ..search.problem_encoding import NEVER, Problem
 from ..verdict import GaveUp, Invalid, Outcome, Valid
-from .matching import Element, Matching, assign_info_takes, find_gaps_for_empty_takes, list_operations, match_elements
+from .put_take_matching import (
+    Element,
+    Matching,
+    assign_elements_to_indeterminate_takes,
+    find_times_for_empty_takes,
+    list_put_and_take_indices,
+    match_takes_with_puts,
+)
 
 # Operations with the same linearization point are sorted in this order.
 _EMPTY_TAKE, _PUT, _TAKE = range(3)
 
 
-def decide(problem: Problem) -> Outcome:
+def check_fifo_queue_history(problem: Problem) -> Outcome:
     """Checks a FIFO queue. Gives up if an element was enqueued twice."""
     if not isinstance(problem.model, Queue):
         return GaveUp("the object is no queue")
-    matching = match_elements(problem, problem.model)
+    matching = match_takes_with_puts(problem, problem.model)
     if not isinstance(matching, Matching):
         return matching
     if not matching.info_takes:
-        return _linearize(problem, matching)
-    outcome = _linearize(problem, matching.without_untaken_elements())
+        return _linearize_queue_operations(problem, matching)
+    outcome = _linearize_queue_operations(problem, matching.without_untaken_elements())
     if isinstance(outcome, Invalid):
         return outcome
-    outcome = _linearize(problem, assign_info_takes(problem, matching, _find_deadlines(problem, matching)))
+    outcome = _linearize_queue_operations(
+        problem, assign_elements_to_indeterminate_takes(problem, matching, _find_dequeue_deadlines(problem, matching))
+    )
     if isinstance(outcome, Valid):
         return outcome
     if not matching.empty_takes:
@@ -66,7 +77,7 @@ def decide(problem: Problem) -> Outcome:
     return GaveUp("unanswered dequeues may have taken the elements that other dequeues did not find")
 
 
-def _find_deadlines(problem: Problem, matching: Matching) -> dict[int, int]:
+def _find_dequeue_deadlines(problem: Problem, matching: Matching) -> dict[int, int]:
     """Finds the elements that an indeterminate dequeue must have removed, and maps each one's put to the deadline for
     that.
 
@@ -88,9 +99,9 @@ def _find_deadlines(problem: Problem, matching: Matching) -> dict[int, int]:
     return deadlines
 
 
-def _linearize(problem: Problem, matching: Matching) -> Valid | Invalid:
+def _linearize_queue_operations(problem: Problem, matching: Matching) -> Valid | Invalid:
     """Returns a linearization of the matched operations, or operations that contradict each other."""
-    empty_take_gaps = find_gaps_for_empty_takes(problem, matching)
+    empty_take_gaps = find_times_for_empty_takes(problem, matching)
     if isinstance(empty_take_gaps, Invalid):
         return empty_take_gaps
     # The moments at which the queue is empty split the elements into independent segments.
@@ -104,9 +115,9 @@ def _linearize(problem: Problem, matching: Matching) -> Valid | Invalid:
     rank = 0
     for segment_start, segment in problem.iter_with_budget(zip(segment_starts, segments, strict=True)):
         put_point = take_point = segment_start
-        order = _order_elements(segment)
+        order = _order_elements_fifo(segment)
         if isinstance(order, tuple):
-            return Invalid(problem.operations_at(list_operations(order)))
+            return Invalid(problem.operations_at(list_put_and_take_indices(order)))
         for element in order:
             rank += 1
             put_point = max(put_point, 2 * element.put_start)
@@ -118,7 +129,7 @@ def _linearize(problem: Problem, matching: Matching) -> Valid | Invalid:
     return Valid(problem.operations_at([index for _, _, _, index in points]))
 
 
-def _order_elements(elements: list[Element]) -> list[Element] | tuple[Element, Element]:
+def _order_elements_fifo(elements: list[Element]) -> list[Element] | tuple[Element, Element]:
     """Returns the elements in a feasible FIFO order, or a pair of elements that must each precede the other."""
     # Both lists are sorted in descending order, so that the earliest element can be popped.
     by_put_end = sorted(elements, key=lambda element: -element.put_end)
@@ -142,7 +153,7 @@ def _order_elements(elements: list[Element]) -> list[Element] | tuple[Element, E
     return order
 
 
-def decide_unordered(problem: Problem) -> Outcome:
+def check_unordered_queue_history(problem: Problem) -> Outcome:
     """Checks an unordered queue. Gives up if an element was enqueued twice.
 
     The elements are independent of each other. So a history is invalid if and only if an element is dequeued without
@@ -157,15 +168,16 @@ def decide_unordered(problem: Problem) -> Outcome:
     """
     if not isinstance(problem.model, UnorderedQueue):
         return GaveUp("the object is no queue without an order")
-    matching = match_elements(problem, problem.model)
+    matching = match_takes_with_puts(problem, problem.model)
     if not isinstance(matching, Matching):
         return matching
-    empty_take_gaps = find_gaps_for_empty_takes(problem, matching)
+    empty_take_gaps = find_times_for_empty_takes(problem, matching)
     if isinstance(empty_take_gaps, Invalid):
         if matching.info_takes:
             return GaveUp("unanswered dequeues may have taken what others did not find")
         return empty_take_gaps
-    # Linearization points are doubled as in `_linearize`. At the same point, each put precedes its own take.
+    # Linearization points are doubled as in `_linearize_queue_operations`. At the same point, each put precedes its own
+    # take.
     points = [(2 * gap + 1, take, _EMPTY_TAKE, take) for take, gap in empty_take_gaps.items()]
     for element in matching.elements:
         if element.put_end < element.take_start:

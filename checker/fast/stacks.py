@@ -2,8 +2,8 @@
 
 The idea of removing one element at a time without changing the verdict is from Lee & Mathur 2024 ("Efficient
 decrease-and-conquer linearizability monitoring", arXiv 2410.04581) and Abdulla et al. 2025 ("Efficient linearizability
-monitoring", PLDI). The short proof below is our own. `matching.py` defines spans, free gaps and empty takes. An element
-that is never popped counts as popped after the end of the history.
+monitoring", PLDI). The short proof below is our own. `put_take_matching.py` defines spans, free gaps and empty takes.
+An element that is never popped counts as popped after the end of the history.
 
 The proof uses two facts about sequential stack histories. A legal history stays legal when the push and the pop of one
 element are removed. And the concatenation of two legal histories is legal if the first one ends with an empty stack.
@@ -38,17 +38,17 @@ from collections.abc import Sequence
 from itertools import accumulate, islice
 
 from ..models.queues import Stack
-from ..search.problem import Problem
+from ..search.problem_encoding import Problem
 from ..verdict import GaveUp, Invalid, Outcome, Valid
-from .matching import (
+from .put_take_matching import (
     Element,
     Matching,
-    assign_info_takes,
-    find_cover,
-    find_gaps_for_empty_takes,
-    list_operations,
-    match_elements,
-    sort_by_span_start,
+    assign_elements_to_indeterminate_takes,
+    find_elements_covering_interval,
+    find_times_for_empty_takes,
+    list_put_and_take_indices,
+    match_takes_with_puts,
+    sort_elements_by_presence_start,
 )
 
 _MAX_SMALL_COMPONENT = 40
@@ -62,26 +62,28 @@ _Component = tuple[int, int]
 """A component in `_RemainingElements`: (the rank of its first element, the index of the first free gap after it)."""
 
 
-def decide(problem: Problem) -> Outcome:
+def check_stack_history(problem: Problem) -> Outcome:
     """Checks a stack. Gives up if an element was pushed twice."""
     if not isinstance(problem.model, Stack):
         return GaveUp("the object is no stack")
-    matching = match_elements(problem, problem.model)
+    matching = match_takes_with_puts(problem, problem.model)
     if not isinstance(matching, Matching):
         return matching
-    outcome = _linearize(problem, matching)
+    outcome = _linearize_stack_operations(problem, matching)
     if not matching.info_takes or isinstance(outcome, Valid):
         return outcome
-    outcome = _linearize(problem, matching.without_untaken_elements())
+    outcome = _linearize_stack_operations(problem, matching.without_untaken_elements())
     if isinstance(outcome, Invalid):
         return outcome
-    outcome = _linearize(problem, assign_info_takes(problem, matching, _guess_deadlines(matching)))
+    outcome = _linearize_stack_operations(
+        problem, assign_elements_to_indeterminate_takes(problem, matching, _guess_pop_deadlines(matching))
+    )
     if isinstance(outcome, Valid):
         return outcome
     return GaveUp("unanswered pops may have taken what others did not find")
 
 
-def _guess_deadlines(matching: Matching) -> dict[int, int]:
+def _guess_pop_deadlines(matching: Matching) -> dict[int, int]:
     """Finds elements that an indeterminate pop evidently removed, and maps each one's push to the deadline for that.
 
     If the span of a popped element contains the whole push of an untaken element, the untaken one lies on top of it and
@@ -100,14 +102,14 @@ def _guess_deadlines(matching: Matching) -> dict[int, int]:
     return deadlines
 
 
-def _linearize(problem: Problem, matching: Matching) -> Valid | Invalid:
+def _linearize_stack_operations(problem: Problem, matching: Matching) -> Valid | Invalid:
     """Returns a linearization of the matched operations, or operations that contradict each other."""
-    empty_take_gaps = find_gaps_for_empty_takes(problem, matching)
+    empty_take_gaps = find_times_for_empty_takes(problem, matching)
     if isinstance(empty_take_gaps, Invalid):
         return empty_take_gaps
-    stack_ops = _nest_elements(sort_by_span_start(matching.elements))
+    stack_ops = _order_elements_lifo(sort_elements_by_presence_start(matching.elements))
     if isinstance(stack_ops, tuple):
-        return Invalid(problem.operations_at(list_operations(stack_ops)))
+        return Invalid(problem.operations_at(list_put_and_take_indices(stack_ops)))
     return Valid(problem.operations_at(_build_witness(matching, stack_ops, empty_take_gaps)))
 
 
@@ -151,7 +153,7 @@ def _build_witness(matching: Matching, stack_ops: list[_StackOp], empty_take_gap
 # ---- All functions below take elements that have a span, sorted by the start of that span.
 
 
-def _nest_elements(elements: Sequence[Element]) -> list[_StackOp] | tuple[Element, ...]:
+def _order_elements_lifo(elements: Sequence[Element]) -> list[_StackOp] | tuple[Element, ...]:
     """Returns the pushes and pops of the elements in a feasible LIFO order, or elements that have no such order."""
     remaining = _RemainingElements(elements)
     order: list[_StackOp] = []
@@ -164,49 +166,49 @@ def _nest_elements(elements: Sequence[Element]) -> list[_StackOp] | tuple[Elemen
             continue
         members = remaining.list_members(task, _MAX_SMALL_COMPONENT + 1)
         if len(members) <= _MAX_SMALL_COMPONENT:
-            if not _nest_small(members, order):
-                return _find_evidence(members)
+            if not _order_few_elements_lifo(members, order):
+                return _find_lifo_counterexample(members)
             continue
         bottom = remaining.find_bottom(task)
         if bottom is None:
-            return _find_evidence(remaining.list_members(task, len(elements)))
+            return _find_lifo_counterexample(remaining.list_members(task, len(elements)))
         order.append((elements[bottom], False))
         tasks.append(bottom)
         tasks += reversed(remaining.remove_bottom(bottom, task))
     return order
 
 
-def _nest_small(elements: list[Element], order: list[_StackOp]) -> bool:
+def _order_few_elements_lifo(elements: list[Element], order: list[_StackOp]) -> bool:
     """Appends a feasible LIFO order of a few elements to `order`. Returns False if there is none."""
     for component in _split_into_components(elements):
-        bottom = _find_bottom(component)
+        bottom = _find_bottom_element(component)
         if bottom is None:
             return False
         order.append((bottom, False))
-        if len(component) > 1 and not _nest_small([element for element in component if element is not bottom], order):
+        if len(component) > 1 and not _order_few_elements_lifo(
+            [element for element in component if element is not bottom], order
+        ):
             return False
         order.append((bottom, True))
     return True
 
 
-def _find_evidence(elements: list[Element]) -> tuple[Element, ...]:
-    """Shrinks elements that have no LIFO order to a few from the first group in which no element can be at the bottom.
-    """
+def _find_lifo_counterexample(elements: list[Element]) -> tuple[Element, ...]:
+    """Shrinks elements that have no LIFO order to a few from the first group that has no possible bottom element."""
     for component in _split_into_components(elements):
         if len(component) == len(elements):
-            bottom = _find_bottom(component)
+            bottom = _find_bottom_element(component)
             if bottom is None:
                 end = max(element.take_start for element in component)
-                return tuple(find_cover(component, component[0].put_end, end))
-            return _find_evidence([element for element in component if element is not bottom])
-        if not _nest_small(component, []):
-            return _find_evidence(component)
+                return tuple(find_elements_covering_interval(component, component[0].put_end, end))
+            return _find_lifo_counterexample([element for element in component if element is not bottom])
+        if not _order_few_elements_lifo(component, []):
+            return _find_lifo_counterexample(component)
     raise AssertionError("members that are stuck have a part that is")
 
 
-def _find_bottom(component: list[Element]) -> Element | None:
-    """Returns an element that can be at the bottom: its push and pop can enclose all other elements of the component.
-    """
+def _find_bottom_element(component: list[Element]) -> Element | None:
+    """Returns an element that can be at the bottom: its push and pop can enclose the rest of the component."""
     start = component[0].put_end
     end = max(element.take_start for element in component)
     return next((element for element in component if element.put_start < start and element.take_end > end), None)
@@ -266,16 +268,15 @@ class _RemainingElements:
         return open_pushes
 
     def find_components(self, first_rank: int, end_gap: int) -> list[_Component]:
-        """Returns the groups of overlapping elements, in order, from the element `first_rank` up to the gap `end_gap`.
-        """
+        """Returns the groups of overlapping elements, in order, from element `first_rank` up to gap `end_gap`."""
         components = []
         while self._start_gaps[first_rank] < end_gap:
             free_gap = self._span_counts.first_free_gap(self._start_gaps[first_rank])
             components.append((first_rank, free_gap))
-            first_rank = self._first_remaining(bisect_left(self._start_gaps, free_gap))
+            first_rank = self._find_first_remaining_rank(bisect_left(self._start_gaps, free_gap))
         return components
 
-    def _first_remaining(self, rank: int) -> int:
+    def _find_first_remaining_rank(self, rank: int) -> int:
         """Returns the first remaining rank from `rank` on. Path compression makes later calls skip removed ranks."""
         removed_ranks = []
         while rank < len(self._is_remaining) and not self._is_remaining[rank]:

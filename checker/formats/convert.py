@@ -10,12 +10,12 @@ from urllib.parse import quote
 import msgspec
 
 from ..history import RUN_FIELDS, History, HistoryError, Op
-from ..ignored import describe_ignored
-from ..models.base import show
+from ..ignored_input import describe_ignored_input
+from ..models.base import format_frozen_value
 from . import files
 from .edn import to_edn
 from .files import FORMATS, HistoryFileWriter
-from .writing import iter_events, require_json
+from .writer_helpers import iter_events, require_json_representable
 
 KEY_PLACEHOLDER = "{key}"
 """If the target's file name contains this placeholder, each key is written to a separate file."""
@@ -71,7 +71,7 @@ def convert(
 
     if target_format in _SINGLE_OBJECT_FORMATS and not file_per_key and history.columns.key.any():
         losses.append(_MERGED_KEYS_WARNING)
-    losses += [f"not converted: {line}" for line in describe_ignored(history.ignored)]
+    losses += [f"not converted: {line}" for line in describe_ignored_input(history.ignored)]
     unique_losses = list(dict.fromkeys(losses))
     return Conversion(source_format, target_format, len(history), unique_losses, history.warnings, list(histories))
 
@@ -81,7 +81,7 @@ def _write_atomically(histories: dict[str, History], write: HistoryFileWriter, s
 
     All histories are written to temporary files first, so no target is replaced unless every write succeeds.
     """
-    real_paths = {target: _resolve_target(Path(target), source) for target in histories}
+    real_paths = {target: _resolve_output_path(Path(target), source) for target in histories}
     temporary_paths = {target: path.with_name(f".{path.name}.new") for target, path in real_paths.items()}
     losses = []
     try:
@@ -111,7 +111,7 @@ def load_events_for_json(source: str | Path) -> list[dict[str, Any]]:
 
 def _make_json_compatible(value: Any) -> Any:
     try:
-        require_json(value)
+        require_json_representable(value)
     except HistoryError:
         return to_edn(value)
     return value
@@ -137,8 +137,8 @@ def _split_by_key(history: History, target: str) -> dict[str, History]:
     for key, operations in operations_by_key.items():
         if isinstance(key, str) and _path_for_key(target, key) not in histories:
             path = _path_for_key(target, key)
-        else:  # `show` quotes strings, so the key "7" does not overwrite the file of an earlier key 7.
-            path = _path_for_key(target, show(key))
+        else:  # Strings are quoted here, so the key "7" does not overwrite the file of an earlier key 7.
+            path = _path_for_key(target, format_frozen_value(key))
         histories[path] = History(operations)
     return histories
 
@@ -147,7 +147,7 @@ def _path_for_key(target: str, key_text: str) -> str:
     return target.replace(KEY_PLACEHOLDER, quote(key_text, safe=" "))
 
 
-def _resolve_target(target: Path, source: str | Path) -> Path:
+def _resolve_output_path(target: Path, source: str | Path) -> Path:
     """Returns the path of the regular file to replace, with symlinks resolved.
 
     The output is moved into place with a rename, which would otherwise replace a symlink or a device node itself.

@@ -13,7 +13,7 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from .limits import ITEMS_PER_BUDGET_CHECK, check_budget
+from .input_limits import ITEMS_PER_BUDGET_CHECK, check_reading_budget
 
 _TOKEN = re.compile(
     r"""(?>[\s,]+|;[^\n]*)*+                    # whitespace, commas and comments
@@ -139,7 +139,7 @@ class _EdnParser:
                 raise EdnError(problem, self.current_line(), at_end=True)
             self._items_read += 1
             if self._items_read % ITEMS_PER_BUDGET_CHECK == 0:
-                check_budget()
+                check_reading_budget()
             if token == _DISCARD:
                 self.parse_next_form(token)
             else:
@@ -167,7 +167,7 @@ class _EdnParser:
         return _SIMPLE_ESCAPES[code]
 
 
-def read_forms(text: str) -> Iterator[tuple[int, Any]]:
+def parse_top_level_values(text: str) -> Iterator[tuple[int, Any]]:
     """Yields each top-level value with its first line number. For a top-level list or vector, yields the items.
 
     Keywords are returned as strings that start with a colon. Raises `EdnError`.
@@ -191,7 +191,7 @@ def read_forms(text: str) -> Iterator[tuple[int, Any]]:
         raise EdnError(problem, parser.current_line(), at_end=True)
 
 
-def read_first_form(text: str) -> tuple[Any, str]:
+def parse_first_value(text: str) -> tuple[Any, str]:
     """Returns the first value in the text and the text after that value. Raises `EdnError`."""
     parser = _EdnParser(text)
     return parser.parse_next_form(""), parser.remaining_text()
@@ -205,7 +205,8 @@ _OUTPUT_ESCAPES = {"\n": "\\n", "\t": "\\t", "\r": "\\r", '"': '\\"', "\\": "\\\
 def to_edn(value: Any) -> str:
     """Serializes a value as EDN. Raises `TypeError` for an unsupported type.
 
-    A string that starts with a colon is written as a keyword, because `read_forms` represents keywords that way.
+    A string that starts with a colon is written as a keyword, because `parse_top_level_values` represents keywords that
+    way.
     """
     if value is None:
         return "nil"

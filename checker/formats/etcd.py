@@ -13,9 +13,9 @@ from ..history import INFO, OK, History, HistoryError, Op
 from ..models.etcd import TXN_STEP_TYPES
 from ..values import short_repr
 from . import jsonl
-from .limits import within_budget
-from .reading import TornError
-from .source import Source
+from .byte_source import Source
+from .input_limits import iter_with_budget_checks
+from .reader_helpers import TruncatedInputError
 
 _REQUEST_TYPES = {
     "range": ("range", "Range"),
@@ -49,12 +49,12 @@ def load(*sources: Source) -> History:
 def _read_operations(source: Source) -> Iterator[Op]:
     line = 1
     try:
-        for line, record in within_budget(jsonl.read_array_events(f"[{source.text()}]")):
+        for line, record in iter_with_budget_checks(jsonl.read_json_array_events(f"[{source.text()}]")):
             yield _parse_record(record, line)
     except HistoryError:
         raise
-    except (TornError, ValueError, LookupError, TypeError, AttributeError) as error:
-        if isinstance(error, TornError):
+    except (TruncatedInputError, ValueError, LookupError, TypeError, AttributeError) as error:
+        if isinstance(error, TruncatedInputError):
             line = error.line
         raise HistoryError(
             f"not an operation of etcd's tests ({type(error).__name__}: {error}): "
@@ -95,8 +95,9 @@ def _parse_record(record: dict[str, Any], line: int) -> Op:
         return_time=return_time,
         node=response.get("member-id") or None,
         line=line,
-        fields=_extra_fields(record, _RECORD_FIELDS) | _extra_fields(request, {"Type", payload_field}) or None,
-        result_fields=_extra_fields(response, {*_RESPONSE_FIELDS, payload_field}) or None,
+        fields=_collect_extra_fields(record, _RECORD_FIELDS) | _collect_extra_fields(request, {"Type", payload_field})
+        or None,
+        result_fields=_collect_extra_fields(response, {*_RESPONSE_FIELDS, payload_field}) or None,
     )
 
 
@@ -123,7 +124,7 @@ def _validate_transaction_steps(payload: dict[str, Any], line: int) -> None:
             )
 
 
-def _extra_fields(record: dict[str, Any], known: Collection[str]) -> dict[str, Any]:
+def _collect_extra_fields(record: dict[str, Any], known: Collection[str]) -> dict[str, Any]:
     return {name: value for name, value in record.items() if value and name not in known}
 
 

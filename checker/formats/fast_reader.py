@@ -27,10 +27,10 @@ from ..columns import (
     Columns,
     ColumnsBuilder,
 )
-from ..history import FAIL, INFO, INVOKE, NEMESIS, OK, History, has_log_messages
-from ..ignored import NEMESIS_EVENTS, IgnoredKind, IgnoredTally
+from ..history import FAIL, INFO, INVOKE, NEMESIS, OK, History, has_kafka_style_messages
+from ..ignored_input import NEMESIS_EVENTS, IgnoredKind, IgnoredTally
 from ..values import NONE_CODE
-from .reading import flatten_keyed_transaction
+from .reader_helpers import flatten_keyed_transaction
 
 _TYPE_CODES = {OK: OK_CODE, FAIL: FAIL_CODE, INFO: INFO_CODE}
 _COMPLETION_DEFAULTS = {
@@ -66,7 +66,8 @@ class FastEvent(msgspec.Struct, gc=False, forbid_unknown_fields=True):
     node: str | UnsetType | None = UNSET
     op: str | None = None
     workload: str | None = None
-    # Only `jsonl.to_fast_event` sets this field. No file uses its serialized name, so the decoders never fill it in.
+    # Only `jsonl.convert_to_fast_reader_event` sets this field. No file uses its serialized name, so the decoders never
+    # fill it in.
     extra: dict[str, Any] | None = msgspec.field(default=None, name="extra fields of the event")
 
 
@@ -81,7 +82,7 @@ class FastRunEvent(FastEvent, kw_only=True):
     waited: msgspec.Raw = msgspec.Raw()
 
 
-class FastPairing:
+class FastHistoryBuilder:
     """Builds a history from events. Call `add_events` for each block of events in order, then call `finish`."""
 
     def __init__(self) -> None:
@@ -105,7 +106,7 @@ class FastPairing:
         add_process, add_f, add_value = (columns[name].append for name in ("process", "f", "value"))
         add_invoked, add_line = columns["invoked"].append, columns["line"].append
         add_index, add_time = columns["invoke_index"].append, columns["invoke_time"].append
-        open_rows, set_lazy = self._open_rows, self._set_lazy_cell
+        open_rows, set_lazy = self._open_rows, self._set_optional_column_value
         row, position, last_index = self._row_count, self._next_position, self._last_index
         for event, line in zip(events, lines, strict=False):
             process = event.process
@@ -186,18 +187,18 @@ class FastPairing:
         columns["return_time"][row] = time
         if type_code != INFO_CODE:
             columns["returned"][row] = position
-        if type_code == OK_CODE or has_log_messages(event.value):
+        if type_code == OK_CODE or has_kafka_style_messages(event.value):
             if event.value is not None:
                 columns["result"][row] = builder.values.intern(event.value)
         elif event.value is not None and event.value != builder.values[columns["value"][row]]:
             event.extra = {**(event.extra or {}), "value": event.value}
             self._has_differing_list_value |= isinstance(event.value, list)
         if event.extra is not None:
-            self._set_lazy_cell("result_fields", row, event.extra)
+            self._set_optional_column_value("result_fields", row, event.extra)
         if event.error is not None:
-            self._set_lazy_cell("error", row, event.error)
+            self._set_optional_column_value("error", row, event.error)
         if event.node is not UNSET:
-            self._set_lazy_cell("node", row, event.node)
+            self._set_optional_column_value("node", row, event.node)
 
     def _function_code(self, f: str) -> int:
         code = self._builder.names.get(f)
@@ -211,11 +212,11 @@ class FastPairing:
         keys = self._builder.columns.get("key")
         return keys is not None and self._builder.values.intern(key) == keys[row]
 
-    def _set_lazy_cell(self, name: str, row: int, value: Any) -> None:
+    def _set_optional_column_value(self, name: str, row: int, value: Any) -> None:
         """Stores a value in one of `_LAZY_COLUMNS`, and allocates the column if this is its first value."""
         column = self._builder.columns.get(name)
         if column is None:
-            column = self._builder.columns[name] = _zero_column(len(self._builder.columns["type"]))
+            column = self._builder.columns[name] = _make_zero_column(len(self._builder.columns["type"]))
         column[row] = self._builder.values.intern(value)
         if name in OPTIONAL_FIELDS and type(value) is str and value.startswith(":"):
             raise FastPathError
@@ -227,7 +228,7 @@ class FastPairing:
                 del column[self._row_count :]
         for name in ("key", "error"):
             if name not in self._builder.columns:
-                self._builder.columns[name] = _zero_column(self._row_count)
+                self._builder.columns[name] = _make_zero_column(self._row_count)
         columns, _ = self._builder.finish()
         if _has_keyed_transactions(columns):
             raise FastPathError
@@ -240,7 +241,7 @@ class FastPairing:
         return history
 
 
-def _zero_column(length: int) -> array[int]:
+def _make_zero_column(length: int) -> array[int]:
     return array("q", bytes(_INT64_BYTES * length))
 
 

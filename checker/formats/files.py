@@ -17,26 +17,26 @@ from typing import Any, BinaryIO, TypeAlias
 import msgspec
 
 from ..budget import BudgetMeter
-from ..history import INFO, INVOKE, NEMESIS, OK, TYPES, History, HistoryError, Op, event_process
-from ..ignored import NEMESIS_EVENTS, IgnoredKind, IgnoredTally
+from ..history import INFO, INVOKE, NEMESIS, OK, TYPES, History, HistoryError, Op, get_event_process
+from ..ignored_input import NEMESIS_EVENTS, IgnoredKind, IgnoredTally
 from ..values import TOO_DEEP, freeze
-from . import etcd, folders, jepsen, jsonl, limo, parquet, porcupine
+from . import etcd, folders, jepsen, jsonl, limo_queue_logs, parquet, porcupine
+from .byte_source import Source
 from .fast_reader import FastPathError, has_key_value_pairs
-from .http_fields import apply_http_statuses
-from .limits import reading_budget, within_budget
-from .reading import (
+from .http_status_fields import apply_http_statuses
+from .input_limits import enforce_budget_while_reading, iter_with_budget_checks
+from .reader_helpers import (
     OTHER_LOG_LINE,
     NumberedEvents,
-    TornError,
+    TruncatedInputError,
     flatten_keyed_transaction,
-    is_pair,
     is_transaction,
-    pair_events,
-    strip_keywords,
+    is_two_element_list,
+    pair_invocations_with_completions,
+    strip_edn_keyword_colons,
 )
-from .source import Source
-from .tabular import column_names, rows, sheets, timestamps, workbooks
-from .tabular.cells import normalize_event_type
+from .tabular import column_names, csv_and_workbook_loader, rows_to_history, timestamps, workbooks
+from .tabular.cell_parsing import normalize_event_type
 
 _SURROGATE_ESCAPE = re.compile(r"\\u[dD][89a-fA-F]")
 _ETCD_START = re.compile(r'\s*\{\s*"ClientId"\s*:')
@@ -52,8 +52,8 @@ HistoryFileWriter: TypeAlias = Callable[[History, BinaryIO], list[str]]
 class Format(msgspec.Struct, frozen=True):
     """The functions that read and write one file format.
 
-    A format that stores events has `read_events`, and may have `read_fast` as a fast path for ordinary input. A format
-    that stores whole operations has `read_history` instead. `write` is None for a read-only format.
+    A format that stores events has `read_events`, and may have `read_fast` as a fast path for ordinary
+    input. A format that stores whole operations has `read_history` instead. `write` is None for a read-only format.
     """
 
     description: str
@@ -68,9 +68,9 @@ FORMATS: dict[str, Format] = {
     "jsonl": Format(
         "Splitbrain's JSON lines, one event per line",
         ".jsonl",
-        write=jsonl.write,
+        write=jsonl.write_json_lines,
         read_events=jsonl.read_events,
-        read_fast=jsonl.read_fast,
+        read_fast=jsonl.read_json_lines_fast,
     ),
     "edn": Format(
         "Jepsen's EDN: maps in lines, a vector or a list",
@@ -80,34 +80,52 @@ FORMATS: dict[str, Format] = {
         read_fast=jepsen.read_edn_fast,
     ),
     "jepsen-log": Format(
-        "the lines of a Jepsen log", ".log", write=jepsen.write_log, read_events=jepsen.read_log_events
+        "the lines of a Jepsen log", ".log", write=jepsen.write_jepsen_log, read_events=jepsen.read_log_events
     ),
     "jepsen-txt": Format(
         "Jepsen's history.txt: process, type, function and value in columns",
         "history.txt",
-        write=jepsen.write_txt,
-        read_events=jepsen.read_txt_events,
+        write=jepsen.write_history_txt,
+        read_events=jepsen.read_history_txt_events,
     ),
     "json": Format(
-        "elle-cli's JSON, one array of events", ".json", write=jsonl.write_array, read_events=jsonl.read_array_events
+        "elle-cli's JSON, one array of events",
+        ".json",
+        write=jsonl.write_json_array,
+        read_events=jsonl.read_json_array_events,
     ),
     "porcupine-kv": Format(
         "logs of Porcupine's key-value tests",
         ".txt",
-        write=jepsen.write_kv_log,
+        write=jepsen.write_porcupine_kv_log,
         read_events=jepsen.read_edn_events,
         read_fast=jepsen.read_edn_fast,
     ),
     "porcupine": Format(
-        "Porcupine's pages and their JSON", ".porcupine.json", write=porcupine.write, read_history=porcupine.load
+        "Porcupine's pages and their JSON",
+        ".porcupine.json",
+        write=porcupine.write_porcupine_json,
+        read_history=porcupine.load,
     ),
-    "limo": Format("LiMo's logs of queues and stacks", ".hist", write=limo.write, read_events=limo.read_events),
+    "limo": Format(
+        "LiMo's logs of queues and stacks",
+        ".hist",
+        write=limo_queue_logs.write_limo_log,
+        read_events=limo_queue_logs.read_limo_events,
+    ),
     "etcd": Format("the operations of etcd's robustness tests, JSON", ".operations.json", read_history=etcd.load),
     "parquet": Format(
-        "a Parquet table, one operation per row", ".parquet", write=parquet.write, read_history=parquet.load
+        "a Parquet table, one operation per row",
+        ".parquet",
+        write=parquet.write_parquet_history,
+        read_history=parquet.load,
     ),
-    "csv": Format("a table of operations or events, its columns named", ".csv", read_history=sheets.load_csv),
-    "xlsx": Format("the same in a workbook: XLSX, XLS or ODS", ".xlsx", read_history=sheets.load_workbook),
+    "csv": Format(
+        "a table of operations or events, its columns named", ".csv", read_history=csv_and_workbook_loader.load_csv
+    ),
+    "xlsx": Format(
+        "the same in a workbook: XLSX, XLS or ODS", ".xlsx", read_history=csv_and_workbook_loader.load_workbook
+    ),
 }
 
 
@@ -119,7 +137,7 @@ def load(
     `format_name` is a key of `FORMATS`; None detects the format from the content. With `allow_torn_tail`, an incomplete
     last event is dropped with a warning. With a `meter`, reading raises `OutOfBudgetError` when the budget is used up.
     """
-    with reading_budget(meter):
+    with enforce_budget_while_reading(meter):
         _, history = load_with_format(path, format_name, allow_torn_tail=allow_torn_tail)
     return history
 
@@ -128,7 +146,7 @@ def load_with_format(
     path: str | Path, format_name: str | None = None, *, allow_torn_tail: bool = False
 ) -> tuple[str, History]:
     """Returns the name of the format and the history; see `load`."""
-    history_files = folders.history_files(Path(path))
+    history_files = folders.list_history_files(Path(path))
     if len(history_files) > 1:  # Only etcd's tests spread a history over several files.
         format_name = "etcd"
         history = etcd.load(*map(Source, history_files))
@@ -136,7 +154,7 @@ def load_with_format(
         try:
             source = Source(history_files[0])
             format_name = format_name or detect_format(source)
-            history = read_source(source, format_name, allow_torn_tail=allow_torn_tail)
+            history = read_history_from_source(source, format_name, allow_torn_tail=allow_torn_tail)
         except HistoryError as error:
             if history_files == [Path(path)]:
                 raise
@@ -145,12 +163,14 @@ def load_with_format(
     return format_name, history
 
 
-def loads(data: bytes, format_name: str | None = None, *, allow_torn_tail: bool = False) -> History:
+def load_from_bytes(data: bytes, format_name: str | None = None, *, allow_torn_tail: bool = False) -> History:
     """Reads a history from bytes; see `load`."""
-    return read_source(Source(data), format_name, allow_torn_tail=allow_torn_tail)
+    return read_history_from_source(Source(data), format_name, allow_torn_tail=allow_torn_tail)
 
 
-def read_source(source: Source, format_name: str | None = None, *, allow_torn_tail: bool = False) -> History:
+def read_history_from_source(
+    source: Source, format_name: str | None = None, *, allow_torn_tail: bool = False
+) -> History:
     if format_name is not None and format_name not in FORMATS:
         raise HistoryError(f"unknown format {format_name!r}, expected one of {', '.join(FORMATS)}")
     file_format = FORMATS[format_name or detect_format(source)]
@@ -194,9 +214,9 @@ def detect_text_format(text: str) -> str:
         return "porcupine"
     if _JSON_LINES_START.match(first_line):
         return "jsonl"
-    if not first_line.startswith(("{", "[", "(")) and sheets.detect_separator(text):
+    if not first_line.startswith(("{", "[", "(")) and csv_and_workbook_loader.detect_separator(text):
         return "csv"
-    if limo.LOG_START.match(first_line):
+    if limo_queue_logs.LOG_START.match(first_line):
         return "limo"
     if jepsen.TXT_LINE_START.match(first_line):
         return "jepsen-txt"
@@ -215,26 +235,26 @@ def detect_text_format(text: str) -> str:
 
 def _read_event_format(source: Source, file_format: Format, *, allow_torn_tail: bool) -> History:
     """Tries the format's fast reader, if it has one, and falls back to the general reader."""
-    uses_field_aliases = _inspect_head(source, file_format)
+    uses_field_aliases = _detect_field_aliases(source, file_format)
     if file_format.read_fast is not None and not uses_field_aliases:
         # On a RecursionError, the general reader reports which line is nested too deeply.
         with suppress(FastPathError, RecursionError):
             return _ensure_nanoseconds(file_format.read_fast(source), source)
     try:
-        return read_general(source, file_format, allow_torn_tail=allow_torn_tail)
+        return read_with_general_reader(source, file_format, allow_torn_tail=allow_torn_tail)
     except timestamps.LateFractionError:
-        return read_general(source, file_format, allow_torn_tail=allow_torn_tail, lookahead=None)
+        return read_with_general_reader(source, file_format, allow_torn_tail=allow_torn_tail, lookahead=None)
 
 
-def _inspect_head(source: Source, file_format: Format) -> bool:
+def _detect_field_aliases(source: Source, file_format: Format) -> bool:
     """Returns whether the first events use aliases for standard fields, such as `register` for `key`.
 
     Raises `HistoryError` if their values seem to be in a field with an unknown name.
     """
     events = _read_head_events(source, file_format)
-    was_renamed = [rows.rename_fields(event) for event in events]
-    if events and "type" in events[0] and not rows.is_row(events[0]):
-        rows.reject_unrecognized_value_field(events)
+    was_renamed = [rows_to_history.rename_aliased_fields(event) for event in events]
+    if events and "type" in events[0] and not rows_to_history.should_read_as_table_row(events[0]):
+        rows_to_history.reject_unrecognized_value_field(events)
     return any(was_renamed)
 
 
@@ -243,16 +263,16 @@ def _read_head_events(source: Source, file_format: Format) -> list[dict[str, Any
     assert file_format.read_events is not None
     events = []
     # The sample from the start of the file usually ends within an event. Real errors recur when the whole file is read.
-    with suppress(HistoryError, TornError, ValueError, RecursionError):
+    with suppress(HistoryError, TruncatedInputError, ValueError, RecursionError):
         for _, raw_event in file_format.read_events(source.head().decode(errors="ignore")):
             if type(raw_event) is dict:
-                event = strip_keywords(raw_event)
-                if event_process(event) != NEMESIS:
+                event = strip_edn_keyword_colons(raw_event)
+                if get_event_process(event) != NEMESIS:
                     events.append(event)
     return events
 
 
-def read_general(
+def read_with_general_reader(
     source: Source,
     file_format: Format,
     *,
@@ -266,7 +286,7 @@ def read_general(
     """
     text = source.text(allow_torn_tail=allow_torn_tail)
     assert file_format.read_events is not None
-    times = timestamps.EventTimes(_client_events(file_format.read_events(text), IgnoredTally()), lookahead)
+    times = timestamps.EventTimes(_iter_client_events(file_format.read_events(text), IgnoredTally()), lookahead)
 
     def read_pass(build_history: Callable[[NumberedEvents], History], times: timestamps.EventTimes | None) -> History:
         warnings: list[str] = []
@@ -280,10 +300,10 @@ def read_general(
     first_event = next(
         _parse_events(text, file_format, times, [], IgnoredTally(), allow_torn_tail=allow_torn_tail), None
     )
-    if first_event is not None and rows.is_row(first_event[1]):
+    if first_event is not None and rows_to_history.should_read_as_table_row(first_event[1]):
         # The table reader converts the times itself, whatever the names of their fields.
-        return _split_keys_from_operations(read_pass(rows.read_records, times=None))
-    history = read_pass(pair_events, times)
+        return _split_keys_from_operations(read_pass(rows_to_history.read_objects_as_table, times=None))
+    history = read_pass(pair_invocations_with_completions, times)
     if has_key_value_pairs(history.columns):
         history = read_pass(_pair_keyed_events, times)
     history.warnings += times.warnings
@@ -296,7 +316,9 @@ def read_general(
 def _has_integer_update_result(event: Mapping[str, Any]) -> bool:
     """Returns whether the event is an update with an integer in a field such as `result`."""
     is_update = event.get("f") not in ("read", "get")
-    return is_update and any(type(value) is int and column_names.is_result(name) for name, value in event.items())
+    return is_update and any(
+        type(value) is int and column_names.is_result_column_name(name) for name, value in event.items()
+    )
 
 
 def _ensure_nanoseconds(history: History, source: Source) -> History:
@@ -318,7 +340,7 @@ def _parse_events(
     """Yields the normalized client events of a text, and translates all parse errors into `HistoryError`."""
     assert file_format.read_events is not None
     may_have_surrogates = _SURROGATE_ESCAPE.search(text) is not None
-    events = _client_events(file_format.read_events(text), skipped)
+    events = _iter_client_events(file_format.read_events(text), skipped)
     if times is not None:
         events = times.convert_events(events)
     line = 0
@@ -327,7 +349,7 @@ def _parse_events(
             if may_have_surrogates:
                 _reject_lone_surrogates(event, line)
             yield line, event
-    except TornError as error:
+    except TruncatedInputError as error:
         if not allow_torn_tail:
             message = f"the file is truncated: {error} (--allow-torn-tail ignores an incomplete end)"
             raise HistoryError(message, error.line) from None
@@ -340,17 +362,17 @@ def _parse_events(
         raise HistoryError(f"a value that can't be read: {error}", line + 1) from None
 
 
-def _client_events(raw_events: NumberedEvents, skipped: IgnoredTally) -> Iterator[tuple[int, dict[str, Any]]]:
+def _iter_client_events(raw_events: NumberedEvents, skipped: IgnoredTally) -> Iterator[tuple[int, dict[str, Any]]]:
     """Yields the events of clients, normalized, and counts everything else in `skipped`."""
-    result_fields = rows.ResultFields()
-    for line, raw_event in within_budget(raw_events):
+    result_fields = rows_to_history.ResultFields()
+    for line, raw_event in iter_with_budget_checks(raw_events):
         if raw_event is OTHER_LOG_LINE:
             skipped.add(IgnoredKind.LINE, "log lines without an operation", line)
             continue
         if not isinstance(raw_event, dict):
             raise HistoryError(f"an event must be a map, this is {str(raw_event)[:40]!r}", line)
         event = _normalize_event(raw_event)
-        if event_process(event) == NEMESIS:
+        if get_event_process(event) == NEMESIS:
             skipped.add(IgnoredKind.EVENT, NEMESIS_EVENTS, line)
         else:
             yield line, result_fields.apply(event)
@@ -358,16 +380,16 @@ def _client_events(raw_events: NumberedEvents, skipped: IgnoredTally) -> Iterato
 
 def _normalize_event(raw_event: Mapping[Any, Any]) -> dict[str, Any]:
     """Translates an event into our field names and conventions. It accepts the same aliases as the table reader."""
-    event = strip_keywords(raw_event)
+    event = strip_edn_keyword_colons(raw_event)
     if "type" in event and event["type"] not in TYPES:
         event["type"] = normalize_event_type(event["type"])
-    rows.rename_fields(event)
+    rows_to_history.rename_aliased_fields(event)
     if "value" in event:
         event["value"] = flatten_keyed_transaction(event["value"])
     if event.get("type") == INVOKE:
         if "f" not in event and is_transaction(event.get("value")):
             event["f"] = "txn"  # Elle's histories omit the function, because they contain only transactions.
-    elif "type" in event and timestamps.means_never(event.get("t", event.get("time"))):
+    elif "type" in event and timestamps.is_never_returned_sentinel(event.get("t", event.get("time"))):
         event["t"] = None
         if event["type"] == OK:
             event["type"] = INFO
@@ -385,9 +407,9 @@ def _assign_missing_processes(events: Iterator[tuple[int, dict[str, Any]]]) -> I
     has_only_completions = False
     for line, event in events:
         if lacks_processes is None:
-            lacks_processes = event_process(event) is None and is_transaction(event.get("value"))
+            lacks_processes = get_event_process(event) is None and is_transaction(event.get("value"))
             has_only_completions = event.get("type") != INVOKE
-        if lacks_processes and event_process(event) is None:
+        if lacks_processes and get_event_process(event) is None:
             if has_only_completions or event.get("type") == INVOKE:
                 process += 1
             yield line, {**event, "process": process}
@@ -406,7 +428,7 @@ def _reject_lone_surrogates(event: Any, line: int) -> None:
 
 def split_key_from_value(event: Mapping[str, Any]) -> Mapping[str, Any]:
     """Splits a [key value] pair into the fields `key` and `value`. Other events are returned unchanged."""
-    if not is_pair(event.get("value")):
+    if not is_two_element_list(event.get("value")):
         return event
     key, value = event["value"]
     return {**event, "key": key, "value": value}
@@ -417,7 +439,7 @@ def _pair_keyed_events(events: NumberedEvents) -> History:
 
 
 def _split_keys_from_operations(history: History) -> History:
-    """Splits [key value] pairs in a history that was read from a table, as `read_general` does for events."""
+    """Splits [key value] pairs in a history that was read from a table, as the general reader does for events."""
     columns = history.columns  # Building the columns also enforces the nesting limit.
     if columns.key[:1].any() or not has_key_value_pairs(columns):
         return history
@@ -425,10 +447,10 @@ def _split_keys_from_operations(history: History) -> History:
 
 
 def _split_key_from_operation(op: Op) -> Op:
-    if not is_pair(op.value):
+    if not is_two_element_list(op.value):
         return op
     key, value = op.value
     result = op.result
-    if is_pair(result):
+    if is_two_element_list(result):
         result = result[1]
     return msgspec.structs.replace(op, key=freeze(key), value=value, result=result)

@@ -7,7 +7,7 @@ import re
 from collections import defaultdict
 from pathlib import Path
 
-from ..ignored import Ignored, IgnoredKind
+from ..ignored_input import Ignored, IgnoredKind
 
 _HISTORY_FILES = ("history.jsonl", "history.edn", "history.txt", "jepsen.log")
 """The files that may hold a history, the most complete one first."""
@@ -16,7 +16,7 @@ _CLIENT_FILES = "client-*/operations.json"
 _SUFFIXES = ("", ".gz")
 
 
-def history_files(path: Path) -> list[Path]:
+def list_history_files(path: Path) -> list[Path]:
     """Returns `path` if it is not a folder, and otherwise its history files. Raises `OSError` if it has none."""
     if not path.is_dir():
         return [path]

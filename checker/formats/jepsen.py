@@ -13,25 +13,25 @@ from ..history import FAIL, INFO, INVOKE, NEMESIS, OK, TYPES, History, HistoryEr
 from ..models.base import is_integer
 from ..models.registers import Register
 from ..values import short_repr
-from .edn import EdnError, quote_string, read_first_form, read_forms, to_edn
-from .fast_reader import FastEvent, FastPairing, FastPathError
-from .jsonl import decode_block, to_fast_event
-from .reading import (
+from .byte_source import Source
+from .edn import EdnError, parse_first_value, parse_top_level_values, quote_string, to_edn
+from .fast_reader import FastEvent, FastHistoryBuilder, FastPathError
+from .jsonl import convert_to_fast_reader_event, decode_json_lines_block
+from .reader_helpers import (
     OTHER_LOG_LINE,
     NumberedEvents,
-    TornError,
+    TruncatedInputError,
     is_transaction,
-    line_error,
-    numbered_lines,
-    strip_keywords,
+    iter_numbered_lines,
+    make_malformed_line_error,
+    strip_edn_keyword_colons,
 )
-from .source import Source
-from .writing import (
+from .writer_helpers import (
     can_write_keys_as_pairs,
-    describe_losses,
-    format_step_names,
+    describe_information_lost,
+    format_micro_operation_names,
     iter_events,
-    remove_failures,
+    remove_fail_and_info_events,
     renumber_processes,
 )
 
@@ -50,12 +50,12 @@ _KEYWORD_FIELDS = ("type", "process", "f", "node", "op", "workload")
 
 
 def read_edn_events(text: str) -> NumberedEvents:
-    """Yields EDN maps, either top-level or inside one vector or list. Raises `HistoryError` or `TornError`."""
+    """Yields EDN maps, top-level or inside one vector or list. Raises `HistoryError` or `TruncatedInputError`."""
     try:
-        yield from read_forms(text)
+        yield from parse_top_level_values(text)
     except EdnError as error:
         if error.at_end:
-            raise TornError(error.line, str(error)) from None
+            raise TruncatedInputError(error.line, str(error)) from None
         raise HistoryError(f"not EDN: {error}", error.line) from None
 
 
@@ -64,7 +64,7 @@ def read_edn_fast(source: Source) -> History:
 
     Raises `FastPathError` if the input needs the general reader.
     """
-    pairing = FastPairing()
+    pairing = FastHistoryBuilder()
     has_started = False
     closing_bracket = None  # This variable is set if the first line opens a vector or list.
     is_closed = False
@@ -141,7 +141,7 @@ def _decode_simple_lines(lines: Sequence[str]) -> list[FastEvent]:
     pieces = _SYMBOLS.split("\0".join(segments[::2]))  # The odd-numbered pieces are the matches of `_SYMBOLS`.
     pieces[1::2] = map(_symbols_to_json, pieces[1::2])
     segments[::2] = "".join(pieces).replace('"time":-1', '"time":null').replace(" ", ",").split("\0")
-    return decode_block('"'.join(segments).encode(), len(lines))
+    return decode_json_lines_block('"'.join(segments).encode(), len(lines))
 
 
 @lru_cache(1 << 14)
@@ -165,8 +165,8 @@ def _symbols_to_json(text: str) -> str:
 def _parse_complex_line(line: str) -> FastEvent:
     """Parses a line with the EDN parser. Raises `FastPathError` unless it is one event with the usual field types."""
     try:
-        ((_, form),) = read_forms(f"[{line}\n]")
-        return to_fast_event(strip_keywords(form))
+        ((_, form),) = parse_top_level_values(f"[{line}\n]")
+        return convert_to_fast_reader_event(strip_edn_keyword_colons(form))
     except (ValueError, AttributeError, RecursionError):
         raise FastPathError from None
 
@@ -187,7 +187,7 @@ def write_edn(history: History, file: BinaryIO) -> list[str]:
         time = event.pop("t", -1)
         event = {**field_order, "index": index, "time": time, **event}
         event["type"] = f":{event['type']}"
-        event["value"] = format_step_names(event["f"], event["value"], keywords=True)
+        event["value"] = format_micro_operation_names(event["f"], event["value"], keywords=True)
         if _KEYWORD_NAME.fullmatch(event["f"]):
             event["f"] = f":{event['f']}"
         if keys_as_pairs:
@@ -206,14 +206,14 @@ def _format_field_name(name: str) -> str:
     return quote_string(name)
 
 
-def write_kv_log(history: History, file: BinaryIO) -> list[str]:
+def write_porcupine_kv_log(history: History, file: BinaryIO) -> list[str]:
     """Writes the EDN subset that Porcupine's key-value tests read. Returns messages about the information that is lost.
 
     Keys and values must be strings and are always quoted. A missing key reads as the empty string. Failed operations
     are omitted, and so are indeterminate gets, because Porcupine would assume that they returned the empty string.
     """
     format_name = "porcupine-kv"
-    history, losses = remove_failures(history, format_name)
+    history, losses = remove_fail_and_info_events(history, format_name)
     for event in iter_events(History(op for op in history if op.type == OK or op.f != "get"), echo=True):
         event_type, f, key, value = (event.get(name) for name in ("type", "f", "key", "value"))
         if not isinstance(key, str) or not isinstance(value, str | None) or f not in {"get", "put", "append"}:
@@ -255,10 +255,10 @@ _EVENT_WITH_ERROR = re.compile(r"\s:(?:fail|info)(?:(?:\t[^\t]*){3}| )")
 
 
 def _join_continuation_lines(text: str, line_start: re.Pattern[str]) -> Iterator[tuple[int, str, bool]]:
-    """Yields (line number, entry, is_last) like `numbered_lines`, but keeps multi-line error messages in one entry."""
+    """Yields (line number, entry, is_last) for each line, but keeps a multi-line error message in one entry."""
     entry = ""
     entry_line_number = 1
-    for number, line, _ in numbered_lines(text):
+    for number, line, _ in iter_numbered_lines(text):
         if not line_start.match(line) and _EVENT_WITH_ERROR.search(entry):
             entry = entry.removesuffix("\r") + "\n" + line
             continue
@@ -285,7 +285,7 @@ def read_log_events(text: str) -> NumberedEvents:
             has_client_events = True
             yield number, _parse_event_line(match, number, is_last=is_last)
         elif is_last and not line.endswith("\n") and LOG_LINE_START.match(line):
-            raise TornError(number, f"expected a whole log line, this is {line[:40]!r}")
+            raise TruncatedInputError(number, f"expected a whole log line, this is {line[:40]!r}")
         elif match is not None:
             yield number, {"process": NEMESIS}
         elif _LOOKS_LIKE_LOG_EVENT.match(line):
@@ -302,7 +302,7 @@ def read_log_events(text: str) -> NumberedEvents:
         )
 
 
-def read_txt_events(text: str) -> NumberedEvents:
+def read_history_txt_events(text: str) -> NumberedEvents:
     """Yields the events in a `history.txt`. A line has a process, a type, a function, a value and an optional error."""
     for number, line, is_last in _join_continuation_lines(text, TXT_LINE_START):
         if not line.strip():
@@ -313,7 +313,7 @@ def read_txt_events(text: str) -> NumberedEvents:
                 "expected a process, a type, a function and a value, such as '0 :invoke :read nil', "
                 f"this is {line[:40]!r}"
             )
-            raise line_error(message, number, is_last=is_last)
+            raise make_malformed_line_error(message, number, is_last=is_last)
         if match["process"] == NEMESIS:
             yield number, {"process": NEMESIS}
         else:
@@ -325,7 +325,7 @@ def _parse_event_line(match: re.Match[str], number: int, *, is_last: bool) -> di
         event_type, f, value, error = _split_event_fields(match["rest"])
     except (EdnError, ValueError):
         message = f"expected ':type :f value' after the process, this is {match['rest'][:40]!r}"
-        raise line_error(message, number, is_last=is_last) from None
+        raise make_malformed_line_error(message, number, is_last=is_last) from None
     event = {"process": match["process"], "type": event_type, "f": f, "value": value}
     if re.fullmatch("-?[0-9]+", match["process"]):
         event["process"] = int(match["process"])
@@ -345,7 +345,7 @@ def _split_event_fields(text: str) -> tuple[str, str, Any, str | None]:
         event_type, f, value_text, *error_field = text.split("\t", 3)
     else:
         event_type, f, value_text, *error_field = text.split(None, 2)
-    value, trailing_text = read_first_form(value_text)
+    value, trailing_text = parse_first_value(value_text)
     if trailing_text.strip() and (has_tabs or event_type in {INVOKE, OK}):
         raise ValueError
     error = "".join([trailing_text, *error_field]).strip()
@@ -355,12 +355,12 @@ def _split_event_fields(text: str) -> tuple[str, str, Any, str | None]:
 # ---- Functions that write Jepsen logs and history.txt
 
 
-def write_txt(history: History, file: BinaryIO) -> list[str]:
+def write_history_txt(history: History, file: BinaryIO) -> list[str]:
     """Writes a Jepsen `history.txt`. Returns messages about the information that the format loses."""
     return _write_event_lines(history, file, "jepsen-txt", prefix="")
 
 
-def write_log(history: History, file: BinaryIO) -> list[str]:
+def write_jepsen_log(history: History, file: BinaryIO) -> list[str]:
     """Writes a Jepsen log, adapting registers for Porcupine's tests. Returns messages about the information that is
     lost.
 
@@ -376,14 +376,16 @@ def write_log(history: History, file: BinaryIO) -> list[str]:
     omitted_count = len(history) - len(filtered_history)
     if omitted_count:
         losses.append(f"jepsen-log: {omitted_count:,} failed operations are left out, which changes nothing")
-    if not all(value is None or (is_integer(value) and value >= 0) for value in _register_values(filtered_history)):
+    if not all(
+        value is None or (is_integer(value) and value >= 0) for value in _adapt_register_values(filtered_history)
+    ):
         losses.append(
             "jepsen-log: Porcupine's tests read only values that are whole numbers from 0, and skip all others"
         )
     return losses
 
 
-def _register_values(history: History) -> Iterator[Any]:
+def _adapt_register_values(history: History) -> Iterator[Any]:
     for op in history:
         if op.f == "cas":
             yield from op.value
@@ -393,8 +395,7 @@ def _register_values(history: History) -> Iterator[Any]:
 
 
 def _write_event_lines(history: History, file: BinaryIO, format_name: str, prefix: str) -> list[str]:
-    """Writes one line of tab-separated fields per event, each after `prefix`. Returns messages about lost information.
-    """
+    """Writes one line of tab-separated fields per event, after `prefix`. Returns messages about lost information."""
     keys_as_pairs = can_write_keys_as_pairs(history)
     if not keys_as_pairs and history.columns.key.any():
         raise HistoryError(f"{format_name} can hold keys only if every operation has one and reads have no other value")
@@ -403,8 +404,8 @@ def _write_event_lines(history: History, file: BinaryIO, format_name: str, prefi
         f = event["f"]
         if not _KEYWORD_NAME.fullmatch(f):
             raise HistoryError(f"{format_name} can't hold the function {f!r}")
-        value = format_step_names(f, event.get("value"), keywords=True)
+        value = format_micro_operation_names(f, event.get("value"), keywords=True)
         if keys_as_pairs:
             value = [event["key"], value]
         file.write(f"{prefix}{event['process']}\t:{event['type']}\t:{f}\t{to_edn(value)}\n".encode())
-    return [*describe_losses(history, format_name), *renumbering_messages]
+    return [*describe_information_lost(history, format_name), *renumbering_messages]

@@ -11,13 +11,13 @@ from typing import Any, BinaryIO
 
 import msgspec
 
-from ..history import EVENT_FIELDS, History, HistoryError, extra_fields
-from .fast_reader import FastEvent, FastPairing, FastPathError, FastRunEvent
-from .reading import NumberedEvents, TornError, line_error, numbered_lines
-from .source import Source
-from .tabular.column_names import is_result, is_time
-from .tabular.rows import rename_fields
-from .writing import format_step_names, iter_events, require_json
+from ..history import EVENT_FIELDS, History, HistoryError, extract_extra_fields
+from .byte_source import Source
+from .fast_reader import FastEvent, FastHistoryBuilder, FastPathError, FastRunEvent
+from .reader_helpers import NumberedEvents, TruncatedInputError, iter_numbered_lines, make_malformed_line_error
+from .tabular.column_names import is_result_column_name, is_time_column_name
+from .tabular.rows_to_history import rename_aliased_fields
+from .writer_helpers import format_micro_operation_names, iter_events, require_json_representable
 
 _HIGH_PRECISION_NUMBER = re.compile(r"[1-9]\d{8,}\.\d{7}")
 """Matches a number that has more significant digits than a float can store."""
@@ -28,33 +28,37 @@ _MAP_DECODER = msgspec.json.Decoder(dict[str, Any])
 
 
 def read_events(text: str) -> NumberedEvents:
-    """Yields one event per line. Raises `HistoryError` for invalid JSON, or `TornError` if it is in the last line."""
-    for number, line, is_last in numbered_lines(text):
+    """Yields one event per line. Invalid JSON raises `HistoryError`, or `TruncatedInputError` in the last line."""
+    for number, line, is_last in iter_numbered_lines(text):
         if not line.strip():
             continue
         try:
-            yield number, _restore_precise_times(json.loads(line, parse_constant=constant_to_edn), line)
+            yield number, _restore_precise_times(json.loads(line, parse_constant=non_finite_float_to_string), line)
         except ValueError as error:
             message = f"expected one JSON object per line, this is {line[:40]!r} ({error})"
-            raise line_error(message, number, is_last=is_last) from None
+            raise make_malformed_line_error(message, number, is_last=is_last) from None
 
 
 def _restore_precise_times(event: Any, text: str) -> Any:
     """Re-parses times as `Decimal` if a float would round them, as with epoch seconds that have nine decimals."""
     if isinstance(event, dict) and _HIGH_PRECISION_NUMBER.search(text):
-        exact_event = json.loads(text, parse_float=Decimal, parse_constant=constant_to_edn)
-        event |= {name: value for name, value in exact_event.items() if isinstance(value, Decimal) and is_time(name)}
+        exact_event = json.loads(text, parse_float=Decimal, parse_constant=non_finite_float_to_string)
+        event |= {
+            name: value
+            for name, value in exact_event.items()
+            if isinstance(value, Decimal) and is_time_column_name(name)
+        }
     return event
 
 
-def constant_to_edn(name: str) -> str:
+def non_finite_float_to_string(name: str) -> str:
     """Turns NaN and the infinities into strings such as `##NaN`, because a float NaN would not equal itself."""
     return f"##{name}"
 
 
-def read_fast(source: Source) -> History:
+def read_json_lines_fast(source: Source) -> History:
     """Reads ordinary JSON lines. Raises `FastPathError` if the input needs the general reader."""
-    pairing = FastPairing()
+    pairing = FastHistoryBuilder()
     first_line = 1
     for block in source.blocks():
         if b"\r" in block:
@@ -62,12 +66,12 @@ def read_fast(source: Source) -> History:
         line_count = block.count(b"\n")
         if not block.endswith(b"\n"):
             line_count += 1
-        pairing.add_events(decode_block(block, line_count), range(first_line, first_line + line_count))
+        pairing.add_events(decode_json_lines_block(block, line_count), range(first_line, first_line + line_count))
         first_line += line_count
     return pairing.finish()
 
 
-def decode_block(block: bytes, line_count: int) -> list[FastEvent]:
+def decode_json_lines_block(block: bytes, line_count: int) -> list[FastEvent]:
     """Decodes a block that has exactly one event per line. Raises `FastPathError` for any other block."""
     try:
         if not block.isascii():
@@ -90,34 +94,34 @@ def _decode_lines(block: bytes) -> Sequence[FastEvent]:
     for decoder in _EVENT_DECODERS:
         with suppress(msgspec.ValidationError):
             return decoder.decode_lines(block)
-    return [to_fast_event(fields) for fields in _MAP_DECODER.decode_lines(block)]
+    return [convert_to_fast_reader_event(fields) for fields in _MAP_DECODER.decode_lines(block)]
 
 
-def to_fast_event(fields: dict[str, Any]) -> FastEvent:
+def convert_to_fast_reader_event(fields: dict[str, Any]) -> FastEvent:
     """Converts an event that may have extra fields.
 
     Raises `ValueError` if a field has an unusual type, and `FastPathError` if an extra field may be an alias of a
     standard field.
     """
     event = msgspec.convert({name: fields[name] for name in EVENT_FIELDS.intersection(fields)}, FastEvent)
-    event.extra = extra_fields(fields)
-    if any(map(is_result, fields)) or (event.extra is not None and rename_fields(dict(fields))):
+    event.extra = extract_extra_fields(fields)
+    if any(map(is_result_column_name, fields)) or (event.extra is not None and rename_aliased_fields(dict(fields))):
         raise FastPathError
     return event
 
 
-def write(history: History, file: BinaryIO) -> list[str]:
+def write_json_lines(history: History, file: BinaryIO) -> list[str]:
     """Writes JSON lines, which lose no information. Raises `HistoryError` for a value that JSON cannot represent."""
     encoder = msgspec.json.Encoder()
     for event in iter_events(history):
-        require_json(event)
+        require_json_representable(event)
         file.write(encoder.encode(event) + b"\n")
     return []
 
 
-def read_array_events(text: str) -> NumberedEvents:
-    """Yields the events in a JSON array or in a stream of multi-line objects. Raises `HistoryError` or `TornError`."""
-    decoder = json.JSONDecoder(parse_constant=constant_to_edn)
+def read_json_array_events(text: str) -> NumberedEvents:
+    """Yields the events in a JSON array or in multi-line objects. Raises `HistoryError` or `TruncatedInputError`."""
+    decoder = json.JSONDecoder(parse_constant=non_finite_float_to_string)
     is_array = _OBJECT_START.match(text) is None
     position = 0
     if is_array and "[" in text:
@@ -131,7 +135,7 @@ def read_array_events(text: str) -> NumberedEvents:
         lines_counted_until = position
         if position >= len(text):
             if is_array:
-                raise TornError(line, "expected ']' at the end of the array")
+                raise TruncatedInputError(line, "expected ']' at the end of the array")
             return
         if is_array and text[position] == "]":
             if text[position + 1 :].strip():
@@ -144,21 +148,21 @@ def read_array_events(text: str) -> NumberedEvents:
             if isinstance(error, json.JSONDecodeError):
                 position = error.pos
             if not text[position:].strip() or "Unterminated" in str(error):
-                raise TornError(line, f"the last object does not end ({error})") from None
+                raise TruncatedInputError(line, f"the last object does not end ({error})") from None
             raise HistoryError(f"expected a JSON object ({error})", line) from None
         position = end
         yield line, event
 
 
-def write_array(history: History, file: BinaryIO) -> list[str]:
+def write_json_array(history: History, file: BinaryIO) -> list[str]:
     """Writes a JSON array with one event per line. Raises `HistoryError` for a value that JSON cannot represent."""
     encoder = msgspec.json.Encoder()
     prefix = b"["
     for number, event in enumerate(iter_events(history, echo=True)):
-        require_json(event)
+        require_json_representable(event)
         index = event.pop("i", number)
         time = event.pop("t", None)
-        value = format_step_names(event["f"], event.get("value"), keywords=False)
+        value = format_micro_operation_names(event["f"], event.get("value"), keywords=False)
         fields = {"index": index, "time": time, **event, "value": value}
         fields = {name: content for name, content in fields.items() if name == "value" or content is not None}
         file.write(prefix + encoder.encode(fields))

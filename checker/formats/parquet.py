@@ -12,11 +12,11 @@ import numpy as np
 
 from ..columns import NAMED_PROCESS_BASE, NEVER, OPTIONAL_FIELDS, UNKNOWN, Columns
 from ..history import History, HistoryError
-from ..ignored import Ignored, IgnoredKind
+from ..ignored_input import Ignored, IgnoredKind
 from ..values import ValueTable
-from .edn import read_forms, to_edn
-from .limits import require_memory
-from .source import Source
+from .byte_source import Source
+from .edn import parse_top_level_values, to_edn
+from .input_limits import require_memory_in_budget
 from .tables import ALL_COLUMNS, INTEGER_COLUMNS, OUTCOMES, VALUE_COLUMNS, from_frame
 
 MAGIC = b"PAR1"
@@ -25,7 +25,7 @@ _METADATA_KEY = b"splitbrain"
 _BYTES_PER_CELL = 8
 
 
-def write(history: History, file: BinaryIO) -> list[str]:
+def write_parquet_history(history: History, file: BinaryIO) -> list[str]:
     """Writes a Parquet file. Keys, values, results and errors are stored as EDN text, so that 6 and "6" stay distinct.
 
     Raises `HistoryError` if a process, index or time does not fit in a 64-bit integer.
@@ -97,7 +97,7 @@ def load(source: Source) -> History:
     try:
         data = source.read_bytes()
         metadata = pq.read_metadata(io.BytesIO(data))
-        require_memory(metadata.num_rows * metadata.num_columns * _BYTES_PER_CELL)
+        require_memory_in_budget(metadata.num_rows * metadata.num_columns * _BYTES_PER_CELL)
         table = pq.read_table(io.BytesIO(data))
     except (pa.ArrowException, OSError) as error:
         raise HistoryError(f"not a Parquet file, or an incomplete one: {error}") from None
@@ -170,5 +170,5 @@ def _parse_edn_cell(text: str | None) -> Any:
         return None
     if text.isascii() and text.isdigit():
         return int(text)
-    ((_, value),) = read_forms(f"[{text}\n]")
+    ((_, value),) = parse_top_level_values(f"[{text}\n]")
     return value

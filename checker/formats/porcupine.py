@@ -10,12 +10,12 @@ from typing import Any, BinaryIO
 import msgspec
 
 from ..history import FAIL, INFO, OK, History, HistoryError, Op
-from ..ignored import Ignored, IgnoredKind
+from ..ignored_input import Ignored, IgnoredKind
 from ..values import freeze, thaw, truncate_text
-from .limits import within_budget
-from .source import Source
-from .tabular.cells import is_failure_word
-from .writing import require_json
+from .byte_source import Source
+from .input_limits import iter_with_budget_checks
+from .tabular.cell_parsing import is_failure_word
+from .writer_helpers import require_json_representable
 
 NEVER = 2**63 - 1
 """The end time of an operation that never returned: Go's `math.MaxInt64`."""
@@ -40,8 +40,7 @@ class PageOperation(msgspec.Struct, frozen=True):
 
 
 class PageAnnotation(msgspec.Struct, frozen=True):
-    """An annotation between two positions of the visualization. `fields` has its other fields, under Porcupine's names.
-    """
+    """An annotation between two positions of a visualization. `fields` has other fields, under Porcupine's names."""
 
     start: int
     end: int
@@ -91,11 +90,11 @@ def _partition_to_json(partition: PagePartition, page_positions: dict[int, int])
             for operation in partition.operations
         ],
         "PartialLinearizations": [list(partial) for partial in partition.partials],
-        "Largest": _find_longest_partials(partition.partials),
+        "Largest": _find_longest_partial_linearizations(partition.partials),
     }
 
 
-def _find_longest_partials(partials: Sequence[Sequence[dict[str, Any]]]) -> dict[str, int]:
+def _find_longest_partial_linearizations(partials: Sequence[Sequence[dict[str, Any]]]) -> dict[str, int]:
     """Maps each operation's index to the first, and therefore longest, partial linearization that contains it."""
     longest: dict[int, int] = {}
     for number, partial in enumerate(partials):
@@ -104,7 +103,7 @@ def _find_longest_partials(partials: Sequence[Sequence[dict[str, Any]]]) -> dict
     return {str(index): longest[index] for index in sorted(longest)}
 
 
-def write(history: History, file: BinaryIO) -> list[str]:
+def write_porcupine_json(history: History, file: BinaryIO) -> list[str]:
     """Writes the history as the JSON data of a Porcupine visualization. Raises `HistoryError` if that is not possible.
 
     Each operation is also stored in full in its metadata, as JSON, so no information is lost. Failed operations appear
@@ -124,7 +123,7 @@ def _to_page_operation(op: Op) -> PageOperation:
     metadata = msgspec.structs.asdict(op)
     metadata["key"] = thaw(op.key)
     metadata = {name: value for name, value in metadata.items() if name != "line" and value is not None}
-    require_json(metadata, op.line)
+    require_json_representable(metadata, op.line)
     if op.returned is None:
         end = original_end = NEVER
     else:
@@ -180,11 +179,11 @@ def load(source: Source) -> History:
         data = embedded_data[1]
     try:
         content = msgspec.json.decode(data)
-        rows = _list_rows(content["Partitions"])
+        rows = _list_partition_rows(content["Partitions"])
         spans = [(int(row["Start"]), int(row["End"])) for _, row in rows]
         operations = []
         all_from_metadata = True
-        for key, row in within_budget(rows):
+        for key, row in iter_with_budget_checks(rows):
             op = _restore_from_metadata(row)
             if op is None:
                 all_from_metadata = False
@@ -205,7 +204,7 @@ def load(source: Source) -> History:
     return history
 
 
-def _list_rows(partitions: Sequence[dict[str, Any]]) -> list[tuple[int | None, dict[str, Any]]]:
+def _list_partition_rows(partitions: Sequence[dict[str, Any]]) -> list[tuple[int | None, dict[str, Any]]]:
     """Returns the rows of all partitions, each with its key: the partition's index, or None if there is only one."""
     rows: list[tuple[int | None, dict[str, Any]]] = []
     for index, partition in enumerate(partitions):

@@ -13,14 +13,14 @@ import msgspec
 import numpy as np
 
 from ..columns import EXTRA_FIELDS, NEVER, OPTIONAL_FIELDS
-from ..history import EVENT_FIELDS, INFO, OK, TYPES, History, HistoryError, Op, split_result
+from ..history import EVENT_FIELDS, INFO, OK, TYPES, History, HistoryError, Op, split_completion_value
 from ..values import freeze, thaw
-from .http_fields import apply_http_statuses
-from .limits import within_budget
-from .tabular.cells import normalize_cell
-from .tabular.column_names import is_header
-from .tabular.rows import TableRow, read_table
-from .tabular.timestamps import means_never
+from .http_status_fields import apply_http_statuses
+from .input_limits import iter_with_budget_checks
+from .tabular.cell_parsing import normalize_cell
+from .tabular.column_names import is_header_row
+from .tabular.rows_to_history import TableRow, read_history_from_table
+from .tabular.timestamps import is_never_returned_sentinel
 
 VALUE_COLUMNS = ("key", "value", "result", "error")
 INTEGER_COLUMNS = ("invoked", "returned", "invoke_index", "return_index", "invoke_time", "return_time")
@@ -66,10 +66,10 @@ def from_frame(frame: Any) -> History:
     names = set(map(str, frame.columns))
     if names >= _EVENT_TABLE_COLUMNS:
         return History.paired((line, _row_to_event(row, line)) for line, row in _iter_rows(frame))
-    if not {"invoked", "invoke_time"} & names and is_header(frame.columns):
+    if not {"invoked", "invoke_time"} & names and is_header_row(frame.columns):
         header = TableRow(0, list(frame.columns))
         rows = [TableRow(line, list(row.values())) for line, row in _iter_rows(frame)]
-        return apply_http_statuses(read_table([header, *rows], 0))
+        return apply_http_statuses(read_history_from_table([header, *rows], 0))
 
     has_positions = "invoked" in names
     if has_positions:
@@ -92,7 +92,7 @@ def _iter_rows(frame: Any) -> Iterator[tuple[int, dict[Any, Any]]]:
     cells = frame.astype(object)
     cells = cells.where(cells.notna(), None)
     names = list(frame.columns)
-    for number, row in enumerate(within_budget(cells.itertuples(index=False, name=None)), 1):
+    for number, row in enumerate(iter_with_budget_checks(cells.itertuples(index=False, name=None)), 1):
         yield number, dict(zip(names, row, strict=True))
 
 
@@ -103,7 +103,7 @@ def _row_to_event(row: dict[str, Any], line: int) -> dict[str, Any]:
     """
     event = {name: cell for name, cell in row.items() if name in EVENT_FIELDS and cell is not None}
     event = {name: cell for name, cell in event.items() if cell != "" or name in {"f", "key"}}
-    event |= _extra_cells(row, EVENT_FIELDS)
+    event |= _collect_extra_cells(row, EVENT_FIELDS)
     try:
         for name in {"value", "error"} & event.keys():
             event[name] = json.loads(event[name])
@@ -116,7 +116,7 @@ def _row_to_event(row: dict[str, Any], line: int) -> dict[str, Any]:
     return event
 
 
-def _extra_cells(row: dict[Any, Any], known: Collection[str]) -> dict[str, Any]:
+def _collect_extra_cells(row: dict[Any, Any], known: Collection[str]) -> dict[str, Any]:
     """Returns the non-empty cells outside the `known` columns. Cells that are neither numbers nor text become text."""
     extra = {}
     for name, cell in row.items():
@@ -129,12 +129,14 @@ def _extra_cells(row: dict[Any, Any], known: Collection[str]) -> dict[str, Any]:
 
 def _row_to_operation(row: dict[str, Any], line: int) -> Op:
     fields = {name: value for name, value in row.items() if value is not None and name in ALL_COLUMNS}
-    if extra := _extra_cells(row, ALL_COLUMNS):
+    if extra := _collect_extra_cells(row, ALL_COLUMNS):
         fields["fields"] = {**fields.get("fields", {}), **extra}
-    if fields.get("type") == OK and means_never(fields.get("return_time")):
+    if fields.get("type") == OK and is_never_returned_sentinel(fields.get("return_time")):
         fields["type"] = INFO
         del fields["return_time"]
-        fields["result"], fields["result_fields"] = split_result(INFO, fields.get("value"), fields.get("result"))
+        fields["result"], fields["result_fields"] = split_completion_value(
+            INFO, fields.get("value"), fields.get("result")
+        )
     for name in ("process", *INTEGER_COLUMNS):
         value = fields.get(name)
         if isinstance(value, np.integer) or (isinstance(value, float) and value.is_integer()):

@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 
 from ..budget import BudgetMeter
-from ..explain import phrases
+from ..explain import text_formatting
 from ..history import FAIL, OK, History, Op
 from ..verdict import INVALID, VALID, Verdict
 from .base import Model, ModelError, State
@@ -64,7 +64,7 @@ class Bank(Model):
         self.init: State = _UnknownBalances(())
         if balances:
             self._total = sum(balances.values())
-            self.init = _make_state(balances)
+            self.init = _make_balances_state(balances)
 
     def judge(self, history: History, meter: BudgetMeter) -> Verdict | None:
         """Checks the balances in each read. If they pass and linearizability is required, leaves the verdict to the
@@ -78,8 +78,8 @@ class Bank(Model):
             error = self._find_balance_error(op.result)
             if error is not None:
                 return _mark_invalid(verdict, op, error)
-            if _read_total(op) != total:
-                return _mark_invalid(verdict, op, f"adds up to {_read_total(op):,}, but {source} {total:,}")
+            if _sum_read_balances(op) != total:
+                return _mark_invalid(verdict, op, f"adds up to {_sum_read_balances(op):,}, but {source} {total:,}")
         if self.linearizable:
             return None
         return verdict
@@ -93,8 +93,8 @@ class Bank(Model):
         if self._total is not None or not reads:
             return self._total or 0, "the initial balances have"
         first = reads[0]
-        counts = Counter(map(_read_total, reads))
-        if counts.pop(_read_total(first)) == 1 and counts:
+        counts = Counter(map(_sum_read_balances, reads))
+        if counts.pop(_sum_read_balances(first)) == 1 and counts:
             usual_total, count = counts.most_common(1)[0]
             lacks_accounts = len(first.result) < max(len(op.result) for op in reads)
             transfers = (op for op in history if op.f == "transfer" and op.type != FAIL)
@@ -103,7 +103,7 @@ class Bank(Model):
                 return usual_total, f"{count:,} later reads have"
             if not first.result:
                 return usual_total, "a later read has"
-        return _read_total(first), "the first read had"
+        return _sum_read_balances(first), "the first read had"
 
     def _find_balance_error(self, balances: Mapping[Any, Any]) -> str | None:
         """Checks the individual balances of a read for nil, for unknown accounts and for negative amounts."""
@@ -141,7 +141,7 @@ class Bank(Model):
                 return self._step_first_read(state, op)
             return self._step_transfer_before_read(state, op)
         if op.f == "read":
-            if op.type == OK and state != _make_state(op.result):
+            if op.type == OK and state != _make_balances_state(op.result):
                 return None
             return state
         source, target, amount = _parse_transfer(op.value)
@@ -152,7 +152,7 @@ class Bank(Model):
         if balances[source] < 0 and not self.negative_balances:
             return None
         balances[target] = balances.get(target, 0) + amount
-        return _make_state(balances)
+        return _make_balances_state(balances)
 
     def _step_first_read(self, state: _UnknownBalances, op: Op) -> State | None:
         """Applies the first read, which must list every account used so far, with balances that the earlier transfers
@@ -172,7 +172,7 @@ class Bank(Model):
                 return None
         if self._total not in (None, sum(balances.values())):
             return None
-        return _make_state(balances)
+        return _make_balances_state(balances)
 
     def _step_transfer_before_read(self, state: _UnknownBalances, op: Op) -> State | None:
         """Records a transfer before the first read. An account whose net change fell to -m must have started with at
@@ -214,13 +214,15 @@ def _is_balance_map(result: Any) -> bool:
     return isinstance(result, Mapping) and all(balance is None or type(balance) is int for balance in result.values())
 
 
-def _read_total(read: Op) -> int:
+def _sum_read_balances(read: Op) -> int:
     return sum(balance or 0 for balance in read.result.values())
 
 
 def _mark_invalid(verdict: Verdict, read: Op, error: str) -> Verdict:
     verdict.verdict = INVALID
-    verdict.reason = verdict.explanation = f"Read by process {read.process} {phrases.at_end(read)} {error}"
+    verdict.reason = verdict.explanation = (
+        f"Read by process {read.process} {text_formatting.format_completion_time(read)} {error}"
+    )
     verdict.first_impossible = read.as_dict()
     verdict.core = [read.as_dict()]
     return verdict
@@ -231,7 +233,7 @@ def _account_name(account: Any) -> str:
     return str(account).removeprefix(":")
 
 
-def _make_state(balances: Mapping[Any, int]) -> State:
+def _make_balances_state(balances: Mapping[Any, int]) -> State:
     return tuple(sorted((_account_name(account), balance) for account, balance in balances.items()))
 
 

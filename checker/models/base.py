@@ -220,7 +220,7 @@ class BuiltInModel(Model):
         return op.f in {"read", "get"}
 
     def describe(self, state: State) -> str:
-        return show(state)
+        return format_frozen_value(state)
 
 
 def needs_whole_history(model: type[Model]) -> bool:
@@ -253,7 +253,7 @@ def _select_suspect_operations(history: History, model: Model) -> Iterable[Op]:
     columns = history.columns
     is_suspect = np.array([name not in model.functions for name in columns.names], np.bool_)[columns.f]
     if type(model).refuses is not Model.refuses:
-        if not is_hook_up_to_date(type(model), "doubtful", {"refuses"}):
+        if not is_override_still_applicable(type(model), "doubtful", {"refuses"}):
             return history
         may_be_rejected = model.doubtful(columns)
         if may_be_rejected is None:
@@ -262,7 +262,7 @@ def _select_suspect_operations(history: History, model: Model) -> Iterable[Op]:
     return (operations[row] for row in np.flatnonzero(is_suspect).tolist())
 
 
-def is_hook_up_to_date(model: type[Model], hook: str, dependencies: set[str]) -> bool:
+def is_override_still_applicable(model: type[Model], hook: str, dependencies: set[str]) -> bool:
     """Returns whether a model overrides `hook`, and no subclass has overridden one of its `dependencies` since.
 
     A vectorized hook such as `assignment` mirrors methods such as `effect`. If a subclass changes only those methods,
@@ -281,7 +281,7 @@ def is_integer(value: Any) -> bool:
     return isinstance(value, int) and not isinstance(value, bool)
 
 
-def show(value: Hashable) -> str:
+def format_frozen_value(value: Hashable) -> str:
     """Formats a frozen value for messages: strings in quotes, None as nil, maps as {a: 10}, and sets as #{1 2}."""
     if value is None:
         return "nil"
@@ -289,15 +289,15 @@ def show(value: Hashable) -> str:
         return msgspec.json.encode(value).decode()
     if isinstance(value, tuple) and value and isinstance(value[0], Shape):
         if value[0] is Shape.SET:
-            return "#{" + " ".join(show(item) for item in value[1]) + "}"
-        return "{" + ", ".join(f"{_show_key(key)}: {show(item)}" for key, item in value[1]) + "}"
+            return "#{" + " ".join(format_frozen_value(item) for item in value[1]) + "}"
+        return "{" + ", ".join(f"{_format_map_key(key)}: {format_frozen_value(item)}" for key, item in value[1]) + "}"
     if isinstance(value, tuple):
-        return "[" + " ".join(show(item) for item in value) + "]"
+        return "[" + " ".join(format_frozen_value(item) for item in value) + "]"
     return getattr(value, "value", None) or repr(value)
 
 
-def _show_key(key: Hashable) -> str:
+def _format_map_key(key: Hashable) -> str:
     """Formats a map key. Only identifiers lose their quotes, so that the keys "1" and 1 look different."""
     if isinstance(key, str) and key.removeprefix(":").isidentifier():
         return key
-    return show(key)
+    return format_frozen_value(key)

@@ -8,27 +8,27 @@ from itertools import islice
 from typing import Any
 
 from ..history import History, HistoryError
-from .aliases import normalize_history
 from .bank import Bank
 from .base import Model, ModelError, Start, needs_whole_history, validate_operations
-from .cockroach import Comments, Monotonic, Sequential
+from .cockroachdb_workloads import Comments, Monotonic, Sequential
 from .counters import Counter, EventualCounter
-from .embedded_keys import split_keys_from_values
-from .etcd import Etcd
-from .identifiers import Echo, UniqueIds
+from .etcd import EtcdModel
+from .function_aliases import normalize_history_functions
 from .kafka import Kafka
 from .key_value import KeyValue
+from .keys_in_values import split_keys_from_values
 from .lists import AppendList
 from .locks import FencingLock, Mutex, OwnerLock, ReentrantLock, Semaphore
 from .long_fork import LongFork
 from .queues import Queue, Stack, TotalQueue, UnorderedQueue
 from .registers import Register
-from .results import meaning_names
 from .sets import ElementSet, FullSet, GrowOnlySet
-from .strings import KeyValueStrings
+from .string_key_value import KeyValueStrings
 from .transactions import ListAppend, RegisterTransactions, Transactions
-from .unknown_initial import UnknownInitModel
-from .versioned import MEANING_NAMES, Versioned, versions_may_be_metadata
+from .unique_ids_and_echo import Echo, UniqueIds
+from .unknown_initial_value import UnknownInitModel
+from .update_result_inference import list_result_meaning_names
+from .versioned_key_value import MEANING_NAMES, Versioned, versions_may_be_metadata
 from .work_queues import UnorderedWorkQueue, WorkQueue
 
 MODELS: dict[str, type[Model]] = {
@@ -61,7 +61,7 @@ MODELS: dict[str, type[Model]] = {
     "rw-register": RegisterTransactions,
     "txn": Transactions,
     "bank": Bank,
-    "etcd": Etcd,
+    "etcd": EtcdModel,
     "kafka": Kafka,
     "long-fork": LongFork,
     "comments": Comments,
@@ -95,12 +95,12 @@ def make_model(name: str, init: Any = None, **options: Any) -> Model:
         if not model.any_start:
             model = UnknownInitModel(model)
     if meaning:
-        model.meanings = _parse_meanings(meaning, model)
+        model.meanings = _parse_meaning_option(meaning, model)
     return model
 
 
-def _parse_meanings(text: str, model: Model) -> dict[str, str]:
-    allowed = MEANING_NAMES if isinstance(model, Versioned) else meaning_names(model)
+def _parse_meaning_option(text: str, model: Model) -> dict[str, str]:
+    allowed = MEANING_NAMES if isinstance(model, Versioned) else list_result_meaning_names(model)
     meanings = {}
     for choice in text.split(","):
         subject, _, meaning = choice.strip().partition("=")
@@ -141,7 +141,7 @@ _SAMPLE_SIZE = 1000
 """If only one model has a history's functions, this many operations show whether it accepts the values."""
 
 
-def models_for_functions(functions: Collection[str]) -> list[str]:
+def find_models_supporting_functions(functions: Collection[str]) -> list[str]:
     """Returns the names of the best models that have all these functions.
 
     Models that have the functions under these very names beat those that need aliases. Models of single objects beat
@@ -162,7 +162,7 @@ def infer_model_name(history: History) -> str:
         return Versioned.name
     functions = history.functions()
     function_list = ", ".join(functions)
-    candidates = models_for_functions(functions)
+    candidates = find_models_supporting_functions(functions)
     if not candidates:
         advice = _advice_for_unknown_functions(functions)
         raise ModelError(f"no model knows all functions of this history ({function_list}): {advice}")
@@ -205,14 +205,14 @@ def _advice_for_unknown_functions(functions: Collection[str]) -> str:
     return f"rename them to the functions of a model in `list models`, or {write_a_model}"
 
 
-def alternative_models(name: str, history: History) -> list[str]:
+def list_alternative_models(name: str, history: History) -> list[str]:
     """Returns the models other than the inferred model `name` that the history might also be meant for.
 
     A model that is preferred for the history's functions counts even if the responses do not look like its own.
     """
     if name == Versioned.name and versions_may_be_metadata(history):
         return [other for other in _UNVERSIONED_MODELS if _accepts_history(other, history)]
-    preferred = models_for_functions(history.functions())
+    preferred = find_models_supporting_functions(history.functions())
     others = [other for other in _ALTERNATIVES.get(name, ()) if other in preferred or make_model(other).suits(history)]
     return [other for other in others if _accepts_history(other, history)]
 
@@ -227,7 +227,7 @@ def _accepts_history(name: str, history: History) -> bool:
     """Returns whether the model can handle the function, the value and the result of every operation."""
     model = make_model(name)
     try:
-        validate_operations(normalize_history(history, model), model)
+        validate_operations(normalize_history_functions(history, model), model)
     except HistoryError:
         return False
     return True

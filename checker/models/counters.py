@@ -6,16 +6,16 @@ from collections.abc import Mapping, Sequence
 from typing import Any, ClassVar
 
 from ..budget import BudgetMeter
-from ..explain import phrases
+from ..explain import text_formatting
 from ..history import FAIL, INFO, OK, Op
 from .base import BuiltInModel, State, is_integer
-from .invariants import InvariantModel, KeyAnalysis, invalid_read
+from .invariant_model import InvariantModel, KeyAnalysis, make_invalid_read_anomaly
 
 
 class Counter(BuiltInModel):
     """A counter: add an amount, which may be negative, and read the sum.
 
-    A failed add had no effect. `step` ignores the result of an add; `results.py` decides what it means.
+    A failed add had no effect. `step` ignores the result of an add; `update_result_inference.py` decides what it means.
     """
 
     name = "counter"
@@ -77,6 +77,8 @@ class EventualCounter(InvariantModel, Counter):
             return KeyAnalysis(unknown_reason="no client read the sum after all amounts had been added")
         for op in final_reads:
             if op.result not in possible_sums:
-                expected = phrases.join_alternatives([str(total) for total in sorted(possible_sums)])
-                return invalid_read("wrong-sum", f"gave {op.result}, although all amounts together are {expected}", op)
+                expected = text_formatting.join_alternatives([str(total) for total in sorted(possible_sums)])
+                return make_invalid_read_anomaly(
+                    "wrong-sum", f"gave {op.result}, although all amounts together are {expected}", op
+                )
         return KeyAnalysis()

@@ -23,7 +23,7 @@ import msgspec
 from ..budget import BudgetMeter
 from ..history import FAIL, INFO, OK, History, HistoryError, Op
 from ..verdict import UNKNOWN, Verdict
-from .base import BuiltInModel, Model, State, show
+from .base import BuiltInModel, Model, State, format_frozen_value
 
 RANGE = "range"
 TRANSACTION = "transaction"
@@ -67,7 +67,7 @@ class EtcdState(NamedTuple):
     past: tuple[tuple[int, Entries], ...] = ()  # This holds the contents of the store at earlier revisions.
 
 
-class Etcd(BuiltInModel):
+class EtcdModel(BuiltInModel):
     """An etcd cluster: ranges, transactions, leases and compaction, with the revision of each answer \
 (etcd's robustness tests).
     """
@@ -139,7 +139,7 @@ class Etcd(BuiltInModel):
                     version = 1
                     if put["Key"] in keys:
                         version += keys[put["Key"]].version
-                    keys[put["Key"]] = EtcdEntry(comparable_value(put["Value"]), state.revision + 1, version, lease)
+                    keys[put["Key"]] = EtcdEntry(hash_value_if_long(put["Value"]), state.revision + 1, version, lease)
                     changed = True
             elif keys.pop(step["Delete"]["Key"], None) is not None:
                 result = {"Deleted": 1}
@@ -170,7 +170,7 @@ class Etcd(BuiltInModel):
         return _NarrowedEtcd(self, operations)
 
     def describe(self, state: State) -> str:
-        values = ", ".join(f"{key}: {show(entry.value)}" for key, entry in state.keys)
+        values = ", ".join(f"{key}: {format_frozen_value(entry.value)}" for key, entry in state.keys)
         return f"revision {state.revision} with {{{values}}}"
 
     def refuses(self, op: Op) -> str:
@@ -183,7 +183,7 @@ class Etcd(BuiltInModel):
         return ""
 
 
-class _NarrowedEtcd(Etcd):
+class _NarrowedEtcd(EtcdModel):
     """An etcd model for one history. It prunes orders that contradict a recorded revision, and forgets unread
     revisions.
 
@@ -192,7 +192,7 @@ class _NarrowedEtcd(Etcd):
     value as soon as the revision is created.
     """
 
-    def __init__(self, model: Etcd, operations: Sequence[Op]) -> None:
+    def __init__(self, model: EtcdModel, operations: Sequence[Op]) -> None:
         super().__init__(name=model.name)
         self._requested_revisions: set[int] = set()
         self._acknowledged_revisions: set[int] = set()
@@ -220,7 +220,7 @@ class _NarrowedEtcd(Etcd):
             return
         for kv in response.get("KVs") or ():
             values = self._values_by_mod_revision.setdefault(kv.get("ModRevision") or 0, {})
-            values[kv["Key"]] = comparable_value(kv.get("Value"))
+            values[kv["Key"]] = hash_value_if_long(kv.get("Value"))
 
     def step(self, state: State, op: Op) -> State | None:
         after = super().step(state, op)
@@ -241,7 +241,7 @@ class _NarrowedEtcd(Etcd):
         return revision in self._requested_revisions
 
 
-def comparable_value(recorded: Mapping[str, Any] | None) -> Any:
+def hash_value_if_long(recorded: Mapping[str, Any] | None) -> Any:
     """Returns a short value itself, and a long one as ("hash", hash), because responses record only its hash."""
     recorded = recorded or {}
     if recorded.get("Hash"):
@@ -339,16 +339,16 @@ def _is_same_result(expected: Mapping[str, Any], recorded: Mapping[str, Any]) ->
     recorded_kvs = recorded.get("KVs") or ()
     return (
         len(expected_kvs) == len(recorded_kvs)
-        and all(map(_is_same_kv, expected_kvs, recorded_kvs))
+        and all(map(_is_same_key_value_pair, expected_kvs, recorded_kvs))
         and all((expected.get(name) or 0) == (recorded.get(name) or 0) for name in ("Count", "Deleted"))
     )
 
 
-def _is_same_kv(expected: Mapping[str, Any], recorded: Mapping[str, Any]) -> bool:
+def _is_same_key_value_pair(expected: Mapping[str, Any], recorded: Mapping[str, Any]) -> bool:
     """Compares two key-value pairs. A revision or version that was not recorded matches any."""
     return (
         expected["Key"] == recorded["Key"]
-        and comparable_value(expected["Value"]) == comparable_value(recorded.get("Value"))
+        and hash_value_if_long(expected["Value"]) == hash_value_if_long(recorded.get("Value"))
         and all(not recorded.get(name) or recorded[name] == expected[name] for name in ("ModRevision", "Version"))
     )
 

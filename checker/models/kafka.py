@@ -37,11 +37,11 @@ from itertools import pairwise
 from typing import Any, NamedTuple
 
 from ..budget import BudgetMeter
-from ..explain import phrases
+from ..explain import text_formatting
 from ..history import FAIL, INFO, OK, Op, freeze
-from ..values import untyped_text
-from .base import show
-from .invariants import InvariantModel, KeyAnalysis, KeyAnomaly
+from ..values import format_ignoring_type
+from .base import format_frozen_value
+from .invariant_model import InvariantModel, KeyAnalysis, KeyAnomaly
 
 _TRANSACTION_FUNCTIONS = frozenset({"send", "poll", "txn"})
 _ASSIGNMENT_FUNCTIONS = frozenset({"assign", "subscribe"})
@@ -105,12 +105,12 @@ class Kafka(InvariantModel):
             return f"the value of {op.f} must be a list, this is {op.value!r}"
         if op.f not in _TRANSACTION_FUNCTIONS:
             return ""
-        mops = _completed_mops(op)
+        mops = _get_completed_micro_operations(op)
         if not isinstance(mops, list | tuple):
             return f"the value of a {op.f} must be a list of steps, this is {mops!r}"
-        invoked_mops = _as_mops(op, op.value) or ()
+        invoked_mops = _to_micro_operations(op, op.value) or ()
         for mop in mops:
-            if not _is_valid_mop(mop):
+            if not _is_valid_micro_operation(mop):
                 return (
                     f"a step must be [send, key, message] or [poll, {{key: [[offset, message], ...]}}], this is {mop!r}"
                 )
@@ -119,7 +119,7 @@ class Kafka(InvariantModel):
         return ""
 
 
-def _is_valid_mop(mop: Any) -> bool:
+def _is_valid_micro_operation(mop: Any) -> bool:
     if not isinstance(mop, list | tuple) or not mop or not isinstance(mop[0], str):
         return False
     if mop[0] in {"send", ":send"}:
@@ -139,16 +139,15 @@ def _is_offset_pair(value: Any) -> bool:
     return isinstance(value, list | tuple) and len(value) == 2 and (value[0] is None or type(value[0]) is int)
 
 
-def _completed_mops(op: Op) -> Any:
+def _get_completed_micro_operations(op: Op) -> Any:
     """Returns the micro-operations of the completion, or those of the invocation if the completion has none."""
     if op.type == OK or isinstance(op.result, list | tuple):
-        return _as_mops(op, op.result)
-    return _as_mops(op, op.value)
+        return _to_micro_operations(op, op.result)
+    return _to_micro_operations(op, op.value)
 
 
-def _as_mops(op: Op, payload: Any) -> Any:
-    """Converts the value or result of `op` to a list of micro-operations. A single send or poll with a key is wrapped.
-    """
+def _to_micro_operations(op: Op, payload: Any) -> Any:
+    """Converts the value or result of `op` to a list of micro-operations. A send or poll with a key is wrapped."""
     if op.key is None or op.f not in {"send", "poll"}:
         return payload
     if op.f == "send":
@@ -182,16 +181,16 @@ def _parse_messages(op: Op) -> tuple[list[KafkaMessage], list[KafkaMessage]]:
     """Returns the sent and the polled messages. Keys become text, because in JSON the keys of a poll are strings."""
     sent = []
     polled = []
-    for name, *arguments in _completed_mops(op) or ():
+    for name, *arguments in _get_completed_micro_operations(op) or ():
         if name.removeprefix(":") == "send":
             key, value = arguments
             offset = None
             if _is_offset_pair(value):
                 offset, value = value
-            sent.append(KafkaMessage(untyped_text(freeze(key)), offset, freeze(value)))
+            sent.append(KafkaMessage(format_ignoring_type(freeze(key)), offset, freeze(value)))
         elif arguments and arguments[0]:
             for key, pairs in arguments[0].items():
-                key_text = untyped_text(freeze(key))
+                key_text = format_ignoring_type(freeze(key))
                 polled += [KafkaMessage(key_text, offset, freeze(value)) for offset, value in pairs]
     return sent, polled
 
@@ -220,14 +219,14 @@ class _LogIndex:
         for key, log in self._witnesses.items():
             for offset in self._sorted_offsets[key]:
                 if len(log[offset]) > 1:
-                    values = " and ".join(show(value) for value in list(log[offset])[:2])
+                    values = " and ".join(format_frozen_value(value) for value in list(log[offset])[:2])
                     text = f"offset {offset} of key {key} holds {values}"
                     yield KeyAnomaly("inconsistent-offsets", text, list(log[offset].values())[:2])
         for (key, value), offsets in self.offsets_by_message.items():
             if len(offsets) > 1:
                 first, second = sorted(offsets)[:2]
                 log = self._witnesses[key]
-                text = f"message {show(value)} of key {key} lies at the offsets {first} and {second}"
+                text = f"message {format_frozen_value(value)} of key {key} lies at the offsets {first} and {second}"
                 yield KeyAnomaly("duplicate", text, [log[first][value], log[second][value]])
 
     def resolve_offset(self, message: KafkaMessage) -> int | None:
@@ -263,7 +262,10 @@ def _find_invalid_polls(transactions: Sequence[_KafkaTransaction]) -> Iterator[K
         precommitted = _message_ids(sent) & _message_ids(polled)
         if precommitted:
             key, value = min(precommitted, key=repr)
-            text = f"process {op.process} polled message {show(value)} of key {key} in the operation that sent it"
+            text = (
+                f"process {op.process} polled message {format_frozen_value(value)} of key {key} in the operation that "
+                "sent it"
+            )
             yield KeyAnomaly("precommitted-read", text, [op])
         for message in polled:
             sender = senders.get((message.key, message.value))
@@ -275,10 +277,10 @@ def _find_invalid_polls(transactions: Sequence[_KafkaTransaction]) -> Iterator[K
 
 
 def _describe_poll(op: Op, message: KafkaMessage) -> str:
-    text = f"process {op.process} polled message {show(message.value)} of key {message.key}"
+    text = f"process {op.process} polled message {format_frozen_value(message.value)} of key {message.key}"
     if op.returned is None:
-        return f"{text} in what it began {phrases.at_start(op)}"
-    return f"{text} {phrases.at_end(op)}"
+        return f"{text} in what it began {text_formatting.format_invocation_time(op)}"
+    return f"{text} {text_formatting.format_completion_time(op)}"
 
 
 class _PollIndex:
@@ -289,7 +291,7 @@ class _PollIndex:
         # For each key, this holds the last successful poll that seeks to an offset, which counts as a read of the whole
         # log.
         self.last_full_polls = {
-            untyped_text(op.key): op for op, *_ in transactions if _is_seeking_poll(op) and op.type == OK
+            format_ignoring_type(op.key): op for op, *_ in transactions if _is_seeking_poll(op) and op.type == OK
         }
         # These are the messages returned by a poll that seeks, or by a poll invoked after the last such poll of their
         # key.
@@ -330,22 +332,22 @@ def _find_lost_writes(transactions: Sequence[_KafkaTransaction], logs: _LogIndex
                 unseen_count += 1
                 continue
             text = (
-                f"message {show(value)} of key {key} was lost: its send by process {op.process} "
+                f"message {format_frozen_value(value)} of key {key} was lost: its send by process {op.process} "
                 f"{_describe_commit(op)} with offset {max(offsets)}; {evidence}"
             )
             yield KeyAnomaly("lost-write", text, [op, poll])
     if unseen_count:
-        yield KeyAnomaly("unseen", _describe_unseen(unseen_count), (), unseen_count, forbidden=False)
+        yield KeyAnomaly("unseen", _describe_unpolled_messages(unseen_count), (), unseen_count, forbidden=False)
 
 
 def _describe_commit(op: Op) -> str:
     """Returns a phrase that explains why the operation's messages must be in the logs."""
     if op.type == OK:
-        return f"was acknowledged {phrases.at_end(op)}"
+        return f"was acknowledged {text_formatting.format_completion_time(op)}"
     return "took effect, as another message of the same operation was polled,"
 
 
-def _describe_unseen(count: int) -> str:
+def _describe_unpolled_messages(count: int) -> str:
     middle = "behind the last one that was polled: nothing shows whether"
     if count == 1:
         return f"1 acknowledged message lies {middle} it is there"
@@ -370,7 +372,7 @@ def _find_order_anomalies(
             timed_out.add(op.process)
         latest = latest_by_process[op.process]
         if op.f in _ASSIGNMENT_FUNCTIONS and op.type != FAIL:
-            assigned_keys = {untyped_text(freeze(key)) for key in op.value or ()}
+            assigned_keys = {format_ignoring_type(freeze(key)) for key in op.value or ()}
             for action, key in list(latest):
                 if key not in assigned_keys:
                     del latest[action, key]
@@ -378,7 +380,7 @@ def _find_order_anomalies(
         if transaction is None:
             continue
         if _is_seeking_poll(op):
-            latest.pop(("poll", untyped_text(op.key)), None)
+            latest.pop(("poll", format_ignoring_type(op.key)), None)
         for action, messages in (("send", transaction.sent), ("poll", transaction.polled)):
             forbidden = action == "send" or not may_rebalance
             by_key: dict[str, list[KafkaMessage]] = defaultdict(list)
@@ -386,14 +388,16 @@ def _find_order_anomalies(
                 by_key[message.key].append(message)
             for key, key_messages in by_key.items():
                 for first, second in pairwise(key_messages):
-                    yield from _check_consecutive(action, (first, op), (second, op), logs, forbidden=forbidden)
+                    yield from _check_consecutive_messages(action, (first, op), (second, op), logs, forbidden=forbidden)
                 previous = latest.get((action, key))
                 if previous is not None:
-                    yield from _check_consecutive(action, previous, (key_messages[0], op), logs, forbidden=forbidden)
+                    yield from _check_consecutive_messages(
+                        action, previous, (key_messages[0], op), logs, forbidden=forbidden
+                    )
                 latest[action, key] = key_messages[-1], op
 
 
-def _check_consecutive(
+def _check_consecutive_messages(
     action: str, before: tuple[KafkaMessage, Op], after: tuple[KafkaMessage, Op], logs: _LogIndex, *, forbidden: bool
 ) -> Iterator[KeyAnomaly]:
     """Checks two messages of one key that a process sent, or polled, one right after the other."""
@@ -410,9 +414,9 @@ def _check_consecutive(
         error = f"and left out {distance - 1} between them"
     verb = "sent" if action == "send" else "polled"
     text = (
-        f"process {second_op.process} {verb} message {show(first.value)} of key {first.key} "
+        f"process {second_op.process} {verb} message {format_frozen_value(first.value)} of key {first.key} "
         f"(offset {logs.resolve_offset(first)}) and next "
-        f"{show(second.value)} (offset {logs.resolve_offset(second)}), {error}"
+        f"{format_frozen_value(second.value)} (offset {logs.resolve_offset(second)}), {error}"
     )
     if first_op is second_op:
         yield KeyAnomaly(f"int-{kind}", text, [second_op], forbidden=forbidden)
@@ -446,8 +450,9 @@ def _find_cycles(transactions: Sequence[_KafkaTransaction], meter: BudgetMeter) 
                 continue
             cause = transactions[cause_index].op
             text = (
-                f"process {op.process} polled {phrases.at_end(op)} what depends on an operation "
-                f"that process {cause.process} began only {phrases.at_start(cause)}"
+                f"process {op.process} polled {text_formatting.format_completion_time(op)} what depends on an "
+                "operation "
+                f"that process {cause.process} began only {text_formatting.format_invocation_time(cause)}"
             )
             yield KeyAnomaly("G1c-realtime", text, [cause, op])
             earliest[index] = op.invoked, index  # Do not report the same anomaly again for its dependents.

@@ -6,10 +6,10 @@ from collections.abc import Hashable, Mapping, Sequence
 from typing import ClassVar
 
 from ..history import Op, freeze
-from ..values import is_list
+from ..values import is_frozen_list
 from .base import NOTHING, Effect, Model, State
 from .registers import Register
-from .strings import ObservedPrefixModel
+from .string_key_value import ObservedPrefixModel
 
 
 class KeyValue(Register):
@@ -29,7 +29,7 @@ class KeyValue(Register):
         current = state[0]
         if current is None:
             current = ()
-        if not is_list(current):
+        if not is_frozen_list(current):
             return None
         return ((*current, freeze(op.value)),)
 
@@ -48,8 +48,8 @@ class KeyValue(Register):
 class _NarrowedKeyValue(ObservedPrefixModel, KeyValue):
     """A key-value model that merges all lists which are not a prefix of a list that some operation observes.
 
-    The proof is the same as for `strings._NarrowedStrings`. Values other than lists are never merged, because they
-    reject appends.
+    The proof is the same as for `string_key_value._NarrowedStrings`. Values other than lists are never merged, because
+    they reject appends.
     """
 
     def __init__(self, model: KeyValue, operations: Sequence[Op]) -> None:
@@ -57,7 +57,7 @@ class _NarrowedKeyValue(ObservedPrefixModel, KeyValue):
         self._prefixes: set[Hashable] = {()}
         for op in operations:
             effect = model.effect(op)
-            if effect is not None and effect.requires is not NOTHING and is_list(effect.requires[0]):
+            if effect is not None and effect.requires is not NOTHING and is_frozen_list(effect.requires[0]):
                 self._add_prefixes(effect.requires[0])
         self.init = self.narrow_state(model.init)
 
@@ -75,6 +75,6 @@ class _NarrowedKeyValue(ObservedPrefixModel, KeyValue):
         return Effect(effect.requires, self.narrow_state(effect.produces))
 
     def narrow_state(self, state: State) -> State:
-        if is_list(state[0]) and state[0] not in self._prefixes:
+        if is_frozen_list(state[0]) and state[0] not in self._prefixes:
             return self.unobservable
         return state

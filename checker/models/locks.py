@@ -6,7 +6,7 @@ from collections.abc import Hashable, Mapping
 from typing import Any, ClassVar
 
 from ..history import OK, History, Op, freeze
-from .base import BuiltInModel, Effect, ModelError, State, is_integer, show
+from .base import BuiltInModel, Effect, ModelError, State, format_frozen_value, is_integer
 from .user_model_guard import is_builtin_model
 
 _ACQUIRE_ALIASES = ("lock", "trylock", "try-lock", "try_lock", "try-acquire", "try_acquire", "tryacquire")
@@ -47,8 +47,7 @@ class Mutex(_LockModel):
         return None
 
     def suits(self, history: History) -> bool:
-        """Returns False if acquires return fencing tokens. The results 1, 0 and the process ID do not count as tokens.
-        """
+        """Returns False if acquires return fencing tokens. The results 1, 0 and the process ID are not tokens."""
         acquires = (op for op in history if op.f in {"acquire", *_ACQUIRE_ALIASES} and op.type == OK)
         granted = [op for op in acquires if op.result is not False]
         are_numbers = all(op.value is None and is_integer(op.result) for op in granted)
@@ -86,7 +85,7 @@ class OwnerLock(_LockModel):
     def describe(self, state: State) -> str:
         if not state:
             return "free"
-        return f"held by {show(state[0])}"
+        return f"held by {format_frozen_value(state[0])}"
 
 
 class ReentrantLock(OwnerLock):
@@ -119,7 +118,7 @@ class ReentrantLock(OwnerLock):
     def describe(self, state: State) -> str:
         if not state:
             return "free"
-        return f"held by {show(state[0])}, {state[1]} deep"
+        return f"held by {format_frozen_value(state[0])}, {state[1]} deep"
 
 
 class FencingLock(_LockModel):
@@ -164,7 +163,7 @@ only the holder can release it.
         held, last_token = state
         text = "free"
         if held:
-            text = f"held by {show(held[0])}"
+            text = f"held by {format_frozen_value(held[0])}"
         if last_token is not None:
             text += f", last token {last_token}"
         return text
@@ -216,4 +215,4 @@ class Semaphore(_LockModel):
     def describe(self, state: State) -> str:
         if not state:
             return "free"
-        return f"{len(state)} permits held by {', '.join(map(show, state))}"
+        return f"{len(state)} permits held by {', '.join(map(format_frozen_value, state))}"

@@ -9,8 +9,8 @@ from itertools import pairwise, product
 from ..budget import BudgetMeter
 from ..history import FAIL, OK, History, Op, freeze
 from ..verdict import INVALID, UNKNOWN, VALID, Verdict
-from .base import BuiltInModel, show
-from .micro_operations import READS, WRITES, response_mismatch_error, transaction_format_error
+from .base import BuiltInModel, format_frozen_value
+from .micro_operations import READS, WRITES, find_request_response_mismatch, find_transaction_format_error
 
 _WriteOrder = dict[tuple[Hashable, Hashable], Op]
 """Maps (x, y) to the first transaction that saw the write of key x but not that of key y, so that x precedes y."""
@@ -49,8 +49,9 @@ class LongFork(BuiltInModel):
                 if value is not None and observed_values.setdefault(key, value) != value:
                     verdict.verdict = UNKNOWN
                     verdict.reason = (
-                        f"malformed workload: key {show(key)} was read as {show(observed_values[key])} "
-                        f"and as {show(value)}, so it was written twice"
+                        f"malformed workload: key {format_frozen_value(key)} was read as "
+                        f"{format_frozen_value(observed_values[key])} "
+                        f"and as {format_frozen_value(value)}, so it was written twice"
                     )
                     return verdict
                 writer = writers.get((key, value))
@@ -87,9 +88,9 @@ class LongFork(BuiltInModel):
 
     def refuses(self, op: Op) -> str:
         if op.type != OK:
-            return transaction_format_error(op.value, READS | WRITES, "r or w")
-        format_error = transaction_format_error(op.result, READS | WRITES, "r or w")
-        return format_error or response_mismatch_error(op.value, op.result)
+            return find_transaction_format_error(op.value, READS | WRITES, "r or w")
+        format_error = find_transaction_format_error(op.result, READS | WRITES, "r or w")
+        return format_error or find_request_response_mismatch(op.value, op.result)
 
 
 def _index_writes(history: History) -> tuple[Mapping[Hashable, Op], set[Hashable]]:
@@ -127,12 +128,18 @@ def _external_reads(op: Op) -> tuple[dict[Hashable, Hashable], str | None]:
             expected = snapshot.setdefault(key, value)
             verb = "read"
         if value != expected:
-            return snapshot, f"read key {show(key)} as {show(value)} after it had {verb} it as {show(expected)}"
+            return (
+                snapshot,
+                (
+                    f"read key {format_frozen_value(key)} as {format_frozen_value(value)} after it had {verb} it as "
+                    f"{format_frozen_value(expected)}"
+                ),
+            )
     return snapshot, None
 
 
 def _describe_read(op: Op, key: Hashable, value: Hashable) -> str:
-    return f"Process {op.process} read key {show(key)} as {show(value)}"
+    return f"Process {op.process} read key {format_frozen_value(key)} as {format_frozen_value(value)}"
 
 
 def _find_two_key_fork(write_order: _WriteOrder) -> tuple[list[Op], str] | None:
@@ -141,8 +148,10 @@ def _find_two_key_fork(write_order: _WriteOrder) -> tuple[list[Op], str] | None:
         opposite = write_order.get((y, x))
         if opposite is not None:
             message = (
-                f"Process {read.process} saw the write of key {show(x)} and not yet that of key {show(y)}, "
-                f"process {opposite.process} saw that of key {show(y)} and not yet that of key {show(x)}: "
+                f"Process {read.process} saw the write of key {format_frozen_value(x)} and not yet that of key "
+                f"{format_frozen_value(y)}, "
+                f"process {opposite.process} saw that of key {format_frozen_value(y)} and not yet that of key "
+                f"{format_frozen_value(x)}: "
                 "a long fork, which snapshot isolation forbids"
             )
             return [read, opposite], message
@@ -159,7 +168,8 @@ def _find_longer_fork(write_order: _WriteOrder) -> tuple[list[Op], str] | None:
     except CycleError as error:
         edges = list(pairwise(error.args[1]))
         observations = ", ".join(
-            f"process {write_order[x, y].process} that of key {show(x)} and not yet that of key {show(y)}"
+            f"process {write_order[x, y].process} that of key {format_frozen_value(x)} and not yet that of key "
+            f"{format_frozen_value(y)}"
             for x, y in edges
         )
         message = (

@@ -9,14 +9,14 @@ from typing import Any
 
 from ..history import freeze
 from ..values import truncate_text
-from .base import show
+from .base import format_frozen_value
 
 READS = frozenset({"r", ":r", "read", ":read"})
 WRITES = frozenset({"w", ":w", "write", ":write"})
 APPENDS = frozenset({"append", ":append"})
 
 
-def transaction_format_error(
+def find_transaction_format_error(
     transaction: Any, functions: frozenset[str], function_names: str, subject: str = "a transaction"
 ) -> str:
     """Checks that `transaction` is a list of `[function, key, value]` triples with the given functions.
@@ -32,7 +32,7 @@ def transaction_format_error(
     return ""
 
 
-def response_mismatch_error(request: Any, response: Any) -> str:
+def find_request_response_mismatch(request: Any, response: Any) -> str:
     """Checks that the response has the same micro-operations as the request, with the same written values.
 
     If either is not a list, there is no mismatch: the request may not have been recorded, and other checks reject a
@@ -40,7 +40,7 @@ def response_mismatch_error(request: Any, response: Any) -> str:
     """
     if not isinstance(request, list | tuple) or not isinstance(response, list | tuple):
         return ""
-    if len(request) == len(response) and all(map(_is_same_mop, request, response)):
+    if len(request) == len(response) and all(map(_is_same_micro_operation, request, response)):
         return ""
     return (
         f"was asked {_format_briefly(request)}, but answered {_format_briefly(response)}: "
@@ -49,7 +49,7 @@ def response_mismatch_error(request: Any, response: Any) -> str:
     )
 
 
-def _is_same_mop(requested: Any, completed: Any) -> bool:
+def _is_same_micro_operation(requested: Any, completed: Any) -> bool:
     if requested == completed:  # The cheapest test comes first, because it runs for millions of micro-operations.
         return True
     if not isinstance(requested, list | tuple) or not isinstance(completed, list | tuple):
@@ -63,4 +63,4 @@ def _is_same_mop(requested: Any, completed: Any) -> bool:
 
 
 def _format_briefly(value: Any) -> str:
-    return truncate_text(show(freeze(value)))
+    return truncate_text(format_frozen_value(freeze(value)))

@@ -11,10 +11,10 @@ from typing import Any, ClassVar
 import msgspec
 
 from ..budget import BudgetMeter
-from ..explain import phrases
+from ..explain import text_formatting
 from ..history import FAIL, INFO, OK, History, Op, freeze
-from .base import BuiltInModel, Model, State, show
-from .invariants import InvariantModel, KeyAnalysis, KeyAnomaly
+from .base import BuiltInModel, Model, State, format_frozen_value
+from .invariant_model import InvariantModel, KeyAnalysis, KeyAnomaly
 
 _EXHAUSTED = (None, "exhausted", ":exhausted")
 """The results of a drain in Jepsen if the client recorded each of its dequeues as a separate operation."""
@@ -154,8 +154,7 @@ class Queue(DrainableQueue):
         return (*state, element)
 
     def suits(self, history: History) -> bool:
-        """Returns False if the history has a drain: such a test looks for lost elements, and usually expects no order.
-        """
+        """Returns False if the history has a drain: such a test looks for lost elements, usually in any order."""
         return "drain" not in history.functions()
 
 
@@ -221,7 +220,7 @@ class UnorderedQueue(DrainableQueue):
 
     def describe(self, state: State) -> str:
         assert isinstance(state, tuple)
-        return "{" + " ".join(show(item) for item in state if item is not QueueMarker.TAKEN) + "}"
+        return "{" + " ".join(format_frozen_value(item) for item in state if item is not QueueMarker.TAKEN) + "}"
 
 
 def _canonical_state(state: tuple[Hashable, ...]) -> tuple[Hashable, ...]:
@@ -279,12 +278,12 @@ class TotalQueue(InvariantModel, UnorderedQueue):
         anomalies = []
         unexpected = [op for op in dequeues if freeze(op.result) not in attempt_counts]
         if unexpected:
-            message = f"{phrases.describe_response(unexpected[0])}, which was never put in"
+            message = f"{text_formatting.describe_response(unexpected[0])}, which was never put in"
             anomalies.append(KeyAnomaly("unexpected", message, [unexpected[0]], len(unexpected)))
         duplicated = [element for element, count in dequeue_counts.items() if 0 < attempt_counts[element] < count]
         if duplicated:
             message = (
-                f"{phrases.format_value(duplicated[0])} came out {dequeue_counts[duplicated[0]]} times: "
+                f"{text_formatting.format_value(duplicated[0])} came out {dequeue_counts[duplicated[0]]} times: "
                 "total-queue allows that, --linearizable forbids it"
             )
             anomalies.append(KeyAnomaly("duplicated", message, (), len(duplicated), forbidden=False))
@@ -295,14 +294,18 @@ class TotalQueue(InvariantModel, UnorderedQueue):
         lost = [op for op in missing if (op.returned or 0) < last_seen_empty]
         indeterminate_count = sum(1 for op in operations if op.f == self.takes and op.type == INFO)
         summary = (
-            f"{len(missing):,} acknowledged elements never came out, such as {phrases.format_value(missing[0].value)}"
+            f"{len(missing):,} acknowledged elements never came out, such as "
+            f"{text_formatting.format_value(missing[0].value)}"
         )
         if not lost:
             return KeyAnalysis(anomalies, f"{summary}, but nothing shows that the queue was empty")
         if len(lost) <= indeterminate_count:
             reason = f"{summary}, but {indeterminate_count:,} unanswered dequeues may have taken them"
             return KeyAnalysis(anomalies, reason)
-        message = f"{summary} ({phrases.describe_with_end(lost[0])}), and the queue was empty in the end"
+        message = (
+            f"{summary} ({text_formatting.describe_op_with_completion_time(lost[0])}), and the queue was empty in the "
+            "end"
+        )
         if indeterminate_count:
             message += f", and only {indeterminate_count:,} dequeues were never answered"
         anomalies.append(KeyAnomaly("lost", message, [lost[0]], len(lost)))

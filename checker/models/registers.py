@@ -10,9 +10,9 @@ import numpy as np
 from ..columns import FAIL_CODE, OK_CODE, Columns
 from ..history import FAIL, OK, History, Op, freeze
 from ..values import NONE_CODE, Flags, thaw
-from .base import NO_STATE, NOTHING, Assignment, BuiltInModel, Effect, State, show
+from .base import NO_STATE, NOTHING, Assignment, BuiltInModel, Effect, State, format_frozen_value
 from .etcd import to_register_operations
-from .micro_operations import APPENDS, READS, WRITES, transaction_format_error
+from .micro_operations import APPENDS, READS, WRITES, find_transaction_format_error
 from .user_model_guard import is_builtin_model
 
 _CAS_MISMATCH = "cas-mismatch"
@@ -113,7 +113,7 @@ class Register(BuiltInModel):
         return to_register_operations(op, self.name)
 
     def describe(self, state: State) -> str:
-        return show(state[0])
+        return format_frozen_value(state[0])
 
     def observes(self, op: Op) -> bool:
         """Returns whether a failed cas reports the value that it found."""
@@ -144,4 +144,4 @@ def _is_collection(value: Any) -> bool:
 
 
 def _is_transaction(value: Any) -> bool:
-    return not transaction_format_error(value, READS | WRITES | APPENDS, "")
+    return not find_transaction_format_error(value, READS | WRITES | APPENDS, "")

@@ -8,10 +8,10 @@ from itertools import accumulate
 from typing import Any, ClassVar, NamedTuple
 
 from ..budget import BudgetMeter
-from ..explain import phrases
+from ..explain import text_formatting
 from ..history import OK, History, Op, freeze
-from .base import NOTHING, BuiltInModel, Effect, Model, State, is_integer, show
-from .invariants import InvariantModel, KeyAnalysis, KeyAnomaly
+from .base import NOTHING, BuiltInModel, Effect, Model, State, format_frozen_value, is_integer
+from .invariant_model import InvariantModel, KeyAnalysis, KeyAnomaly
 
 _COLLECTION_TYPES = (list, tuple, set, frozenset)
 _UNOBSERVABLE = ("an element that no read holds",)
@@ -31,7 +31,7 @@ class _SetModel(BuiltInModel):
         return None
 
     def describe(self, state: State) -> str:
-        return "{" + " ".join(sorted(show(item) for item in state)) + "}"
+        return "{" + " ".join(sorted(format_frozen_value(item) for item in state)) + "}"
 
 
 class ElementSet(_SetModel):
@@ -55,13 +55,11 @@ class ElementSet(_SetModel):
         return op.f == "contains" or _boolean_result(op) is False
 
     def blind(self, op: Op) -> bool:
-        """Returns True for an update without a boolean result, which sets its element's state whatever that state was.
-        """
+        """Returns True for an update without a boolean result, which sets its element's state unconditionally."""
         return op.f != "contains" and _boolean_result(op) is None
 
     def effect(self, op: Op) -> Effect | None:
-        """Returns the operation's effect, given that an update returns true if it changed the set and false otherwise.
-        """
+        """Returns the operation's effect, given that an update returns true only if it changed the set."""
         result = _boolean_result(op)
         element = freeze(op.value)
         present = self.init | {element}
@@ -115,7 +113,7 @@ class GrowOnlySet(_SetModel):
         if op.f == "read":
             if op.type != OK:
                 return state
-            elements = read_elements(op)
+            elements = get_elements_returned_by_read(op)
             if isinstance(state, frozenset) and len(elements) == len(state) and state == set(elements):
                 return state
             return None
@@ -140,7 +138,7 @@ class GrowOnlySet(_SetModel):
         """
         reads = (op for op in operations if op.f == "read" and op.type == OK)
         model = copy.copy(self)
-        model.observed_elements = frozenset(element for op in reads for element in read_elements(op))
+        model.observed_elements = frozenset(element for op in reads for element in get_elements_returned_by_read(op))
         return model
 
     def refuses(self, op: Op) -> str:
@@ -149,14 +147,13 @@ class GrowOnlySet(_SetModel):
         return ""
 
 
-def read_elements(op: Op) -> tuple[Hashable, ...]:
+def get_elements_returned_by_read(op: Op) -> tuple[Hashable, ...]:
     """Returns the frozen elements in the result of a read."""
     return tuple(freeze(item) for item in op.result or ())
 
 
 class _ElementTimeline(NamedTuple):
-    """Holds the operations that show whether one element of a set-full test was lost. Reads are ordered by invocation.
-    """
+    """Holds the operations that show whether one element of a set-full test was lost. Reads count by invocation."""
 
     add: Op
     known: Op | None  # the first operation whose completion proves that the element was added
@@ -199,9 +196,9 @@ class FullSet(InvariantModel, GrowOnlySet):
             elif was_missed:
                 lost.append(timeline)
         if lost:
-            anomalies.append(_report_lost(lost))
+            anomalies.append(_report_lost_elements(lost))
         if stale:
-            anomalies.append(_report_stale(stale))
+            anomalies.append(_report_stale_elements(stale))
         if not has_stable_element:
             return KeyAnalysis(anomalies, "no element was read after its add was known to have succeeded")
         return KeyAnalysis(anomalies)
@@ -214,18 +211,20 @@ class FullSet(InvariantModel, GrowOnlySet):
         unexpected = []
         expected_elements = adds.keys() | self.init
         for op in meter.iter_with_budget(reads):
-            elements = read_elements(op)
+            elements = get_elements_returned_by_read(op)
             if len(set(elements)) < len(elements):
                 duplicated.append(op)
             if not expected_elements.issuperset(elements):
                 unexpected.append(op)
         anomalies = []
         if duplicated:
-            message = f"{phrases.describe_response(duplicated[0])}, which holds an element more than once"
+            message = f"{text_formatting.describe_response(duplicated[0])}, which holds an element more than once"
             anomalies.append(KeyAnomaly("duplicated", message, [duplicated[0]], len(duplicated)))
         if unexpected:
-            element = next(item for item in read_elements(unexpected[0]) if item not in expected_elements)
-            message = f"a read holds {phrases.format_value(element)}, which nobody added: {_ALLOWED_NOTE}"
+            element = next(
+                item for item in get_elements_returned_by_read(unexpected[0]) if item not in expected_elements
+            )
+            message = f"a read holds {text_formatting.format_value(element)}, which nobody added: {_ALLOWED_NOTE}"
             anomalies.append(KeyAnomaly("unexpected", message, [unexpected[0]], len(unexpected), forbidden=False))
         return anomalies
 
@@ -253,7 +252,7 @@ def _build_timelines(adds: Mapping[Hashable, Op], reads: Sequence[Op], meter: Bu
     last_present: dict[Hashable, Op] = {}
     for op in meter.iter_with_budget(reads):
         end = op.returned or 0
-        for element in set(read_elements(op)) & adds.keys():
+        for element in set(get_elements_returned_by_read(op)) & adds.keys():
             if end > adds[element].invoked:
                 last_present[element] = op
                 if element not in known or end < (known[element].returned or 0):
@@ -265,7 +264,7 @@ def _build_timelines(adds: Mapping[Hashable, Op], reads: Sequence[Op], meter: Bu
     latest_completions = list(accumulate((op.returned or 0 for op in reads), max))
     for index in meter.iter_with_budget(range(len(reads) - 1, -1, -1)):
         op = reads[index]
-        for element in pending.difference(read_elements(op)):
+        for element in pending.difference(get_elements_returned_by_read(op)):
             if (op.returned or 0) > adds[element].invoked:
                 last_absent[element] = op
             elif latest_completions[index] > adds[element].invoked:
@@ -277,7 +276,7 @@ def _build_timelines(adds: Mapping[Hashable, Op], reads: Sequence[Op], meter: Bu
     ]
 
 
-def _pick_example(timelines: Sequence[_ElementTimeline]) -> tuple[Op, Op, Op]:
+def _pick_example_element(timelines: Sequence[_ElementTimeline]) -> tuple[Op, Op, Op]:
     """Returns `add`, `known` and `last_absent` of the lost or stale element whose `last_absent` is the earliest."""
     examples = []
     for add, known, _, absent in timelines:
@@ -287,25 +286,26 @@ def _pick_example(timelines: Sequence[_ElementTimeline]) -> tuple[Op, Op, Op]:
     return min(examples, key=lambda example: example[2].invoked)
 
 
-def _report_stale(stale: Sequence[_ElementTimeline]) -> KeyAnomaly:
-    add, _, absent = _pick_example(stale)
+def _report_stale_elements(stale: Sequence[_ElementTimeline]) -> KeyAnomaly:
+    add, _, absent = _pick_example_element(stale)
     message = (
-        f"{_elements_were(len(stale))} missing from reads for a while (stale), "
-        f"such as {phrases.format_value(add.value)}: {_ALLOWED_NOTE}"
+        f"{_format_element_count(len(stale))} missing from reads for a while (stale), "
+        f"such as {text_formatting.format_value(add.value)}: {_ALLOWED_NOTE}"
     )
     return KeyAnomaly("stale", message, [add, absent], len(stale), forbidden=False)
 
 
-def _report_lost(lost: Sequence[_ElementTimeline]) -> KeyAnomaly:
+def _report_lost_elements(lost: Sequence[_ElementTimeline]) -> KeyAnomaly:
     acknowledged = [timeline for timeline in lost if timeline.add.type == OK]
-    add, known, absent = _pick_example(acknowledged or lost)
+    add, known, absent = _pick_example_element(acknowledged or lost)
     evidence = "its add was acknowledged"
     if known is not add:
         evidence = f"process {known.process} had read it"
     message = (
-        f"{_describe_losses(len(acknowledged), len(lost) - len(acknowledged))}: {evidence} {phrases.at_end(known)} "
-        f"({phrases.format_value(add.value)}), and the last read of all lacks it, "
-        f"which process {absent.process} began {phrases.at_start(absent)}"
+        f"{_describe_losses(len(acknowledged), len(lost) - len(acknowledged))}: {evidence} "
+        f"{text_formatting.format_completion_time(known)} "
+        f"({text_formatting.format_value(add.value)}), and the last read of all lacks it, "
+        f"which process {absent.process} began {text_formatting.format_invocation_time(absent)}"
     )
     distinct_ops = {op.invoked: op for op in (add, known, absent)}
     return KeyAnomaly("lost", message, list(distinct_ops.values()), len(lost))
@@ -313,8 +313,8 @@ def _report_lost(lost: Sequence[_ElementTimeline]) -> KeyAnomaly:
 
 def _describe_losses(acknowledged: int, unacknowledged: int) -> str:
     """Reports lost acknowledged adds separately from unacknowledged adds that were read before they vanished."""
-    lost = f"{_elements_were(acknowledged, 'acknowledged element')} lost"
-    vanished = f"{_elements_were(unacknowledged, 'unacknowledged element')} read and then vanished"
+    lost = f"{_format_element_count(acknowledged, 'acknowledged element')} lost"
+    vanished = f"{_format_element_count(unacknowledged, 'unacknowledged element')} read and then vanished"
     if not unacknowledged:
         return lost
     if not acknowledged:
@@ -322,7 +322,7 @@ def _describe_losses(acknowledged: int, unacknowledged: int) -> str:
     return f"{vanished}, and {lost}"
 
 
-def _elements_were(count: int, noun: str = "element") -> str:
+def _format_element_count(count: int, noun: str = "element") -> str:
     if count == 1:
         return f"1 {noun} was"
     return f"{count:,} {noun}s were"

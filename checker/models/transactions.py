@@ -8,10 +8,10 @@ from typing import Any
 
 from ..budget import BudgetMeter
 from ..history import OK, History, Op, freeze
-from ..values import is_list, match_to_keys
+from ..values import is_frozen_list, match_names_to_history_keys
 from ..verdict import Verdict
-from .base import BuiltInModel, Model, ModelError, Start, State, show
-from .micro_operations import APPENDS, READS, WRITES, response_mismatch_error, transaction_format_error
+from .base import BuiltInModel, Model, ModelError, Start, State, format_frozen_value
+from .micro_operations import APPENDS, READS, WRITES, find_request_response_mismatch, find_transaction_format_error
 
 _UNWRITTEN_VALUES = (None, ())
 """Depending on the store, a read of a key that was never written returns nil or the empty list."""
@@ -20,7 +20,7 @@ _SAMPLE_SIZE = 10_000
 """The number of transactions that show which workload a history comes from."""
 
 
-class Dependencies(BuiltInModel):
+class DependencyGraphModel(BuiltInModel):
     """Checks transactions with unique values by looking for cycles in their dependency graph, as Elle does.
 
     `consistency` names the consistency model that must hold, as in Elle (see `checker.transactions.consistency`).
@@ -38,15 +38,17 @@ class Dependencies(BuiltInModel):
     def __init__(
         self, init: Any = None, name: str = "", consistency: str = STRICT, *, linearizable_keys: bool = False
     ) -> None:
-        from ..transactions.consistency import canonical_name  # Imported late: most histories have no transactions.
+        from ..transactions.consistency import (
+            resolve_consistency_model_alias,  # Imported late: most histories have no transactions.
+        )
 
         super().__init__(init, name)
-        self.consistency = canonical_name(consistency)
+        self.consistency = resolve_consistency_model_alias(consistency)
         self.linearizable_keys = linearizable_keys
 
     def suits(self, history: History) -> bool:
         """Returns whether the first transactions have only reads and `updates`, and write no value to a key twice."""
-        if type(self).judge is not Dependencies.judge:
+        if type(self).judge is not DependencyGraphModel.judge:
             return True  # The subclass converts other operations to transactions first.
         versions = set()
         for op in islice(history, _SAMPLE_SIZE):
@@ -73,14 +75,14 @@ class Dependencies(BuiltInModel):
         return analyze.build_verdict(analysis, self.name, self.consistency, meter)
 
 
-class ListAppend(Dependencies):
+class ListAppend(DependencyGraphModel):
     """Transactions that append to lists and read them: reads tell the order in which elements were appended."""
 
     name = "list-append"
     updates = APPENDS
 
 
-class RegisterTransactions(Dependencies):
+class RegisterTransactions(DependencyGraphModel):
     """Transactions that write and read registers: they tell the order of a key's values in part, \
 and some order must fit the rest.
     """
@@ -130,13 +132,14 @@ strict serializability by search.
         group_by_key = {key: group_by_root.setdefault(find_root(key), len(group_by_root)) for key in parents}
         if self._is_init_unknown:
             return Transactions(Start.UNKNOWN, self.name, group_by_key)
-        return Transactions(match_to_keys(self._initial_values, parents), self.name, group_by_key)
+        return Transactions(match_names_to_history_keys(self._initial_values, parents), self.name, group_by_key)
 
     def remarks(self, history: History) -> list[str]:
         """Warns about initial values of keys that no transaction uses."""
         unused = [key for key in self._initial_values if freeze(key) not in (self._group_by_key or {})]
         return [
-            f"the initial value of key {show(freeze(key))} is not used: no transaction names this key" for key in unused
+            f"the initial value of key {format_frozen_value(freeze(key))} is not used: no transaction names this key"
+            for key in unused
         ]
 
     def partition(self, op: Op) -> Hashable:
@@ -156,7 +159,7 @@ strict serializability by search.
                 values[key] = value
             elif function in APPENDS:
                 elements = values.get(key, ())
-                if not is_list(elements):
+                if not is_frozen_list(elements):
                     return None
                 values[key] = (*elements, value)
             elif op.type != OK:
@@ -177,17 +180,19 @@ strict serializability by search.
         return all(function in READS for function, _, _ in op.value)
 
     def describe(self, state: State) -> str:
-        return "{" + ", ".join(f"{show(key)}: {show(value)}" for key, value in state) + "}"
+        return (
+            "{" + ", ".join(f"{format_frozen_value(key)}: {format_frozen_value(value)}" for key, value in state) + "}"
+        )
 
     def refuses(self, op: Op) -> str:
         functions = READS | WRITES | APPENDS
-        error = transaction_format_error(op.value, functions, "r, w or append", "the value of a transaction")
+        error = find_transaction_format_error(op.value, functions, "r, w or append", "the value of a transaction")
         if not error and op.type == OK:
-            error = transaction_format_error(op.result, functions, "r, w or append", "the answer of a transaction")
+            error = find_transaction_format_error(op.result, functions, "r, w or append", "the answer of a transaction")
         if error:
             return error
         if self._is_init_unknown and any(function in APPENDS for function, _, _ in op.value):
             return "an append needs a list, so the first values must not be unknown"
         if op.type == OK:
-            return response_mismatch_error(op.value, op.result)
+            return find_request_response_mismatch(op.value, op.result)
         return ""

@@ -9,11 +9,11 @@ import msgspec
 
 from ..budget import BudgetMeter
 from ..history import FAIL, OK, History, Op, freeze
-from ..ignored import Ignored
+from ..ignored_input import Ignored
 from .base import Model, State
-from .interpretation import ignored_results
-from .meanings import success_flag
-from .user_model_guard import make_probe_meter, with_declared_fields
+from .history_interpretation import make_ignored_results_record
+from .update_result_meanings import parse_success_flag
+from .user_model_guard import make_smoke_test_budget_meter, strip_undeclared_fields
 
 _PROBED_OPERATIONS = 256
 
@@ -24,10 +24,10 @@ def find_unused_results(history: History, model: Model, meter: BudgetMeter) -> l
         return []  # The model checks whole histories with its own algorithm.
     ignored = []
     for f in sorted(_functions_that_ignore_results(history, model, meter)):
-        ignored += ignored_results(f, (op for op in history if op.f == f and _has_result(op)))
+        ignored += make_ignored_results_record(f, (op for op in history if op.f == f and _has_result(op)))
     if type(model).observes is Model.observes:
         failures = (op for op in history if op.type == FAIL and not op.workload)
-        ignored += ignored_results("failed operations, because the model has no observes()", failures)
+        ignored += make_ignored_results_record("failed operations, because the model has no observes()", failures)
     return ignored
 
 
@@ -35,15 +35,15 @@ def _has_result(op: Op) -> bool:
     """Returns whether the operation returned something other than its own argument or an acknowledgement."""
     if op.type != OK or op.result is None or freeze(op.result) == freeze(op.value):
         return False
-    return not (isinstance(op.result, str) and success_flag(op.result))
+    return not (isinstance(op.result, str) and parse_success_flag(op.result))
 
 
 def _functions_that_ignore_results(history: History, model: Model, meter: BudgetMeter) -> set[str]:
     """Replays the first operations, and returns the functions whose results make no difference to `step`."""
-    operations = [with_declared_fields(model, op) for op in islice(history, _PROBED_OPERATIONS)]
+    operations = [strip_undeclared_fields(model, op) for op in islice(history, _PROBED_OPERATIONS)]
     undecided = {op.f for op in operations if _has_result(op)}
     ignoring: set[str] = set()
-    probe_meter = make_probe_meter(meter)
+    probe_meter = make_smoke_test_budget_meter(meter)
     states: dict[object, State] = {}
     try:
         for op in probe_meter.iter_with_budget(operations):

@@ -22,7 +22,7 @@ _PACKAGE_DIRECTORY = __file__.removesuffix("models/user_model_guard.py")
 _REPEATED_STEPS = 16
 """The number of steps that run twice, to check that `step` is deterministic."""
 _PROBED_OPERATIONS = 256
-"""The number of operations that `probe_model` replays before the search. Most mistakes show up at once."""
+"""The number of operations that `smoke_test_user_model` replays before the search. Most mistakes show up at once."""
 _PROBE_TIME_DIVISOR = 20
 """Probing takes at most 1/20 of the remaining time, because a user's `step` may be slow."""
 
@@ -32,7 +32,7 @@ def is_builtin_model(model: Model) -> bool:
     return type(model).__module__.partition(".")[0] == __name__.partition(".")[0]
 
 
-def require_model(model: Any) -> None:
+def validate_model_instance(model: Any) -> None:
     """Raises `ModelError` if the argument is not a `Model` instance, or if it lacks a required member."""
     if isinstance(model, type):
         raise ModelError(f"expected a model, this is the class {model.__name__}: make one, {model.__name__}(...)")
@@ -62,7 +62,7 @@ def require_model(model: Any) -> None:
     _require_hashable(model.init, f"the init of {name} is")
 
 
-def partition_key(model: Model, op: Op) -> Hashable:
+def call_partition_safely(model: Model, op: Op) -> Hashable:
     """Calls `model.partition`. Raises `ModelError` if that fails or returns an unhashable value."""
     try:
         key = model.partition(op)
@@ -103,12 +103,16 @@ def operation_signature(model: Model, op: Op) -> Hashable:
     if op.type == FAIL:
         error = freeze(op.error)
     parts = (op.f, freeze(op.value), freeze(op.result), op.type, error, model.identity(op))
-    if not declared_fields(model):
+    if not get_declared_fields(model):
         return parts
-    return (*parts, freeze(_select_declared(model, op.fields)), freeze(_select_declared(model, op.result_fields)))
+    return (
+        *parts,
+        freeze(_select_declared_fields(model, op.fields)),
+        freeze(_select_declared_fields(model, op.result_fields)),
+    )
 
 
-def declared_fields(model: Model) -> frozenset[str] | set[str]:
+def get_declared_fields(model: Model) -> frozenset[str] | set[str]:
     """Returns the extra fields that a model uses. A user's model may have an attribute `fields` for another purpose."""
     fields: object = model.fields
     if isinstance(fields, frozenset | set):
@@ -116,36 +120,38 @@ def declared_fields(model: Model) -> frozenset[str] | set[str]:
     return frozenset()
 
 
-def _select_declared(model: Model, fields: Mapping[str, Any] | None) -> dict[str, Any] | None:
-    return {name: content for name, content in (fields or {}).items() if name in declared_fields(model)} or None
+def _select_declared_fields(model: Model, fields: Mapping[str, Any] | None) -> dict[str, Any] | None:
+    return {name: content for name, content in (fields or {}).items() if name in get_declared_fields(model)} or None
 
 
-def with_declared_fields(model: Model, op: Op) -> Op:
+def strip_undeclared_fields(model: Model, op: Op) -> Op:
     """Hides the fields that a model does not declare: the verdict lists them as ignored, so they must not affect it."""
     if (op.fields is None and op.result_fields is None) or is_builtin_model(model):
         return op
     return msgspec.structs.replace(
-        op, fields=_select_declared(model, op.fields), result_fields=_select_declared(model, op.result_fields)
+        op,
+        fields=_select_declared_fields(model, op.fields),
+        result_fields=_select_declared_fields(model, op.result_fields),
     )
 
 
-def guarded_step(model: Model) -> Callable[[State, Op], State | None]:
+def make_validated_step_function(model: Model) -> Callable[[State, Op], State | None]:
     """Returns the model's `step`. For a user-defined model, it is wrapped to raise `ModelError` on a mistake."""
     if is_builtin_model(model):
         return model.step
     return _StepGuard(model).step
 
 
-def probe_model(model: Model, operations: Sequence[Op], meter: BudgetMeter) -> None:
+def smoke_test_user_model(model: Model, operations: Sequence[Op], meter: BudgetMeter) -> None:
     """Replays the first operations on a user-defined model, and raises `ModelError` if the model makes a mistake.
 
     Other exceptions from `step` are left to the search, which may never reach the state that causes them.
     """
     if is_builtin_model(model):
         return
-    step = guarded_step(model)
+    step = make_validated_step_function(model)
     state = model.init
-    probe_meter = make_probe_meter(meter)
+    probe_meter = make_smoke_test_budget_meter(meter)
     try:
         for op in probe_meter.iter_with_budget(operations[:_PROBED_OPERATIONS]):
             if op.type != FAIL or model.observes(op):
@@ -158,12 +164,12 @@ def probe_model(model: Model, operations: Sequence[Op], meter: BudgetMeter) -> N
         return
 
 
-def make_probe_meter(meter: BudgetMeter) -> BudgetMeter:
+def make_smoke_test_budget_meter(meter: BudgetMeter) -> BudgetMeter:
     """Returns the share of the remaining budget that probing a user-defined model may use."""
     seconds = meter.seconds_left()
     if seconds is not None:
         seconds /= _PROBE_TIME_DIVISOR
-    return meter.make_share(seconds=seconds)
+    return meter.make_sub_meter(seconds=seconds)
 
 
 class _StepGuard:
@@ -178,15 +184,15 @@ class _StepGuard:
     def step(self, state: State, recorded_op: Op) -> State | None:
         """Returns the result of the model's `step`. Raises `ModelError` if the model makes a mistake."""
         model = self._model
-        op = with_declared_fields(model, recorded_op)
+        op = strip_undeclared_fields(model, recorded_op)
         hash_before = hash(state)
         try:
             after = model.step(state, op)
         except Exception as error:
             error.add_note(f"at {_describe_op(op)} in the state {short_repr(state)}")
-            hidden = {*(recorded_op.fields or ()), *(recorded_op.result_fields or ())} - declared_fields(model)
+            hidden = {*(recorded_op.fields or ()), *(recorded_op.result_fields or ())} - get_declared_fields(model)
             if hidden and isinstance(error, TypeError | KeyError | AttributeError):
-                names = ", ".join(map(repr, sorted(hidden | declared_fields(model))))
+                names = ", ".join(map(repr, sorted(hidden | get_declared_fields(model))))
                 error.add_note(f"where step sees only declared fields: if it uses others, set fields = {{{names}}}")
             raise
         _require_hashable(after, f"for {_describe_op(op)}, step of {self._name} returned")

@@ -9,9 +9,9 @@ from operator import itemgetter
 from typing import Any
 
 from ..budget import BudgetMeter
-from ..explain import phrases
+from ..explain import text_formatting
 from ..history import FAIL, OK, Op, freeze
-from .invariants import InvariantModel, KeyAnalysis, KeyAnomaly
+from .invariant_model import InvariantModel, KeyAnalysis, KeyAnomaly
 
 UNACKNOWLEDGED = "unacknowledged"
 NEVER = 2**63
@@ -47,7 +47,9 @@ class WorkQueue(InvariantModel):
         for op in meter.iter_with_budget(sorted(operations, key=_end_position)):
             if op.f == "enqueue":
                 if op.type != FAIL and enqueues.setdefault(freeze(op.value), op) is not op:
-                    reason = f"{phrases.format_value(op.value)} was put in twice: which one came out is not known"
+                    reason = (
+                        f"{text_formatting.format_value(op.value)} was put in twice: which one came out is not known"
+                    )
                     return KeyAnalysis(unknown_reason=reason)
             elif op.type == OK and op.result is not None:
                 deliveries.setdefault(freeze(_delivered_element(op)), []).append(op)
@@ -60,8 +62,8 @@ class WorkQueue(InvariantModel):
         anomalies = list(_find_invalid_deliveries(enqueues, deliveries))
         if lost:
             message = (
-                f"{phrases.format_value(lost[0].value)} never came out, and the queue was empty in the end: "
-                f"{phrases.describe_with_end(lost[0])}"
+                f"{text_formatting.format_value(lost[0].value)} never came out, and the queue was empty in the end: "
+                f"{text_formatting.describe_op_with_completion_time(lost[0])}"
             )
             anomalies.append(KeyAnomaly("lost", message, lost[:1], len(lost)))
         if self.ordered and not anomalies:
@@ -100,7 +102,10 @@ def _first_to_complete(first: Op, second: Op) -> Op:
 
 
 def _describe_delivery(op: Op) -> str:
-    return f"{phrases.format_value(_delivered_element(op))} came out {phrases.at_end(op)} (process {op.process})"
+    return (
+        f"{text_formatting.format_value(_delivered_element(op))} came out "
+        f"{text_formatting.format_completion_time(op)} (process {op.process})"
+    )
 
 
 def _find_invalid_deliveries(
@@ -118,7 +123,7 @@ def _find_invalid_deliveries(
         if repeats:
             message = (
                 f"{_describe_delivery(repeats[0])} again, although process {acknowledgement.process} "
-                f"had acknowledged it {phrases.at_end(acknowledgement)}"
+                f"had acknowledged it {text_formatting.format_completion_time(acknowledgement)}"
             )
             yield KeyAnomaly("repeated", message, [acknowledgement, repeats[0]], len(repeats))
 
@@ -150,8 +155,8 @@ def _find_reordering(
     for excuses_used, (end, enqueue, overtaker) in enumerate(sorted(overtaken, key=itemgetter(0))):
         if bisect_left(empty_receive_starts, end) <= excuses_used:
             message = (
-                f"{_describe_delivery(overtaker)} before {phrases.format_value(enqueue.value)}, "
-                f"which had been put in earlier: {phrases.describe_with_end(enqueue)}"
+                f"{_describe_delivery(overtaker)} before {text_formatting.format_value(enqueue.value)}, "
+                f"which had been put in earlier: {text_formatting.describe_op_with_completion_time(enqueue)}"
             )
             yield KeyAnomaly("reordered", message, [enqueue, enqueue_of(overtaker), overtaker])
             return

@@ -39,7 +39,9 @@ def check_in_batches(model: Model, checks: Sequence[KeyCheck], meter: BudgetMete
     cumulative_ops = np.cumsum([len(operations) for operations in small_objects])
     if len(small_checks) < 2 or cumulative_ops[-1] < _MIN_TOTAL_OPS:
         return
-    from ..search.batch import find_valid_objects  # Imported late because importing numba takes a second.
+    from ..search.batched_register_search import (
+        find_valid_objects,  # Imported late because importing numba takes a second.
+    )
 
     steps_left = meter.steps_left()
     op_boundaries = np.arange(0, cumulative_ops[-1] + _OPS_PER_BATCH, _OPS_PER_BATCH)
@@ -51,7 +53,7 @@ def check_in_batches(model: Model, checks: Sequence[KeyCheck], meter: BudgetMete
         step_limit = None
         if steps_left is not None:
             step_limit = steps_left * len(batch) // len(small_checks)
-        share = meter.make_share(steps=step_limit)
+        share = meter.make_sub_meter(steps=step_limit)
         try:
             validity = find_valid_objects(model, small_objects[start:stop], share)
         except OutOfBudgetError:

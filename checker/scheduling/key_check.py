@@ -17,8 +17,8 @@ from ..budget import BudgetMeter, OutOfBudgetError
 from ..by_key import SelectedOperations
 from ..history import Op
 from ..models.base import Model, ModelError
-from ..models.user_model_guard import describe_exception, probe_model
-from ..search.problem import NEVER
+from ..models.user_model_guard import describe_exception, smoke_test_user_model
+from ..search.problem_encoding import NEVER
 from ..values import Integers
 from ..verdict import INVALID, UNKNOWN, VALID, GaveUp, Invalid, Outcome, Valid
 
@@ -49,7 +49,7 @@ class KeyCheck(msgspec.Struct):
     seconds: float = 0.0
     """The total time of all attempts."""
     hardest_window: str | None = None
-    """Caches the result of `describe_hardest_window`."""
+    """Caches the result of `describe_most_concurrent_window`."""
 
     @property
     def verdict(self) -> str:
@@ -70,7 +70,7 @@ class KeyCheck(msgspec.Struct):
         if self.result.raised_exception or not self.result.furthest_position:
             return outcome.reason
         if self.hardest_window is None:
-            self.hardest_window = describe_hardest_window(self.operations, self.result.furthest_position)
+            self.hardest_window = describe_most_concurrent_window(self.operations, self.result.furthest_position)
         if not self.hardest_window:
             return outcome.reason
         return f"{outcome.reason}; {self.hardest_window}"
@@ -133,13 +133,13 @@ def _run_key_algorithms(model: Model, operations: Sequence[Op], meter: BudgetMet
     if hard:
         list_algorithms = algorithms.thorough_algorithms
     else:
-        probe_model(model, operations, meter)
+        smoke_test_user_model(model, operations, meter)
         list_algorithms = algorithms.quick_algorithms
     problem = algorithms.build_problem(model, operations, meter)
     return algorithms.run_algorithms(list_algorithms(problem, meter, witness=False), meter)
 
 
-def describe_hardest_window(operations: Sequence[Op], position: int) -> str:
+def describe_most_concurrent_window(operations: Sequence[Op], position: int) -> str:
     """Describes the period with the most concurrent operations, among the periods that start no later than `position`.
 
     A window lasts from one moment without any open operation to the next. Only the set of possible states carries over

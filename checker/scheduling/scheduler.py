@@ -12,7 +12,7 @@ from typing import NamedTuple
 from ..budget import BudgetMeter
 from ..models.base import Model
 from ..verdict import INVALID, UNKNOWN
-from . import key_check, pool
+from . import key_check, worker_pool
 from .batching import check_in_batches
 from .key_check import KeyCheck
 
@@ -46,7 +46,7 @@ class KeyScheduler:
         self._on_progress = on_progress
         self._were_workers_requested = workers is not None
         if workers is None:
-            workers = pool.count_available_cores()
+            workers = worker_pool.count_available_cores()
         self._worker_count = workers
         self._finished_ids: set[int] = set()  # the id() of each `KeyCheck` that needs no further attempt
         self._finished_op_count = 0
@@ -59,36 +59,38 @@ class KeyScheduler:
         """Checks the objects, and records the result of each in its `KeyCheck`."""
         for valid_checks in check_in_batches(self._model, self._checks, self._meter):
             self._mark_finished(valid_checks)
-        self._run_pass(sorted(self._undecided_checks(), key=lambda check: len(check.operations)), hard=False)
+        self._check_each_object_once(
+            sorted(self._undecided_checks(), key=lambda check: len(check.operations)), hard=False
+        )
         if not any(check.verdict == INVALID for check in self._checks):
-            self._run_hard_pass()
+            self._run_full_search_pass()
         self._mark_finished(self._checks)
 
     def _undecided_checks(self) -> list[KeyCheck]:
         return [check for check in self._checks if check.verdict == UNKNOWN]
 
-    def _run_hard_pass(self) -> None:
+    def _run_full_search_pass(self) -> None:
         if self._meter.seconds_left() == 0:
             return  # A second pass would only overwrite the more informative reasons from the first pass.
-        self._run_pass(self._undecided_checks(), hard=True)
+        self._check_each_object_once(self._undecided_checks(), hard=True)
         if len(self._checks) > 1 and self._worker_count > 1:
             # Workers split the memory budget. An object that ran out of memory is retried with the whole budget,
             # because using more workers must never leave more objects undecided.
             retries = [check for check in self._undecided_checks() if check.result.out_of_memory]
             self._check_in_process(retries, self._divide_budget(len(retries)), hard=True, until_seconds=math.inf)
 
-    def _run_pass(self, checks: Sequence[KeyCheck], *, hard: bool) -> None:
+    def _check_each_object_once(self, checks: Sequence[KeyCheck], *, hard: bool) -> None:
         """Makes one attempt at each object: in this process at first, and in workers if that takes long."""
         make_share = self._divide_budget(len(checks))
         until_seconds = math.inf
         if self._worker_count != 1:
-            until_seconds = self._meter.elapsed_seconds() + pool.IN_PROCESS_SECONDS
+            until_seconds = self._meter.elapsed_seconds() + worker_pool.IN_PROCESS_SECONDS
         remaining = self._check_in_process(checks, make_share, hard=hard, until_seconds=until_seconds)
         if remaining:
-            workers = pool.KeyWorkerPool(
+            workers = worker_pool.KeyWorkerPool(
                 self._model, remaining, workers=self._worker_count, hard=hard, meter=self._meter
             )
-            workers.run(make_share, lambda check: self._on_result(check, hard=hard))
+            workers.run(make_share, lambda check: self._record_key_result(check, hard=hard))
 
     def _check_in_process(
         self, checks: Sequence[KeyCheck], make_share: Callable[[int], BudgetMeter], *, hard: bool, until_seconds: float
@@ -102,14 +104,14 @@ class KeyScheduler:
             remaining_count = len(checks) - index
             if remaining_count > 1 and self._meter.elapsed_seconds() > until_seconds:
                 if can_use_workers is None:
-                    can_use_workers = pool.can_use_workers(self._model, requested=self._were_workers_requested)
+                    can_use_workers = worker_pool.can_use_workers(self._model, requested=self._were_workers_requested)
                 if can_use_workers:
                     return checks[index:]
             share = make_share(remaining_count)
             self._current = (share, check)
             check.record_result(key_check.check_key(self._model, check.operations, share, hard=hard))
             self._current = None
-            self._on_result(check, hard=hard)
+            self._record_key_result(check, hard=hard)
         return ()
 
     def _divide_budget(self, check_count: int) -> Callable[[int], BudgetMeter]:
@@ -130,11 +132,11 @@ class KeyScheduler:
             if seconds is not None:
                 parallelism = min(self._worker_count, remaining_count)
                 seconds = seconds * parallelism / remaining_count
-            return meter.make_share(steps=steps, seconds=seconds)
+            return meter.make_sub_meter(steps=steps, seconds=seconds)
 
         return make_share
 
-    def _on_result(self, check: KeyCheck, *, hard: bool) -> None:
+    def _record_key_result(self, check: KeyCheck, *, hard: bool) -> None:
         """Counts an object as finished if it is decided, or if this was the last pass."""
         if hard or check.verdict != UNKNOWN:
             self._mark_finished([check])

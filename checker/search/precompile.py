@@ -15,17 +15,17 @@ from ..budget import Budget, BudgetMeter
 from ..history import OK, History, Op
 from ..models.registers import Register
 from ..transactions.analyze import analyze_history
-from ..transactions.jit import compile_threshold
-from . import kernels
-from .dispatch import ObjectSearch
-from .problem import Problem
+from ..transactions.jit import override_compile_threshold
+from . import numba_helpers
+from .algorithm_dispatch import ObjectSearch
+from .problem_encoding import Problem
 
 _CONCURRENT_WRITES = 12
 _NODE_LIMIT = 1 << 13
 """This exceeds the initial size of the depth-first search's node table, so the kernel that grows the table runs too."""
 
 
-def compile_all() -> bool:
+def compile_all_kernels() -> bool:
     """Runs every kernel once on a small problem, and returns True on success. Cached kernels take only milliseconds.
 
     Two processes share the work, because compiling is slow and uses only one core.
@@ -41,7 +41,7 @@ def compile_all() -> bool:
 def compile_depth_first() -> None:
     """Compiles the zone check and the depth-first search, including the kernels for witnesses and for rehashing."""
     search = ObjectSearch(Problem(Register(), ()), BudgetMeter(Budget()), large=True)
-    with compile_threshold(0):
+    with override_compile_threshold(0):
         search.check_zones()
     search.run_depth_first(BudgetMeter(Budget()), 1)
     # Concurrent writes are followed by a read of a value that none of them wrote. A complete search would try every
@@ -66,13 +66,13 @@ def compile_transaction_loops() -> None:
         Op(process=n, f="txn", value=transaction, type=OK, result=transaction, invoked=n, returned=2 + n)
         for n, transaction in enumerate(transactions)
     ]
-    with compile_threshold(0):
+    with override_compile_threshold(0):
         analyze_history(History(ops), BudgetMeter(Budget(seconds=None)), of_lists=True)
 
 
 def _disable_compile_notice() -> None:
     """Silences the warning about compiling, because `main` prints its own notice."""
-    logging.getLogger(kernels.__name__).disabled = True
+    logging.getLogger(numba_helpers.__name__).disabled = True
 
 
 def main() -> int:
@@ -80,7 +80,7 @@ def main() -> int:
     meter = BudgetMeter(Budget(seconds=None))
     _disable_compile_notice()
     print("compiling the search ... ", end="", flush=True)
-    succeeded = compile_all()
+    succeeded = compile_all_kernels()
     print(f"{meter.elapsed_seconds():.1f} s")
     if succeeded:
         return 0

@@ -27,8 +27,8 @@ from typing import NamedTuple
 
 import numpy as np
 
-from .arrays import BoolArray, Int64Array, ProblemArrays, Refuted
-from .problem import NEVER
+from .array_encoding import BoolArray, Int64Array, ProblemArrays, Refuted
+from .problem_encoding import NEVER
 
 
 class _Observations(NamedTuple):
@@ -41,7 +41,7 @@ class _Observations(NamedTuple):
     first_observer: Int64Array
 
 
-def resolve(arrays: ProblemArrays) -> ProblemArrays | Refuted:
+def resolve_indeterminate_operations(arrays: ProblemArrays) -> ProblemArrays | Refuted:
     """Returns an equivalent problem with fewer indeterminate operations. `arrays.has_assignment_form` must be true."""
     assert arrays.has_assignment_form
     info_ops = np.flatnonzero(arrays.returned == NEVER)

@@ -23,7 +23,7 @@ In terms of that order:
 
 Each guarantee is thus a set of constraints "version a precedes or equals version b". If these constraints and real time
 form no cycle, they have a topological order, and if they do form one, no order can satisfy them. So the check is exact
-(see `order.py`).
+(see `version_block_order.py`).
 
 *Lists.* A read returns the entire content of the replica that served it, so the paper's definitions apply directly: the
 read must contain whatever the guarantee requires that replica to have.
@@ -41,9 +41,9 @@ from ..explain.value_lifetimes import NEVER
 from ..history import Op
 from ..models.base import Model
 from ..models.lists import AppendList
-from ..search.problem import can_affect_verdict
-from . import lists, registers, staleness
-from .definitions import GUARANTEES, HOLDS, MONOTONIC_READS, READ_YOUR_WRITES, GuaranteeResult
+from ..search.problem_encoding import can_affect_verdict
+from . import list_guarantees, register_guarantees, staleness
+from .guarantee_definitions import GUARANTEES, HOLDS, MONOTONIC_READS, READ_YOUR_WRITES, GuaranteeResult
 from .staleness import StaleRead, StaleReads
 
 SESSIONS = "one process number on one key; after an info a client goes on under a new number, as a new session"
@@ -58,16 +58,16 @@ class ObjectGuarantees(NamedTuple):
     stale: StaleReads | None
 
 
-def analyze_object(model: Model, operations: Sequence[Op], lost: int = NEVER) -> ObjectGuarantees:
+def check_object_session_guarantees(model: Model, operations: Sequence[Op], lost: int = NEVER) -> ObjectGuarantees:
     """Checks the session guarantees of one object and finds its stale reads.
 
     From the position `lost` on, reads lack an update that was lost for good. They will never catch up, so they do not
     count as stale.
     """
     if not isinstance(model, AppendList):
-        return ObjectGuarantees(*registers.analyze_register(model, operations, lost))
+        return ObjectGuarantees(*register_guarantees.check_register_session_guarantees(model, operations, lost))
     relevant_ops = [op for op in operations if can_affect_verdict(model, op)]
-    results = lists.check_guarantees(model.init, relevant_ops)
+    results = list_guarantees.check_list_session_guarantees(model.init, relevant_ops)
     stale_reads = None
     is_decided = any(result.holds is not None for result in results.values())
     if is_decided and not model.init:
@@ -89,13 +89,15 @@ def summarize_guarantees(
       `events`. It is null if staleness could not be determined.
     - `sentence`: a summary in English, which is empty if nothing is known.
     """
-    objects = [analyze_object(model, ops, lost.get(key, NEVER)) for key, ops in invalid_objects.items()]
+    objects = [
+        check_object_session_guarantees(model, ops, lost.get(key, NEVER)) for key, ops in invalid_objects.items()
+    ]
     results = {}
     for name in GUARANTEES:
         results[name] = _combine_results([analysis.guarantees[name] for analysis in objects], undecided_keys)
 
     stale_by_object = [analysis.stale for analysis in objects if analysis.stale is not None]
-    worst = sorted(chain.from_iterable(stale.worst for stale in stale_by_object), key=staleness.stalest_first)
+    worst = sorted(chain.from_iterable(stale.worst for stale in stale_by_object), key=staleness.stalest_first_sort_key)
     stale_reads = None
     if stale_by_object:
         events = sorted(chain.from_iterable(stale.events for stale in stale_by_object))

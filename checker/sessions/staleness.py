@@ -7,7 +7,7 @@ The exact age cannot be known, so there are two bounds. The lower bound runs fro
 can have taken effect to the invocation of the read. The upper bound runs from the first moment at which any update can
 have replaced the value to the return of the read.
 
-This module finds the stale reads of lists. `registers.py` finds those of registers.
+This module finds the stale reads of lists. `register_guarantees.py` finds those of registers.
 """
 
 from __future__ import annotations
@@ -20,7 +20,13 @@ import msgspec
 
 from ..explain.value_lifetimes import NEVER
 from ..history import OK, Op, freeze
-from .lists import MAX_COMPARISONS, Elements, ElementsByRead, read_elements, representative_reads
+from .list_guarantees import (
+    MAX_COMPARISONS,
+    Elements,
+    ElementsByRead,
+    get_elements_returned_by_read,
+    select_reads_covering_all_orders,
+)
 
 MAX_WORST_READS = 20
 """The number of stale reads that are described in detail, the stalest first."""
@@ -48,7 +54,7 @@ class StaleReads(NamedTuple):
     events: list[int]
 
 
-class _Append(NamedTuple):
+class _EffectiveAppend(NamedTuple):
     """An append that took effect. It had certainly done so by the position `end`, whose timestamp is `end_time`."""
 
     invoked: int
@@ -58,14 +64,14 @@ class _Append(NamedTuple):
     element: Hashable = None
 
 
-_NO_APPEND = _Append(NEVER, None, NEVER, None)
+_NO_APPEND = _EffectiveAppend(NEVER, None, NEVER, None)
 
 
 class _StaleListRead(NamedTuple):
     """A stale read, and the first append that it lacks although that append had certainly taken effect."""
 
     op: Op
-    first_missed: _Append
+    first_missed: _EffectiveAppend
 
 
 def find_stale_list_reads(operations: Sequence[Op], until: int = NEVER) -> StaleReads | None:
@@ -75,9 +81,9 @@ def find_stale_list_reads(operations: Sequence[Op], until: int = NEVER) -> Stale
     Returns None if they disagree and are too many to compare, or if an element was read before it was appended.
     """
     reads = [op for op in operations if op.f == "read" and op.type == OK]
-    lists = {op.invoked: read_elements(op) for op in reads}
+    lists = {op.invoked: get_elements_returned_by_read(op) for op in reads}
     appends_by_element = _find_effective_appends(operations, reads, lists)
-    representatives = representative_reads(reads, lists)
+    representatives = select_reads_covering_all_orders(reads, lists)
     if any(append.end < append.invoked for append in appends_by_element.values()):
         return None
     if len(representatives) > 1 and len(reads) * len(appends_by_element) > MAX_COMPARISONS:
@@ -93,17 +99,17 @@ def find_stale_list_reads(operations: Sequence[Op], until: int = NEVER) -> Stale
         appends = list(appends_by_element.values())
         stale = _find_stale_divergent_reads(reads, lists, appends)
 
-    worst = sorted(stale, key=_certain_age, reverse=True)[:MAX_WORST_READS]
+    worst = sorted(stale, key=_staleness_lower_bound, reverse=True)[:MAX_WORST_READS]
     measured = [_measure_staleness(read, appends, set(lists[read.op.invoked])) for read in worst]
     events = [read.op.invoke_index for read in stale[:MAX_LISTED_EVENTS] if read.op.invoke_index is not None]
-    return StaleReads(len(stale), sorted(measured, key=stalest_first), events)
+    return StaleReads(len(stale), sorted(measured, key=stalest_first_sort_key), events)
 
 
 def _find_stale_prefixes(
-    reads: Sequence[Op], lists: ElementsByRead, appends: Sequence[_Append]
+    reads: Sequence[Op], lists: ElementsByRead, appends: Sequence[_EffectiveAppend]
 ) -> list[_StaleListRead]:
     """Finds the stale reads if all reads agree: a read of length n then lacks exactly `appends[n:]`."""
-    earliest_from = _earliest_by_suffix(appends)
+    earliest_from = _find_earliest_append_per_suffix(appends)
     stale = []
     for op in reads:
         length = len(lists[op.invoked])
@@ -113,7 +119,7 @@ def _find_stale_prefixes(
 
 
 def _find_stale_divergent_reads(
-    reads: Sequence[Op], lists: ElementsByRead, appends: Sequence[_Append]
+    reads: Sequence[Op], lists: ElementsByRead, appends: Sequence[_EffectiveAppend]
 ) -> list[_StaleListRead]:
     """Finds the stale reads if the reads disagree on the order, by comparing each read with all appends."""
     prefixes = _find_proper_prefixes(set(lists.values()))
@@ -140,7 +146,7 @@ def _find_proper_prefixes(lists: Collection[Elements]) -> set[Elements]:
 
 def _find_effective_appends(
     operations: Sequence[Op], reads: Sequence[Op], lists: ElementsByRead
-) -> dict[Hashable, _Append]:
+) -> dict[Hashable, _EffectiveAppend]:
     """Maps each element to its append, if that was acknowledged or read. The earlier of those two events becomes its
     `end`.
     """
@@ -154,7 +160,9 @@ def _find_effective_appends(
         element = freeze(op.value)
         if op.type == OK or element in first_read:
             proof = min(op, first_read.get(element, op), key=_return_position)
-            appends[element] = _Append(op.invoked, op.invoke_time, _return_position(proof), proof.return_time, element)
+            appends[element] = _EffectiveAppend(
+                op.invoked, op.invoke_time, _return_position(proof), proof.return_time, element
+            )
     return appends
 
 
@@ -164,7 +172,7 @@ def _return_position(op: Op) -> int:
     return op.returned
 
 
-def _measure_staleness(read: _StaleListRead, appends: Sequence[_Append], present: set[Hashable]) -> StaleRead:
+def _measure_staleness(read: _StaleListRead, appends: Sequence[_EffectiveAppend], present: set[Hashable]) -> StaleRead:
     op, first_missed = read
     missing = [append for append in appends if append.element not in present]
     certain_count = sum(1 for append in missing if append.end < op.invoked)
@@ -180,7 +188,7 @@ def _measure_staleness(read: _StaleListRead, appends: Sequence[_Append], present
     return make_stale_read(op, first_missed.end_time, earliest.invoke_time, certain_count, len(possibly_missed))
 
 
-def _earliest_by_suffix(appends: Sequence[_Append]) -> list[_Append]:
+def _find_earliest_append_per_suffix(appends: Sequence[_EffectiveAppend]) -> list[_EffectiveAppend]:
     """Returns, for each index i, the append with the smallest `end` in `appends[i:]`."""
     earliest = list(appends)
     for index in range(len(appends) - 2, -1, -1):
@@ -189,7 +197,7 @@ def _earliest_by_suffix(appends: Sequence[_Append]) -> list[_Append]:
     return earliest
 
 
-def _certain_age(read: _StaleListRead) -> int:
+def _staleness_lower_bound(read: _StaleListRead) -> int:
     """Returns the lower bound of a read's staleness: in nanoseconds, or in events if there are no timestamps."""
     if read.first_missed.end_time is None or read.op.invoke_time is None:
         return read.op.invoked - read.first_missed.end
@@ -217,6 +225,6 @@ def _milliseconds_between(start_ns: int | None, end_ns: int | None) -> float | N
     return round((end_ns - start_ns) / 1e6, 3)
 
 
-def stalest_first(read: StaleRead) -> tuple[float, int]:
+def stalest_first_sort_key(read: StaleRead) -> tuple[float, int]:
     """Returns a sort key that puts the stalest read first."""
     return (-(read.milliseconds_at_least or 0.0), -read.versions_at_least)

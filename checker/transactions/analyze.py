@@ -1,12 +1,12 @@
 """Checks a history of transactions against a consistency model, and builds the verdict with its explanation.
 
-The analysis flattens the history into a table (`table.py`), infers the dependencies between transactions
+The analysis flattens the history into a table (`transaction_table.py`), infers the dependencies between transactions
 (`list_append.py` or `rw_register.py`), searches the dependency graph for cycles (`cycles.py`), and maps the anomalies
 to consistency models (`consistency.py`).
 
 A forbidden cycle of edges that are certain rules the model out. Without such a cycle, the model holds if the version
-order is known, as it mostly is for lists. Otherwise the verdict is valid only if `order_search.py` finds a version
-order that produces no forbidden cycle.
+order is known, as it mostly is for lists. Otherwise the verdict is valid only if `version_order_search.py` finds a
+version order that produces no forbidden cycle.
 
 Whether a kind of cycle exists is decided in linear time, and only the search for its shortest instance has a limit. If
 reaching that limit leaves open whether the model holds, the verdict is unknown.
@@ -21,16 +21,16 @@ from ..budget import BudgetMeter, OutOfBudgetError
 from ..explain import rules
 from ..history import History
 from ..verdict import INVALID, UNKNOWN, VALID, Verdict
-from . import consistency, explain, list_append, order_search, rw_register
-from .constraints import G2_ITEM, OrderFacts
+from . import consistency, explain, list_append, rw_register, version_order_search
 from .cycles import Cycle, CycleReport, find_cycles
-from .findings import Anomaly, AnomalyExample, Findings
 from .graph import DependencyGraph
-from .kernels import RW
+from .inferred_dependencies import Anomaly, AnomalyExample, Findings
 from .lost_writes import find_lost_writes
-from .refutation import Refutation
-from .table import TransactionTable, build_table
-from .visibility import find_visibility_anomaly
+from .numba_kernels import RW
+from .transaction_table import TransactionTable, build_transaction_table
+from .version_order_constraints import G2_ITEM, OrderFacts
+from .violation_proof import Refutation
+from .visibility_anomalies import find_visibility_anomaly
 
 ALGORITHM_NAME = "dependency graph"
 _COMMON_NAMES = {
@@ -41,7 +41,7 @@ _COMMON_NAMES = {
 """Everyday descriptions of some anomalies. For these, the verdict also names a read as the impossible operation."""
 
 
-class Analysis:
+class TransactionAnalysis:
     """The anomalies and cycles of a history.
 
     `incomplete_reason` is set if the analysis could not be finished. `refutation` is set if a model was ruled out by
@@ -74,7 +74,7 @@ class Analysis:
 
 def analyze_history(
     history: History, meter: BudgetMeter, *, of_lists: bool, linearizable_keys: bool = False
-) -> Analysis:
+) -> TransactionAnalysis:
     """Infers the dependencies of a history and searches them for cycles.
 
     The history is list-append if `of_lists` is true, and rw-register otherwise. Raises `HistoryError` if an operation
@@ -83,7 +83,7 @@ def analyze_history(
     cycles = CycleReport()
     findings = Findings(TransactionTable(history.operations))
     try:
-        table = build_table(history, meter, of_lists=of_lists)
+        table = build_transaction_table(history, meter, of_lists=of_lists)
         # Dependency inference holds about a dozen arrays per micro-operation at once, and as many per edge.
         meter.spend(1, 8 * (len(table.elements) + 16 * len(table.kind)))
         findings = Findings(table)
@@ -92,18 +92,18 @@ def analyze_history(
         else:
             rw_register.infer_dependencies(findings, meter, linearizable_keys=linearizable_keys)
     except OutOfBudgetError as error:
-        return Analysis(findings, cycles, f"{error} before all was inferred")
+        return TransactionAnalysis(findings, cycles, f"{error} before all was inferred")
     if findings.malformed_reason is not None:
-        return Analysis(findings, cycles, findings.malformed_reason)
+        return TransactionAnalysis(findings, cycles, findings.malformed_reason)
     try:
         meter.spend(1 + len(table.kind) // 64)
         find_cycles(DependencyGraph(table, findings.edges), findings.committed, cycles, meter)
     except OutOfBudgetError as error:
-        return Analysis(findings, cycles, f"{error} while cycles were searched")
-    return Analysis(findings, cycles)
+        return TransactionAnalysis(findings, cycles, f"{error} while cycles were searched")
+    return TransactionAnalysis(findings, cycles)
 
 
-class Decision(NamedTuple):
+class ConsistencyDecision(NamedTuple):
     """States whether a consistency model holds.
 
     `reason` explains an unknown verdict. `unorderable` is set if the verdict is invalid because these transactions have
@@ -115,48 +115,60 @@ class Decision(NamedTuple):
     unorderable: OrderFacts | None = None
 
 
-def decide_consistency(analysis: Analysis, consistency_model: str, meter: BudgetMeter) -> Decision:
+def decide_consistency(
+    analysis: TransactionAnalysis, consistency_model: str, meter: BudgetMeter
+) -> ConsistencyDecision:
     """Decides whether the consistency model holds, without building an explanation."""
     counts = analysis.anomaly_counts()
-    if _forbids_any(consistency_model, counts):
-        return Decision(INVALID)
+    if _forbids_any_anomaly(consistency_model, counts):
+        return ConsistencyDecision(INVALID)
     # A search that stopped early may have missed a kind of cycle that this model forbids.
     incomplete_reason = analysis.incomplete_reason or "; ".join(analysis.cycles.limit_messages)
     if incomplete_reason:
-        return Decision(UNKNOWN, incomplete_reason)
-    query = consistency.order_query(consistency_model)
-    if query.stronger_model and _forbids_any(query.stronger_model, counts):
-        return _stronger_model_fails(consistency_model, query.stronger_model, f"there are {_format_counts(counts)}")
+        return ConsistencyDecision(UNKNOWN, incomplete_reason)
+    query = consistency.get_version_order_requirements(consistency_model)
+    if query.stronger_model and _forbids_any_anomaly(query.stronger_model, counts):
+        return _undecided_because_stronger_model_fails(
+            consistency_model, query.stronger_model, f"there are {_format_counts(counts)}"
+        )
     findings = analysis.findings
     if query.cycle_kind is None or findings.build_order_facts is None:
-        return Decision(VALID)
+        return ConsistencyDecision(VALID)
     # Without a cycle there is a serial execution, and unread appends can take whatever order it gives them. Cycles that
     # need a kind of edge that this model ignores, such as the real-time edge of a stale read, do not prevent that.
     serializable_model = consistency.SERIALIZABLE_BY_SUFFIX[query.suffix]
-    if findings.is_list_append and (query.cycle_kind == G2_ITEM or not _forbids_any(serializable_model, counts)):
-        return Decision(VALID)
+    if findings.is_list_append and (
+        query.cycle_kind == G2_ITEM or not _forbids_any_anomaly(serializable_model, counts)
+    ):
+        return ConsistencyDecision(VALID)
     try:
         facts = findings.build_order_facts()
-        unorderable = order_search.find_unorderable_subset(facts, query.cycle_kind, query.suffix, meter)
-    except (OutOfBudgetError, order_search.UndecidedError) as error:
+        unorderable = version_order_search.find_transactions_without_valid_order(
+            facts, query.cycle_kind, query.suffix, meter
+        )
+    except (OutOfBudgetError, version_order_search.UndecidedError) as error:
         reason = (
             "the reads do not show the order of all writes, "
             f"and the search for an order that is {consistency_model} found none: {error}. "
             "Anomalies that do not depend on this order are excluded"
         )
-        return Decision(UNKNOWN, reason)
+        return ConsistencyDecision(UNKNOWN, reason)
     if unorderable is None:
-        return Decision(VALID)
+        return ConsistencyDecision(VALID)
     if query.stronger_model:
-        return _stronger_model_fails(consistency_model, query.stronger_model, "no order of the versions allows it")
-    return Decision(INVALID, unorderable=unorderable)
+        return _undecided_because_stronger_model_fails(
+            consistency_model, query.stronger_model, "no order of the versions allows it"
+        )
+    return ConsistencyDecision(INVALID, unorderable=unorderable)
 
 
-def _forbids_any(consistency_model: str, counts: dict[str, int]) -> bool:
-    return any(consistency.forbids(consistency_model, kind) for kind in counts)
+def _forbids_any_anomaly(consistency_model: str, counts: dict[str, int]) -> bool:
+    return any(consistency.model_forbids_anomaly(consistency_model, kind) for kind in counts)
 
 
-def _stronger_model_fails(consistency_model: str, stronger_model: str, cause: str) -> Decision:
+def _undecided_because_stronger_model_fails(
+    consistency_model: str, stronger_model: str, cause: str
+) -> ConsistencyDecision:
     """Returns an unknown result for a consistency model that can only be confirmed through a stronger one, which is
     violated.
     """
@@ -164,29 +176,31 @@ def _stronger_model_fails(consistency_model: str, stronger_model: str, cause: st
         f"the checker can't find all that {consistency_model} forbids, "
         f"and the stronger {stronger_model} does not hold: {cause}"
     )
-    return Decision(UNKNOWN, reason)
+    return ConsistencyDecision(UNKNOWN, reason)
 
 
-def build_verdict(analysis: Analysis, model_name: str, consistency_model: str, meter: BudgetMeter) -> Verdict:
+def build_verdict(
+    analysis: TransactionAnalysis, model_name: str, consistency_model: str, meter: BudgetMeter
+) -> Verdict:
     """Returns the verdict for the requested consistency model, with its explanation."""
     decision = decide_consistency(analysis, consistency_model, meter)
-    stronger_model = consistency.order_query(consistency_model).stronger_model
+    stronger_model = consistency.get_version_order_requirements(consistency_model).stronger_model
     if decision.verdict == UNKNOWN and stronger_model and analysis.incomplete_reason is None:
         with contextlib.suppress(OutOfBudgetError):
             anomaly = find_visibility_anomaly(analysis.findings, analysis.cycles, consistency_model, meter)
             if anomaly:
                 analysis.anomalies[anomaly.kind] = anomaly
-                decision = Decision(INVALID)
+                decision = ConsistencyDecision(INVALID)
     if decision.unorderable is not None:
         refutation = Refutation(analysis.findings, decision.unorderable, consistency_model, meter)
-        analysis = Analysis(analysis.findings, analysis.cycles, refutation=refutation)
-    if decision.verdict == INVALID and consistency.forbids(consistency_model, rules.LOST_WRITE):
+        analysis = TransactionAnalysis(analysis.findings, analysis.cycles, refutation=refutation)
+    if decision.verdict == INVALID and consistency.model_forbids_anomaly(consistency_model, rules.LOST_WRITE):
         lost_writes = find_lost_writes(analysis.findings, meter)
         if lost_writes:
             analysis.anomalies[lost_writes.kind] = lost_writes
 
     counts = analysis.anomaly_counts()
-    violations = [kind for kind in counts if consistency.forbids(consistency_model, kind)]
+    violations = [kind for kind in counts if consistency.model_forbids_anomaly(consistency_model, kind)]
     holds = {VALID: True, INVALID: False}.get(decision.verdict)
     verdict = Verdict(
         verdict=decision.verdict,
@@ -195,7 +209,7 @@ def build_verdict(analysis: Analysis, model_name: str, consistency_model: str, m
         way=ALGORITHM_NAME,
         operations=len(analysis.findings.table.operations),
         anomalies=_anomalies_to_json(analysis, violations),
-        consistency={"asked": consistency_model, "holds": holds, **consistency.summarize_models(counts)},
+        consistency={"asked": consistency_model, "holds": holds, **consistency.classify_models_by_anomalies(counts)},
     )
     if violations:
         _add_counterexample(verdict, analysis, violations, consistency_model)
@@ -208,7 +222,9 @@ def build_verdict(analysis: Analysis, model_name: str, consistency_model: str, m
     return verdict
 
 
-def _add_counterexample(verdict: Verdict, analysis: Analysis, violations: list[str], consistency_model: str) -> None:
+def _add_counterexample(
+    verdict: Verdict, analysis: TransactionAnalysis, violations: list[str], consistency_model: str
+) -> None:
     """Fills in the explanation and the transactions of the most severe violation, which is `violations[0]`."""
     operations = analysis.findings.table.operations
     cycle = _select_cycle(analysis, violations)
@@ -216,20 +232,20 @@ def _add_counterexample(verdict: Verdict, analysis: Analysis, violations: list[s
         anomaly = next(analysis.anomalies[kind] for kind in violations if kind in analysis.anomalies)
         txns = list(anomaly.examples[0].txns)
     else:
-        txns = [step.source for step in explain.steps_in_display_order(cycle)]
+        txns = [step.source for step in explain.rotate_cycle_for_display(cycle)]
     verdict.core = [operations[txn].as_dict() for txn in txns]
     if violations[0] in _COMMON_NAMES:
         verdict.first_impossible = operations[_find_stale_reader(analysis, cycle, txns)].as_dict()
     verdict.explanation = _explain_violations(analysis, violations, cycle, consistency_model)
 
 
-def _select_cycle(analysis: Analysis, violations: list[str]) -> Cycle | None:
+def _select_cycle(analysis: TransactionAnalysis, violations: list[str]) -> Cycle | None:
     """Returns the forbidden cycle to explain: the most severe one, and among those the shortest."""
     cycles = [analysis.cycles.shortest[kind] for kind in violations if kind in analysis.cycles.shortest]
     return min(cycles, key=lambda cycle: (rules.severity(cycle.kind), len(cycle.steps)), default=None)
 
 
-def _find_stale_reader(analysis: Analysis, cycle: Cycle | None, txns: list[int]) -> int:
+def _find_stale_reader(analysis: TransactionAnalysis, cycle: Cycle | None, txns: list[int]) -> int:
     """Returns the transaction among `txns` that missed a write: the source of an rw edge, or else the last one."""
     if analysis.refutation and analysis.refutation.proof:
         cycle = analysis.refutation.proof[0].cycle
@@ -244,11 +260,13 @@ def _format_counts(counts: dict[str, int]) -> str:
     return ", ".join(f"{kind} ({count:,}{_COMMON_NAMES.get(kind, '')})" for kind, count in counts.items())
 
 
-def _explain_violations(analysis: Analysis, violations: list[str], cycle: Cycle | None, consistency_model: str) -> str:
+def _explain_violations(
+    analysis: TransactionAnalysis, violations: list[str], cycle: Cycle | None, consistency_model: str
+) -> str:
     """Returns a summary line, the first example of each non-cycle anomaly, and the cycle or the refutation."""
     counts = analysis.anomaly_counts()
     summary = f"Not {consistency_model}: {_format_counts({kind: counts[kind] for kind in violations})}"
-    remaining_models = consistency.summarize_models(counts)["may_hold"]
+    remaining_models = consistency.classify_models_by_anomalies(counts)["may_hold"]
     if remaining_models:
         summary += f"; it may still be {', '.join(remaining_models)}"
     lines = [f"{summary}."]
@@ -265,7 +283,7 @@ def _explain_violations(analysis: Analysis, violations: list[str], cycle: Cycle 
     return "\n".join(lines)
 
 
-def _anomalies_to_json(analysis: Analysis, violations: list[str]) -> dict[str, Any]:
+def _anomalies_to_json(analysis: TransactionAnalysis, violations: list[str]) -> dict[str, Any]:
     """Returns, for each kind of anomaly, its count, whether the model forbids it, examples, and the shortest cycle."""
     operations = analysis.findings.table.operations
     entries: dict[str, Any] = {}
@@ -278,7 +296,7 @@ def _anomalies_to_json(analysis: Analysis, violations: list[str]) -> dict[str, A
         if cycle:
             entry["cycle"] = explain.cycle_to_json(cycle, analysis.findings)
             entry["transactions"] = [
-                operations[step.source].as_dict() for step in explain.steps_in_display_order(cycle)
+                operations[step.source].as_dict() for step in explain.rotate_cycle_for_display(cycle)
             ]
         entries[kind] = entry
     return entries

@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 from ..explain.rules import LOST_WRITE
 from ..models.base import ModelError
-from .constraints import G2_ITEM, G_NONADJACENT, G_SINGLE, PROCESS_SUFFIX, REALTIME_SUFFIX
+from .version_order_constraints import G2_ITEM, G_NONADJACENT, G_SINGLE, PROCESS_SUFFIX, REALTIME_SUFFIX
 
 STRICT = "strict-serializable"
 SUFFIXES = ("", PROCESS_SUFFIX, REALTIME_SUFFIX)
@@ -25,7 +25,8 @@ SERIALIZABLE_BY_SUFFIX = {"": "serializable", PROCESS_SUFFIX: "strong-session-se
 """The models that forbid every cycle, by the kind of edges that they add to the dependencies."""
 CYCLE_KINDS = ("G0", "G1c", "G-single", "G-nonadjacent", "G2-item")
 
-# `visibility.py` finds these anomalies. They are searched for only if the dependency cycles leave the verdict open.
+# `visibility_anomalies.py` finds these anomalies. They are searched for only if the dependency cycles leave the verdict
+# open.
 OBSERVED_TXN_VANISHES = "observed-transaction-vanishes"
 FRACTURED_READ = "fractured-read"
 G_MONOTONIC = "G-monotonic"
@@ -159,7 +160,7 @@ class OrderQuery(NamedTuple):
     stronger_model: str | None = None
 
 
-def order_query(model: str) -> OrderQuery:
+def get_version_order_requirements(model: str) -> OrderQuery:
     stronger_model = _CONFIRMED_THROUGH.get(model)
     forbidden = _forbidden_anomalies(stronger_model or model)
     for kind in (G2_ITEM, G_NONADJACENT, G_SINGLE):
@@ -169,7 +170,7 @@ def order_query(model: str) -> OrderQuery:
     return OrderQuery(None, "", stronger_model)
 
 
-def canonical_name(name: str) -> str:
+def resolve_consistency_model_alias(name: str) -> str:
     """Resolves an alias of a model. Raises `ModelError`, with a suggestion, if the name is unknown."""
     model = ALIASES.get(name, name)
     if model in WEAKER_MODELS:
@@ -182,12 +183,12 @@ def canonical_name(name: str) -> str:
 
 
 @cache
-def forbids(model: str, anomaly: str) -> bool:
+def model_forbids_anomaly(model: str, anomaly: str) -> bool:
     """Checks whether the consistency model forbids the anomaly."""
     return not _with_implied_anomalies(anomaly).isdisjoint(_forbidden_anomalies(model))
 
 
-def summarize_models(anomalies: Iterable[str]) -> Mapping[str, list[str]]:
+def classify_models_by_anomalies(anomalies: Iterable[str]) -> Mapping[str, list[str]]:
     """Classifies the consistency models by whether a history with these anomalies can satisfy them.
 
     `all_not` lists the models that are ruled out, `not` the weakest of those, and `may_hold` the strongest of the rest.
@@ -198,7 +199,9 @@ def summarize_models(anomalies: Iterable[str]) -> Mapping[str, list[str]]:
 
 @cache
 def _classify_models(anomalies: frozenset[str]) -> tuple[tuple[str, ...], tuple[str, ...], tuple[str, ...]]:
-    ruled_out = tuple(model for model in WEAKER_MODELS if any(forbids(model, anomaly) for anomaly in anomalies))
+    ruled_out = tuple(
+        model for model in WEAKER_MODELS if any(model_forbids_anomaly(model, anomaly) for anomaly in anomalies)
+    )
     weakest_ruled_out = tuple(model for model in ruled_out if set(WEAKER_MODELS[model]).isdisjoint(ruled_out))
     remaining = [model for model in WEAKER_MODELS if model not in ruled_out]
     implied = {weaker for model in remaining for weaker in WEAKER_MODELS[model]}
@@ -215,7 +218,7 @@ def _forbidden_anomalies(model: str) -> frozenset[str]:
 
 
 def _with_implied_anomalies(anomaly: str) -> set[str]:
-    kind, suffix = split_suffix(anomaly)
+    kind, suffix = split_anomaly_name_suffix(anomaly)
     anomalies = {anomaly}
     for implied in _IMPLIED_ANOMALIES.get(kind, ()):
         anomalies |= _with_implied_anomalies(implied + suffix)
@@ -225,7 +228,7 @@ def _with_implied_anomalies(anomaly: str) -> set[str]:
     return anomalies
 
 
-def split_suffix(anomaly: str) -> tuple[str, str]:
+def split_anomaly_name_suffix(anomaly: str) -> tuple[str, str]:
     """Splits an anomaly's name into its kind and its suffix, which is "-process", "-realtime" or empty."""
     for suffix in (PROCESS_SUFFIX, REALTIME_SUFFIX):
         if anomaly.endswith(suffix):

@@ -27,10 +27,10 @@ import msgspec
 import numpy as np
 
 from ..budget import BudgetMeter
-from . import kernels
+from . import numba_kernels
 from .graph import CsrGraph, DependencyGraph
-from .jit import compile_parts_if_large, run_kernel
-from .kernels import (
+from .jit import compile_kernels_if_total_input_is_large, run_kernel
+from .numba_kernels import (
     AUXILIARY,
     BASE_ONLY,
     LEADING_RW,
@@ -43,7 +43,7 @@ from .kernels import (
     WW,
     PathRule,
 )
-from .table import NEVER, Ints
+from .transaction_table import NEVER, Ints
 
 _MAX_COMPONENTS = 1_000
 """At most this many strongly connected components are searched for cycles. The rest are only counted."""
@@ -136,28 +136,28 @@ _IMPLIED_BY = {"G1c": ("G0",), "G-nonadjacent": ("G-single",), "G2-item": ("G-si
 
 def find_cycles(graph: DependencyGraph, committed: Ints, report: CycleReport, meter: BudgetMeter) -> None:
     """Adds the cycles of the graph to `report`. After an `OutOfBudgetError`, `report` has the cycles found so far."""
-    _charge_graph_pass(meter, graph)
+    _charge_budget_for_graph_pass(meter, graph)
     if not graph.is_acyclic(_DEPENDENCIES):
-        with compile_parts_if_large(len(graph.target)):
-            _search_components(graph, list(_PATTERNS), 0, report, meter)
+        with compile_kernels_if_total_input_is_large(len(graph.target)):
+            _search_components_for_cycles(graph, list(_PATTERNS), 0, report, meter)
     realtime_kinds = _kinds_closed_by_real_time(graph, _kinds_without_cycle(graph, 0))
     # A process runs one transaction at a time, so process order is a subset of real-time order. If real time closes no
     # cycle, neither do process edges.
     if not realtime_kinds:
         return
-    _charge_graph_pass(meter, graph)
+    _charge_budget_for_graph_pass(meter, graph)
     process_graph = graph.with_process_edges(committed)
     kinds_needing_real_time = _kinds_without_cycle(process_graph, PROCESS)
     process_kinds = [kind for kind in realtime_kinds if kind not in kinds_needing_real_time]
     if process_kinds:
-        with compile_parts_if_large(len(process_graph.target)):
-            _search_components(process_graph, process_kinds, PROCESS, report, meter)
+        with compile_kernels_if_total_input_is_large(len(process_graph.target)):
+            _search_components_for_cycles(process_graph, process_kinds, PROCESS, report, meter)
     for kind in realtime_kinds:
         if kind in kinds_needing_real_time:
             _find_realtime_cycle(graph, kind, report, meter)
 
 
-def _charge_graph_pass(meter: BudgetMeter, graph: CsrGraph) -> None:
+def _charge_budget_for_graph_pass(meter: BudgetMeter, graph: CsrGraph) -> None:
     """Charges the budget for the time and memory of one pass over the graph."""
     edge_count = len(graph.target)
     meter.spend(1 + edge_count // _EDGES_PER_BUDGET_STEP, 8 * (8 * graph.node_count + 5 * edge_count))
@@ -233,19 +233,21 @@ def _find_realtime_starts(graph: DependencyGraph, kind: str) -> tuple[Ints, Ints
     order = np.argsort(component, kind="stable")
     earliest = np.full(search_graph.node_count, NEVER, np.int64)
     earliest_via_rw = np.full(search_graph.node_count, NEVER, np.int64)
-    columns = kernels.GraphColumns(
+    columns = numba_kernels.GraphColumns(
         search_graph.first_edge, search_graph.target, search_graph.kind, np.zeros(0, np.int32), returned
     )
-    run_kernel(kernels.find_earliest_returns, columns, order, base_edges, earliest, earliest_via_rw)
+    run_kernel(numba_kernels.find_earliest_reachable_completions, columns, order, base_edges, earliest, earliest_via_rw)
     if kind == "G-single":
         # The kernel runs twice, because `earliest_via_rw` is correct only after the second pass.
-        run_kernel(kernels.find_earliest_returns, columns, order, base_edges, earliest, earliest_via_rw)
+        run_kernel(
+            numba_kernels.find_earliest_reachable_completions, columns, order, base_edges, earliest, earliest_via_rw
+        )
         earliest = earliest_via_rw
     starts = np.flatnonzero(earliest[: graph.txn_count] < graph.table.invoked)
     return starts, earliest[starts]
 
 
-def _search_components(
+def _search_components_for_cycles(
     graph: DependencyGraph, kinds: list[str], extra_edges: int, report: CycleReport, meter: BudgetMeter
 ) -> None:
     """Searches each strongly connected component for these kinds of cycles, which may also use `extra_edges`."""
@@ -339,7 +341,7 @@ class _ComponentSearch:
             if len(starts):
                 edge_kinds[batch] = 0
                 rest = CsrGraph(subgraph.source, subgraph.target, edge_kinds, subgraph.node_count, subgraph.txn_count)
-                _charge_graph_pass(self.meter, rest)
+                _charge_budget_for_graph_pass(self.meter, rest)
                 component, starts = _keep_edges_on_cycles(rest, mask, starts)
                 round_size *= 4
         if visits_left <= 0:
@@ -388,7 +390,7 @@ def _keep_edges_on_cycles(graph: CsrGraph, mask: int, edges: Ints) -> tuple[Ints
 
 
 class _PathFinder:
-    """Runs `kernels.find_shortest_path` on one graph, and reuses its buffers from one search to the next."""
+    """Runs `numba_kernels.find_shortest_path` on one graph, and reuses its buffers from one search to the next."""
 
     def __init__(self, graph: CsrGraph, returned: Ints | None = None) -> None:
         if returned is None:
@@ -397,7 +399,7 @@ class _PathFinder:
         self.returned = returned
         self.edges_visited = 0  # This counts the edges that the most recent search visited.
         columns = [np.zeros(2 * graph.node_count, np.int64) for _ in range(6)]
-        self._buffers = kernels.SearchBuffers._make([*columns, np.zeros(4, np.int64)])
+        self._buffers = numba_kernels.SearchBuffers._make([*columns, np.zeros(4, np.int64)])
 
     def find_shortest_path(
         self, starts: Ints, goals: Ints, limits: Ints, component: Ints, rule: PathRule, max_visits: int
@@ -405,12 +407,12 @@ class _PathFinder:
         """Returns the edges of a shortest path (empty if there is none), and the index of its start in `starts`."""
         graph = self.graph
         counters = self._buffers.counters
-        counters[kernels.EDGES_LEFT] = max_visits
-        columns = kernels.GraphColumns(graph.first_edge, graph.target, graph.kind, component, self.returned)
+        counters[numba_kernels.EDGES_LEFT] = max_visits
+        columns = numba_kernels.GraphColumns(graph.first_edge, graph.target, graph.kind, component, self.returned)
         endpoints = [column.astype(np.int64) for column in (starts, goals, limits)]
-        edge_count = run_kernel(kernels.find_shortest_path, *endpoints, columns, rule, self._buffers)
-        self.edges_visited = max_visits - int(counters[kernels.EDGES_LEFT])
-        return self._buffers.path[:edge_count][::-1].tolist(), int(counters[kernels.BEST_START])
+        edge_count = run_kernel(numba_kernels.find_shortest_path, *endpoints, columns, rule, self._buffers)
+        self.edges_visited = max_visits - int(counters[numba_kernels.EDGES_LEFT])
+        return self._buffers.path[:edge_count][::-1].tolist(), int(counters[numba_kernels.BEST_START])
 
 
 def _edges_to_steps(graph: DependencyGraph, edges: list[int]) -> tuple[CycleStep, ...]:
@@ -462,7 +464,7 @@ def _find_realtime_cycle(graph: DependencyGraph, kind: str, report: CycleReport,
     if kind in {"G-nonadjacent", "G2-item"} and {"G0-realtime", "G1c-realtime"} & report.counts.keys():
         # Paths of these kinds need not contain an rw edge, so the search might only find the known cycles again.
         return
-    _charge_graph_pass(meter, graph)
+    _charge_budget_for_graph_pass(meter, graph)
     all_starts, returned = _find_realtime_starts(graph, kind)
     invoked = graph.table.invoked[all_starts]
     starts = all_starts[np.argsort(invoked, kind="stable")[:_MAX_REALTIME_STARTS]]

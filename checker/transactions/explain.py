@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import Any
 
-from ..explain import phrases
+from ..explain import text_formatting
 from ..history import INFO, OK, Op
 from .cycles import Cycle, CycleStep
-from .findings import Findings
-from .kernels import PROCESS, REALTIME, RW, WR, WW
-from .table import WRITE, TransactionTable
+from .inferred_dependencies import Findings
+from .numba_kernels import PROCESS, REALTIME, RW, WR, WW
+from .transaction_table import WRITE, TransactionTable
 
 _MAX_ITEMS = 12
 """Limits the micro-operations that are printed for a transaction, and the elements that are printed for a list."""
@@ -21,7 +21,7 @@ _EDGE_NAMES = {WW: "ww", WR: "wr", RW: "rw", PROCESS: "process", REALTIME: "real
 
 def describe_cycle(cycle: Cycle, findings: Findings) -> str:
     """Lists the transactions of a cycle, and explains why each one precedes the next."""
-    steps = steps_in_display_order(cycle)
+    steps = rotate_cycle_for_display(cycle)
     names = _name_transactions(steps)
     omitted = range(_LEADING_STEPS, len(steps) - _TRAILING_STEPS)
     is_shortened = len(omitted) > 1
@@ -34,8 +34,8 @@ def describe_cycle(cycle: Cycle, findings: Findings) -> str:
         for txn, name in names.items()
         if name not in omitted_names
     ]
-    deductions = [f"  - {describe_step(step, findings, names)}." for step in steps[:-1]]
-    deductions.append(f"  - However, {describe_step(steps[-1], findings, names)}: a contradiction!")
+    deductions = [f"  - {describe_dependency_edge(step, findings, names)}." for step in steps[:-1]]
+    deductions.append(f"  - However, {describe_dependency_edge(steps[-1], findings, names)}: a contradiction!")
     if is_shortened:
         ellipsis = f"  ... ({len(omitted):,} more)"
         definitions.insert(_LEADING_STEPS, ellipsis)
@@ -45,7 +45,7 @@ def describe_cycle(cycle: Cycle, findings: Findings) -> str:
 
 def cycle_to_json(cycle: Cycle, findings: Findings) -> list[dict[str, str]]:
     """Returns one JSON object per step, with the two transactions, the kind of the edge, and the reason for it."""
-    steps = steps_in_display_order(cycle)
+    steps = rotate_cycle_for_display(cycle)
     names = _name_transactions(steps)
     return [
         {
@@ -58,7 +58,7 @@ def cycle_to_json(cycle: Cycle, findings: Findings) -> list[dict[str, str]]:
     ]
 
 
-def steps_in_display_order(cycle: Cycle) -> tuple[CycleStep, ...]:
+def rotate_cycle_for_display(cycle: Cycle) -> tuple[CycleStep, ...]:
     """Rotates a cycle so that its most surprising step comes last, where it is presented as the contradiction."""
     steps = cycle.steps
     for kind in (REALTIME, PROCESS, RW, WR):
@@ -72,7 +72,7 @@ def _name_transactions(steps: tuple[CycleStep, ...]) -> dict[int, str]:
     return {step.source: f"T{number}" for number, step in enumerate(steps, 1)}
 
 
-def describe_step(step: CycleStep, findings: Findings, names: dict[int, str]) -> str:
+def describe_dependency_edge(step: CycleStep, findings: Findings, names: dict[int, str]) -> str:
     """Returns "T1 < T2, because ..." for one step. `names` gives the name of each transaction."""
     return f"{names[step.source]} < {names[step.target]}, because {_explain_edge(step, findings, names)}"
 
@@ -149,7 +149,7 @@ def describe_transaction(table: TransactionTable, txn: int) -> str:
     mops = op.value
     if has_results:
         mops = op.result
-    body = ", ".join(_format_mop(mop, has_result=has_results) for mop in mops[:_MAX_ITEMS])
+    body = ", ".join(_format_micro_operation(mop, has_result=has_results) for mop in mops[:_MAX_ITEMS])
     if len(mops) > _MAX_ITEMS:
         body += f" and {len(mops) - _MAX_ITEMS} more"
     details = f"process {op.process}, invoked {_format_invocation_time(op)}"
@@ -158,7 +158,7 @@ def describe_transaction(table: TransactionTable, txn: int) -> str:
     return f"[{body}] ({details})"
 
 
-def _format_mop(mop: Any, *, has_result: bool) -> str:
+def _format_micro_operation(mop: Any, *, has_result: bool) -> str:
     function, key, value, *revision = mop
     function = str(function).removeprefix(":")
     if function == "append":
@@ -196,4 +196,4 @@ def _format_completion_time(op: Op) -> str:
 def _format_time(time_ns: int | None, recorded_index: int | None, event_index: int | None) -> str:
     if time_ns is not None and recorded_index is not None:
         return f"at {time_ns / 1e9:.6f} s"  # Recorded transactions are often only microseconds apart.
-    return phrases.at_time(time_ns, recorded_index, event_index)
+    return text_formatting.format_event_time(time_ns, recorded_index, event_index)

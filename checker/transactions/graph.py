@@ -13,9 +13,9 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from . import kernels
+from . import numba_kernels
 from .jit import run_kernel
-from .table import NEVER, Ints, TransactionTable
+from .transaction_table import NEVER, Ints, TransactionTable
 
 MIN_PAIRS_FOR_AUXILIARY_NODES = 256
 """`EdgeList.add_all_pairs` adds one edge per pair below this number of pairs, and uses auxiliary nodes otherwise."""
@@ -53,7 +53,7 @@ class EdgeList:
             return
         for source, source_mop in sources:
             for target, target_mop in distinct_targets:
-                if kind == kernels.WW:
+                if kind == numba_kernels.WW:
                     self.add(source, target, kind, target_mop)
                 else:
                     self.add(source, target, kind, source_mop)
@@ -74,11 +74,11 @@ class EdgeList:
         suffix = self.node_count + size  # The auxiliary node S(i) has the number suffix + i, for 0 <= i < size.
         self.node_count += 2 * size
         for index, (target, mop) in enumerate(targets):
-            self._edges.append((prefix + index + 1, target, kernels.AUXILIARY, mop))
-            self._edges.append((suffix + index, target, kernels.AUXILIARY, mop))
+            self._edges.append((prefix + index + 1, target, numba_kernels.AUXILIARY, mop))
+            self._edges.append((suffix + index, target, numba_kernels.AUXILIARY, mop))
             if index:
-                self._edges.append((prefix + index + 1, prefix + index, kernels.AUXILIARY, mop))
-                self._edges.append((suffix + index - 1, suffix + index, kernels.AUXILIARY, mop))
+                self._edges.append((prefix + index + 1, prefix + index, numba_kernels.AUXILIARY, mop))
+                self._edges.append((suffix + index - 1, suffix + index, numba_kernels.AUXILIARY, mop))
         for source, mop in sources:
             index = index_of_target.get(source, -1)
             if index > 0:
@@ -120,8 +120,12 @@ class CsrGraph:
         """
         if mask not in self._components_by_mask:
             component, *buffers = (np.full(self.node_count, -1, np.int32) for _ in range(6))
-            columns = kernels.GraphColumns(self.first_edge, self.target, self.kind, component, np.zeros(0, np.int64))
-            count = run_kernel(kernels.find_components, columns, mask | kernels.AUXILIARY, *buffers)
+            columns = numba_kernels.GraphColumns(
+                self.first_edge, self.target, self.kind, component, np.zeros(0, np.int64)
+            )
+            count = run_kernel(
+                numba_kernels.find_strongly_connected_components, columns, mask | numba_kernels.AUXILIARY, *buffers
+            )
             self._components_by_mask[mask] = component, count
         return self._components_by_mask[mask]
 
@@ -171,7 +175,7 @@ class DependencyGraph(CsrGraph):
         later = txns[1:][is_same_process]
         edges = EdgeList(self.node_count)
         edges.extend(self.source, self.target, self.kind, self.mop)
-        edges.extend(earlier, later, kernels.PROCESS, np.full(len(earlier), -1, np.int64))
+        edges.extend(earlier, later, numba_kernels.PROCESS, np.full(len(earlier), -1, np.int64))
         return DependencyGraph(table, edges)
 
     def completion_indices(self) -> Ints:

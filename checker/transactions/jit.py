@@ -1,4 +1,4 @@
-"""Runs the loops in `kernels.py`: as plain Python on small inputs, and compiled with numba on large ones."""
+"""Runs the loops in `numba_kernels.py`: as plain Python on small inputs, and compiled with numba on large ones."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ At the default, plain Python takes about 20 milliseconds, while importing numba 
 
 
 @contextlib.contextmanager
-def compile_threshold(element_count: int) -> Iterator[None]:
+def override_compile_threshold(element_count: int) -> Iterator[None]:
     """Within this context, compiles each kernel whose arrays have at least `element_count` elements in total."""
     _THRESHOLD_STACK.append(element_count)
     try:
@@ -26,13 +26,13 @@ def compile_threshold(element_count: int) -> Iterator[None]:
         _THRESHOLD_STACK.pop()
 
 
-def compile_parts_if_large(total_element_count: int) -> contextlib.AbstractContextManager[None]:
+def compile_kernels_if_total_input_is_large(total_element_count: int) -> contextlib.AbstractContextManager[None]:
     """Returns a context in which kernels are compiled even for small arrays, if the total input is large.
 
     If the whole input was large enough for compiled code, numba is already loaded, so the parts may as well use it.
     """
     if total_element_count >= _THRESHOLD_STACK[-1]:
-        return compile_threshold(0)
+        return override_compile_threshold(0)
     return contextlib.nullcontext()
 
 
@@ -41,11 +41,11 @@ def run_kernel(kernel: Callable[..., int], *arguments: Any) -> int:
 
     Each argument is a number, an array, or a named tuple of those. The kernel may modify the arrays in place.
     """
-    if sum(map(len, _arrays_in(arguments))) >= _THRESHOLD_STACK[-1]:
+    if sum(map(len, _find_arrays_in_arguments(arguments))) >= _THRESHOLD_STACK[-1]:
         # Imported here because most histories are short, and checking one takes less time than importing numba.
-        from ..search.kernels import compile_loop
+        from ..search.numba_helpers import jit_compile_with_callees
 
-        return int(compile_loop(cast("FunctionType", kernel))(*arguments))
+        return int(jit_compile_with_callees(cast("FunctionType", kernel))(*arguments))
     list_arguments = [_arrays_to_lists(argument) for argument in arguments]
     result = kernel(*list_arguments)
     for argument, list_argument in zip(arguments, list_arguments, strict=True):
@@ -55,7 +55,7 @@ def run_kernel(kernel: Callable[..., int], *arguments: Any) -> int:
     return result
 
 
-def _arrays_in(arguments: tuple[Any, ...]) -> list[Any]:
+def _find_arrays_in_arguments(arguments: tuple[Any, ...]) -> list[Any]:
     return [field for argument in arguments for field in _as_tuple(argument) if isinstance(field, np.ndarray)]
 
 

@@ -15,12 +15,12 @@ import numpy as np
 import numpy.typing as npt
 
 from ..budget import BudgetMeter
-from . import kernels
-from .constraints import INITIAL, ExternalRead, OrderFacts, WriteOrder
-from .findings import AnomalyExample, Findings, bad_read_example, lost_update_example
+from . import numba_kernels
+from .inferred_dependencies import AnomalyExample, Findings, make_anomalous_read_example, make_lost_update_example
 from .jit import run_kernel
-from .table import ABORTED, COMMITTED, INDETERMINATE, NEVER, READ, WRITE, Ints, TransactionTable
-from .version_order import VersionOrder, assumed_version_order, report_cyclic_versions
+from .transaction_table import ABORTED, COMMITTED, INDETERMINATE, NEVER, READ, WRITE, Ints, TransactionTable
+from .version_order import VersionOrder, derive_assumed_version_order, report_cyclic_versions
+from .version_order_constraints import INITIAL, ExternalRead, OrderFacts, WriteOrder
 
 _MOPS_PER_BUDGET_STEP = 64
 
@@ -41,7 +41,7 @@ class ListVersions:
         self.table = table
         key_count = len(table.keys)
         self.longest_read = np.full(key_count, -1, np.int64)
-        run_kernel(kernels.find_longest_reads, table.kind, table.key, table.length, self.longest_read)
+        run_kernel(numba_kernels.find_longest_reads, table.kind, table.key, table.length, self.longest_read)
         was_read = self.longest_read >= 0
         sizes = np.zeros(key_count, np.int64)
         sizes[was_read] = table.length[self.longest_read[was_read]]
@@ -56,7 +56,7 @@ class ListVersions:
         self._slots = np.full(1 << max(4, (2 * write_count).bit_length()), -1, np.int64)
         self.duplicate_appends = np.full(2, -1, np.int64)
         columns = table.kind, table.key, table.value, table.txn, table.status
-        run_kernel(kernels.index_writes, *columns, self._slots, self.duplicate_appends)
+        run_kernel(numba_kernels.build_write_hash_table, *columns, self._slots, self.duplicate_appends)
         self.writer = self.look_up_appends(self.key, self.value)
         self.position = np.full(len(table.kind), -1, np.int32)
         has_writer = self.writer >= 0
@@ -69,7 +69,7 @@ class ListVersions:
     def _mark_inconsistent_keys(self) -> None:
         table = self.table
         columns = table.kind, table.key, table.start, table.length, table.elements
-        run_kernel(kernels.find_prefix_mismatches, *columns, self.longest_read, self.mismatch)
+        run_kernel(numba_kernels.find_prefix_mismatches, *columns, self.longest_read, self.mismatch)
         self.is_consistent[table.key[self.mismatch >= 0]] = False
         # If an element occurs twice, the position of its append refers to only one of the occurrences.
         positions = np.flatnonzero(self.writer >= 0)
@@ -83,7 +83,9 @@ class ListVersions:
         """Returns the append of each value to the corresponding key, or -1 if there is none."""
         table = self.table
         appends = np.full(len(keys), -1, np.int64)
-        run_kernel(kernels.look_up_writes, table.key, table.value, self._slots, keys.astype(np.int32), values, appends)
+        run_kernel(
+            numba_kernels.look_up_writes, table.key, table.value, self._slots, keys.astype(np.int32), values, appends
+        )
         return appends
 
     def consistent_reads(self) -> Ints:
@@ -110,20 +112,20 @@ def infer_dependencies(findings: Findings, meter: BudgetMeter, *, linearizable_k
     if findings.malformed_reason is not None:
         return
 
-    _report_premature_mops(findings, checks.is_premature)
+    _report_program_order_violations(findings, checks.is_premature)
     _report_lost_updates(findings, versions, checks.prior_read)
     is_final = checks.is_final
     del checks  # Deleting the tuple frees its other three arrays before the edges are built.
     _mark_observed_as_committed(findings, versions, suspect_reads)
-    _check_suspect_reads(findings, versions, suspect_reads, is_final, meter)
+    _check_reads_of_inconsistent_keys(findings, versions, suspect_reads, is_final, meter)
     _report_aborted_appends(findings, versions)
     _report_intermediate_reads(findings, versions, is_final)
 
     meter.spend(1 + len(table.kind) // _MOPS_PER_BUDGET_STEP)
     _add_observed_edges(findings, versions)
-    _add_suspect_read_edges(findings, versions, suspect_reads)
+    _add_edges_of_inconsistent_keys(findings, versions, suspect_reads)
     _add_unread_append_edges(findings, versions)
-    assumed_order = assumed_version_order(findings, linearizable_keys=linearizable_keys)
+    assumed_order = derive_assumed_version_order(findings, linearizable_keys=linearizable_keys)
     write_orders = []
     if assumed_order:
         write_orders = _add_assumed_edges(findings, versions, assumed_order)
@@ -134,10 +136,10 @@ def infer_dependencies(findings: Findings, meter: BudgetMeter, *, linearizable_k
 # ---- Finding the anomalies that involve no cycle
 
 
-def _check_within_transactions(versions: ListVersions) -> kernels.InternalCheckColumns:
+def _check_within_transactions(versions: ListVersions) -> numba_kernels.InternalCheckColumns:
     table = versions.table
     mop_count = len(table.kind)
-    output = kernels.InternalCheckColumns(
+    output = numba_kernels.InternalCheckColumns(
         is_inconsistent=np.zeros(mop_count, np.int8),
         is_premature=np.zeros(mop_count, np.int8),
         is_final=np.zeros(mop_count, np.int8),
@@ -145,25 +147,31 @@ def _check_within_transactions(versions: ListVersions) -> kernels.InternalCheckC
     )
     offsets = np.where(versions.is_consistent[table.key], versions.position - versions.first[table.key], np.int64(-1))
     offsets[versions.position < 0] = -1
-    mops = kernels.MopColumns(table.txn, table.kind, table.key, table.value, table.start, table.length, table.elements)
-    run_kernel(kernels.check_within_transactions, mops, offsets, output)
+    mops = numba_kernels.MopColumns(
+        table.txn, table.kind, table.key, table.value, table.start, table.length, table.elements
+    )
+    run_kernel(numba_kernels.check_internal_consistency, mops, offsets, output)
     return output
 
 
 def _report_internal_anomalies(findings: Findings, is_inconsistent: Ints) -> None:
     reads = np.flatnonzero(is_inconsistent).tolist()
     problem = "which its own earlier reads and appends contradict"
-    findings.add_anomalies("internal", len(reads), (bad_read_example(findings.table, read, problem) for read in reads))
+    findings.add_anomalies(
+        "internal", len(reads), (make_anomalous_read_example(findings.table, read, problem) for read in reads)
+    )
 
 
-def _report_premature_mops(findings: Findings, is_premature: Ints) -> None:
+def _report_program_order_violations(findings: Findings, is_premature: Ints) -> None:
     """Reports appends that took effect out of program order (G0), and reads of the transaction's own later appends."""
     table = findings.table
     appends = np.flatnonzero((is_premature == 1) & (table.kind == WRITE) & (table.status[table.txn] != ABORTED))
     findings.add_anomalies("G0", len(appends), (_reordered_append_example(table, int(mop)) for mop in appends))
     reads = np.flatnonzero((is_premature == 1) & (table.kind == READ)).tolist()
     problem = "with what it appended only later itself"
-    findings.add_anomalies("future-read", len(reads), (bad_read_example(table, read, problem) for read in reads))
+    findings.add_anomalies(
+        "future-read", len(reads), (make_anomalous_read_example(table, read, problem) for read in reads)
+    )
 
 
 def _reordered_append_example(table: TransactionTable, append: int) -> AnomalyExample:
@@ -200,7 +208,7 @@ def _lost_update_examples(
         if index != previous + 1:
             appends = updates[index : index + 2].tolist()
             read_result = table.format_read_result(int(prior_read[appends[0]]))
-            yield lost_update_example(table, appends, read_result, "appended to it")
+            yield make_lost_update_example(table, appends, read_result, "appended to it")
         previous = int(index)
 
 
@@ -216,7 +224,7 @@ def _mark_observed_as_committed(findings: Findings, versions: ListVersions, susp
     findings.committed[txns[table.status[txns] == INDETERMINATE]] = True
 
 
-def _check_suspect_reads(
+def _check_reads_of_inconsistent_keys(
     findings: Findings, versions: ListVersions, suspect_reads: Ints, is_final: Ints, meter: BudgetMeter
 ) -> None:
     """Checks the reads of inconsistent keys element by element, since their version order cannot be trusted."""
@@ -287,7 +295,7 @@ def _aborted_read_example(table: TransactionTable, read: int, append: int) -> An
         f"but the transaction of process {table.operations[writer].process} "
         f"that appended {table.format_written_value(append)} had failed"
     )
-    return bad_read_example(table, read, problem, writer)
+    return make_anomalous_read_example(table, read, problem, writer)
 
 
 def _dirty_update_example(versions: ListVersions, aborted_position: int, committed_position: int) -> AnomalyExample:
@@ -321,7 +329,7 @@ def _intermediate_read_example(table: TransactionTable, read: int, append: int) 
         f"but the transaction of process {table.operations[writer].process} "
         f"that appended {table.format_written_value(append)} appended more to that key"
     )
-    return bad_read_example(table, read, problem, writer)
+    return make_anomalous_read_example(table, read, problem, writer)
 
 
 # ---- Building the dependency edges
@@ -356,7 +364,7 @@ def _add_observed_edges(findings: Findings, versions: ListVersions) -> None:
     is_same_key = versions.key[positions][1:] == versions.key[positions][:-1]
     earlier = versions.writer[positions[:-1][is_same_key]]
     later = versions.writer[positions[1:][is_same_key]]
-    edges.extend(table.txn[earlier], table.txn[later], kernels.WW, later)
+    edges.extend(table.txn[earlier], table.txn[later], numba_kernels.WW, later)
 
     # A wr edge leads from the append of a read's last element to that read.
     reads = versions.consistent_reads()
@@ -372,17 +380,17 @@ def _add_observed_edges(findings: Findings, versions: ListVersions) -> None:
     reads_own_append = (last_appends >= 0) & (table.txn[last_appends] == table.txn[reads])
     has_rw_edge = (overwrites < versions.first[table.key[reads] + 1]) & ~reads_own_append
     reads = reads[has_rw_edge]
-    edges.extend(table.txn[reads], table.txn[versions.writer[overwrites[has_rw_edge]]], kernels.RW, reads)
+    edges.extend(table.txn[reads], table.txn[versions.writer[overwrites[has_rw_edge]]], numba_kernels.RW, reads)
 
 
 def _add_read_dependencies(findings: Findings, reads: Ints, last_appends: Ints) -> None:
     """Adds a wr edge to each read from the append of its last element (-1 for none), if that append committed."""
     txn = findings.table.txn
     has_edge = (last_appends >= 0) & findings.committed[txn[last_appends]]
-    findings.edges.extend(txn[last_appends[has_edge]], txn[reads[has_edge]], kernels.WR, reads[has_edge])
+    findings.edges.extend(txn[last_appends[has_edge]], txn[reads[has_edge]], numba_kernels.WR, reads[has_edge])
 
 
-def _add_suspect_read_edges(findings: Findings, versions: ListVersions, suspect_reads: Ints) -> None:
+def _add_edges_of_inconsistent_keys(findings: Findings, versions: ListVersions, suspect_reads: Ints) -> None:
     """Adds the wr edges for keys whose reads disagree. These are the only edges that do not depend on the version
     order.
     """
@@ -413,10 +421,10 @@ def _add_unread_append_edges(findings: Findings, versions: ListVersions) -> None
         for position in reversed(range(int(versions.first[key]), int(versions.first[key + 1]))):
             if next_committed[position] == position:
                 last_writer = int(table.txn[versions.writer[position]])
-                findings.edges.add_all_pairs([(last_writer, appenders[0][1])], appenders, kernels.WW)
+                findings.edges.add_all_pairs([(last_writer, appenders[0][1])], appenders, numba_kernels.WW)
                 break
         readers = [(txn, read) for txn, read in readers_by_key.get(key, ()) if txn != last_writer]
-        findings.edges.add_all_pairs(readers, appenders, kernels.RW)
+        findings.edges.add_all_pairs(readers, appenders, numba_kernels.RW)
 
 
 def _group_by_key(table: TransactionTable, mops: Ints) -> dict[int, list[tuple[int, int]]]:
@@ -450,7 +458,7 @@ def _add_assumed_edges(findings: Findings, versions: ListVersions, assumed_order
                 later_txn = int(table.txn[later_append])
                 if earlier_txn != later_txn:
                     write_orders.append(WriteOrder(key, earlier_txn, later_txn))
-                    findings.edges.add(earlier_txn, later_txn, kernels.WW, later_append)
+                    findings.edges.add(earlier_txn, later_txn, numba_kernels.WW, later_append)
     return write_orders
 
 

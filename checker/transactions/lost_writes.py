@@ -12,15 +12,15 @@ from typing import Any
 import numpy as np
 
 from ..budget import BudgetMeter
-from ..explain import phrases, rules
+from ..explain import rules, text_formatting
 from ..explain.first_failure import find_first_failure
 from ..explain.severity import find_worst_violation
 from ..history import OK, Op
 from ..models.base import Model
 from ..models.lists import AppendList
 from ..models.registers import Register
-from .findings import MAX_EXAMPLES, Anomaly, AnomalyExample, Findings
-from .table import COMMITTED, NEVER, NIL, WRITE, Ints, TransactionTable
+from .inferred_dependencies import MAX_EXAMPLES, Anomaly, AnomalyExample, Findings
+from .transaction_table import COMMITTED, NEVER, NIL, WRITE, Ints, TransactionTable
 
 _MAX_TRANSACTIONS = 100_000
 """Larger histories are not searched, because creating the operations of even one key may take too long."""
@@ -32,15 +32,15 @@ def find_lost_writes(findings: Findings, meter: BudgetMeter) -> Anomaly | None:
     if len(table.operations) > _MAX_TRANSACTIONS:
         return None
     of_lists = findings.is_list_append
-    reads, writes = _find_external_mops(table, of_lists=of_lists)
+    reads, writes = _find_external_reads_and_writes(table, of_lists=of_lists)
     acknowledged_writes = writes[table.status[table.txn[writes]] == COMMITTED]
     model: Model
     if of_lists:
         model = AppendList()
-        suspect_keys = _find_suspect_lists(table, reads, acknowledged_writes)
+        suspect_keys = _find_lists_with_possible_loss(table, reads, acknowledged_writes)
     else:
         model = Register()
-        suspect_keys = _find_suspect_registers(table, reads, acknowledged_writes)
+        suspect_keys = _find_registers_with_possible_loss(table, reads, acknowledged_writes)
     mops = np.sort(np.concatenate([reads, writes]))
     mops = mops[np.isin(table.key[mops], suspect_keys)]
     examples = []
@@ -69,7 +69,7 @@ def _find_missing_write(operations: list[Op], read: Op, *, of_lists: bool) -> Op
     return next((write for write in reversed(writes) if write.value not in results), None)
 
 
-def _find_external_mops(table: TransactionTable, *, of_lists: bool) -> tuple[Ints, Ints]:
+def _find_external_reads_and_writes(table: TransactionTable, *, of_lists: bool) -> tuple[Ints, Ints]:
     """Returns the reads and writes that are external, that is, that involve other transactions.
 
     A read is external if it committed and precedes its transaction's external writes of the key. Every append is
@@ -81,11 +81,11 @@ def _find_external_mops(table: TransactionTable, *, of_lists: bool) -> tuple[Int
         writes = _last_per_group(txn_key_pairs, writes)
     reads = np.flatnonzero((table.kind != WRITE) & (table.status[table.txn] == COMMITTED))
     # NEVER is appended to the array so that the index -1, which means "not found", selects it.
-    first_write_in_txn = np.append(writes, NEVER)[_index_of_first(txn_key_pairs[writes], txn_key_pairs[reads])]
+    first_write_in_txn = np.append(writes, NEVER)[_find_first_occurrences(txn_key_pairs[writes], txn_key_pairs[reads])]
     return reads[first_write_in_txn > reads], writes
 
 
-def _index_of_first(values: Ints, queries: Ints) -> Ints:
+def _find_first_occurrences(values: Ints, queries: Ints) -> Ints:
     """Returns the index of the first occurrence of each query in `values`, or -1 if it does not occur."""
     order = np.argsort(values, kind="stable")
     indices = np.append(order, -1)[np.searchsorted(values[order], queries)]
@@ -100,7 +100,7 @@ def _last_per_group(group: Ints, mops: Ints) -> Ints:
     return last_mops
 
 
-def _find_suspect_lists(table: TransactionTable, reads: Ints, appends: Ints) -> Ints:
+def _find_lists_with_possible_loss(table: TransactionTable, reads: Ints, appends: Ints) -> Ints:
     """Returns the keys whose last two reads both lack an append that had returned before they began.
 
     `find_worst_violation` requires at least that much before it reports a lost write.
@@ -119,11 +119,11 @@ def _find_suspect_lists(table: TransactionTable, reads: Ints, appends: Ints) -> 
         keys = np.concatenate([table.key[appends], np.repeat(table.key[last_reads], sizes)]).astype(np.int64)
         values = np.concatenate([table.value[appends], table.elements[element_indices]])
         pairs = keys << 32 | np.unique(values, return_inverse=True)[1]
-        appends = appends[_index_of_first(pairs[len(appends) :], pairs[: len(appends)]) < 0]
+        appends = appends[_find_first_occurrences(pairs[len(appends) :], pairs[: len(appends)]) < 0]
     return table.key[appends]
 
 
-def _find_suspect_registers(table: TransactionTable, reads: Ints, writes: Ints) -> Ints:
+def _find_registers_with_possible_loss(table: TransactionTable, reads: Ints, writes: Ints) -> Ints:
     """Returns the keys that were read at least twice after all of their `writes` had returned.
 
     `find_worst_violation` requires at least that much before it reports a lost write.
@@ -185,7 +185,8 @@ def _lost_write_example(table: TransactionTable, key: int, write: Op, read: Op) 
     verb = "appended" if write.f == "append" else "wrote"
     message = (
         f"process {writer.process} {verb} {table.format_value(write.value)} to key {table.format_key(key)}, "
-        f"which was acknowledged {phrases.at_end(writer)}; the read by process {reader.process} "
-        f"({phrases.at_end(reader)}) lacks it, and so does each later one"
+        f"which was acknowledged {text_formatting.format_completion_time(writer)}; the read by process "
+        f"{reader.process} "
+        f"({text_formatting.format_completion_time(reader)}) lacks it, and so does each later one"
     )
     return AnomalyExample((write_txn, read_txn), message)

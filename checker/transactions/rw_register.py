@@ -3,7 +3,7 @@
 See Kingsbury & Alvaro (VLDB 2020), section 4.3. Each value is written to a key at most once, so a read identifies its
 writer. The version order is only partly known: the initial value comes first, and a transaction's write comes after the
 version of that key that the transaction last read or wrote. `version_order.py` adds the order that follows from the
-user's assumptions. The rest stays open, for `order_search.py`.
+user's assumptions. The rest stays open, for `version_order_search.py`.
 """
 
 from __future__ import annotations
@@ -14,11 +14,11 @@ from functools import partial
 import numpy as np
 
 from ..budget import BudgetMeter
-from . import kernels
-from .constraints import INITIAL, ExternalRead, OrderFacts, WriteOrder
-from .findings import AnomalyExample, Findings, bad_read_example, lost_update_example
-from .table import ABORTED, COMMITTED, INDETERMINATE, NIL, READ, WRITE, TransactionTable
-from .version_order import Version, VersionOrder, assumed_version_order, report_cyclic_versions
+from . import numba_kernels
+from .inferred_dependencies import AnomalyExample, Findings, make_anomalous_read_example, make_lost_update_example
+from .transaction_table import ABORTED, COMMITTED, INDETERMINATE, NIL, READ, WRITE, TransactionTable
+from .version_order import Version, VersionOrder, derive_assumed_version_order, report_cyclic_versions
+from .version_order_constraints import INITIAL, ExternalRead, OrderFacts, WriteOrder
 
 _MOPS_PER_BUDGET_STEP = 8
 
@@ -62,16 +62,16 @@ def infer_dependencies(findings: Findings, meter: BudgetMeter, *, linearizable_k
     if mops.duplicate_writes:
         findings.report_duplicate_write(*mops.duplicate_writes, "written", "write")
     _mark_observed_as_committed(findings, mops)
-    internal_order, updates = _scan_transactions(findings, mops)
+    internal_order, updates = _check_internal_consistency(findings, mops)
     if findings.malformed_reason is not None:
         return
     meter.spend(1 + len(table.kind) // _MOPS_PER_BUDGET_STEP)
-    _report_bad_reads(findings, mops)
+    _report_anomalous_reads(findings, mops)
     lost_update_count = sum(len(writes) > 1 for writes in updates.values())
     findings.add_anomalies("lost-update", lost_update_count, _lost_update_examples(table, updates))
     meter.spend(1 + len(table.kind) // _MOPS_PER_BUDGET_STEP)
-    assumed_order = assumed_version_order(findings, linearizable_keys=linearizable_keys)
-    _add_edges(findings, mops, internal_order, assumed_order)
+    assumed_order = derive_assumed_version_order(findings, linearizable_keys=linearizable_keys)
+    _add_dependency_edges(findings, mops, internal_order, assumed_order)
     findings.build_order_facts = partial(_build_order_facts, findings, mops, assumed_order)
 
 
@@ -84,7 +84,9 @@ def _mark_observed_as_committed(findings: Findings, mops: _RegisterMops) -> None
             findings.committed[mops.txn[write]] = True
 
 
-def _scan_transactions(findings: Findings, mops: _RegisterMops) -> tuple[VersionOrder, dict[Version, list[int]]]:
+def _check_internal_consistency(
+    findings: Findings, mops: _RegisterMops
+) -> tuple[VersionOrder, dict[Version, list[int]]]:
     """Replays each transaction on its own, and reports reads that contradict its earlier reads or writes (internal).
 
     Returns the version order that follows from program order, and for each version the writes that replaced it in
@@ -115,14 +117,14 @@ def _scan_transactions(findings: Findings, mops: _RegisterMops) -> tuple[Version
             written_keys.add(key)
         current_values[key] = value
     examples = (
-        bad_read_example(table, read, f"where its own operations before left {table.format_value(expected)}")
+        make_anomalous_read_example(table, read, f"where its own operations before left {table.format_value(expected)}")
         for read, expected in inconsistent_reads
     )
     findings.add_anomalies("internal", len(inconsistent_reads), examples)
     return internal_order, updates
 
 
-def _report_bad_reads(findings: Findings, mops: _RegisterMops) -> None:
+def _report_anomalous_reads(findings: Findings, mops: _RegisterMops) -> None:
     """Reports garbage reads, aborted reads (G1a), future reads and intermediate reads (G1b)."""
     status = findings.table.status
     for read in mops.reads:
@@ -146,10 +148,10 @@ def _report_bad_reads(findings: Findings, mops: _RegisterMops) -> None:
 def _lost_update_examples(table: TransactionTable, updates: dict[Version, list[int]]) -> Iterator[AnomalyExample]:
     for (_, value), writes in updates.items():
         if len(writes) > 1:
-            yield lost_update_example(table, writes[:2], table.format_value(value), "wrote it")
+            yield make_lost_update_example(table, writes[:2], table.format_value(value), "wrote it")
 
 
-def _add_edges(
+def _add_dependency_edges(
     findings: Findings, mops: _RegisterMops, internal_order: VersionOrder, assumed_order: VersionOrder
 ) -> None:
     """Adds a wr edge for each read, and the ww and rw edges that follow from the known version order.
@@ -166,7 +168,7 @@ def _add_edges(
         readers.setdefault(version, []).append((txn[read], read))
         write = mops.write_by_version.get(version)
         if write is not None and committed[txn[write]]:
-            edges.add(txn[write], txn[read], kernels.WR, read)
+            edges.add(txn[write], txn[read], numba_kernels.WR, read)
     # Maps a key and then a value to the committed write of that value.
     committed_writes: dict[int, dict[int, int]] = {}
     for (key, value), write in mops.write_by_version.items():
@@ -191,14 +193,14 @@ def _add_edges(
                     values_with_predecessor |= later_values
                 later_writers = find_writers(key, later_values)
                 if order is assumed_order:
-                    edges.add_all_pairs(find_writers(key, [earlier_value]), later_writers, kernels.WW)
-                edges.add_all_pairs(readers.get((key, earlier_value), ()), later_writers, kernels.RW)
+                    edges.add_all_pairs(find_writers(key, [earlier_value]), later_writers, numba_kernels.WW)
+                edges.add_all_pairs(readers.get((key, earlier_value), ()), later_writers, numba_kernels.RW)
         # Every write follows the initial value. A write that follows another write needs no edge, since a path already
         # exists.
         first_writers = [
             (txn[write], write) for value, write in write_by_value.items() if value not in values_with_predecessor
         ]
-        edges.add_all_pairs(readers.get((key, NIL), ()), first_writers, kernels.RW)
+        edges.add_all_pairs(readers.get((key, NIL), ()), first_writers, numba_kernels.RW)
 
 
 def _build_order_facts(findings: Findings, mops: _RegisterMops, assumed_order: VersionOrder) -> OrderFacts:

@@ -12,10 +12,10 @@ from itertools import groupby, pairwise
 from operator import itemgetter
 from typing import TypeAlias
 
-from . import kernels
-from .findings import AnomalyExample, Findings
+from . import numba_kernels
 from .graph import DependencyGraph, EdgeList
-from .table import NEVER, NIL, WRITE, TransactionTable
+from .inferred_dependencies import AnomalyExample, Findings
+from .transaction_table import NEVER, NIL, WRITE, TransactionTable
 
 Version: TypeAlias = tuple[int, int]
 """A key and a value."""
@@ -25,7 +25,7 @@ VersionOrder: TypeAlias = dict[int, dict[int, set[int]]]
 _MAX_VERSIONS_IN_MESSAGE = 4
 
 
-def assumed_version_order(findings: Findings, *, linearizable_keys: bool) -> VersionOrder:
+def derive_assumed_version_order(findings: Findings, *, linearizable_keys: bool) -> VersionOrder:
     """Returns the order that follows from the reported revisions and, if `linearizable_keys` is set, from real time."""
     pairs = list(_order_by_revision(findings.table))
     if linearizable_keys:
@@ -106,9 +106,9 @@ def _find_version_cycles(table: TransactionTable, order: VersionOrder) -> list[l
         for earlier, later_values in successors.items():
             source = nodes.setdefault((key, earlier), len(nodes))
             for later in later_values:
-                edges.add(source, nodes.setdefault((key, later), len(nodes)), kernels.WW, 0)
+                edges.add(source, nodes.setdefault((key, later), len(nodes)), numba_kernels.WW, 0)
     edges.node_count = len(nodes)
-    component, _ = DependencyGraph(table, edges).find_components(kernels.WW)
+    component, _ = DependencyGraph(table, edges).find_components(numba_kernels.WW)
     members: dict[int, list[Version]] = {}
     for version, node in nodes.items():
         members.setdefault(int(component[node]), []).append(version)

@@ -18,11 +18,11 @@ from splitbrain.checker.models.base import Model
 from splitbrain.checker.models.lists import AppendList
 from splitbrain.checker.models.locks import Mutex
 from splitbrain.checker.models.registers import Register
-from splitbrain.checker.models.strings import KeyValueStrings
-from splitbrain.checker.search import depth
-from splitbrain.checker.search.dispatch import ObjectSearch
-from splitbrain.checker.search.problem import Problem
-from splitbrain.checker.search.sweep import Reductions, Sweep
+from splitbrain.checker.models.string_key_value import KeyValueStrings
+from splitbrain.checker.search import depth_first
+from splitbrain.checker.search.algorithm_dispatch import ObjectSearch
+from splitbrain.checker.search.frontier_sweep import Reductions, Sweep
+from splitbrain.checker.search.problem_encoding import Problem
 from splitbrain.checker.verdict import GaveUp, Invalid, Outcome, Valid
 from tests.support.checker import brute_force as referee
 from tests.support.checker import random_histories as simulate
@@ -67,17 +67,17 @@ def run_all_algorithms(model: Model, operations: Sequence[Op]) -> dict[str, Outc
     """Returns the outcome of each algorithm by name, including the algorithms that may give up."""
     problem = Problem(model, operations)
     outcomes: dict[str, Outcome] = {
-        "depth": depth.search(problem, make_meter(), 1 << 16),
-        "depth, oldest first": depth.search(problem, make_meter(), 1 << 16, oldest_first=True),
+        "depth": depth_first.run_depth_first_search(problem, make_meter(), 1 << 16),
+        "depth, oldest first": depth_first.run_depth_first_search(problem, make_meter(), 1 << 16, oldest_first=True),
         "sweep": Sweep(problem, make_meter(), 1 << 16).decide(),
-        "prefixes": append_only.decide(problem),
+        "prefixes": append_only.check_append_only_history(problem),
         "relaxed": Sweep(problem, make_meter(), 1 << 6, relaxed=True).decide(),
         "beam": Sweep(problem, make_meter(), 1 << 20, width=2).decide(),
-        "portfolio": algorithms.decide(model, operations, make_meter()),
+        "portfolio": algorithms.check_object_linearizability(model, operations, make_meter()),
     }
     narrowed = algorithms.build_problem(model, operations)
     if narrowed.model is not model:
-        outcomes["narrowed, depth"] = depth.search(narrowed, make_meter(), 1 << 16)
+        outcomes["narrowed, depth"] = depth_first.run_depth_first_search(narrowed, make_meter(), 1 << 16)
         outcomes["narrowed, sweep"] = Sweep(narrowed, make_meter(), 1 << 16).decide()
     search = ObjectSearch(problem, make_meter())
     outcomes["settling"] = search.check_info_ops()
@@ -235,13 +235,13 @@ def test_large_valid_histories_have_correct_witnesses(seed: int) -> None:
         Random(seed), operations=600, clients=4 + seed, unanswered=0.02, values=(5, 0)[seed % 2]
     )
     for algorithm in (
-        lambda p: depth.search(p, make_meter(), 1 << 18),
+        lambda p: depth_first.run_depth_first_search(p, make_meter(), 1 << 18),
         lambda p: Sweep(p, make_meter(), 1 << 20, width=256).decide(),
     ):
         outcome = algorithm(Problem(Register(), history.operations))
         if isinstance(outcome, Valid):
             assert referee.find_witness_error(Register(), history.operations, outcome.witness) == ""
-    assert isinstance(algorithms.decide(Register(), history.operations, make_meter()), Valid)
+    assert isinstance(algorithms.check_object_linearizability(Register(), history.operations, make_meter()), Valid)
 
 
 def test_concurrent_appends_to_a_string_have_few_states() -> None:
@@ -250,7 +250,9 @@ def test_concurrent_appends_to_a_string_have_few_states() -> None:
     appends = [Op(process=n, f="append", value=c, type="ok", invoked=n, returned=20 + n) for n, c in enumerate(letters)]
     for result, expected in ((letters[::-1], Valid), (letters[:-1], Invalid)):
         get = Op(process=50, f="get", result=result, type="ok", invoked=60, returned=61)
-        outcome = algorithms.decide(KeyValueStrings(), [*appends, get], BudgetMeter(Budget(steps=60_000, seconds=None)))
+        outcome = algorithms.check_object_linearizability(
+            KeyValueStrings(), [*appends, get], BudgetMeter(Budget(steps=60_000, seconds=None))
+        )
         assert isinstance(outcome, expected)
 
 
@@ -267,7 +269,7 @@ def test_info_operations_add_few_nodes_to_depth_first_search() -> None:
             )
             problem = Problem(Register(), history.operations)
             for oldest_first, run_meter in ((False, meter), (True, make_meter())):
-                outcome = depth.search(problem, run_meter, 1 << 16, oldest_first=oldest_first)
+                outcome = depth_first.run_depth_first_search(problem, run_meter, 1 << 16, oldest_first=oldest_first)
                 assert isinstance(outcome, Valid)
                 assert referee.find_witness_error(Register(), history.operations, outcome.witness) == ""
     assert meter.steps < 18_000
@@ -276,6 +278,6 @@ def test_info_operations_add_few_nodes_to_depth_first_search() -> None:
 @pytest.mark.parametrize("seed", range(10))
 def test_large_lists_are_decided_by_their_prefixes(seed: int) -> None:
     history = simulate.list_history(Random(seed), operations=300, clients=6, unanswered=0.05)
-    outcome = append_only.decide(Problem(AppendList(), history.operations))
+    outcome = append_only.check_append_only_history(Problem(AppendList(), history.operations))
     assert isinstance(outcome, Valid)
     assert referee.find_witness_error(AppendList(), history.operations, outcome.witness) == ""

@@ -10,11 +10,11 @@ import pytest
 from splitbrain.checker.history import History, HistoryBuilder, HistoryError, Op
 from splitbrain.checker.models.base import Effect, Model, State, validate_operations
 from splitbrain.checker.models.registers import Register
-from splitbrain.checker.models.strings import KeyValueStrings
-from splitbrain.checker.search import arrays
-from splitbrain.checker.search.arrays import TransitionTable, make_step_arrays
-from splitbrain.checker.search.kernels import step
-from splitbrain.checker.search.problem import Problem
+from splitbrain.checker.models.string_key_value import KeyValueStrings
+from splitbrain.checker.search import array_encoding
+from splitbrain.checker.search.array_encoding import TransitionTable, build_transition_arrays
+from splitbrain.checker.search.numba_helpers import look_up_next_state
+from splitbrain.checker.search.problem_encoding import Problem
 from tests.support.checker import random_histories as simulate
 from tests.support.sampling import seeds, some
 
@@ -32,11 +32,13 @@ class _StepOnlyRegister(Model):
         return self._register.step(state, op)
 
 
-def _step_and_fill(encoded: arrays.ProblemArrays, table: TransitionTable | None, state: int, op_class: int) -> int:
+def _step_and_fill(
+    encoded: array_encoding.ProblemArrays, table: TransitionTable | None, state: int, op_class: int
+) -> int:
     """Calls the compiled transition function, and fills the table if it lacks the transition."""
     while True:
-        next_state = int(step(make_step_arrays(encoded, table, encoded.classes), state, op_class))
-        if next_state != arrays.UNKNOWN:
+        next_state = int(look_up_next_state(build_transition_arrays(encoded, table, encoded.classes), state, op_class))
+        if next_state != array_encoding.UNKNOWN:
             return next_state
         assert table is not None
         table.fill(state, op_class)
@@ -45,12 +47,12 @@ def _step_and_fill(encoded: arrays.ProblemArrays, table: TransitionTable | None,
 @pytest.mark.parametrize("cells", [1 << 22, 100, 10])
 @pytest.mark.parametrize("model", [_StepOnlyRegister(), KeyValueStrings()])
 def test_dense_and_hashed_tables_match_the_model(monkeypatch: pytest.MonkeyPatch, model: Model, cells: int) -> None:
-    monkeypatch.setattr(arrays, "MAX_DENSE_CELLS", cells)
+    monkeypatch.setattr(array_encoding, "MAX_DENSE_CELLS", cells)
     for seed in range(20):
         problem = Problem(model, simulate.small_history(Random(seed), model, 30))
         if not len(problem):
             continue
-        encoded = arrays.from_problem(problem)
+        encoded = array_encoding.encode_problem_from_lists(problem)
         assert not encoded.has_assignment_form
         table = TransitionTable(problem.transitions, len(set(problem.classes)))
         for _ in range(3):  # Covers the states that are reachable in three steps.
@@ -63,7 +65,7 @@ def test_assignment_form_matches_the_model() -> None:
     for seed in seeds(100):
         model = Register()
         problem = Problem(model, simulate.small_history(Random(seed), model))
-        encoded = arrays.from_problem(problem)
+        encoded = array_encoding.encode_problem_from_lists(problem)
         if not encoded.has_assignment_form:
             continue
         states = {0: model.init}
@@ -75,7 +77,7 @@ def test_assignment_form_matches_the_model() -> None:
             for number, state in states.items():
                 if number >= 0:
                     next_state = model.step(state, op)
-                    expected = arrays.NONE
+                    expected = array_encoding.NONE
                     if next_state is not None:
                         expected = numbers[next_state]
                     assert _step_and_fill(encoded, None, number, int(op_class)) == expected
@@ -83,7 +85,7 @@ def test_assignment_form_matches_the_model() -> None:
 
 def test_select_keeps_state_numbers_and_renumbers_classes() -> None:
     problem = Problem(Register(), simulate.small_history(Random(3), Register()))
-    encoded = arrays.from_problem(problem)
+    encoded = array_encoding.encode_problem_from_lists(problem)
     numbers = np.arange(0, len(encoded.rows), 2)
     selection = encoded.select(numbers, encoded.returned)
     assert selection.rows.tolist() == numbers.tolist()
@@ -97,7 +99,10 @@ def test_columns_and_operations_have_the_same_encoding() -> None:
     for seed in seeds(300):
         history = History(simulate.small_history(Random(seed), Register(), 30))
         problem = Problem(Register(), history.operations)
-        from_columns, from_ops = arrays.from_columns(Register(), history.columns), arrays.from_problem(problem)
+        from_columns, from_ops = (
+            array_encoding.encode_columns_by_state_effects(Register(), history.columns),
+            array_encoding.encode_problem_from_lists(problem),
+        )
         assert (from_columns is not None) == from_ops.has_assignment_form
         if from_columns is None:
             continue
@@ -141,7 +146,7 @@ class _RegisterWithStaleAssignment(Register):
 
 def test_inherited_assignment_is_not_used_if_effect_is_overridden() -> None:
     history = History(simulate.small_history(Random(1), Register(), 30))
-    assert arrays.from_columns(_RegisterWithStaleAssignment(), history.columns) is None
+    assert array_encoding.encode_columns_by_state_effects(_RegisterWithStaleAssignment(), history.columns) is None
 
 
 def test_malformed_cas_gives_the_same_error_in_columns_and_operations() -> None:

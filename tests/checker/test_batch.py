@@ -13,7 +13,7 @@ from splitbrain.checker.budget import BudgetMeter
 from splitbrain.checker.by_key import SelectedOperations, split_by_object
 from splitbrain.checker.history import OK, HistoryBuilder
 from splitbrain.checker.scheduling import batching, key_check
-from splitbrain.checker.search import batch
+from splitbrain.checker.search import batched_register_search
 from splitbrain.checker.verdict import VALID, Valid
 from tests.support.checker import random_histories as simulate
 from tests.support.sampling import seeds
@@ -51,7 +51,7 @@ def test_objects_that_a_batch_accepts_are_valid() -> None:
             for operations in split_by_object(history, MODEL).values()
             if isinstance(operations, SelectedOperations)
         ]
-        accepted = batch.find_valid_objects(MODEL, objects, BudgetMeter(Budget()))
+        accepted = batched_register_search.find_valid_objects(MODEL, objects, BudgetMeter(Budget()))
         assert accepted is not None
         for operations, is_accepted in zip(objects, accepted, strict=True):
             outcome = key_check.check_key(MODEL, operations, BudgetMeter(Budget()), hard=True).outcome

@@ -12,17 +12,17 @@ import pytest
 
 from splitbrain.checker import History, Model, Op, algorithms, budget, check
 from splitbrain.checker.budget import Budget, BudgetClock, BudgetMeter, KernelPacer, OutOfBudgetError
-from splitbrain.checker.fast import append_only, counters, identifiers, queues, stacks
+from splitbrain.checker.fast import append_only, counters, queues, stacks, unique_ids
 from splitbrain.checker.models.base import State
 from splitbrain.checker.models.catalog import make_model
-from splitbrain.checker.scheduling import pool
-from splitbrain.checker.scheduling.key_check import describe_hardest_window
-from splitbrain.checker.search import compiled_depth, depth
-from splitbrain.checker.search.arrays import from_problem
-from splitbrain.checker.search.compiled_sweep import CompiledSweep
-from splitbrain.checker.search.dispatch import ObjectSearch
-from splitbrain.checker.search.problem import Problem
-from splitbrain.checker.search.sweep import Sweep
+from splitbrain.checker.scheduling import worker_pool
+from splitbrain.checker.scheduling.key_check import describe_most_concurrent_window
+from splitbrain.checker.search import compiled_depth_first, depth_first
+from splitbrain.checker.search.algorithm_dispatch import ObjectSearch
+from splitbrain.checker.search.array_encoding import encode_problem_from_lists
+from splitbrain.checker.search.compiled_frontier_sweep import CompiledSweep
+from splitbrain.checker.search.frontier_sweep import Sweep
+from splitbrain.checker.search.problem_encoding import Problem
 
 ROOT = Path(__file__).resolve().parents[2]
 STEP_SECONDS = 0.01
@@ -31,7 +31,7 @@ STEP_SECONDS = 0.01
 MEMORY_HUNGRY_SCRIPT = """
 import json, resource, sys
 from splitbrain.checker import Budget, History, Model, Op, check
-from splitbrain.checker.budget import resident_bytes
+from splitbrain.checker.budget import read_resident_set_bytes
 class Digest(Model):
     name, functions, init = "digest", frozenset({"mix", "read"}), 0
     def step(self, state, op):
@@ -42,7 +42,7 @@ def hard_operations(key):
     mixes = [Op(process=n, key=key, f="mix", value=n, type="ok", invoked=n, returned=50 + n) for n in range(14)]
     return [*mixes, Op(process=20, key=key, f="read", type="ok", result=-1, invoked=90, returned=91)]
 history = History(op for key in range(int(sys.argv[2])) for op in hard_operations(key))
-before = resident_bytes()
+before = read_resident_set_bytes()
 data = next(int(line.split()[1]) * 1024 for line in open("/proc/self/status") if line.startswith("VmData"))
 resource.setrlimit(resource.RLIMIT_DATA, (data + 3 * int(sys.argv[1]) // 2, resource.RLIM_INFINITY))
 verdict = check(history, Digest(), Budget(seconds=None, bytes=int(sys.argv[1]), steps=4_000_000), workers=1)
@@ -90,7 +90,7 @@ def test_memory_is_kept_under_a_hard_limit(keys: int) -> None:
 def test_measured_memory_may_exceed_the_budget_by_only_a_quarter(monkeypatch: pytest.MonkeyPatch) -> None:
     """The estimates of searches may be wrong, so the meter also measures the process."""
     resident = 1000
-    monkeypatch.setattr(budget, "resident_bytes", lambda: resident)
+    monkeypatch.setattr(budget, "read_resident_set_bytes", lambda: resident)
     monkeypatch.setattr(budget, "_MEASURE_INTERVAL_SECONDS", 0.0)
     meter = BudgetMeter(Budget(seconds=None, bytes=400))
     resident = 1500
@@ -103,12 +103,12 @@ def test_measured_memory_may_exceed_the_budget_by_only_a_quarter(monkeypatch: py
 
 def test_share_never_exceeds_the_remaining_budget() -> None:
     parent = BudgetMeter(Budget(seconds=None, steps=100))
-    share = parent.make_share(steps=60)
+    share = parent.make_sub_meter(steps=60)
     share.spend(50)
     assert (parent.steps_left(), share.steps_left()) == (50, 10)
-    assert parent.make_share(steps=60).budget.steps == 50
+    assert parent.make_sub_meter(steps=60).budget.steps == 50
     parent.add_steps(80)
-    assert parent.make_share(steps=60).budget.steps == 0
+    assert parent.make_sub_meter(steps=60).budget.steps == 0
     with pytest.raises(OutOfBudgetError, match="its share of the budget of 60 steps was used up"):
         share.spend(11)
 
@@ -126,9 +126,9 @@ def test_hardest_window_lies_between_two_moments_without_an_open_operation() -> 
         "the hardest part is the window of events 5 to 10: 3 operations, up to 3 at once, "
         "and 1 more that were never answered"
     )
-    assert describe_hardest_window(ops, 7) == describe_hardest_window(ops, 12) == second_window
-    assert describe_hardest_window(ops, 3) == first_window
-    assert describe_hardest_window([make_write(0, None)], 3) == ""
+    assert describe_most_concurrent_window(ops, 7) == describe_most_concurrent_window(ops, 12) == second_window
+    assert describe_most_concurrent_window(ops, 3) == first_window
+    assert describe_most_concurrent_window([make_write(0, None)], 3) == ""
 
 
 class FakeClock(BudgetClock):
@@ -215,7 +215,7 @@ def test_slow_model_stays_in_budget_with_many_open_operations_and_during_explana
 
 def test_slow_model_stays_within_its_share_in_workers(clock: FakeClock, monkeypatch: pytest.MonkeyPatch) -> None:
     """Each worker has its own copy of the fake clock, so each key gets two passes of at most two seconds."""
-    monkeypatch.setattr(pool, "IN_PROCESS_SECONDS", -1.0)
+    monkeypatch.setattr(worker_pool, "IN_PROCESS_SECONDS", -1.0)
     history = History(op for key in range(4) for op in concurrent_mixes(40, key))
     verdict = check(history, SlowModel(clock), Budget(seconds=2.0), workers=2)
     assert verdict.verdict == "unknown"
@@ -244,17 +244,21 @@ def hard_register_problem() -> Problem:
 
 
 SEARCHES = {
-    "depth": lambda problem, meter: depth.search(problem, meter, 1 << 30),
+    "depth": lambda problem, meter: depth_first.run_depth_first_search(problem, meter, 1 << 30),
     "exact": lambda problem, meter: Sweep(problem, meter, 1 << 30).decide(),
     "beam": lambda problem, meter: Sweep(problem, meter, 1 << 20, width=32).decide(),
     "relaxed": lambda problem, meter: Sweep(problem, meter, 1 << 30, relaxed=True).decide(),
-    "compiled depth": lambda problem, meter: compiled_depth.search(from_problem(problem), None, meter, 1 << 30),
-    "compiled exact": lambda problem, meter: CompiledSweep(from_problem(problem), None, meter, 1 << 30).decide(),
+    "compiled depth": lambda problem, meter: compiled_depth_first.run_compiled_depth_first_search(
+        encode_problem_from_lists(problem), None, meter, 1 << 30
+    ),
+    "compiled exact": lambda problem, meter: CompiledSweep(
+        encode_problem_from_lists(problem), None, meter, 1 << 30
+    ).decide(),
     "compiled beam": lambda problem, meter: CompiledSweep(
-        from_problem(problem), None, meter, 1 << 20, width=32
+        encode_problem_from_lists(problem), None, meter, 1 << 20, width=32
     ).decide(),
     "compiled relaxed": lambda problem, meter: CompiledSweep(
-        from_problem(problem), None, meter, 1 << 30, relaxed=True
+        encode_problem_from_lists(problem), None, meter, 1 << 30, relaxed=True
     ).decide(),
 }
 
@@ -280,12 +284,16 @@ def nth_op(number: int, f: str, value: object = None, result: object = None) -> 
 
 
 NEAR_LINEAR = {
-    "prefixes": ("append", append_only.decide, lambda n: nth_op(n, "append", n)),
-    "growing sets": ("grow-only-set", append_only.decide, lambda n: nth_op(n, "add", n)),
-    "counter": ("counter", lambda problem: counters.decide(problem, problem.meter), lambda n: nth_op(n, "add", 1)),
-    "queue": ("queue", queues.decide, lambda n: nth_op(n, "enqueue", n)),
-    "stack": ("stack", stacks.decide, lambda n: nth_op(n, "push", n)),
-    "identifiers": ("unique-ids", identifiers.decide, lambda n: nth_op(n, "generate", None, n)),
+    "prefixes": ("append", append_only.check_append_only_history, lambda n: nth_op(n, "append", n)),
+    "growing sets": ("grow-only-set", append_only.check_append_only_history, lambda n: nth_op(n, "add", n)),
+    "counter": (
+        "counter",
+        lambda problem: counters.check_counter_history(problem, problem.meter),
+        lambda n: nth_op(n, "add", 1),
+    ),
+    "queue": ("queue", queues.check_fifo_queue_history, lambda n: nth_op(n, "enqueue", n)),
+    "stack": ("stack", stacks.check_stack_history, lambda n: nth_op(n, "push", n)),
+    "identifiers": ("unique-ids", unique_ids.check_unique_id_history, lambda n: nth_op(n, "generate", None, n)),
     "settling": ("register", lambda problem: ObjectSearch(problem, problem.meter), lambda n: nth_op(n, "write", n)),
 }
 

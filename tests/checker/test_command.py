@@ -23,7 +23,7 @@ from splitbrain.checker import Interrupted, Op, Verdict, make_model
 from splitbrain.checker.__main__ import main
 from splitbrain.checker.command import parse_memory_size
 from splitbrain.checker.formats import files
-from splitbrain.checker.verify_witness import find_witness_error
+from splitbrain.checker.verify_witness import find_linearization_error
 from splitbrain.harness.__main__ import run_command_line
 from tests.support.checker import random_histories as simulate
 
@@ -532,7 +532,7 @@ def test_invalid_witness_orders_are_rejected() -> None:
     failed = Op(process=3, f="write", value=3, type="fail", invoked=6, returned=7)
     ops = [write, late, read, failed]
     model = make_model("register")
-    assert find_witness_error(model, ops, [write, late, read]) == ""
+    assert find_linearization_error(model, ops, [write, late, read]) == ""
     for order, expected_error in (
         ([late, write, read], "write of process 0 returned before an earlier one was invoked"),
         ([write, read, late], "read of process 2 is illegal"),
@@ -540,9 +540,9 @@ def test_invalid_witness_orders_are_rejected() -> None:
         ([write, late, read, read], "an operation stands in it twice"),
         ([write, late, read, failed], "an operation is in it that did not happen"),
     ):
-        assert find_witness_error(model, ops, order).startswith(expected_error)
+        assert find_linearization_error(model, ops, order).startswith(expected_error)
     assert (
-        find_witness_error(model, [write, late], [late, write])
+        find_linearization_error(model, [write, late], [late, write])
         == "write of process 0 returned before an earlier one was invoked"
     )
 
@@ -571,7 +571,7 @@ def test_ctrl_c_prints_the_partial_verdict(
 
 @pytest.mark.parametrize(
     "patch_target",
-    ["splitbrain.checker.command.files.load", "splitbrain.checker.models.transactions.Dependencies.judge"],
+    ["splitbrain.checker.command.files.load", "splitbrain.checker.models.transactions.DependencyGraphModel.judge"],
 )
 def test_ctrl_c_before_any_result_prints_unknown(
     patch_target: str,
@@ -600,8 +600,8 @@ def test_ctrl_c_during_explanation_or_witness_keeps_the_verdict(
     tmp_path: Path, run_check: EntryPoint, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """After Ctrl-C, the exit status is 1 if a violation was proved, and otherwise 3."""
-    monkeypatch.setattr("splitbrain.checker.explain.explanation.explain", interrupt)
-    monkeypatch.setattr("splitbrain.checker.command.find_witness", interrupt)
+    monkeypatch.setattr("splitbrain.checker.explain.explanation.add_explanation_to_verdict", interrupt)
+    monkeypatch.setattr("splitbrain.checker.command.find_linearization_witness", interrupt)
     path, witness_path = tmp_path / "h", tmp_path / "order"
     path.write_text(STALE)
     assert run_check([str(path), "--model", "register", "--json"]) == 1

@@ -15,20 +15,20 @@ import pytest
 
 from splitbrain.checker import algorithms, by_key, check
 from splitbrain.checker.budget import Budget, BudgetMeter
-from splitbrain.checker.fast import zones
+from splitbrain.checker.fast import register_zones
 from splitbrain.checker.history import FAIL, OK, History, HistoryBuilder, Op
 from splitbrain.checker.models.base import Model, State
 from splitbrain.checker.models.lists import AppendList
 from splitbrain.checker.models.locks import Mutex
 from splitbrain.checker.models.registers import Register
-from splitbrain.checker.models.strings import KeyValueStrings
+from splitbrain.checker.models.string_key_value import KeyValueStrings
 from splitbrain.checker.models.unused_results import _PROBED_OPERATIONS
-from splitbrain.checker.search import arrays, compiled_depth, infer_model, resolve_info_ops
-from splitbrain.checker.search.arrays import OrderFound, ProblemArrays, Refuted
-from splitbrain.checker.search.compiled_sweep import CompiledSweep
-from splitbrain.checker.search.dispatch import ObjectSearch
-from splitbrain.checker.search.problem import Problem
-from splitbrain.checker.transactions.jit import compile_threshold
+from splitbrain.checker.search import array_encoding, compiled_depth_first, effect_inference, resolve_info_ops
+from splitbrain.checker.search.algorithm_dispatch import ObjectSearch
+from splitbrain.checker.search.array_encoding import OrderFound, ProblemArrays, Refuted
+from splitbrain.checker.search.compiled_frontier_sweep import CompiledSweep
+from splitbrain.checker.search.problem_encoding import Problem
+from splitbrain.checker.transactions.jit import override_compile_threshold
 from splitbrain.checker.verdict import GaveUp, Invalid, Valid
 from tests.checker import test_agreement
 from tests.checker.test_agreement import LIST_SHAPES, LOCK_SHAPES, REGISTER_SHAPES, STRING_SHAPES
@@ -51,22 +51,24 @@ SEARCH_LIMIT = 1 << 16
 
 def _run_compiled_algorithms(problem: Problem) -> dict[str, _Result]:
     """Returns the result of each compiled algorithm by name, before and after resolving the info operations."""
-    encoded = arrays.from_problem(problem)
+    encoded = array_encoding.encode_problem_from_lists(problem)
     results = _run_searches(encoded, problem, "")
     if encoded.has_assignment_form:
-        resolved = resolve_info_ops.resolve(encoded)
+        resolved = resolve_info_ops.resolve_indeterminate_operations(encoded)
         if isinstance(resolved, Refuted):
             return {**results, "settling": resolved}
         results |= _run_searches(resolved, problem, "settled, ")
-        results["settled, zones"] = _with_original_indices(zones.decide(resolved, witness=True), resolved)
+        results["settled, zones"] = _with_original_indices(
+            register_zones.check_register_with_zones(resolved, witness=True), resolved
+        )
     return results
 
 
-def make_table(encoded: ProblemArrays, problem: Problem) -> arrays.TransitionTable | None:
+def make_table(encoded: ProblemArrays, problem: Problem) -> array_encoding.TransitionTable | None:
     """Returns the transition table that the searches need, or None for a problem in assignment form."""
     if encoded.has_assignment_form:
         return None
-    return arrays.TransitionTable(problem.transitions, len(set(problem.classes)))
+    return array_encoding.TransitionTable(problem.transitions, len(set(problem.classes)))
 
 
 def _run_searches(encoded: ProblemArrays, problem: Problem, name: str) -> dict[str, _Result]:
@@ -74,11 +76,13 @@ def _run_searches(encoded: ProblemArrays, problem: Problem, name: str) -> dict[s
     results: dict[str, _Result] = {}
     for oldest_first in (False, True):
         algorithm = f"{name}depth first, oldest first: {oldest_first}"
-        results[algorithm] = compiled_depth.search(
+        results[algorithm] = compiled_depth_first.run_compiled_depth_first_search(
             encoded, table, make_meter(), SEARCH_LIMIT, oldest_first=oldest_first, witness=True
         )
     results[f"{name}sweep"] = CompiledSweep(encoded, table, make_meter(), SEARCH_LIMIT).decide()
-    results[f"{name}impatient"] = compiled_depth.search(encoded, table, make_meter(), 1 << 12, patience=1, witness=True)
+    results[f"{name}impatient"] = compiled_depth_first.run_compiled_depth_first_search(
+        encoded, table, make_meter(), 1 << 12, patience=1, witness=True
+    )
     if encoded.has_assignment_form:
         results |= {algorithm: _with_original_indices(outcome, encoded) for algorithm, outcome in results.items()}
     return results
@@ -178,7 +182,9 @@ def test_too_many_open_operations_fall_back_to_plain_python() -> None:
         ]
         problem = algorithms.build_problem(Register(), [*writes, *reads])
         assert ObjectSearch(problem, BudgetMeter(Budget()), large=True).has_too_many_open_ops
-        assert isinstance(algorithms.decide(Register(), [*writes, *reads], make_meter()), expected)
+        assert isinstance(
+            algorithms.check_object_linearizability(Register(), [*writes, *reads], make_meter()), expected
+        )
 
 
 class _UndeclaredRegister(Model):
@@ -221,7 +227,7 @@ def test_model_without_declarations_agrees_with_brute_force(
     monkeypatch: pytest.MonkeyPatch, calls: int, *, only_full_reads: bool
 ) -> None:
     """The declarations are inferred if there are few states. Otherwise transitions are computed on demand."""
-    monkeypatch.setattr(infer_model, "MAX_STEP_CALLS", calls)
+    monkeypatch.setattr(effect_inference, "MAX_STEP_CALLS", calls)
     monkeypatch.setattr(by_key, "_MIN_OPS_FOR_COLUMNS", 0)
     monkeypatch.setattr(algorithms, "MIN_OPS_FOR_COMPILED_SEARCH", 0)
     inferred_count = 0
@@ -236,7 +242,7 @@ def test_model_without_declarations_agrees_with_brute_force(
             inferred_count += ObjectSearch(
                 algorithms.build_problem(model, operations), BudgetMeter(Budget()), large=True
             ).arrays.has_assignment_form
-            outcome = algorithms.decide(model, operations, make_meter())
+            outcome = algorithms.check_object_linearizability(model, operations, make_meter())
             assert isinstance(outcome, Valid) == referee.is_linearizable(model, source_history.operations), seed
             if isinstance(outcome, Valid):
                 assert referee.find_witness_error(model, source_history.operations, outcome.witness) == "", seed
@@ -304,7 +310,7 @@ from tests.checker import test_agreement
 from splitbrain.checker import check, make_model
 history = simulate.register_history(Random(1), operations={operations}, clients=4, unanswered=0.05, values=3)
 verdict = check(history, make_model("register"), workers=1)
-modules = ("numba", "splitbrain.checker.search.compiled_depth")
+modules = ("numba", "splitbrain.checker.search.compiled_depth_first")
 print(verdict.verdict, *(sys.modules.get(name) is not None for name in modules))
 """
 
@@ -336,8 +342,9 @@ from numba.core import caching
 caching.CacheImpl._locator_classes = []  # Root can write anywhere, so remove all cache locations instead.
 with warnings.catch_warnings(record=True) as caught:
     warnings.simplefilter("always")
-    from splitbrain.checker.search import precompile, kernels
-print(len(caught), "NUMBA_CACHE_DIR" in str(caught[0].message), kernels._CACHE_ON_DISK, kernels.lowest_set_bit(8))
+    from splitbrain.checker.search import precompile, numba_helpers
+mentions_cache_dir = "NUMBA_CACHE_DIR" in str(caught[0].message)
+print(len(caught), mentions_cache_dir, numba_helpers._CACHE_ON_DISK, numba_helpers.lowest_set_bit(8))
 """
     assert _stdout_of(program) == "1 True False 3"
 
@@ -345,7 +352,7 @@ print(len(caught), "NUMBA_CACHE_DIR" in str(caught[0].message), kernels._CACHE_O
 @pytest.mark.thorough
 def test_compiling_on_first_use_prints_one_notice(tmp_path: Path) -> None:
     """The notice goes to standard error, and it is not printed again once the cache is filled."""
-    program = "import numpy; from splitbrain.checker.search import kernels; print(kernels.lowest_set_bit(8))"
+    program = "import numpy; from splitbrain.checker.search.numba_helpers import lowest_set_bit as f; print(f(8))"
     assert _stderr_of(program, NUMBA_CACHE_DIR=str(tmp_path)).count("compiling the checker's search, once") == 1
     assert _stderr_of(program, NUMBA_CACHE_DIR=str(tmp_path)) == ""
 
@@ -380,16 +387,18 @@ def test_zones_give_the_same_result_in_plain_python_and_compiled() -> None:
     """The evidence and the witness are identical. A refutation by `resolve_info_ops` always names two operations."""
     decided = 0
     for seed in seeds(600):
-        encoded = arrays.from_problem(Problem(Register(), simulate.small_history(Random(seed), Register())))
+        encoded = array_encoding.encode_problem_from_lists(
+            Problem(Register(), simulate.small_history(Random(seed), Register()))
+        )
         resolved: ProblemArrays | Refuted = encoded
         if encoded.has_assignment_form:
-            resolved = resolve_info_ops.resolve(encoded)
+            resolved = resolve_info_ops.resolve_indeterminate_operations(encoded)
         if isinstance(resolved, Refuted):
             assert len(resolved.evidence) == 2
             continue
-        result = zones.decide(resolved, witness=True)
-        with compile_threshold(0):
-            assert str(zones.decide(resolved, witness=True)) == str(result)
+        result = register_zones.check_register_with_zones(resolved, witness=True)
+        with override_compile_threshold(0):
+            assert str(register_zones.check_register_with_zones(resolved, witness=True)) == str(result)
         decided += not isinstance(result, GaveUp)
         assert not isinstance(result, Refuted) or 1 <= len(result.evidence) <= 4
     assert decided >= some(100)
@@ -397,7 +406,7 @@ def test_zones_give_the_same_result_in_plain_python_and_compiled() -> None:
 
 @pytest.mark.parametrize("count,expected_algorithm", [(100, "depth first"), (300, "zones")])
 def test_noop_between_write_and_read_is_valid(count: int, expected_algorithm: str) -> None:
-    """One client writes 1, pings `count` times, and reads 1. A ping belongs to no block in `fast/zones.py`."""
+    """One client writes 1, pings `count` times, and reads 1. A ping belongs to no block in `fast/register_zones.py`."""
     shapes = [("write", 1, None), *[("ping", None, None)] * count, ("read", None, 1)]
     spans = [(2 * number, 2 * number + 1) for number in range(len(shapes))]
 
@@ -436,11 +445,11 @@ def test_compiled_searches_give_up_when_they_reach_their_limit() -> None:
         model = (AppendList(), Register(), Register())[seed % 3]
         operations = simulate.small_history(Random(seed), model)
         problem, expected = Problem(model, operations), referee.is_linearizable(model, operations)
-        encoded = arrays.from_problem(problem)
+        encoded = array_encoding.encode_problem_from_lists(problem)
         table = make_table(encoded, problem)
         for outcome in (
-            compiled_depth.search(encoded, table, make_meter(), 2),
-            compiled_depth.search(encoded, table, make_meter(), 2, oldest_first=True),
+            compiled_depth_first.run_compiled_depth_first_search(encoded, table, make_meter(), 2),
+            compiled_depth_first.run_compiled_depth_first_search(encoded, table, make_meter(), 2, oldest_first=True),
             CompiledSweep(encoded, table, make_meter(), 2).decide(),
         ):
             gave_up += isinstance(outcome, GaveUp) and expected
@@ -452,6 +461,8 @@ def test_info_write_that_is_read_before_its_invocation_is_refuted() -> None:
     """A read of 1 returns before the only write of 1, an info operation, is invoked (reduction 6)."""
     read = Op(process=0, f="read", result=1, type=OK, invoked=0, returned=1)
     write = Op(process=1, f="write", value=1, type="info", invoked=2)
-    resolved = resolve_info_ops.resolve(arrays.from_problem(Problem(Register(), [read, write])))
+    resolved = resolve_info_ops.resolve_indeterminate_operations(
+        array_encoding.encode_problem_from_lists(Problem(Register(), [read, write]))
+    )
     assert isinstance(resolved, Refuted)
     assert sorted(resolved.evidence) == [0, 1]

@@ -16,12 +16,18 @@ from splitbrain.checker.models.base import Model
 from splitbrain.checker.models.lists import AppendList
 from splitbrain.checker.models.locks import Mutex
 from splitbrain.checker.models.registers import Register
-from splitbrain.checker.models.strings import KeyValueStrings
-from splitbrain.checker.search import arrays, compiled_sweep, kernels, sweep, sweep_kernel
-from splitbrain.checker.search.arrays import OrderFound, ProblemArrays, Refuted, TransitionTable
-from splitbrain.checker.search.compiled_sweep import CompiledSweep
-from splitbrain.checker.search.problem import Problem
-from splitbrain.checker.search.sweep import ALL_REDUCTIONS, Reductions
+from splitbrain.checker.models.string_key_value import KeyValueStrings
+from splitbrain.checker.search import (
+    array_encoding,
+    compiled_frontier_sweep,
+    frontier_sweep,
+    frontier_sweep_kernel,
+    numba_helpers,
+)
+from splitbrain.checker.search.array_encoding import OrderFound, ProblemArrays, Refuted, TransitionTable
+from splitbrain.checker.search.compiled_frontier_sweep import CompiledSweep
+from splitbrain.checker.search.frontier_sweep import ALL_REDUCTIONS, Reductions
+from splitbrain.checker.search.problem_encoding import Problem
 from splitbrain.checker.verdict import GaveUp
 from tests.checker.test_agreement import LIST_SHAPES, LOCK_SHAPES, REGISTER_SHAPES, STRING_SHAPES
 from tests.checker.test_compiled import make_meter
@@ -34,17 +40,17 @@ MODELS: list[Model] = [Register(), Register(), AppendList(), KeyValueStrings(), 
 
 def list_encodings(problem: Problem) -> Iterator[tuple[ProblemArrays, TransitionTable | None]]:
     """Yields the problem in assignment form, if it has one, and with a transition table."""
-    encoded = arrays.from_problem(problem)
+    encoded = array_encoding.encode_problem_from_lists(problem)
     if encoded.has_assignment_form:
         yield encoded, None
     classes = np.array(problem.classes, np.int64)
     yield encoded._replace(table_classes=classes), TransitionTable(problem.transitions, int(classes.max(initial=0)) + 1)
 
 
-def frontier_states(compiled: CompiledSweep) -> arrays.Int64Array:
+def frontier_states(compiled: CompiledSweep) -> array_encoding.Int64Array:
     """Returns the state of each configuration in the frontier. Merged states (reduction 7) share the last number."""
     memory = compiled._memory
-    return memory.rows[: memory.scalars[sweep_kernel.FRONTIER_SIZE], sweep_kernel.STATE]
+    return memory.rows[: memory.scalars[frontier_sweep_kernel.FRONTIER_SIZE], frontier_sweep_kernel.STATE]
 
 
 def find_disagreements(model: Model, operations: Sequence[Op], reductions: Reductions = ALL_REDUCTIONS) -> list[str]:
@@ -134,10 +140,10 @@ def test_disabling_a_reduction_changes_no_verdict(switch: str | None, seed_count
 @pytest.mark.parametrize("pause,rows", [(1, 1), (2, 3), (7, 1)])
 def test_interrupting_the_kernel_changes_no_verdict(monkeypatch: pytest.MonkeyPatch, pause: int, rows: int) -> None:
     """The kernel pauses every few steps, starts with almost no rows, and starts with an empty transition table."""
-    monkeypatch.setattr(compiled_sweep, "_INITIAL_STEPS_PER_CALL", pause)
-    monkeypatch.setattr(compiled_sweep, "_MAX_STEPS_PER_CALL", pause)
-    monkeypatch.setattr(compiled_sweep, "_INITIAL_CAPACITY", rows)
-    monkeypatch.setattr(compiled_sweep, "_MAX_GENERATION", 3)
+    monkeypatch.setattr(compiled_frontier_sweep, "_INITIAL_STEPS_PER_CALL", pause)
+    monkeypatch.setattr(compiled_frontier_sweep, "_MAX_STEPS_PER_CALL", pause)
+    monkeypatch.setattr(compiled_frontier_sweep, "_INITIAL_CAPACITY", rows)
+    monkeypatch.setattr(compiled_frontier_sweep, "_MAX_GENERATION", 3)
     for seed in seeds(250):
         model = MODELS[seed % len(MODELS)]
         operations = simulate.small_history(Random(seed), model)
@@ -170,7 +176,7 @@ def test_counters_of_used_info_operations_do_not_overflow(*, extra_read: bool, e
             Op(process=3, f="write", value=3, type="ok", invoked=end, returned=end + 1),
             Op(process=3, f="read", result=1, type="ok", invoked=end + 2, returned=end + 3),
         ]
-    encoded = arrays.from_problem(Problem(Register(), operations))
+    encoded = array_encoding.encode_problem_from_lists(Problem(Register(), operations))
     assert isinstance(CompiledSweep(encoded, None, make_meter(), 1 << 12).decide(), expected)
 
 
@@ -185,9 +191,11 @@ def test_frontier_matches_the_plain_sweep(seed: int) -> None:
             if op.invoked <= end and (op.type != FAIL or (op.returned or 0) <= end)
         ]
         problem = Problem(Register(), prefix)
-        plain = sweep.Sweep(problem, make_meter(), 1 << 16)
+        plain = frontier_sweep.Sweep(problem, make_meter(), 1 << 16)
         reductions = ALL_REDUCTIONS._replace(merging=False)
-        compiled = CompiledSweep(arrays.from_problem(problem), None, make_meter(), 1 << 16, reductions=reductions)
+        compiled = CompiledSweep(
+            array_encoding.encode_problem_from_lists(problem), None, make_meter(), 1 << 16, reductions=reductions
+        )
         assert plain.run().impossible_op is compiled.run().impossible_op is None
         assert len(frontier_states(compiled)) <= len(plain.frontier)
         assert len(np.unique(frontier_states(compiled))) == len({state for state, *_ in plain.frontier})
@@ -195,7 +203,7 @@ def test_frontier_matches_the_plain_sweep(seed: int) -> None:
 
 def test_resumed_sweep_matches_uninterrupted_sweep() -> None:
     history = simulate.register_history(Random(5), operations=300, clients=5, unanswered=0.02, values=3)
-    encoded = arrays.from_problem(Problem(Register(), history.operations))
+    encoded = array_encoding.encode_problem_from_lists(Problem(Register(), history.operations))
     uninterrupted = CompiledSweep(encoded, None, make_meter(), 1 << 16)
     assert uninterrupted.run().impossible_op is None
     resumed = CompiledSweep(encoded, None, make_meter(), 1 << 16)
@@ -212,7 +220,7 @@ def test_each_reduction_saves_steps() -> None:
         history = simulate.register_history(
             Random(seed), operations=60, clients=5, unanswered=0.1, values=2 + seed % 30
         )
-        encoded = arrays.from_problem(Problem(Register(), history.operations))
+        encoded = array_encoding.encode_problem_from_lists(Problem(Register(), history.operations))
         for switch in steps_by_switch:
             meter = make_meter()
             reductions = _without(switch)
@@ -223,7 +231,7 @@ def test_each_reduction_saves_steps() -> None:
 
 def test_limits_and_budgets_are_enforced() -> None:
     history = simulate.register_history(Random(3), operations=400, clients=12, unanswered=0.3, values=4)
-    encoded = arrays.from_problem(Problem(Register(), history.operations))
+    encoded = array_encoding.encode_problem_from_lists(Problem(Register(), history.operations))
     outcome = CompiledSweep(encoded, None, make_meter(), 32).decide()
     assert isinstance(outcome, GaveUp)
     assert "more than 32 configurations at event" in outcome.reason
@@ -236,7 +244,7 @@ def test_limits_and_budgets_are_enforced() -> None:
 def test_sweep_gives_up_with_more_than_62_open_operations() -> None:
     operations = [Op(process=n, f="write", value=n, type="ok", invoked=n, returned=100 + n) for n in range(63)]
     for count, expected in ((62, OrderFound), (63, GaveUp)):
-        encoded = arrays.from_problem(Problem(Register(), operations[:count]))
+        encoded = array_encoding.encode_problem_from_lists(Problem(Register(), operations[:count]))
         assert isinstance(CompiledSweep(encoded, None, make_meter(), 1 << 10).decide(), expected)
 
 
@@ -247,7 +255,8 @@ def test_beam_never_refutes_and_relaxed_sweep_never_validates() -> None:
     )
     assert invalid_history is not None
     valid, invalid = (
-        arrays.from_problem(Problem(Register(), history.operations)) for history in (valid_history, invalid_history)
+        array_encoding.encode_problem_from_lists(Problem(Register(), history.operations))
+        for history in (valid_history, invalid_history)
     )
     assert isinstance(CompiledSweep(valid, None, make_meter(), 1 << 20, width=64).decide(), OrderFound)
     assert isinstance(CompiledSweep(valid, None, make_meter(), 1 << 12, relaxed=True).decide(), GaveUp)
@@ -257,8 +266,8 @@ def test_beam_never_refutes_and_relaxed_sweep_never_validates() -> None:
 
 def test_kernel_cache_key_includes_the_source_checksum() -> None:
     """Numba only tracks the kernel's own file, but the kernel also contains code from other files."""
-    empty = arrays.from_problem(Problem(Register(), ()))
+    empty = array_encoding.encode_problem_from_lists(Problem(Register(), ()))
     CompiledSweep(empty, None, make_meter(), 1).decide()
-    signatures = [str(signature) for signature in sweep_kernel.run.signatures]  # type: ignore[attr-defined]
+    signatures = [str(signature) for signature in frontier_sweep_kernel.run_frontier_sweep.signatures]  # type: ignore[attr-defined]
     assert signatures
-    assert all(f"omitted(default={kernels.SOURCE_CHECKSUM})" in signature for signature in signatures)
+    assert all(f"omitted(default={numba_helpers.SOURCE_CHECKSUM})" in signature for signature in signatures)

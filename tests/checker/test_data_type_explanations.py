@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from splitbrain.checker import Budget, check
-from splitbrain.checker.explain import phrases
+from splitbrain.checker.explain import text_formatting
 from splitbrain.checker.history import History, Op
 from splitbrain.checker.models.catalog import make_model
 from tests.support.checker import brute_force as referee
@@ -97,8 +97,8 @@ def test_message_gives_the_reason(name: str, calls: list[tuple[str, Any, Any]], 
 
 def test_values_are_formatted_readably() -> None:
     """Maps are sorted by key, the state of a lock is named, and a transaction includes the values that it read."""
-    assert phrases.format_value({"a": 10, "1": [True, None]}) == '{"1": [true nil], a: 10}'
-    assert phrases.format_value({2, 1}) == "#{1 2}"
+    assert text_formatting.format_value({"a": 10, "1": [True, None]}) == '{"1": [true nil], a: 10}'
+    assert text_formatting.format_value({2, 1}) == "#{1 2}"
     lock = make_model("mutex")
     open_release = Op(process=0, f="release", type="ok", invoked=0, returned=1)
     assert "leaves the lock free" in check(History([open_release]), lock).explanation

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from splitbrain.checker import Budget, History, HistoryError, Op, check, make_model
-from splitbrain.checker.models.etcd import Etcd, EtcdState, comparable_value, to_register_operations
+from splitbrain.checker.models.etcd import EtcdModel, EtcdState, hash_value_if_long, to_register_operations
 from tests.support.checker import atomic_histories as atomic
 from tests.support.checker import brute_force as referee
 from tests.support.sampling import seeds
@@ -186,7 +186,7 @@ def test_step_accepts_the_right_response_and_rejects_the_wrong_one(
     before: list[Request], last_request: Request, right: Any, wrong: Any
 ) -> None:
     """The cases follow etcd's own model, and its separate check of reads at old revisions."""
-    model = Etcd()
+    model = EtcdModel()
     state: Any = model.init
     for f, value in before:
         state = model.step(state, Op(process=0, f=f, value=value, invoked=0))
@@ -210,23 +210,25 @@ def history(*calls: tuple[Request, Any]) -> History:
 
 def test_a_revoked_lease_deletes_its_keys() -> None:
     leased = [(GRANT, {"Revision": 1}), (txn(put("a", "1", 7)), txn_response(2, {})), (REVOKE, {"Revision": 3})]
-    assert check(history(*leased, (get("a"), range_response(3))), Etcd()).verdict == "valid"
-    assert check(history(*leased, (get("a"), range_response(3, kv("a", "1", 2)))), Etcd()).verdict == "invalid"
+    assert check(history(*leased, (get("a"), range_response(3))), EtcdModel()).verdict == "valid"
+    assert check(history(*leased, (get("a"), range_response(3, kv("a", "1", 2)))), EtcdModel()).verdict == "invalid"
 
 
 def test_an_indeterminate_put_explains_a_skipped_revision() -> None:
     first, lost = (txn(put("a", "1")), txn_response(2, {})), (txn(put("a", "2")), None)
     later = (txn(put("b", "1")), txn_response(4, {}))
-    assert check(history(first, lost, later), Etcd()).verdict == "valid"
-    assert check(history(first, later), Etcd()).verdict == "invalid"
+    assert check(history(first, lost, later), EtcdModel()).verdict == "valid"
+    assert check(history(first, later), EtcdModel()).verdict == "invalid"
     assert (
-        check(history(first, lost, later, (get("a"), range_response(4, kv("a", "1", 2)))), Etcd()).verdict == "invalid"
+        check(history(first, lost, later, (get("a"), range_response(4, kv("a", "1", 2)))), EtcdModel()).verdict
+        == "invalid"
     )
 
 
 def test_a_store_that_did_not_start_empty_is_unknown() -> None:
     verdict = check(
-        history((txn(put("a", "1")), txn_response(900, {})), (get("a"), range_response(900, kv("a", "1", 900)))), Etcd()
+        history((txn(put("a", "1")), txn_response(900, {})), (get("a"), range_response(900, kv("a", "1", 900)))),
+        EtcdModel(),
     )
     assert verdict.verdict == "unknown"
     assert verdict.warnings == [], "that one key was found has nothing to do with the value that it has"
@@ -279,6 +281,6 @@ def test_random_histories_agree_with_brute_force() -> None:
 
 
 def test_long_values_are_compared_by_their_hash() -> None:
-    assert comparable_value({"Value": LONG_VALUE}) == comparable_value({"Hash": 1659550429})
-    assert comparable_value({"Value": "x"}) == "x"
-    assert Etcd().describe(EtcdState()) == "revision 1 with {}"
+    assert hash_value_if_long({"Value": LONG_VALUE}) == hash_value_if_long({"Hash": 1659550429})
+    assert hash_value_if_long({"Value": "x"}) == "x"
+    assert EtcdModel().describe(EtcdState()) == "revision 1 with {}"

@@ -12,14 +12,14 @@ import msgspec
 import pytest
 
 from splitbrain.checker import History, Op, Verdict, check
-from splitbrain.checker.explain import explanation, phrases
-from splitbrain.checker.explain.first_failure import prefix_at
+from splitbrain.checker.explain import explanation, text_formatting
+from splitbrain.checker.explain.first_failure import truncate_history_at
 from splitbrain.checker.history import OK
 from splitbrain.checker.models.base import NOTHING, Model
 from splitbrain.checker.models.lists import AppendList
 from splitbrain.checker.models.locks import Mutex
 from splitbrain.checker.models.registers import Register
-from splitbrain.checker.models.strings import KeyValueStrings
+from splitbrain.checker.models.string_key_value import KeyValueStrings
 from tests.support.checker import brute_force as referee
 from tests.support.checker import random_histories as simulate
 from tests.support.sampling import seeds, some
@@ -61,7 +61,7 @@ def test_first_impossible_operation_matches_brute_force(model: Model) -> None:
         op = first_impossible(operations, verdict)
         returns = sorted(other.returned for other in operations if other.returned is not None)
         impossible_returns = [
-            end for end in returns if not referee.is_linearizable(model, prefix_at(model, operations, end))
+            end for end in returns if not referee.is_linearizable(model, truncate_history_at(model, operations, end))
         ]
         assert op.returned == impossible_returns[0], operations
 
@@ -69,7 +69,7 @@ def test_first_impossible_operation_matches_brute_force(model: Model) -> None:
 @pytest.mark.parametrize("model", MODELS, ids=lambda model: f"{model.name}-{model.init}")
 def test_prefix_is_a_linearization_with_the_state_after_each_operation(model: Model) -> None:
     for operations, verdict in invalid_cases(model, seeds(400, 600)):
-        before = prefix_at(model, operations, (first_impossible(operations, verdict).returned or 0) - 1)
+        before = truncate_history_at(model, operations, (first_impossible(operations, verdict).returned or 0) - 1)
         by_index = {op.invoke_index: op for op in before}
         order = [by_index[step["op"]["invoke_index"]] for step in verdict.prefix]
         assert referee.find_witness_error(model, before, order) == ""
@@ -86,7 +86,7 @@ def test_possible_states_match_brute_force(model: Model) -> None:
     counts = set()
     for operations, verdict in invalid_cases(model, seeds(400)):
         op = first_impossible(operations, verdict)
-        expected = referee.possible_states(model, prefix_at(model, operations, op.returned or 0), op)
+        expected = referee.possible_states(model, truncate_history_at(model, operations, op.returned or 0), op)
         texts = {model.describe(state) for state in expected}
         if verdict.possible_states_complete:
             assert set(verdict.possible_states) == texts, operations
@@ -154,19 +154,19 @@ def test_message_names_the_operation_its_response_and_the_possible_states(model:
     for operations, verdict in invalid_cases(model, seeds(400)):
         op = first_impossible(operations, verdict)
         text = verdict.explanation
-        assert text.startswith(phrases.describe_response(op))
+        assert text.startswith(text_formatting.describe_response(op))
         assert f"process {op.process}" in text
-        assert phrases.at_end(op) in text
+        assert text_formatting.format_completion_time(op) in text
         claim = re.search(
             r"every order of the operations leaves (.*?)(: |\. )|: only (.*?) was possible, because", text
         )
         if claim:
-            texts = [phrases.shorten(state) for state in verdict.possible_states]
+            texts = [text_formatting.shorten_with_ellipsis(state) for state in verdict.possible_states]
             listed_states = claim[1] or claim[3]
             if "unanswered updates" in listed_states:
-                assert listed_states.startswith(phrases.join_alternatives(texts[:1]))
+                assert listed_states.startswith(text_formatting.join_alternatives(texts[:1]))
             else:
-                assert listed_states.removeprefix("the lock ") == phrases.join_alternatives(texts)
+                assert listed_states.removeprefix("the lock ") == text_formatting.join_alternatives(texts)
         effect = model.effect(op)
         if effect is not None and claim:
             assert model.describe(effect.requires) not in verdict.possible_states
@@ -188,7 +188,7 @@ def test_operations_in_the_message_exist_and_are_described_correctly(model: Mode
             else:
                 mentioned = [op for op in process_ops if op.returned == position]
             assert mentioned, verdict.explanation
-            assert match["what"].endswith(phrases.describe_request(mentioned[0])), verdict.explanation
+            assert match["what"].endswith(text_formatting.describe_request(mentioned[0])), verdict.explanation
             assert (match["how"] == "failed") == (mentioned[0].type == "fail")
             mention_count += 1
             after = reason[match.end() :]
@@ -215,7 +215,7 @@ def test_claimed_overwrite_holds_in_every_linearization() -> None:
         impossible = first_impossible(operations, verdict)
         before = [
             op
-            for op in prefix_at(model, operations, (impossible.returned or 0) - 1)
+            for op in truncate_history_at(model, operations, (impossible.returned or 0) - 1)
             if op.invoked != impossible.invoked
         ]
         for states in referee.state_sequences(model, before):

@@ -10,13 +10,13 @@ import pytest
 
 from splitbrain.checker import check
 from splitbrain.checker.budget import Budget, BudgetMeter, OutOfBudgetError
-from splitbrain.checker.fast import append_only, counters, identifiers, locks, queues, stacks
+from splitbrain.checker.fast import append_only, counters, locks, queues, stacks, unique_ids
 from splitbrain.checker.history import History, HistoryError, Op
 from splitbrain.checker.models.base import Model
 from splitbrain.checker.models.catalog import make_model
-from splitbrain.checker.search import depth
-from splitbrain.checker.search.problem import Problem
-from splitbrain.checker.search.sweep import Sweep
+from splitbrain.checker.search import depth_first
+from splitbrain.checker.search.frontier_sweep import Sweep
+from splitbrain.checker.search.problem_encoding import Problem
 from splitbrain.checker.verdict import GaveUp, Invalid, Outcome, Valid
 from tests.support.checker import brute_force as referee
 from tests.support.checker import model_operations as families
@@ -29,16 +29,16 @@ def make_meter() -> BudgetMeter:
 
 
 FAST_ALGORITHMS: dict[str, Callable[[Problem], Outcome]] = {
-    "grow-only-set": append_only.decide,
-    "set-full": append_only.decide,
-    "counter": lambda problem: counters.decide(problem, make_meter()),
-    "queue": queues.decide,
-    "unordered-queue": queues.decide_unordered,
-    "stack": stacks.decide,
-    "owner-lock": locks.decide,
-    "reentrant-lock": locks.decide,
-    "fencing-lock": locks.decide,
-    "unique-ids": identifiers.decide,
+    "grow-only-set": append_only.check_append_only_history,
+    "set-full": append_only.check_append_only_history,
+    "counter": lambda problem: counters.check_counter_history(problem, make_meter()),
+    "queue": queues.check_fifo_queue_history,
+    "unordered-queue": queues.check_unordered_queue_history,
+    "stack": stacks.check_stack_history,
+    "owner-lock": locks.check_lock_history,
+    "reentrant-lock": locks.check_lock_history,
+    "fencing-lock": locks.check_lock_history,
+    "unique-ids": unique_ids.check_unique_id_history,
 }
 SHAPES = {**families.SHAPES, "mutex": [("acquire", None, None), ("release", None, None)]}
 
@@ -49,7 +49,7 @@ def find_disagreements(model: Model, operations: Sequence[Op]) -> list[str]:
     problem = Problem(model, operations)
     narrowed = Problem(model.narrowed(operations), operations)
     outcomes: dict[str, Outcome] = {
-        "depth": depth.search(narrowed, make_meter(), 1 << 16),
+        "depth": depth_first.run_depth_first_search(narrowed, make_meter(), 1 << 16),
         "sweep": Sweep(narrowed, make_meter(), 1 << 16).decide(),
         "sweep, not narrowed": Sweep(problem, make_meter(), 1 << 16).decide(),
     }
@@ -122,7 +122,7 @@ def test_the_stack_algorithm_is_correct_with_and_without_its_tree(limit: int, mo
     model = make_model("stack")
     for seed in seeds(300):
         operations = simulate.small_history(Random(seed), model, most=10)
-        outcome = stacks.decide(Problem(model, operations))
+        outcome = stacks.check_stack_history(Problem(model, operations))
         if not isinstance(outcome, GaveUp):
             assert isinstance(outcome, Valid) == referee.is_linearizable(model, operations), seed
         if isinstance(outcome, Valid):
@@ -152,8 +152,8 @@ def test_a_counter_can_be_invalid_although_all_reads_are_within_bounds() -> None
         Op(process=1, f="read", result=1, type="ok", invoked=61, returned=62),
     ]
     problem = Problem(make_model("counter"), operations)
-    assert counters._first_read_out_of_bounds(problem, 0) is None
-    assert isinstance(counters.decide(problem, make_meter()), Invalid)
+    assert counters._find_first_read_out_of_bounds(problem, 0) is None
+    assert isinstance(counters.check_counter_history(problem, make_meter()), Invalid)
 
 
 def _concurrent_adds_problem(amounts: Sequence[int], result: int) -> Problem:
@@ -170,12 +170,16 @@ def _concurrent_adds_problem(amounts: Sequence[int], result: int) -> Problem:
 def test_impossible_sums_are_pruned_and_other_sums_consume_the_budget() -> None:
     """The amounts 3, 6, ..., 60 have 2^20 subsets. None has the sum 301, which must be clear without trying them."""
     meter = make_meter()
-    assert isinstance(counters.decide(_concurrent_adds_problem(range(3, 63, 3), 301), meter), Invalid)
+    assert isinstance(counters.check_counter_history(_concurrent_adds_problem(range(3, 63, 3), 301), meter), Invalid)
     assert meter.steps < 1_000
     amounts = [1_000_000 + n * n for n in range(18)]
-    assert isinstance(counters.decide(_concurrent_adds_problem(amounts, 9_000_001), make_meter()), Invalid)
+    assert isinstance(
+        counters.check_counter_history(_concurrent_adds_problem(amounts, 9_000_001), make_meter()), Invalid
+    )
     with pytest.raises(OutOfBudgetError):
-        counters.decide(_concurrent_adds_problem(amounts, 9_000_001), BudgetMeter(Budget(steps=10_000, seconds=None)))
+        counters.check_counter_history(
+            _concurrent_adds_problem(amounts, 9_000_001), BudgetMeter(Budget(steps=10_000, seconds=None))
+        )
 
 
 @pytest.mark.parametrize("span", [0, 1 << 14])
@@ -188,7 +192,7 @@ def test_subsets_with_sum_finds_every_subset(span: int, monkeypatch: pytest.Monk
         amounts = sorted({rng.randint(smallest, 9) or 1 for _ in range(rng.randint(0, 4))}, reverse=True)
         pools = [counters._AddPool(amount, list(range(rng.randint(1, 3))), 3, -1) for amount in amounts]
         missing = rng.randint(smallest, 20)
-        subsets = counters._subsets_with_sum(missing, pools, (), make_meter(), grows=smallest > 0)
+        subsets = counters._iter_add_subsets_with_sum(missing, pools, (), make_meter(), grows=smallest > 0)
         all_counts = itertools.product(*(range(len(pool.indices) + 1) for pool in pools))
         sums = [sum(n * amount for n, amount in zip(counts, amounts, strict=True)) for counts in all_counts]
         assert len(list(subsets)) == sums.count(missing) or (smallest > 0 and missing <= 0)
@@ -205,7 +209,7 @@ def test_an_empty_dequeue_is_valid_only_if_the_queue_may_have_been_empty() -> No
             Op(process=3, f="dequeue", result=1, type="ok", invoked=5, returned=8),
             Op(process=4, f="dequeue", result=2, type="ok", invoked=10, returned=11),
         ]
-        assert isinstance(queues.decide(Problem(model, operations)), expected)
+        assert isinstance(queues.check_fifo_queue_history(Problem(model, operations)), expected)
 
 
 def test_aliases_are_resolved_and_a_drain_expands_to_dequeues() -> None:
@@ -255,8 +259,8 @@ def test_a_reentrant_lock_acquired_twice_and_released_once_is_still_held() -> No
     ]
     problem = Problem(make_model("reentrant-lock"), operations)
     assert not referee.is_linearizable(problem.model, operations)
-    assert isinstance(locks.decide(problem), Invalid)
-    assert isinstance(locks.decide(Problem(problem.model, operations[:-1])), Valid)
+    assert isinstance(locks.check_lock_history(problem), Invalid)
+    assert isinstance(locks.check_lock_history(Problem(problem.model, operations[:-1])), Valid)
 
 
 @pytest.mark.parametrize(
@@ -290,4 +294,6 @@ def test_elements_that_are_never_taken_add_no_states(name: str, puts: str, takes
     operations = [Op(process=n, f=puts, value=n, type="ok", invoked=n, returned=20 + n) for n in range(10)]
     operations += [Op(process=n, f=takes, result=3, type="ok", invoked=40 + n, returned=50 + n) for n in (1, 2)]
     problem = Problem(make_model(name).narrowed(operations), operations)
-    assert isinstance(depth.search(problem, BudgetMeter(Budget(steps=20_000, seconds=None)), 1 << 16), Invalid)
+    assert isinstance(
+        depth_first.run_depth_first_search(problem, BudgetMeter(Budget(steps=20_000, seconds=None)), 1 << 16), Invalid
+    )

@@ -13,9 +13,9 @@ from splitbrain.checker import History, HistoryError, ModelError, Verdict, check
 from splitbrain.checker.__main__ import main
 from splitbrain.checker.command import check_file
 from splitbrain.checker.formats.convert import convert
-from splitbrain.checker.formats.files import load, loads
+from splitbrain.checker.formats.files import load, load_from_bytes
 from splitbrain.checker.history import OPS_PER_BLOCK
-from splitbrain.checker.ignored import Ignored, IgnoredKind
+from splitbrain.checker.ignored_input import Ignored, IgnoredKind
 from splitbrain.checker.models.catalog import make_model
 from splitbrain.checker.tail import FollowOptions, follow_file
 from splitbrain.checker.unused_fields import find_unused_fields
@@ -103,13 +103,13 @@ def test_nothing_is_ignored_in_a_history_recorded_by_the_harness() -> None:
 
 
 def test_unnamed_columns_and_unused_times_become_extra_fields() -> None:
-    history = loads(b",op,value,time,start,end\n7,write,1,noon,1,2\n")
+    history = load_from_bytes(b",op,value,time,start,end\n7,write,1,noon,1,2\n")
     assert extra_fields(history) == [({"column 1": 7, "time": "noon"}, None)]
 
 
 def test_log_lines_without_operations_are_listed() -> None:
     lines = ["jepsen.db - starting", "jepsen.util - 0 :invoke :read nil", "jepsen.util - :nemesis :info :start nil"]
-    history = loads("".join(f"INFO  {line}\n" for line in lines).encode())
+    history = load_from_bytes("".join(f"INFO  {line}\n" for line in lines).encode())
     assert [ignored.describe() for ignored in history.ignored] == [
         "log lines without an operation (line 1)",
         "events of the nemesis (line 3)",

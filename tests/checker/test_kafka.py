@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 from splitbrain.checker import History, HistoryError, Op, Verdict, check, make_model
-from splitbrain.checker.formats.files import FORMATS, loads
+from splitbrain.checker.formats.files import FORMATS, load_from_bytes
 from splitbrain.checker.models.catalog import infer_model_name
 from tests.support.sampling import seeds
 
@@ -211,7 +211,7 @@ def test_the_offsets_of_an_indeterminate_send_survive_writing_and_reading_a_file
     writer = FORMATS[name].write
     assert writer is not None
     writer(original, file)
-    for variant in (original, loads(file.getvalue(), name)):
+    for variant in (original, load_from_bytes(file.getvalue(), name)):
         assert "inconsistent-offsets" in check(variant, make_model("kafka")).anomalies
 
 

@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 from splitbrain.checker import Budget, History, Op, Verdict, by_key, check
-from splitbrain.checker.explain import explanation, local_window, phrases
+from splitbrain.checker.explain import explanation, large_register_failure, text_formatting
 from splitbrain.checker.history import FAIL, OK, HistoryBuilder
 from splitbrain.checker.models.registers import Register
 from splitbrain.checker.sessions import guarantees
@@ -118,7 +118,7 @@ def test_small_window_gives_the_same_possible_states(
     checker: SwitchableChecker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """An indeterminate write that was read long ago cannot take effect again. Only old operations show that."""
-    monkeypatch.setattr(local_window, "_WINDOW_RETURNS", 30)
+    monkeypatch.setattr(large_register_failure, "_WINDOW_RETURNS", 30)
     for history in generate_histories(range(500, 530)):
         actual = checker.check(history, arrays=True)
         expected = checker.check(history, arrays=False)
@@ -139,13 +139,13 @@ def test_reported_prefix_can_be_replayed(checker: SwitchableChecker) -> None:
         for index, step in enumerate(verdict.prefix):
             op = step["op"]
             if op["f"] == "read":
-                assert phrases.format_value(op["result"]) == step["state"]
+                assert text_formatting.format_value(op["result"]) == step["state"]
             elif op["type"] != FAIL and op["f"] == "write":
-                assert phrases.format_value(op["value"]) == step["state"]
+                assert text_formatting.format_value(op["value"]) == step["state"]
             elif op["type"] != FAIL:
-                assert phrases.format_value(op["value"][1]) == step["state"]
+                assert text_formatting.format_value(op["value"][1]) == step["state"]
             if op["f"] == "cas" and op["type"] != FAIL and (index or verdict.prefix_length <= 200):
-                assert phrases.format_value(op["value"][0]) == (previous_state or "nil")
+                assert text_formatting.format_value(op["value"][0]) == (previous_state or "nil")
             previous_state = step["state"]
     assert checker.window_count >= some(25)
 
@@ -174,9 +174,9 @@ def test_columns_and_operations_give_the_same_weaker_guarantees() -> None:
     stale_count = 0
     for seed in seeds(600):
         history = to_columnar(history_with_several_wrong_reads(Random(seed)))
-        expected = guarantees.analyze_object(Register(), list(history))
+        expected = guarantees.check_object_session_guarantees(Register(), list(history))
         columns = by_key.SelectedOperations(history.columns, history.kept, None)
-        assert guarantees.analyze_object(Register(), columns) == expected, seed
+        assert guarantees.check_object_session_guarantees(Register(), columns) == expected, seed
         outcomes.update((name, result.holds) for name, result in expected.guarantees.items())
         if expected.stale is not None and expected.stale.read_count > 1:
             stale_count += 1

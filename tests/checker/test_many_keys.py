@@ -39,8 +39,10 @@ def count_len_calls_per_key(keys: int) -> float:
 def test_only_some_of_many_invalid_keys_are_classified(monkeypatch: pytest.MonkeyPatch) -> None:
     """A user who forgot the initial value of 300,000 keys should not have to wait for minutes after the verdict."""
     analyzed: list[Any] = []
-    analyze_object = guarantees.analyze_object
-    monkeypatch.setattr(guarantees, "analyze_object", lambda *args: analyzed.append(args) or analyze_object(*args))
+    analyze_object = guarantees.check_object_session_guarantees
+    monkeypatch.setattr(
+        guarantees, "check_object_session_guarantees", lambda *args: analyzed.append(args) or analyze_object(*args)
+    )
     monkeypatch.setattr(explanation, "_MAX_CLASSIFIED_OBJECTS", 10)
     ops = [Op(process=0, f="read", key=n, result=1, type="ok", invoked=2 * n, returned=2 * n + 1) for n in range(50)]
     verdict = check(History(ops), make_model("register"))

@@ -19,7 +19,7 @@ from hypothesis import HealthCheck, Phase, given, settings
 from hypothesis import strategies as st
 
 from splitbrain.checker import Budget, History, Op, check
-from splitbrain.checker.check import find_witness
+from splitbrain.checker.check import find_linearization_witness
 from splitbrain.checker.history import FAIL, INFO, OK
 from splitbrain.checker.models.base import State
 from tests.support.checker import atomic_histories as atomic
@@ -307,7 +307,7 @@ def test_concatenation_of_valid_histories_is_valid(name: str) -> None:
     def check_property(seed: int, size: HistorySize) -> None:
         size = size._replace(keys=1)
         rng, first = draw_history(seed, machine, size, 0)
-        orders = find_witness(History(first), machine.model, BUDGET)
+        orders = find_linearization_witness(History(first), machine.model, BUDGET)
         if orders is None:
             return
         end = {partition: _state_after(machine, order) for partition, order in orders.items()}
@@ -358,7 +358,7 @@ def test_witness_of_a_valid_history_can_be_replayed(name: str) -> None:
     @given(st.integers(0, 1 << 32), SIZES)
     def check_property(seed: int, size: HistorySize) -> None:
         _, operations = draw_history(seed, machine, size, 0)
-        orders = find_witness(History(operations), machine.model, BUDGET)
+        orders = find_linearization_witness(History(operations), machine.model, BUDGET)
         if orders is None:
             return
         for key in {machine.model.partition(op) for op in operations}:

@@ -14,16 +14,16 @@ from hypothesis import strategies as st
 
 from splitbrain.checker import MODELS as CATALOG
 from splitbrain.checker import Budget, History, HistoryError, ModelError, Op, Verdict, check, make_model
-from splitbrain.checker.explain import explanation, lists, minimize
-from splitbrain.checker.explain.first_failure import as_indeterminate, prefix_at
-from splitbrain.checker.fast import zones
+from splitbrain.checker.explain import explanation, list_violations, minimal_core
+from splitbrain.checker.explain.first_failure import make_op_indeterminate, truncate_history_at
+from splitbrain.checker.fast import register_zones
 from splitbrain.checker.history import INFO, OK
 from splitbrain.checker.models.base import Model
 from splitbrain.checker.models.lists import AppendList
 from splitbrain.checker.models.locks import Mutex
 from splitbrain.checker.models.registers import Register
-from splitbrain.checker.models.strings import KeyValueStrings
-from splitbrain.checker.search.arrays import Refuted
+from splitbrain.checker.models.string_key_value import KeyValueStrings
+from splitbrain.checker.search.array_encoding import Refuted
 from tests.support.checker import brute_force as referee
 from tests.support.checker import random_histories as simulate
 from tests.support.sampling import seeds, some
@@ -39,13 +39,15 @@ def rebuild_core(model: Model, operations: Sequence[Op], verdict: Verdict) -> li
     if "part" in taken_as.values():
         assert verdict.first_impossible is not None
         end = by_index[verdict.first_impossible["invoke_index"]].returned or 0
-        core = lists.project_core(model, core, prefix_at(model, operations, end))
+        core = list_violations.remove_unrelated_elements_from_core(
+            model, core, truncate_history_at(model, operations, end)
+        )
     return [_weaken(op, taken_as[op.invoke_index]) for op in core]
 
 
 def _weaken(op: Op, taken_as: str) -> Op:
     if taken_as == INFO and op.type != INFO:
-        return as_indeterminate(op)
+        return make_op_indeterminate(op)
     if taken_as == "write":
         return msgspec.structs.replace(op, f="write", value=op.value[1])
     return op
@@ -55,8 +57,10 @@ def is_invalid(model: Model, core: Sequence[Op], verdict: Verdict) -> bool:
     """Checks by brute force that the core has no linearization from any state in which it may start."""
     states = [model.init]
     if verdict.core_from == "any state":
-        states = minimize.distinct_start_states(model, core)
-    return not any(referee.is_linearizable(minimize.with_initial_state(model, state), core) for state in states)
+        states = minimal_core.list_relevant_initial_states(model, core)
+    return not any(
+        referee.is_linearizable(minimal_core.copy_model_with_initial_state(model, state), core) for state in states
+    )
 
 
 def weaker_variants(model: Model, core: Sequence[Op], verdict: Verdict) -> list[list[Op]]:
@@ -70,7 +74,7 @@ def weaker_variants(model: Model, core: Sequence[Op], verdict: Verdict) -> list[
         if model.readonly(op):
             del variant[index]
         else:
-            variant[index] = as_indeterminate(op)
+            variant[index] = make_op_indeterminate(op)
         variants.append(variant)
     return variants
 
@@ -141,7 +145,7 @@ def test_exception_in_the_explanation_keeps_the_invalid_verdict(monkeypatch: pyt
     def fail(*_: Any) -> None:
         raise RuntimeError("no such thing")
 
-    monkeypatch.setattr(explanation, "_report_analysis", fail)
+    monkeypatch.setattr(explanation, "_store_analysis_in_verdict", fail)
     verdict = check(History(register_with_stale_read(1, values=0)), Register())
     assert verdict.verdict == "invalid"
     assert verdict.first_impossible is not None
@@ -153,7 +157,7 @@ def test_exception_in_the_explanation_keeps_the_invalid_verdict(monkeypatch: pyt
 
 
 def test_core_is_discarded_if_brute_force_linearizes_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(minimize.algorithms, "can_refute", lambda *_: True)
+    monkeypatch.setattr(minimal_core.algorithms, "can_prove_invalid", lambda *_: True)
     operations = [
         Op(process=0, f="write", value=1, type=OK, invoked=0, returned=1),
         Op(process=0, f="write", value=2, type=OK, invoked=2, returned=3),
@@ -173,7 +177,9 @@ def test_wrong_invalid_verdict_is_reported_as_a_checker_bug(
         operations.append(Op(process=0, f="read", result=n, type=OK, invoked=2 * n + 2, returned=2 * n + 3))
     history = History(operations)
     assert check(history, Register(), workers=1).warnings == []
-    monkeypatch.setattr(zones, "decide", lambda arrays, **_: Refuted(tuple(range(len(arrays.rows)))[-1:]))
+    monkeypatch.setattr(
+        register_zones, "check_register_with_zones", lambda arrays, **_: Refuted(tuple(range(len(arrays.rows)))[-1:])
+    )
     verdict = check(history, Register(), workers=1)
     assert (verdict.verdict, verdict.way, verdict.core) == ("invalid", "zones", [])
     assert "The algorithms disagree" in verdict.explanation

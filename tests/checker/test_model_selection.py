@@ -10,7 +10,7 @@ import pytest
 
 from splitbrain.checker import MODELS, Checker, History, HistoryError, Model, ModelError, Op, check, make_model
 from splitbrain.checker.command import check_file
-from splitbrain.checker.formats.files import loads
+from splitbrain.checker.formats.files import load_from_bytes
 from splitbrain.checker.models.catalog import infer_model_name
 from splitbrain.harness.__main__ import run_command_line
 
@@ -346,7 +346,7 @@ def test_events_accept_the_same_field_aliases_as_tables(
 
 def test_cas_that_returns_false_did_not_take_effect() -> None:
     events = make_events([(0, "write", 1, 1), (0, "cas", [5, 2], False), (0, "read", None, 1)])
-    for history in (History.from_events(events), loads("\n".join(map(json.dumps, events)).encode())):
+    for history in (History.from_events(events), load_from_bytes("\n".join(map(json.dumps, events)).encode())):
         assert check(history, make_model("cas-register")).verdict == "valid"
 
 
@@ -356,7 +356,7 @@ def test_acknowledgement_is_not_mistaken_for_a_value() -> None:
         if event["type"] == "ok":
             event["result"] = event.pop("value")
         lines.append(json.dumps(event))
-    assert check(loads("\n".join(lines).encode()), make_model("set")).verdict == "valid"
+    assert check(load_from_bytes("\n".join(lines).encode()), make_model("set")).verdict == "valid"
 
 
 @pytest.mark.parametrize("options", [[], ["--follow", "--idle", "0.1"]])

@@ -12,15 +12,15 @@ from splitbrain.checker.history import History, HistoryError, Op
 from splitbrain.checker.models.base import NOTHING, Model, ModelError, needs_whole_history, validate_operations
 from splitbrain.checker.models.catalog import MODELS, make_model
 from splitbrain.checker.models.counters import Counter
-from splitbrain.checker.models.identifiers import UniqueIds
 from splitbrain.checker.models.key_value import KeyValue
 from splitbrain.checker.models.lists import AppendList
 from splitbrain.checker.models.locks import FencingLock, Mutex, OwnerLock, ReentrantLock
 from splitbrain.checker.models.queues import Queue, Stack
 from splitbrain.checker.models.registers import Register
 from splitbrain.checker.models.sets import ElementSet, GrowOnlySet
-from splitbrain.checker.models.strings import KeyValueStrings
-from splitbrain.checker.search.problem import Problem
+from splitbrain.checker.models.string_key_value import KeyValueStrings
+from splitbrain.checker.models.unique_ids_and_echo import UniqueIds
+from splitbrain.checker.search.problem_encoding import Problem
 from tests.support.checker import random_histories as simulate
 from tests.support.sampling import seeds
 

@@ -12,13 +12,13 @@ import pytest
 
 from splitbrain.checker import Budget, Checker, History, Model, ModelError, Op, Verdict, check, make_model
 from splitbrain.checker.budget import BudgetMeter
-from splitbrain.checker.check import find_witness
-from splitbrain.checker.explain.exhaustive import has_order
+from splitbrain.checker.check import find_linearization_witness
+from splitbrain.checker.explain.brute_force_search import is_linearizable_by_brute_force
 from splitbrain.checker.fast import counters
 from splitbrain.checker.models.base import Start
 from splitbrain.checker.models.catalog import infer_model_name
-from splitbrain.checker.models.results import interpretations
-from splitbrain.checker.search.problem import Problem
+from splitbrain.checker.models.update_result_inference import list_result_interpretations
+from splitbrain.checker.search.problem_encoding import Problem
 from splitbrain.checker.verdict import Invalid, Valid
 from tests.support.checker import compiled_path as forced
 from tests.support.checker.concurrent_clients import Event, record_history, sequential_events
@@ -197,7 +197,9 @@ def test_a_streaming_check_also_checks_results(name: str, steps: list[Step], exp
 
 def test_a_witness_fits_the_results() -> None:
     first, first_done, second, second_done = events_of(("add", 1, 2), ("add", 1, 1))
-    orders = find_witness(History.from_events([first, second, first_done, second_done]), make_model("counter"))
+    orders = find_linearization_witness(
+        History.from_events([first, second, first_done, second_done]), make_model("counter")
+    )
     assert orders is not None
     assert [op.result for op in orders[None]] == [1, 2]
 
@@ -298,13 +300,17 @@ def test_the_algorithms_agree_with_brute_force_on_swapped_results(name: str) -> 
         for event in responses[: seed % 3]:
             event["value"] = rng.choice([other for other in responses if other["f"] == event["f"]])["value"]
         history = History.from_events(events)
-        interpretation = interpretations(history, history, make_model(name))[0]
+        interpretation = list_result_interpretations(history, history, make_model(name))[0]
         if interpretation.relaxed is not None:
             operations = list(interpretation.history)
-            expected = bool(has_order(interpretation.model, operations, interpretation.model.init, max_nodes=10**6))
+            expected = bool(
+                is_linearizable_by_brute_force(
+                    interpretation.model, operations, interpretation.model.init, max_nodes=10**6
+                )
+            )
             assert forced.find_contradictions(interpretation.model, operations, expected=expected) == [], seed
             relaxed = list(interpretation.relaxed.history)
-            assert not expected or has_order(
+            assert not expected or is_linearizable_by_brute_force(
                 interpretation.relaxed.model, relaxed, interpretation.model.init, max_nodes=10**6
             ), seed
             verdicts.add(expected)
@@ -413,9 +419,11 @@ def test_the_fast_algorithm_for_increments_agrees_with_brute_force() -> None:
 
         requests = [{"f": "read"}, {"f": "add", "value": 2}, {"f": "add", "value": 2}]
         history = History.from_events(record_history(rng, partial(rng.choice, requests), execute, 8, timeouts=0.2))
-        model = interpretations(history, history, make_model("counter", meaning="add=new"))[0].model
-        outcome = counters.decide(Problem(model, list(history)), BudgetMeter(Budget()))
-        assert isinstance(outcome, Valid) == has_order(model, list(history), 0, max_nodes=10**6), seed
+        model = list_result_interpretations(history, history, make_model("counter", meaning="add=new"))[0].model
+        outcome = counters.check_counter_history(Problem(model, list(history)), BudgetMeter(Budget()))
+        assert isinstance(outcome, Valid) == is_linearizable_by_brute_force(model, list(history), 0, max_nodes=10**6), (
+            seed
+        )
         verdicts.add(type(outcome))
     assert verdicts == {Valid, Invalid}
 

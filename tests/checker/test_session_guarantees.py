@@ -14,14 +14,14 @@ from splitbrain.checker import History, Op, check
 from splitbrain.checker.history import FAIL, INFO, OK
 from splitbrain.checker.models.lists import AppendList
 from splitbrain.checker.models.registers import Register
-from splitbrain.checker.sessions.definitions import (
+from splitbrain.checker.sessions.guarantee_definitions import (
     GUARANTEES,
     MONOTONIC_READS,
     MONOTONIC_WRITES,
     READ_YOUR_WRITES,
     WRITES_FOLLOW_READS,
 )
-from splitbrain.checker.sessions.guarantees import analyze_object
+from splitbrain.checker.sessions.guarantees import check_object_session_guarantees
 from tests.support.sampling import seeds, some
 
 FOREVER = 10**6
@@ -154,7 +154,7 @@ def test_register_guarantee_holds_exactly_if_some_order_of_updates_satisfies_it(
     outcomes: set[tuple[str, bool | None]] = set()
     for seed in seeds(4000):
         operations = random_history(Random(seed), lists=False)
-        results = analyze_object(Register(), operations).guarantees
+        results = check_object_session_guarantees(Register(), operations).guarantees
         real_time_orders = list(version_orders(operations, real_time=True))
         allowed_orders = dict.fromkeys(GUARANTEES, real_time_orders)
         allowed_orders[MONOTONIC_WRITES] = list(version_orders(operations, real_time=False))
@@ -200,7 +200,7 @@ def test_list_guarantees_match_their_definitions() -> None:
     outcomes: set[tuple[str, bool | None]] = set()
     for seed in seeds(4000):
         operations = random_history(Random(seed), lists=True)
-        results = analyze_object(AppendList(), operations).guarantees
+        results = check_object_session_guarantees(AppendList(), operations).guarantees
         for guarantee in GUARANTEES:
             result = results[guarantee]
             assert result.holds == holds_on_list(guarantee, operations), (guarantee, operations, result)
@@ -257,10 +257,14 @@ def test_planted_violation_breaks_only_the_expected_guarantees(name: str) -> Non
 
 def test_reads_of_other_sessions_can_reveal_a_violation() -> None:
     """A list read shows an order by itself. A register needs concurrent writes that are read in opposite orders."""
-    swapped_appends = analyze_object(AppendList(), parse_script("1w1 1w2 3r2 3r21", "append")).guarantees
+    swapped_appends = check_object_session_guarantees(
+        AppendList(), parse_script("1w1 1w2 3r2 3r21", "append")
+    ).guarantees
     assert swapped_appends[MONOTONIC_WRITES].holds is False
     assert "process 1 appended 1 and then 2" in swapped_appends[MONOTONIC_WRITES].because
-    append_before_read = analyze_object(AppendList(), parse_script("1w1 2r1 2w2 3r2 3r21", "append")).guarantees
+    append_before_read = check_object_session_guarantees(
+        AppendList(), parse_script("1w1 2r1 2w2 3r2 3r21", "append")
+    ).guarantees
     assert append_before_read[WRITES_FOLLOW_READS].holds is False
     opposite_reads = [
         Op(process=0, f="write", value=1, type=INFO, invoked=0),
@@ -270,15 +274,15 @@ def test_reads_of_other_sessions_can_reveal_a_violation() -> None:
         Op(process=2, f="read", result=2, type=OK, invoked=6, returned=7),
         Op(process=3, f="read", result=1, type=OK, invoked=8, returned=9),
     ]
-    assert analyze_object(Register(), opposite_reads).guarantees[MONOTONIC_READS].holds is False
+    assert check_object_session_guarantees(Register(), opposite_reads).guarantees[MONOTONIC_READS].holds is False
 
 
 def test_guarantees_are_undecided_if_values_repeat() -> None:
-    analysis = analyze_object(Register(), parse_script("1w1 2w1 2w2 1r1"))
+    analysis = check_object_session_guarantees(Register(), parse_script("1w1 2w1 2w2 1r1"))
     assert {result.holds for result in analysis.guarantees.values()} == {None}
     assert "several operations brought it" in analysis.guarantees[READ_YOUR_WRITES].because
     assert analysis.stale is None
-    list_analysis = analyze_object(AppendList(), parse_script("1w1 2w1 1r1", "append"))
+    list_analysis = check_object_session_guarantees(AppendList(), parse_script("1w1 2w1 1r1", "append"))
     assert {result.holds for result in list_analysis.guarantees.values()} == {None}
 
 
@@ -287,7 +291,10 @@ def test_new_process_number_starts_a_new_session() -> None:
     new_read = Op(process=2, f="read", result=5, type=OK, invoked=1, returned=2)
     old_read = Op(process=6, f="read", result=None, type=OK, invoked=3, returned=4)
     assert (
-        analyze_object(Register(), [indeterminate_write, new_read, old_read]).guarantees[READ_YOUR_WRITES].holds is True
+        check_object_session_guarantees(Register(), [indeterminate_write, new_read, old_read])
+        .guarantees[READ_YOUR_WRITES]
+        .holds
+        is True
     )
 
 
@@ -329,7 +336,7 @@ def test_true_staleness_lies_between_the_reported_bounds(lists: bool) -> None:  
     stale_count = 0
     for seed in seeds(300):
         operations, true_staleness = simulate_stale_replicas(Random(seed), lists=lists)
-        stale = analyze_object(AppendList() if lists else Register(), operations).stale
+        stale = check_object_session_guarantees(AppendList() if lists else Register(), operations).stale
         if stale is None:
             continue
         assert stale.read_count == len(stale.worst)
@@ -345,7 +352,7 @@ def test_true_staleness_lies_between_the_reported_bounds(lists: bool) -> None:  
 
 def test_staleness_bounds_of_a_simple_register_history() -> None:
     """The value 1 was replaced between 100 and 150 ms, and the read ran from 300 to 350 ms."""
-    stale = analyze_object(Register(), parse_script("1w1 1w2 1w3 2r1")).stale
+    stale = check_object_session_guarantees(Register(), parse_script("1w1 1w2 1w3 2r1")).stale
     assert stale is not None
     (read,) = stale.worst
     assert (read.milliseconds_at_least, read.milliseconds_at_most) == (150.0, 250.0)
@@ -354,7 +361,7 @@ def test_staleness_bounds_of_a_simple_register_history() -> None:
 
 def test_list_staleness_is_measured_from_the_missing_element() -> None:
     """The missing 2 was appended by 150 ms, and the read ran from 300 to 350 ms. The later 3 does not matter."""
-    stale = analyze_object(AppendList(), parse_script("1w1 1w2 1w3 2r13", f="append")).stale
+    stale = check_object_session_guarantees(AppendList(), parse_script("1w1 1w2 1w3 2r13", f="append")).stale
     assert stale is not None
     (read,) = stale.worst
     assert (read.milliseconds_at_least, read.milliseconds_at_most) == (150.0, 250.0)

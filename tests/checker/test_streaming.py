@@ -16,7 +16,7 @@ from splitbrain.checker.models.catalog import MODELS
 from splitbrain.checker.models.lists import AppendList
 from splitbrain.checker.models.locks import Mutex
 from splitbrain.checker.models.registers import Register
-from splitbrain.checker.models.strings import KeyValueStrings
+from splitbrain.checker.models.string_key_value import KeyValueStrings
 from tests.support.checker import model_operations as families
 from tests.support.checker import random_histories as simulate
 from tests.support.sampling import seeds, some
@@ -114,9 +114,9 @@ def test_stream_agrees_with_check_on_the_verdict_and_the_first_impossible_operat
 @pytest.mark.parametrize("seed", range(8))
 def test_long_history_with_many_clients_is_checked_online(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """The limits are lowered so that the online sweep repeatedly forgets the operations that it no longer needs."""
-    monkeypatch.setattr("splitbrain.checker.search.online._RENUMBER_AFTER_OPS", 16)
+    monkeypatch.setattr("splitbrain.checker.search.online_sweep._RENUMBER_AFTER_OPS", 16)
     # This limits how long the sweep waits for an operation that never gets a completion.
-    monkeypatch.setattr("splitbrain.checker.search.online._MAX_WAITING_EVENTS", 50)
+    monkeypatch.setattr("splitbrain.checker.search.online_sweep._MAX_WAITING_EVENTS", 50)
     history = simulate.register_history(
         Random(seed), operations=800, clients=6, unanswered=0.02, values=seed % 3 * 3, keys=2
     )
@@ -198,7 +198,7 @@ def register_rounds(rounds: int) -> Iterator[Event]:
 def test_memory_is_bounded_by_what_is_open(monkeypatch: pytest.MonkeyPatch) -> None:
     """Memory depends on the open operations and the unresolved window, not on the length of the history."""
     # The resident size would include tracemalloc's own tables.
-    monkeypatch.setattr("splitbrain.checker.budget.resident_bytes", lambda: 0)
+    monkeypatch.setattr("splitbrain.checker.budget.read_resident_set_bytes", lambda: 0)
     warm_up = Checker(make_model("register"), Budget(seconds=None, bytes=1_000_000))
     assert not any(map(warm_up.feed, register_rounds(400)))  # This loads compiled code, which must not count.
     checker = Checker(make_model("register"), Budget(seconds=None, bytes=1_000_000))
@@ -218,7 +218,7 @@ def test_memory_is_bounded_by_what_is_open(monkeypatch: pytest.MonkeyPatch) -> N
 
 
 def test_violation_after_eviction_is_found_and_briefly_explained(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("splitbrain.checker.search.online._RENUMBER_AFTER_OPS", 16)
+    monkeypatch.setattr("splitbrain.checker.search.online_sweep._RENUMBER_AFTER_OPS", 16)
     checker = Checker(make_model("register"), Budget(seconds=None, bytes=400_000))
     for event in register_rounds(600):
         assert checker.feed(event) is None

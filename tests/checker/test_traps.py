@@ -9,9 +9,9 @@ import pytest
 from splitbrain.checker.budget import Budget, BudgetMeter
 from splitbrain.checker.history import Op
 from splitbrain.checker.models.registers import Register
-from splitbrain.checker.search import arrays
-from splitbrain.checker.search.compiled_sweep import CompiledSweep
-from splitbrain.checker.search.problem import Problem
+from splitbrain.checker.search import array_encoding
+from splitbrain.checker.search.compiled_frontier_sweep import CompiledSweep
+from splitbrain.checker.search.problem_encoding import Problem
 from splitbrain.checker.verdict import GaveUp
 from tests.checker import test_agreement, test_compiled
 from tests.support.checker import fuzz_algorithms as fuzz
@@ -127,8 +127,8 @@ def test_eight_mostly_indeterminate_transactions_are_decided() -> None:
     """This fuzz case needs more than 4,096 configurations, so a sweep with that limit is right to give up."""
     case = fuzz.generate_case(704_128, "list-append")
     problem = Problem(case.model, case.operations)
-    encoded = arrays.from_problem(problem)
-    table = arrays.TransitionTable(problem.transitions, len(set(problem.classes)))
+    encoded = array_encoding.encode_problem_from_lists(problem)
+    table = array_encoding.TransitionTable(problem.transitions, len(set(problem.classes)))
     outcome = CompiledSweep(encoded, table, BudgetMeter(Budget(seconds=None)), 1 << 12).decide()
     assert isinstance(outcome, GaveUp)
     assert "more than 4,096 configurations" in outcome.reason

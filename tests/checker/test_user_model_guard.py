@@ -113,7 +113,7 @@ def check_as_stream(model: Model, events: list[dict[str, Any]]) -> str:
 
 
 def test_model_error_in_a_worker_is_raised_in_the_parent(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("splitbrain.checker.scheduling.pool.IN_PROCESS_SECONDS", -1.0)
+    monkeypatch.setattr("splitbrain.checker.scheduling.worker_pool.IN_PROCESS_SECONDS", -1.0)
     events = [{**event, "key": key} for key in range(4) for event in write_read_events(1, 2)]
     with pytest.raises(ModelError, match="step of model own returned True"):
         check(History.from_events(events), make_variant(step=lambda _, __, ___: True), workers=2)

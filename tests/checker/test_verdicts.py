@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from splitbrain.checker import Budget, History, Op, Verdict, check, make_model
-from splitbrain.checker.check import find_witness
+from splitbrain.checker.check import find_linearization_witness
 from splitbrain.checker.models.base import Model, State
 from tests.support.checker import brute_force as referee
 from tests.support.checker import random_histories as simulate
@@ -155,7 +155,7 @@ def test_memory_budget_is_respected() -> None:
 
 def test_witness_has_a_linearization_of_each_key() -> None:
     history = simulate.register_history(Random(3), operations=60, clients=4, unanswered=0.1, keys=3)
-    orders = find_witness(history, make_model("register"))
+    orders = find_linearization_witness(history, make_model("register"))
     assert orders is not None
     assert set(orders) == {"k0", "k1", "k2"}
     for key, order in orders.items():

@@ -29,7 +29,7 @@ from splitbrain.checker import (
     make_model,
 )
 from splitbrain.checker.models.registers import Register
-from splitbrain.checker.scheduling import pool
+from splitbrain.checker.scheduling import worker_pool
 from tests.support.checker import random_histories as simulate
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -60,8 +60,8 @@ class MisbehavingRegister(Model):
 @pytest.fixture(autouse=True)
 def _always_use_workers(monkeypatch: pytest.MonkeyPatch) -> None:
     """Uses workers even for tiny histories, and forks them even if earlier tests left threads behind."""
-    monkeypatch.setattr(pool, "IN_PROCESS_SECONDS", -1.0)
-    monkeypatch.setattr(pool.threading, "active_count", lambda: 1)
+    monkeypatch.setattr(worker_pool, "IN_PROCESS_SECONDS", -1.0)
+    monkeypatch.setattr(worker_pool.threading, "active_count", lambda: 1)
 
 
 def without_timings(verdict: Verdict) -> dict[str, Any]:
@@ -152,7 +152,7 @@ def test_worker_that_misses_its_deadline_is_killed() -> None:
 
 
 def test_key_that_runs_out_of_memory_in_a_worker_is_retried_with_all_memory(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(budget, "resident_bytes", lambda: 0)  # Lazily imported code must not count.
+    monkeypatch.setattr(budget, "read_resident_set_bytes", lambda: 0)  # Lazily imported code must not count.
     history = simulate.register_history(Random(3), operations=600, clients=9, unanswered=0.1, values=5, keys=2)
     needed_bytes = next(
         size
@@ -167,7 +167,7 @@ def test_key_that_runs_out_of_memory_in_a_worker_is_retried_with_all_memory(monk
 
 def test_spawned_workers_have_memory_for_their_libraries(monkeypatch: pytest.MonkeyPatch) -> None:
     """One of the libraries that numba loads hangs forever if an allocation fails."""
-    monkeypatch.setattr(pool.threading, "active_count", lambda: 2)
+    monkeypatch.setattr(worker_pool.threading, "active_count", lambda: 2)
     history = simulate.register_history(Random(3), operations=600, clients=9, unanswered=0.1, values=5, keys=2)
     budget = Budget(seconds=100, bytes=1 << 21)
     assert check(history, make_model("cas-register"), budget, workers=2).verdict == "valid"
@@ -213,8 +213,8 @@ def test_unknown_function_is_rejected_before_workers_start() -> None:
 SLEEPING_WORKERS_SCRIPT = """
 import os, sys, time
 from splitbrain.checker import Budget, History, Interrupted, Model, Op, check
-from splitbrain.checker.scheduling import pool
-pool.IN_PROCESS_SECONDS = -1
+from splitbrain.checker.scheduling import worker_pool
+worker_pool.IN_PROCESS_SECONDS = -1
 class Sleeper(Model):
     name, functions, init = "sleeper", frozenset({"nap"}), 0
     def step(self, state, op):
@@ -267,10 +267,10 @@ def test_no_worker_outlives_its_parent(signal_number: signal.Signals) -> None:
 
 def test_workers_are_not_forked_while_other_threads_run(monkeypatch: pytest.MonkeyPatch) -> None:
     """A lock that another thread holds would stay locked in the child forever."""
-    assert pool.can_fork() == (sys.platform == "linux")
-    monkeypatch.setattr(pool.threading, "active_count", lambda: 2)
-    assert not pool.can_fork()
-    assert not pool.can_use_workers(Register(), requested=False)
+    assert worker_pool.can_fork() == (sys.platform == "linux")
+    monkeypatch.setattr(worker_pool.threading, "active_count", lambda: 2)
+    assert not worker_pool.can_fork()
+    assert not worker_pool.can_use_workers(Register(), requested=False)
     history = simulate.register_history(Random(1), operations=100, clients=4, keys=3)
     assert check(history, make_model("cas-register"), workers=2).verdict == "valid"
 
@@ -281,5 +281,5 @@ class UnpicklableModel(Model):
 
 
 def test_workers_are_not_spawned_for_an_unpicklable_model(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(pool.threading, "active_count", lambda: 2)
-    assert not pool.can_use_workers(UnpicklableModel(), requested=True)
+    monkeypatch.setattr(worker_pool.threading, "active_count", lambda: 2)
+    assert not worker_pool.can_use_workers(UnpicklableModel(), requested=True)

@@ -9,9 +9,9 @@ from functools import lru_cache
 from typing import Any, NamedTuple
 
 from ...history import HistoryError
-from ..http_fields import are_http_statuses, is_status_name
-from ..limits import within_budget
-from .cells import is_status_word, normalize_cell
+from ..http_status_fields import are_http_statuses, is_http_status_field_name
+from ..input_limits import iter_with_budget_checks
+from .cell_parsing import is_status_word, normalize_cell
 from .timestamps import UNITS
 
 _ALIASES_BY_ROLE: Mapping[str, str] = {
@@ -75,34 +75,34 @@ def parse_column_name(name: Any) -> tuple[str | None, int | None]:
     return _ROLE_BY_ALIAS.get(re.sub(r"[\W_]", "", text)), unit_ns
 
 
-def is_result(name: str) -> bool:
+def is_result_column_name(name: str) -> bool:
     """Checks whether a field or column with this name holds results."""
     return parse_column_name(name)[0] == "result"
 
 
-def is_start_time(name: str) -> bool:
+def is_start_time_column_name(name: str) -> bool:
     """Checks whether a field or column with this name holds the start times of operations."""
     return parse_column_name(name)[0] == "start"
 
 
-def is_time(name: str) -> bool:
+def is_time_column_name(name: str) -> bool:
     """Checks whether a field or column with this name holds times of any kind."""
     return parse_column_name(name)[0] in {"start", "end", "time"}
 
 
-def is_known(name: str) -> bool:
+def is_known_column_name(name: str) -> bool:
     """Checks whether a name has a definite meaning. A name such as "table", which might be the key, has none."""
     role, _ = parse_column_name(name)
-    return role not in {None, "object"} or normalize_cell(name) in _METADATA_NAMES or is_status_name(name)
+    return role not in {None, "object"} or normalize_cell(name) in _METADATA_NAMES or is_http_status_field_name(name)
 
 
-def is_header(cells: Sequence[Any]) -> bool:
+def is_header_row(cells: Sequence[Any]) -> bool:
     """Checks whether a row names enough different roles to be the header of a table of operations."""
     roles = {parse_column_name(str(cell))[0] for cell in cells if normalize_cell(cell)}
     return len(roles - {None}) >= _MIN_HEADER_ROLES
 
 
-def assign_roles(header: Sequence[Any], rows: Sequence[Sequence[Any]]) -> tuple[dict[str, Column], list[Column]]:
+def assign_column_roles(header: Sequence[Any], rows: Sequence[Sequence[Any]]) -> tuple[dict[str, Column], list[Column]]:
     """Returns the column for each role, and the extra columns that have no role. Empty columns are dropped.
 
     Raises `HistoryError` if two columns could have the same role.
@@ -130,7 +130,7 @@ def _group_by_role(
     candidates: dict[str, list[Column]] = {}
     extra_columns = []
     for position, name in enumerate(names):
-        cells = [row[position] for row in within_budget(rows) if normalize_cell(row[position])]
+        cells = [row[position] for row in iter_with_budget_checks(rows) if normalize_cell(row[position])]
         if not cells or (has_positions and _INDEX_OR_TIME_COLUMN.fullmatch(name)):
             continue
         role, unit_ns = parse_column_name(name)
@@ -154,7 +154,7 @@ def _column_name(header_cell: Any, number: int) -> str:
 
 def _correct_role_by_content(role: str | None, name: str, cells: Sequence[Any]) -> str | None:
     """Corrects misleading names. People often put the function under "type", and the status under "result"."""
-    if role == "type" and is_status_name(name) and are_http_statuses(cells):
+    if role == "type" and is_http_status_field_name(name) and are_http_statuses(cells):
         return None  # The column gets no role, because `apply_http_statuses` reads it later as an extra column.
     if role in {"f", "result"} and all(map(is_status_word, cells)):
         return "type"

@@ -26,8 +26,8 @@ from ...columns import UNKNOWN
 from ...history import History, HistoryError
 from ...timestamp_order import can_order_by_time
 from ...values import Integers
-from ..reading import NumberedEvents, TornError
-from .cells import CellError, normalize_cell, parse_scientific
+from ..reader_helpers import NumberedEvents, TruncatedInputError
+from .cell_parsing import CellError, normalize_cell, parse_scientific_notation
 
 _MICROSECOND = 1_000
 _MILLISECOND = 1_000_000
@@ -108,7 +108,7 @@ def _epoch_units_ns(numbers: npt.NDArray[Any]) -> Integers:
     return _EPOCH_UNITS_NS[np.searchsorted(_EPOCH_RANGE_BOUNDS, numbers, side="right")]
 
 
-def infer_unit(numbers: npt.NDArray[Any], *, has_decimal_point: bool = False) -> TimeUnit:
+def infer_time_unit(numbers: npt.NDArray[Any], *, has_decimal_point: bool = False) -> TimeUnit:
     """Infers the unit of numeric times. `has_decimal_point` means that at least one was written with a point.
 
     Unix timestamps are recognized by their magnitude. Other times are seconds if they have fractions, and otherwise
@@ -138,22 +138,22 @@ def infer_unit(numbers: npt.NDArray[Any], *, has_decimal_point: bool = False) ->
 
 
 def _infer_timestamp_unit(timestamps: Iterable[Timestamp]) -> TimeUnit:
-    numbers = _plain_numbers(timestamps)
+    numbers = _extract_numeric_times(timestamps)
     if not numbers:
         return TimeUnit()
-    has_decimal_point = any(_decimal_places(number) > 0 for number in numbers)
-    return infer_unit(np.array(numbers, dtype=float), has_decimal_point=has_decimal_point)
+    has_decimal_point = any(_count_decimal_places(number) > 0 for number in numbers)
+    return infer_time_unit(np.array(numbers, dtype=float), has_decimal_point=has_decimal_point)
 
 
-def _plain_numbers(timestamps: Iterable[Timestamp | None]) -> list[Decimal]:
+def _extract_numeric_times(timestamps: Iterable[Timestamp | None]) -> list[Decimal]:
     return [number for kind, number in filter(None, timestamps) if kind == TimestampKind.NUMBER]
 
 
-def _decimal_places(number: Decimal) -> int:
+def _count_decimal_places(number: Decimal) -> int:
     return -int(number.as_tuple().exponent)
 
 
-def to_nanoseconds(
+def convert_time_columns_to_ns(
     columns: Sequence[Sequence[Timestamp | None]], units_ns: Sequence[int | None]
 ) -> tuple[list[list[int | None]], TimeUnit]:
     """Converts time columns to nanoseconds. `units_ns` has the unit from each column's name, or None.
@@ -181,24 +181,24 @@ def to_nanoseconds(
 
 def reject_thousands_separators(timestamps: Iterable[Timestamp | None]) -> None:
     """Raises `CellError` if some numbers have exactly three decimals and all others have none, as in 999 and 1.500."""
-    numbers = _plain_numbers(timestamps)
-    if set(map(_decimal_places, numbers)) == {0, 3}:
-        example = next(number for number in numbers if _decimal_places(number) == 3)
+    numbers = _extract_numeric_times(timestamps)
+    if set(map(_count_decimal_places, numbers)) == {0, 3}:
+        example = next(number for number in numbers if _count_decimal_places(number) == 3)
         raise CellError(
             f"{example} may mean {str(example).replace('.', '')} or a fraction: write times without separators of "
             "thousands, or all with the same number of digits"
         )
 
 
-def thousands_point_example(cells: Iterable[Any]) -> str | None:
+def find_time_with_ambiguous_point(cells: Iterable[Any]) -> str | None:
     """Returns the first time if all are written like 1.500, so that their points may separate thousands."""
-    texts = [str(cell).strip() for cell in cells if normalize_cell(cell) and not means_never(cell)]
+    texts = [str(cell).strip() for cell in cells if normalize_cell(cell) and not is_never_returned_sentinel(cell)]
     if texts and all(map(_THOUSANDS_WITH_POINT.fullmatch, texts)):
         return texts[0]
     return None
 
 
-def means_never(end: Any) -> bool:
+def is_never_returned_sentinel(end: Any) -> bool:
     """Recognizes the end times that recorders give an operation that never returned, such as Go's `math.MaxInt64`."""
     if isinstance(end, str):
         if not _MAY_MEAN_NEVER.match(end):
@@ -222,7 +222,7 @@ def parse_timestamp(cell: Any) -> Timestamp:
     try:
         number = None
         if isinstance(cell, str):
-            number = parse_scientific(text)
+            number = parse_scientific_notation(text)
         number = number or Decimal(text)
         if number.is_finite():
             return TimestampKind.NUMBER, number
@@ -289,7 +289,7 @@ class EventTimes:
         raw_times = []
         timestamps = []
         # Errors are ignored here, because they are raised again with a line number when the history itself is read.
-        with suppress(HistoryError, TornError, ValueError, RecursionError):
+        with suppress(HistoryError, TruncatedInputError, ValueError, RecursionError):
             for _, event in islice(events, lookahead):
                 raw_time = _event_time(event)
                 if raw_time is not None:
@@ -342,7 +342,7 @@ def scale_to_nanoseconds(history: History) -> History:
     columns = history.columns
     if not len(columns) or history.kept or not can_order_by_time(columns):
         return history
-    unit = infer_unit(np.concatenate([columns.invoke_time, columns.return_time[columns.return_time != UNKNOWN]]))
+    unit = infer_time_unit(np.concatenate([columns.invoke_time, columns.return_time[columns.return_time != UNKNOWN]]))
     if unit.nanoseconds == 1:
         return history
     columns.invoke_time = _scale_column(columns.invoke_time, unit)

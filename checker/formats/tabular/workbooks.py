@@ -14,8 +14,8 @@ from collections.abc import Iterator
 from typing import Any, NamedTuple
 
 from ...history import HistoryError
-from .. import limits
-from .rows import TableRow
+from .. import input_limits
+from .rows_to_history import TableRow
 
 ZIP_MAGIC = b"PK\x03\x04"
 MAGICS = (ZIP_MAGIC, b"\xd0\xcf\x11\xe0")
@@ -43,20 +43,20 @@ def read_sheets(data: bytes) -> dict[str, list[TableRow]]:
             compacted = _compact_archive(data)
         workbook = calamine.load_workbook(io.BytesIO(compacted or data))
         return {
-            name: _filled_rows(workbook.get_sheet_by_name(name), has_row_numbers=compacted is not None)
+            name: _read_non_empty_rows(workbook.get_sheet_by_name(name), has_row_numbers=compacted is not None)
             for name in workbook.sheet_names
         }
     except (calamine.CalamineError, zipfile.BadZipFile, zlib.error, EOFError, RuntimeError) as error:
         raise HistoryError(f"not a workbook, or an incomplete one: {error}") from None
 
 
-def _filled_rows(sheet: Any, *, has_row_numbers: bool) -> list[TableRow]:
+def _read_non_empty_rows(sheet: Any, *, has_row_numbers: bool) -> list[TableRow]:
     if sheet.start is None:
         return []
-    _require_area(sheet.height, sheet.width)
+    _enforce_sheet_size_limit(sheet.height, sheet.width)
     rows = []
     # `iter_rows` begins with the first row of the sheet, even if that is empty.
-    for number, cells in enumerate(limits.within_budget(sheet.iter_rows()), 1):
+    for number, cells in enumerate(input_limits.iter_with_budget_checks(sheet.iter_rows()), 1):
         if cells.count("") == len(cells):
             continue
         if has_row_numbers:
@@ -66,28 +66,28 @@ def _filled_rows(sheet: Any, *, has_row_numbers: bool) -> list[TableRow]:
     return rows
 
 
-def _require_area(rows: int, columns: int) -> None:
-    if rows * columns > limits.MAX_SHEET_CELLS:
+def _enforce_sheet_size_limit(rows: int, columns: int) -> None:
+    if rows * columns > input_limits.MAX_SHEET_CELLS:
         raise HistoryError(
-            f"a sheet spans {rows:,} rows and {columns:,} columns, more than the limit of {limits.MAX_SHEET_CELLS:,} "
+            f"a sheet spans {rows:,} rows and {columns:,} columns, more than the limit of "
+            f"{input_limits.MAX_SHEET_CELLS:,} "
             "cells: delete stray cells outside the table, or save the table as CSV"
         )
-    limits.require_memory(rows * columns * _CELL_BYTES)
+    input_limits.require_memory_in_budget(rows * columns * _CELL_BYTES)
 
 
 def _compact_archive(data: bytes) -> bytes | None:
-    """Enforces size limits on a zipped workbook. Returns a copy without empty rows and columns if needed, or else None.
-    """
+    """Enforces size limits on a zipped workbook. Returns a copy without empty rows and columns if needed, or None."""
     with zipfile.ZipFile(io.BytesIO(data)) as archive:
         size = sum(member.file_size for member in archive.infolist())
-        if size > limits.MAX_WORKBOOK_BYTES:
+        if size > input_limits.MAX_WORKBOOK_BYTES:
             raise HistoryError(
                 f"the workbook unpacks to {size:,} bytes, more than the limit of "
-                f"{limits.MAX_WORKBOOK_BYTES >> 30} GiB: save the table as CSV"
+                f"{input_limits.MAX_WORKBOOK_BYTES >> 30} GiB: save the table as CSV"
             )
-        limits.require_memory(size)
+        input_limits.require_memory_in_budget(size)
         members = {member.filename: archive.read(member) for member in archive.infolist()}
-    _require_ods_areas(members.get("content.xml", b""))
+    _enforce_ods_size_limits(members.get("content.xml", b""))
     sheets = [name for name, content in members.items() if _XLSX_DATA.search(content)]
     # `_has_large_gaps` also enforces the size limit, so it must run for every sheet.
     sparse_sheets = [name for name in sheets if _has_large_gaps(members[name])]
@@ -97,7 +97,7 @@ def _compact_archive(data: bytes) -> bytes | None:
     with zipfile.ZipFile(copy, "w") as archive:
         for name, content in members.items():
             if name in sheets:
-                content = _remove_gaps(content)
+                content = _remove_empty_rows_and_columns(content)
             archive.writestr(name, content)
     return copy.getvalue()
 
@@ -110,10 +110,10 @@ class _Cell(NamedTuple):
     tag: re.Match[bytes]
 
 
-def _xlsx_cells(sheet: bytes) -> Iterator[_Cell]:
+def _iter_xlsx_cells(sheet: bytes) -> Iterator[_Cell]:
     """Yields the filled cells. A row or cell without a reference follows the one before it."""
     row = column = 0
-    for tag in limits.within_budget(_XLSX_TAG.finditer(sheet)):
+    for tag in input_limits.iter_with_budget_checks(_XLSX_TAG.finditer(sheet)):
         reference = _XLSX_REFERENCE.search(tag[2])
         if tag[1] == b"row":
             if reference:
@@ -137,19 +137,19 @@ def _has_large_gaps(sheet: bytes) -> bool:
     rows = set()
     columns = set()
     filled = 0
-    for cell in _xlsx_cells(sheet):
+    for cell in _iter_xlsx_cells(sheet):
         rows.add(cell.row)
         columns.add(cell.column)
         filled += 1
-    _require_area(len(rows), len(columns))
+    _enforce_sheet_size_limit(len(rows), len(columns))
     area = max(rows, default=0) * max(columns, default=0)
-    return area > min(limits.MAX_SHEET_CELLS, _SMALL_AREA + _MAX_AREA_PER_FILLED_CELL * filled)
+    return area > min(input_limits.MAX_SHEET_CELLS, _SMALL_AREA + _MAX_AREA_PER_FILLED_CELL * filled)
 
 
-def _remove_gaps(sheet: bytes) -> bytes:
+def _remove_empty_rows_and_columns(sheet: bytes) -> bytes:
     """Rewrites a sheet without its empty rows and columns. A new first column holds the original row numbers."""
     by_row: dict[int, list[_Cell]] = {}
-    for cell in _xlsx_cells(sheet):
+    for cell in _iter_xlsx_cells(sheet):
         by_row.setdefault(cell.row, []).append(cell)
     columns = sorted({cell.column for cells in by_row.values() for cell in cells})
     letters = {column: _column_letters(number) for number, column in enumerate(columns, 2)}
@@ -185,10 +185,10 @@ def _column_letters(number: int) -> bytes:
     return letters
 
 
-def _require_ods_areas(content: bytes) -> None:
+def _enforce_ods_size_limits(content: bytes) -> None:
     """Measures the sheets of an ODS file, in which one element can stand for any number of equal rows or cells."""
     row = column = width = 0
-    for tag in limits.within_budget(_ODS_TAG.finditer(content)):
+    for tag in input_limits.iter_with_budget_checks(_ODS_TAG.finditer(content)):
         count = 1
         if repeated := _ODS_REPEATED.search(tag[2]):
             count = int(repeated[1])
@@ -201,4 +201,4 @@ def _require_ods_areas(content: bytes) -> None:
             column += count
             if b"value" in tag[2]:
                 width = max(width, column)
-                _require_area(row, width)
+                _enforce_sheet_size_limit(row, width)

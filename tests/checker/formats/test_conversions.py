@@ -15,7 +15,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from splitbrain.checker.formats.convert import Conversion, convert, format_for_filename
-from splitbrain.checker.formats.files import FORMATS, load, loads
+from splitbrain.checker.formats.files import FORMATS, load, load_from_bytes
 from splitbrain.checker.history import History, HistoryError, Op
 from tests.support.checker.random_histories import list_history
 
@@ -101,12 +101,12 @@ def event_lists(draw: st.DrawFn) -> list[dict[str, Any]]:
 def test_round_trip_through_lossless_formats_preserves_operations(events: list[dict[str, Any]]) -> None:
     """Covers every ordered pair of lossless formats."""
     history = History.from_events(events)
-    histories_by_format = {name: loads(serialize(history, name), name) for name in LOSSLESS_FORMATS}
+    histories_by_format = {name: load_from_bytes(serialize(history, name), name) for name in LOSSLESS_FORMATS}
     for name, reloaded in histories_by_format.items():
         expected = expected_after_conversion(history, name)
         assert operation_reprs(reloaded) == operation_reprs(expected), name
         for other in LOSSLESS_FORMATS:
-            converted_twice = loads(serialize(reloaded, other), other)
+            converted_twice = load_from_bytes(serialize(reloaded, other), other)
             expected_twice = expected_after_conversion(expected, other)
             assert operation_reprs(converted_twice) == operation_reprs(expected_twice), (name, other)
 
@@ -132,9 +132,11 @@ EDN = """{:process 0, :type :invoke, :f :txn, :value [[:append 1 2] [:r 1 nil]],
 
 def test_transaction_steps_are_keywords_in_edn_and_strings_in_json() -> None:
     """EDN has `[:append 253 1]`, while elle-cli expects `["append",253,1]` in JSON."""
-    as_json = serialize(loads(EDN.encode()), "json")
+    as_json = serialize(load_from_bytes(EDN.encode()), "json")
     assert json.loads(as_json)[1]["value"] == [["append", 1, 2], ["r", 1, [2]]]
-    assert operation_reprs(loads(serialize(loads(as_json), "edn"))) == operation_reprs(loads(EDN.encode()))
+    assert operation_reprs(load_from_bytes(serialize(load_from_bytes(as_json), "edn"))) == operation_reprs(
+        load_from_bytes(EDN.encode())
+    )
 
 
 def test_edn_writes_keys_as_pairs_only_if_they_can_be_read_back() -> None:
@@ -147,10 +149,10 @@ def test_edn_writes_keys_as_pairs_only_if_they_can_be_read_back() -> None:
     ]
     text = serialize(History.from_events(events), "edn").decode()
     assert ":f :read, :value [3 nil]" in text
-    assert [(op.key, op.result) for op in loads(text.encode())] == [(3, 1), (3, 1)]
+    assert [(op.key, op.result) for op in load_from_bytes(text.encode())] == [(3, 1), (3, 1)]
     only_writes = serialize(History.from_events(events[:2]), "edn").decode()
     assert ":key 3, :value 1" in only_writes
-    assert [(op.key, op.value) for op in loads(only_writes.encode())] == [(3, 1)]
+    assert [(op.key, op.value) for op in load_from_bytes(only_writes.encode())] == [(3, 1)]
 
 
 STACK_EVENTS = [
@@ -349,10 +351,10 @@ def test_target_must_be_a_regular_file_and_symlinks_are_kept(tmp_path: Path) -> 
 @pytest.mark.parametrize("value,label", [("{0 1}", "a map with the key 0"), ("#{1}", r"(frozenset\()?\{1\}")])
 @pytest.mark.parametrize("name", ["jsonl", "json", "porcupine"])
 def test_json_formats_reject_values_that_json_would_change(value: str, label: str, name: str) -> None:
-    history = loads(f"{{:process 0, :type :invoke, :f :add, :value {value}}}\n".encode())
+    history = load_from_bytes(f"{{:process 0, :type :invoke, :f :add, :value {value}}}\n".encode())
     with pytest.raises(HistoryError, match=f"JSON can't hold {label}"):
         serialize(history, name)
-    assert operation_reprs(loads(serialize(history, "parquet"))) == operation_reprs(history)
+    assert operation_reprs(load_from_bytes(serialize(history, "parquet"))) == operation_reprs(history)
 
 
 def test_target_format_is_chosen_by_suffix() -> None:
@@ -365,7 +367,7 @@ def test_touching_intervals_survive_conversion() -> None:
     """Intervals are closed, so a return and an invocation with the same timestamp are concurrent."""
     history = list_history(Random(3), operations=60, clients=4)
     for name in LOSSLESS_FORMATS:
-        reloaded = loads(serialize(history, name), name)
+        reloaded = load_from_bytes(serialize(history, name), name)
         assert [(op.f, op.key, op.value, echoed_result(op)) for op in reloaded] == [
             (op.f, op.key, op.value, echoed_result(op)) for op in history
         ]
@@ -421,7 +423,7 @@ def test_keyed_history_is_split_per_key_or_gets_a_warning(tmp_path: Path) -> Non
 def test_named_processes_are_preserved_or_rejected() -> None:
     history = History.from_events([{"process": "alice", "type": "invoke", "f": "push", "value": 1}])
     for name in ("jsonl", "edn", "json", "parquet"):
-        assert [op.process for op in loads(serialize(history, name), name)] == ["alice"]
+        assert [op.process for op in load_from_bytes(serialize(history, name), name)] == ["alice"]
     with pytest.raises(HistoryError, match="'alice'"):
         serialize(history, "porcupine")
 

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from splitbrain.checker import check, make_model
-from splitbrain.checker.formats.files import FORMATS, detect_text_format, load, loads
+from splitbrain.checker.formats.files import FORMATS, detect_text_format, load, load_from_bytes
 from splitbrain.checker.history import History, HistoryError
 
 STACK = """# A small one
@@ -34,7 +34,7 @@ TEX = "\\call{1}{\\push{b}}\n\\ret{1}\n\\call{2}{\\pop}\n\\ret[b]{2}\n"
 def test_limo_logs_are_read_in_plain_and_tex_syntax() -> None:
     """A pop that returns "empty" has the result None, as the stack model expects."""
     assert detect_text_format(STACK) == "limo"
-    assert [(op.process, op.f, op.value, op.type, op.result) for op in loads(STACK.encode())] == [
+    assert [(op.process, op.f, op.value, op.type, op.result) for op in load_from_bytes(STACK.encode())] == [
         (1, "push", "a", "ok", None),
         (2, "pop", None, "ok", "a"),
         (1, "pop", None, "ok", None),
@@ -42,7 +42,10 @@ def test_limo_logs_are_read_in_plain_and_tex_syntax() -> None:
         (4, "pop", None, "ok", 7),
         (5, "pop", None, "info", None),
     ]
-    assert [(op.f, op.value, op.result) for op in loads(TEX.encode())] == [("push", "b", None), ("pop", None, "b")]
+    assert [(op.f, op.value, op.result) for op in load_from_bytes(TEX.encode())] == [
+        ("push", "b", None),
+        ("pop", None, "b"),
+    ]
 
 
 def etcd_record(client: int, input_: dict[str, Any], call_time: int, return_time: int, **output: Any) -> str:
@@ -90,7 +93,7 @@ ETCD = "\n".join(
 def test_etcd_operations_are_read_unchanged() -> None:
     """An operation with an error is indeterminate. The register model uses the operations on single keys."""
     assert detect_text_format(ETCD) == "etcd"
-    history = loads(ETCD.encode())
+    history = load_from_bytes(ETCD.encode())
     range_response = {"KVs": [{"Key": "a", "Value": {"Value": "7"}, "ModRevision": 2}], "Count": 1}
     assert [(op.process, op.f, op.type, op.result) for op in history] == [
         (1, "transaction", "ok", {"Results": [{}]}),
@@ -149,7 +152,7 @@ def test_porcupine_page_is_read_from_descriptions() -> None:
         (0, 0, 800, "put('x', 'a b')"), (1, 100, 300, "get('x') -> 'a b'"), (2, 300, 400, "cas(1, 2) -> ok")
     )
     assert detect_text_format(text) == "porcupine"
-    history = loads(text.encode())
+    history = load_from_bytes(text.encode())
     assert [(op.process, op.f, op.key, op.value, op.type, op.result) for op in history] == [
         (0, "put", "x", "a b", "ok", None),
         (1, "get", "x", None, "ok", "a b"),
@@ -159,7 +162,7 @@ def test_porcupine_page_is_read_from_descriptions() -> None:
     assert get_op.returned is not None
     assert cas_op.invoked < get_op.returned
     assert (get_op.invoke_time, get_op.return_time) == (5, 99)
-    unknown = loads(porcupine_page((0, 0, 800, "write(3)"), end=str(2**63 - 1)).encode())
+    unknown = load_from_bytes(porcupine_page((0, 0, 800, "write(3)"), end=str(2**63 - 1)).encode())
     assert [(op.value, op.type, op.returned) for op in unknown] == [(3, "info", None)]
 
 
@@ -174,7 +177,7 @@ def test_porcupine_responses_determine_the_outcome() -> None:
         "read() -> 'fail'": ("ok", "fail"),
     }
     for text, expected in expected_outcomes.items():
-        (op,) = loads(porcupine_page((0, 0, 800, text)).encode())
+        (op,) = load_from_bytes(porcupine_page((0, 0, 800, text)).encode())
         assert (op.type, op.result) == expected
 
 
@@ -187,16 +190,16 @@ def test_porcupine_page_of_a_versioned_store_has_values_versions_and_status_code
         "get('k') -> ('', '0', 'ErrNoKey')": (None, "ok", None, None),
     }
     for text, parts in expected.items():
-        (op,) = loads(porcupine_page((0, 0, 800, text)).encode())
+        (op,) = load_from_bytes(porcupine_page((0, 0, 800, text)).encode())
         assert (op.value, op.type, op.result, op.error) == parts
     with pytest.raises(HistoryError, match="has several parts, and the page does not say what they mean"):
-        loads(porcupine_page((0, 0, 800, "get('k') -> ('a', true)")).encode())
+        load_from_bytes(porcupine_page((0, 0, 800, "get('k') -> ('a', true)")).encode())
 
 
 def test_porcupine_operations_with_an_unknown_input_type_are_rejected() -> None:
     record = {"ClientId": 0, "Input": {"Op": 1, "Key": "k"}, "Call": 10, "Output": {"Err": "OK"}, "Return": 20}
     with pytest.raises(HistoryError, match="has a meaning only in the test that wrote it"):
-        loads(json.dumps(record).encode())
+        load_from_bytes(json.dumps(record).encode())
 
 
 def test_history_is_extracted_from_porcupines_html() -> None:
@@ -206,14 +209,19 @@ def test_history_is_extracted_from_porcupines_html() -> None:
         f"const other = {{}}\n\n      const data = {data}\n\n      render(data)\n</script>\n</html>\n"
     )
     assert detect_text_format(text) == "porcupine"
-    assert [(op.f, op.value, op.result) for op in loads(text.encode())] == [("put", "<b>", None), ("get", None, "<b>")]
+    assert [(op.f, op.value, op.result) for op in load_from_bytes(text.encode())] == [
+        ("put", "<b>", None),
+        ("get", None, "<b>"),
+    ]
 
 
 def test_porcupine_event_counters_are_not_treated_as_times() -> None:
     content = json.loads(porcupine_page((0, 0, 300, "write(1)"), (1, 100, 200, "read() -> 1")))
     for row in content["Partitions"][0]["History"]:
         row |= {"OriginalStart": str(row["Start"] // 100), "OriginalEnd": str(row["End"] // 100)}
-    assert [(op.invoke_time, op.return_time) for op in loads(json.dumps(content).encode())] == [(None, None)] * 2
+    assert [(op.invoke_time, op.return_time) for op in load_from_bytes(json.dumps(content).encode())] == [
+        (None, None)
+    ] * 2
 
 
 ELLE = """{:index 0 :type :invoke, :value [[:append 1 1]]}
@@ -225,15 +233,17 @@ ELLE = """{:index 0 :type :invoke, :value [[:append 1 1]]}
 
 def test_transactions_need_neither_a_function_nor_a_process() -> None:
     """Elle's examples omit both. A completion belongs to the preceding invocation, and each gets a new process."""
-    history = loads(ELLE.encode())
+    history = load_from_bytes(ELLE.encode())
     assert [(op.process, op.f, op.type, op.result) for op in history] == [
         (1, "txn", "ok", [[":append", 1, 1]]),
         (2, "txn", "ok", [[":r", 1, [1]]]),
     ]
     with pytest.raises(HistoryError, match='line 3: an event needs a "process"'):
-        loads(ELLE.replace(":index 0", ":index 0 :process 1").replace(":index 1", ":index 1 :process 1").encode())
+        load_from_bytes(
+            ELLE.replace(":index 0", ":index 0 :process 1").replace(":index 1", ":index 1 :process 1").encode()
+        )
     with pytest.raises(HistoryError, match="ok of process 1 completes nothing"):
-        loads("\n".join(ELLE.splitlines()[i] for i in (0, 1, 3)).encode())
+        load_from_bytes("\n".join(ELLE.splitlines()[i] for i in (0, 1, 3)).encode())
 
 
 @pytest.mark.parametrize(
@@ -269,7 +279,7 @@ def test_transactions_need_neither_a_function_nor_a_process() -> None:
 )
 def test_malformed_file_is_rejected(name: str, text: str, line: int | None, message: str) -> None:
     with pytest.raises(HistoryError, match=message) as raised:
-        loads(text.encode(), name)
+        load_from_bytes(text.encode(), name)
     if line is not None:
         assert raised.value.line == line
 
@@ -278,7 +288,7 @@ def test_malformed_file_is_rejected(name: str, text: str, line: int | None, mess
 @pytest.mark.parametrize("data", [b"\xff\xfe", b"{", b"[[[", b"\0", b'{"a":', b"PAR1", b"hello\n", b"7", b'"x', b"()"])
 def test_readers_raise_only_history_error_on_garbage(name: str, data: bytes) -> None:
     with contextlib.suppress(HistoryError):
-        assert isinstance(loads(data, name), History)
+        assert isinstance(load_from_bytes(data, name), History)
 
 
 CONSOLE = """INFO [2024-01-06 15:07:52,655] jepsen test runner - jepsen.core Relative time begins now
@@ -302,7 +312,7 @@ LOG_FILE = """2024-01-06 15:07:52,655{GMT}\tINFO\t[jepsen test runner] jepsen.co
 def test_jepsen_logs_with_thread_names_are_read(text: str) -> None:
     """Covers the console and `jepsen.log` layouts of current Jepsen. Lines without events are skipped."""
     assert detect_text_format(text) == "jepsen-log"
-    assert [(op.process, op.f, op.value, op.type, op.result) for op in loads(text.encode())] == [
+    assert [(op.process, op.f, op.value, op.type, op.result) for op in load_from_bytes(text.encode())] == [
         (0, "write", 1, "ok", 1),
         (1, "read", None, "info", None),
     ]
@@ -313,7 +323,7 @@ def test_jepsen_logs_with_thread_names_are_read(text: str) -> None:
 def test_malformed_event_line_in_a_log_is_never_skipped(text: str, before: str, after: str) -> None:
     """If the completion of a write were skipped, the write would become indeterminate and could hide a violation."""
     with pytest.raises(HistoryError, match="line 4: a line with an event that can't be read"):
-        loads(text.replace(before, after, 1).encode())
+        load_from_bytes(text.replace(before, after, 1).encode())
 
 
 MULTI_LINE_ERROR = """0\t:invoke\t:write\t1
@@ -329,15 +339,18 @@ MULTI_LINE_ERROR = """0\t:invoke\t:write\t1
 @pytest.mark.parametrize("prefix", ["", "2026-03-20 10:00:00,123{GMT}\tINFO\t[jepsen worker 0] jepsen.print: "])
 def test_multi_line_error_messages_are_joined(prefix: str) -> None:
     text = re.sub(r"^(?=\d\t)", prefix.replace("\\", "\\\\"), MULTI_LINE_ERROR, flags=re.MULTILINE)
-    assert loads(text.replace("\n", "\r\n").encode()).operations[0].error == loads(text.encode()).operations[0].error
-    first, second = loads(text.encode())
+    assert (
+        load_from_bytes(text.replace("\n", "\r\n").encode()).operations[0].error
+        == load_from_bytes(text.encode()).operations[0].error
+    )
+    first, second = load_from_bytes(text.encode())
     assert first.error == "[:psql ERROR: duplicate key value\n  Detail: Key (k)=(1) already exists.\n\n  Hint: 0 rows]"
     assert (second.result, second.line) == (1, 6)
 
 
 def test_stray_line_after_an_ok_event_is_rejected() -> None:
     with pytest.raises(HistoryError, match="line 3: expected a process, a type, a function and a value"):
-        loads(b"0\t:invoke\t:write\t1\n0\t:ok\t:write\t1\nhello\n")
+        load_from_bytes(b"0\t:invoke\t:write\t1\n0\t:ok\t:write\t1\nhello\n")
 
 
 KEYED = """{:process 0, :type :invoke, :f :txn, :value [7 [[:write 0 3] [:write 1 4]]], :index 0}
@@ -350,9 +363,9 @@ KEYED = """{:process 0, :type :invoke, :f :txn, :value [7 [[:write 0 3] [:write 
 @pytest.mark.parametrize("model", ["txn", "rw-register"])
 def test_transactions_with_independent_keys_are_flattened(model: str) -> None:
     """Key 0 under the outer key 8 is a different object than key 0 under the outer key 7."""
-    history = loads((KEYED % "nil").encode())
+    history = load_from_bytes((KEYED % "nil").encode())
     assert [op.value for op in history] == [[[":write", [7, 0], 3], [":write", [7, 1], 4]], [[":read", [8, 0], None]]]
     assert check(history, make_model(model)).verdict == "valid"
-    assert check(loads((KEYED % "3").encode()), make_model(model)).verdict == "invalid"
-    plain = loads(b'{"process":0,"type":"invoke","f":"write","value":[1,[["a",2]]]}\n')
+    assert check(load_from_bytes((KEYED % "3").encode()), make_model(model)).verdict == "invalid"
+    plain = load_from_bytes(b'{"process":0,"type":"invoke","f":"write","value":[1,[["a",2]]]}\n')
     assert [op.value for op in plain] == [[1, [["a", 2]]]]

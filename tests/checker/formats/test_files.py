@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from splitbrain.checker import check, make_model
-from splitbrain.checker.formats.edn import EdnError, read_forms
-from splitbrain.checker.formats.files import detect_text_format, load, loads
+from splitbrain.checker.formats.edn import EdnError, parse_top_level_values
+from splitbrain.checker.formats.files import detect_text_format, load, load_from_bytes
 from splitbrain.checker.history import History, HistoryError
 
 JSON_LINES = """{"i":0,"t":5,"type":"invoke","process":0,"f":"write","key":"k","value":1}
@@ -54,17 +54,17 @@ def summarize(history: History) -> list[tuple[object, ...]]:
 )
 def test_format_is_detected_from_content(text: str, name: str) -> None:
     assert detect_text_format(text.removeprefix("\ufeff")) == name
-    assert summarize(loads(text.encode())) == [(0, "write", 1, "ok")]
-    assert summarize(loads(text.encode(), name)) == [(0, "write", 1, "ok")]
+    assert summarize(load_from_bytes(text.encode())) == [(0, "write", 1, "ok")]
+    assert summarize(load_from_bytes(text.encode(), name)) == [(0, "write", 1, "ok")]
 
 
 @pytest.mark.parametrize("text", ["", "\n\n", "[]", "; nothing\n"])
 def test_empty_input_is_an_empty_history(text: str) -> None:
-    assert len(loads(text.encode())) == 0
+    assert len(load_from_bytes(text.encode())) == 0
 
 
 def test_times_and_indices_are_preserved() -> None:
-    (op,) = loads(EDN_LINES.encode())
+    (op,) = load_from_bytes(EDN_LINES.encode())
     assert (op.invoke_index, op.return_index, op.invoke_time, op.return_time) == (0, 1, 5, 6)
 
 
@@ -73,12 +73,12 @@ def test_jepsen_independent_key_value_pairs_are_split() -> None:
     {:process 1, :type :invoke, :f :cas, :value [8 [3 4]]}
     {:process 0, :type :ok, :f :read, :value [7 5]}
     {:process 1, :type :info, :f :cas, :value [8 [3 4]], :error :timeout}"""
-    assert [(op.key, op.value, op.result) for op in loads(text.encode())] == [(7, None, 5), (8, [3, 4], None)]
+    assert [(op.key, op.value, op.result) for op in load_from_bytes(text.encode())] == [(7, None, 5), (8, [3, 4], None)]
 
 
 def test_cas_arguments_are_not_mistaken_for_a_key_value_pair() -> None:
     text = "[{:process 0, :type :invoke, :f :cas, :value [3 4]} {:process 0, :type :ok, :f :cas, :value [3 4]}]"
-    assert [(op.key, op.value) for op in loads(text.encode())] == [(None, [3, 4])]
+    assert [(op.key, op.value) for op in load_from_bytes(text.encode())] == [(None, [3, 4])]
 
 
 def test_porcupine_kv_logs_are_read() -> None:
@@ -86,7 +86,7 @@ def test_porcupine_kv_logs_are_read() -> None:
         '{:process 6, :type :invoke, :f :get, :key "0", :value nil}\n'
         '{:process 6, :type :ok, :f :get, :key "0", :value "x"}\n'
     )
-    assert [(op.key, op.f, op.result) for op in loads(text.encode())] == [("0", "get", "x")]
+    assert [(op.key, op.f, op.result) for op in load_from_bytes(text.encode())] == [("0", "get", "x")]
 
 
 @pytest.mark.parametrize(
@@ -127,7 +127,7 @@ def test_porcupine_kv_logs_are_read() -> None:
 )
 def test_malformed_file_is_rejected_with_its_line_number(text: str, line: int | None, message: str) -> None:
     with pytest.raises(HistoryError) as raised:
-        loads(text.encode())
+        load_from_bytes(text.encode())
     assert message in str(raised.value)
     assert raised.value.line == line
 
@@ -135,7 +135,7 @@ def test_malformed_file_is_rejected_with_its_line_number(text: str, line: int | 
 @pytest.mark.parametrize("data", [b"\x80", JSON_LINES.encode() + b"\xc3\x28\n", b'{"a":1}\n\0\n'])
 def test_binary_data_is_rejected(data: bytes) -> None:
     with pytest.raises(HistoryError, match=r"not text: .* expected a text file"):
-        loads(data)
+        load_from_bytes(data)
 
 
 @pytest.mark.parametrize("text", [JSON_LINES, EDN_LINES, EDN_VECTOR, JEPSEN_LOG, JEPSEN_TXT, ELLE_CLI])
@@ -144,44 +144,44 @@ def test_torn_tail_is_dropped_on_request_at_every_offset(text: str) -> None:
     data = text.encode()
     start = data.index(b"1", data.index(b"invoke")) + 3
     for end in range(start, len(data)):
-        history = loads(data[:end], allow_torn_tail=True)
+        history = load_from_bytes(data[:end], allow_torn_tail=True)
         assert [op.f for op in history] == ["write"]
         if history.warnings:
             assert "its last event is ignored" in history.warnings[0]
             with pytest.raises(HistoryError, match="truncated"):
-                loads(data[:end])
+                load_from_bytes(data[:end])
 
 
 def test_tail_torn_inside_a_character_is_dropped_on_request() -> None:
     data = JSON_LINES.encode() + '{"i":2,"value":"é'.encode()[:-1]
-    assert len(loads(data, allow_torn_tail=True)) == 1
+    assert len(load_from_bytes(data, allow_torn_tail=True)) == 1
     with pytest.raises(HistoryError, match="not text"):
-        loads(data)
+        load_from_bytes(data)
 
 
 def test_nan_and_infinity_become_strings() -> None:
     """A float NaN would not equal itself, so a read that returns it could never be linearized."""
     text = JSON_LINES.replace('"value":1', '"value":NaN')
-    assert [op.value for op in loads(text.encode())] == ["##NaN"]
-    assert [op.value for op in loads(b'[{"type":"invoke","process":1,"f":"write","value":-Infinity}]')] == [
+    assert [op.value for op in load_from_bytes(text.encode())] == ["##NaN"]
+    assert [op.value for op in load_from_bytes(b'[{"type":"invoke","process":1,"f":"write","value":-Infinity}]')] == [
         "##-Infinity"
     ]
 
 
 def test_complete_surrogate_pairs_are_accepted() -> None:
-    assert [op.key for op in loads(JSON_LINES.replace('"k"', '"\\ud83d\\ude00"').encode())] == ["\U0001f600"]
+    assert [op.key for op in load_from_bytes(JSON_LINES.replace('"k"', '"\\ud83d\\ude00"').encode())] == ["\U0001f600"]
 
 
 @pytest.mark.parametrize("text", [JSON_LINES, EDN_LINES, ELLE_CLI])
 def test_log_without_events_is_rejected(text: str) -> None:
     """Otherwise, a file that is read in the wrong format would have no operations and would be valid."""
     with pytest.raises(HistoryError, match="no event in the whole log, expected lines such as"):
-        loads(text.encode(), "jepsen-log")
+        load_from_bytes(text.encode(), "jepsen-log")
 
 
 def test_error_for_unknown_format_lists_the_known_formats() -> None:
     with pytest.raises(HistoryError, match="expected one of jsonl, edn, jepsen-log, jepsen-txt, json"):
-        loads(b"", "yaml")
+        load_from_bytes(b"", "yaml")
 
 
 def test_missing_file_raises_file_not_found_error(tmp_path: Path) -> None:
@@ -207,7 +207,7 @@ def test_missing_file_raises_file_not_found_error(tmp_path: Path) -> None:
     ],
 )
 def test_edn_values_are_parsed(text: str, value: object) -> None:
-    assert [form for _, form in read_forms(f"[{text}]")] == [value]
+    assert [form for _, form in parse_top_level_values(f"[{text}]")] == [value]
 
 
 @pytest.mark.parametrize(
@@ -220,12 +220,12 @@ def test_edn_values_are_parsed(text: str, value: object) -> None:
 )
 def test_invalid_edn_is_rejected(text: str, message: str) -> None:
     with pytest.raises(EdnError, match=message):
-        list(read_forms(f"[{text}]"))
+        list(parse_top_level_values(f"[{text}]"))
 
 
 def test_jepsen_txt_supports_errors_and_named_processes() -> None:
     text = JEPSEN_TXT + "2 :invoke :read nil\n2 :info :read nil :timeout [a b\n:c-1\t:invoke\t:cas\t[1 2]\n"
-    assert [(op.process, op.f, op.value, op.type, op.error) for op in loads(text.encode())] == [
+    assert [(op.process, op.f, op.value, op.type, op.error) for op in load_from_bytes(text.encode())] == [
         (0, "write", 1, "ok", None),
         (2, "read", None, "info", ":timeout [a b"),
         ("c-1", "cas", [1, 2], "info", None),
@@ -235,7 +235,7 @@ def test_jepsen_txt_supports_errors_and_named_processes() -> None:
         ("so it was", "expected a process, a type"),
     ):
         with pytest.raises(HistoryError, match=f"line 4: {message}"):
-            loads(f"{JEPSEN_TXT}{bad_line}\n".encode())
+            load_from_bytes(f"{JEPSEN_TXT}{bad_line}\n".encode())
 
 
 COMPLETIONS = """[{:process 0, :type :ok, :f :txn, :value [[:append :a 5] [:r :b [6]]]}
@@ -243,25 +243,25 @@ COMPLETIONS = """[{:process 0, :type :ok, :f :txn, :value [[:append :a 5] [:r :b
 
 
 def test_history_of_only_completions_is_checked_without_real_time() -> None:
-    history = loads(COMPLETIONS.encode())
+    history = load_from_bytes(COMPLETIONS.encode())
     assert [(op.process, op.f, op.invoked, op.returned) for op in history] == [(0, "txn", 0, 2), (1, "txn", 1, 3)]
     assert "the checker ignores real time" in history.warnings[0]
     verdict = check(history, make_model("list-append"))
     assert verdict.verdict == "invalid"
     assert "G1c" in verdict.explanation
-    without_processes = loads(COMPLETIONS.replace(":process 0, ", "").replace(":process 1, ", "").encode())
+    without_processes = load_from_bytes(COMPLETIONS.replace(":process 0, ", "").replace(":process 1, ", "").encode())
     assert len({op.process for op in without_processes}) == 2  # The operations must not be attributed to one client.
     stale = b"""{"process":0,"type":"ok","f":"write","value":1}\n{"process":1,"type":"ok","f":"read","value":null}\n"""
-    assert check(loads(stale), make_model("register")).verdict == "valid"
-    assert check(loads(stale.replace(b"null", b"2")), make_model("register")).verdict == "invalid"
+    assert check(load_from_bytes(stale), make_model("register")).verdict == "valid"
+    assert check(load_from_bytes(stale.replace(b"null", b"2")), make_model("register")).verdict == "invalid"
 
 
 def test_history_of_only_completions_rejects_invocations_and_ambiguous_pairs() -> None:
     with pytest.raises(HistoryError, match="line 3: this is an invocation, but the first event, in line 1, is"):
-        loads(JSON_LINES.splitlines()[1].encode() + b"\n\n" + JSON_LINES.replace('"i"', '"x"').encode())
+        load_from_bytes(JSON_LINES.splitlines()[1].encode() + b"\n\n" + JSON_LINES.replace('"i"', '"x"').encode())
     pairs = "{:process 0, :type :ok, :f :write, :value [1 2]}\n{:process 0, :type :ok, :f :read, :value [1 2]}"
     with pytest.raises(HistoryError, match=r"only invocations would show whether they mean \[key value\]"):
-        loads(pairs.encode())
+        load_from_bytes(pairs.encode())
 
 
 def test_jepsen_store_folder_is_read_from_its_best_history_file(tmp_path: Path) -> None:

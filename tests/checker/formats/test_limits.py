@@ -10,8 +10,8 @@ import pytest
 
 from splitbrain.checker import Budget, HistoryError
 from splitbrain.checker.command import check_file
-from splitbrain.checker.formats import limits
-from splitbrain.checker.formats.files import load, loads
+from splitbrain.checker.formats import input_limits
+from splitbrain.checker.formats.files import load, load_from_bytes
 from splitbrain.checker.tail import FollowOptions, follow_file
 from splitbrain.checker.values import MAX_NESTING
 
@@ -32,7 +32,9 @@ def history_of_writes(format_name: str, value: str = "1", count: int = 1) -> byt
 
 @pytest.mark.parametrize("format_name", TEMPLATES)
 def test_gzip_is_read(format_name: str) -> None:
-    assert list(loads(gzip.compress(history_of_writes(format_name)))) == list(loads(history_of_writes(format_name)))
+    assert list(load_from_bytes(gzip.compress(history_of_writes(format_name)))) == list(
+        load_from_bytes(history_of_writes(format_name))
+    )
 
 
 def test_gzip_is_found_in_a_folder_and_rejected_if_truncated(tmp_path: Path) -> None:
@@ -40,24 +42,24 @@ def test_gzip_is_found_in_a_folder_and_rejected_if_truncated(tmp_path: Path) -> 
     (tmp_path / "history.edn.gz").write_bytes(compressed)
     assert len(load(tmp_path)) == 100
     with pytest.raises(HistoryError, match="the gzip data is truncated or damaged"):
-        loads(compressed[:-12])
+        load_from_bytes(compressed[:-12])
 
 
 @pytest.mark.parametrize("format_name", TEMPLATES)
 @pytest.mark.parametrize("compressed", [False, True])
 def test_long_line_is_rejected(format_name: str, *, compressed: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "MAX_LINE_BYTES", 1 << 20)
+    monkeypatch.setattr(input_limits, "MAX_LINE_BYTES", 1 << 20)
     data = history_of_writes(format_name, count=2) + b"x" * (3 << 20)
     long_line_number = data.count(b"\n") + 1
     if compressed:
         data = gzip.compress(data)
     with pytest.raises(HistoryError, match="longer than the limit of 1 MiB") as raised:
-        loads(data)
+        load_from_bytes(data)
     assert raised.value.line == long_line_number
 
 
 def test_a_followed_file_has_the_same_limits(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "MAX_LINE_BYTES", 1 << 20)
+    monkeypatch.setattr(input_limits, "MAX_LINE_BYTES", 1 << 20)
     path = tmp_path / "history.jsonl"
     for data, message in [
         (b"x" * (3 << 20), "longer than"),
@@ -71,9 +73,9 @@ def test_a_followed_file_has_the_same_limits(tmp_path: Path, monkeypatch: pytest
 @pytest.mark.parametrize("format_name", TEMPLATES)
 def test_nesting_has_an_exact_limit(format_name: str) -> None:
     deepest = "[" * MAX_NESTING + "]" * MAX_NESTING
-    assert loads(history_of_writes(format_name, deepest)).operations[0].value == json.loads(deepest)
+    assert load_from_bytes(history_of_writes(format_name, deepest)).operations[0].value == json.loads(deepest)
     with pytest.raises(HistoryError, match=f"too deep .the limit is {MAX_NESTING} levels"):
-        loads(history_of_writes(format_name, f"[{deepest}]"))
+        load_from_bytes(history_of_writes(format_name, f"[{deepest}]"))
 
 
 @pytest.mark.parametrize(

@@ -12,7 +12,7 @@ import pytest
 
 from splitbrain.checker import check, make_model
 from splitbrain.checker.command import check_file
-from splitbrain.checker.formats.files import load, loads
+from splitbrain.checker.formats.files import load, load_from_bytes
 from splitbrain.checker.history import History, HistoryError
 
 TABLE = """client,op,key,value,result,start,end
@@ -29,7 +29,7 @@ def summarize(history: History) -> list[tuple[Any, ...]]:
 
 
 def load_text(text: str) -> History:
-    return loads(text.encode())
+    return load_from_bytes(text.encode())
 
 
 EXPECTED = summarize(load_text(TABLE))
@@ -276,20 +276,20 @@ def test_stray_cell_is_ignored_without_allocating_the_whole_sheet(tmp_path: Path
 
 
 def test_workbook_rows_keep_their_numbers_below_empty_rows() -> None:
-    assert [op.line for op in loads(build_workbook([[], [], *ROWS]))] == [4, 5, 6, 7]
+    assert [op.line for op in load_from_bytes(build_workbook([[], [], *ROWS]))] == [4, 5, 6, 7]
 
 
 def test_oversized_sheet_is_rejected_before_allocation() -> None:
     cell = "<c><v>1</v></c>"
     wide_and_long = f"<row>{cell * 5000}</row>" + f"<row>{cell}</row>" * 5000
     with pytest.raises(HistoryError, match="more than the limit of 20,000,000 cells"):
-        loads(append_rows(build_workbook(ROWS), wide_and_long))
+        load_from_bytes(append_rows(build_workbook(ROWS), wide_and_long))
     ods = io.BytesIO()
     with zipfile.ZipFile(ods, "w") as archive:
         row = '<table:table-cell table:number-columns-repeated="1000" office:value="1"/>'
         archive.writestr("content.xml", f'<table:table><table:table-row table:number-rows-repeated="1000000">{row}')
     with pytest.raises(HistoryError, match="1,000,000 rows and 1,000 columns"):
-        loads(ods.getvalue())
+        load_from_bytes(ods.getvalue())
 
 
 @pytest.mark.parametrize(

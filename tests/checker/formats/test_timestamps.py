@@ -11,7 +11,7 @@ import pytest
 from splitbrain.checker import check, make_model
 from splitbrain.checker.command import check_file
 from splitbrain.checker.formats.convert import convert
-from splitbrain.checker.formats.files import load, loads
+from splitbrain.checker.formats.files import load, load_from_bytes
 from splitbrain.checker.history import History, HistoryError
 
 SPANS = [(0.1, 0.2), (0.7, 0.8), (0.4, 0.5)]
@@ -125,7 +125,7 @@ def test_nanoseconds_and_counters_are_not_rescaled() -> None:
         (json_lines([10**15 + 1000 * step for step in range(6)]), 10**15),
         (json_lines([1.5 * 10**9 + 10**8 * step for step in range(6)]), 15 * 10**8),
     ):
-        history = loads(text.encode())
+        history = load_from_bytes(text.encode())
         assert (history.operations[0].invoke_time, history.warnings) == (first, [])
 
 
@@ -150,7 +150,7 @@ def test_converted_times_are_not_rescaled_again(tmp_path: Path) -> None:
 )
 def test_incomparable_times_are_rejected(times: list[Any], message: str) -> None:
     with pytest.raises(HistoryError) as raised:
-        loads(json_lines([*times, 7, 8, 9, 10]).encode())
+        load_from_bytes(json_lines([*times, 7, 8, 9, 10]).encode())
     assert message in str(raised.value)
 
 
@@ -210,7 +210,7 @@ def test_json_object_can_be_a_whole_operation(layout: str) -> None:
         text = json.dumps(OPERATIONS)
     else:
         text = "\n".join(map(json.dumps, OPERATIONS))
-    history = loads(text.encode())
+    history = load_from_bytes(text.encode())
     assert [(op.process, op.value, op.result) for op in history] == [
         ("a", "1", None),
         ("b", None, "1"),
@@ -226,9 +226,9 @@ def test_operation_with_an_error_and_no_status_is_rejected() -> None:
     with pytest.raises(
         HistoryError, match="line 2: the error 'connection reset' may say that the operation failed: add"
     ):
-        loads("\n".join(map(json.dumps, failed)).encode())
+        load_from_bytes("\n".join(map(json.dumps, failed)).encode())
     failed[1]["status"] = failed[0]["status"] = "unknown"
-    assert [op.type for op in loads("\n".join(map(json.dumps, failed)).encode())] == ["info", "info"]
+    assert [op.type for op in load_from_bytes("\n".join(map(json.dumps, failed)).encode())] == ["info", "info"]
 
 
 def test_json_events_may_span_lines_and_use_field_aliases() -> None:
@@ -241,9 +241,9 @@ def test_json_events_may_span_lines_and_use_field_aliases() -> None:
     renamed = [{names[name]: value for name, value in event.items()} for event in events]
     expected = [(op.process, op.f, op.key, op.value, op.result) for op in History.from_events(events)]
     for text in ("\n".join(json.dumps(event, indent=2) for event in events), "\n".join(map(json.dumps, renamed))):
-        assert [(op.process, op.f, op.key, op.value, op.result) for op in loads(text.encode())] == expected
+        assert [(op.process, op.f, op.key, op.value, op.result) for op in load_from_bytes(text.encode())] == expected
     with pytest.raises(HistoryError, match="the file is truncated: the last object does not end"):
-        loads(json.dumps(events[0], indent=2)[:-3].encode())
+        load_from_bytes(json.dumps(events[0], indent=2)[:-3].encode())
 
 
 @pytest.mark.parametrize("reformat", [str, as_edn, as_csv])
@@ -275,13 +275,13 @@ def test_time_after_the_lookahead_must_also_be_a_unix_timestamp() -> None:
     ]
     late = {"process": 1, "type": "invoke", "f": "read", "time": EPOCH_SECONDS * 1000 + 5}
     assert (
-        loads("\n".join(map(json.dumps, [*early_events, late])).encode()).operations[-1].invoke_time
+        load_from_bytes("\n".join(map(json.dumps, [*early_events, late])).encode()).operations[-1].invoke_time
         == EPOCH_SECONDS * 10**9 + 5 * 10**6
     )
     with pytest.raises(
         HistoryError, match="line 1201: the time 5 can't be compared with the others, which count from 1970"
     ):
-        loads("\n".join(map(json.dumps, [*early_events, {**late, "time": 5}])).encode())
+        load_from_bytes("\n".join(map(json.dumps, [*early_events, {**late, "time": 5}])).encode())
 
 
 def test_late_fraction_changes_the_unit_of_all_times() -> None:
@@ -292,14 +292,14 @@ def test_late_fraction_changes_the_unit_of_all_times() -> None:
         for index, time in enumerate(times)
     ]
     text = "\n".join(map(json.dumps, events))
-    history = loads(text.encode())
+    history = load_from_bytes(text.encode())
     assert [op.return_time for op in history][-2:] == [1199 * 10**9, 1201_250_000_000]
     with pytest.raises(HistoryError, match="line 1203: the file is truncated"):
-        loads(f"{text}\n{{".encode())
+        load_from_bytes(f"{text}\n{{".encode())
 
 
 def test_huge_times_still_order_the_events() -> None:
-    history = loads(json_lines([1e300, 1.1e300, 1.2e300, 1.3e300, 1.4e300, 1.5e300]).encode())
+    history = load_from_bytes(json_lines([1e300, 1.1e300, 1.2e300, 1.3e300, 1.4e300, 1.5e300]).encode())
     assert [op.invoked for op in history] == [0, 2, 4]
 
 
@@ -308,7 +308,7 @@ def test_events_with_field_aliases_may_have_fractional_times() -> None:
         {"client": "a", "op": "write", "value": 1, "status": event_type, "time": time}
         for event_type, time in (("invoke", 0.1), ("ok", 0.2))
     ]
-    (op,) = loads("\n".join(map(json.dumps, events)).encode())
+    (op,) = load_from_bytes("\n".join(map(json.dumps, events)).encode())
     assert (op.invoke_time, op.return_time) == (10**8, 2 * 10**8)
 
 

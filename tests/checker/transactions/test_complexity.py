@@ -12,8 +12,8 @@ from splitbrain.checker import Budget, History, check, make_model
 from splitbrain.checker.budget import BudgetMeter
 from splitbrain.checker.explain.rules import LOST_WRITE
 from splitbrain.checker.history import Op
-from splitbrain.checker.models import warnings
-from splitbrain.checker.transactions import analyze, cycles, lost_writes, order_search
+from splitbrain.checker.models import history_warnings
+from splitbrain.checker.transactions import analyze, cycles, lost_writes, version_order_search
 from tests.support.checker import transaction_histories as stores
 
 
@@ -66,14 +66,14 @@ def test_only_keys_whose_last_reads_lack_an_append_are_searched_for_lost_writes(
 
 
 def test_type_mismatch_check_makes_no_call_per_element(monkeypatch: pytest.MonkeyPatch) -> None:
-    calls = _record_calls(monkeypatch, warnings, "scalar_leaves")
+    calls = _record_calls(monkeypatch, history_warnings, "iter_nested_scalars")
     assert check(_chain_history(200, ["r", 3, []]), make_model("list-append")).verdict == "invalid"
     assert not calls
-    assert '"1"' in warnings.type_mismatch_warnings(_chain_history(200, ["r", 3, ["1"]]))[0]
+    assert '"1"' in history_warnings.collect_type_mismatch_warnings(_chain_history(200, ["r", 3, ["1"]]))[0]
 
 
 def test_allowed_stale_read_starts_no_version_order_search(monkeypatch: pytest.MonkeyPatch) -> None:
-    calls = _record_calls(monkeypatch, order_search, "find_unorderable_subset")
+    calls = _record_calls(monkeypatch, version_order_search, "find_transactions_without_valid_order")
     unread = [stores.make_transaction([["append", "x", index]], index, index + 1) for index in (1_000, 1_002)]
     history = History([*_chain_history(20, ["r", 3, []]), *unread])
     verdict = check(history, make_model("list-append", consistency="snapshot-isolation"))
@@ -91,5 +91,5 @@ def test_shortcuts_change_neither_anomaly_counts_nor_cycle_lengths(monkeypatch: 
     monkeypatch.setattr(cycles, "_MAX_STARTS_IN_ONE_ROUND", 0)
     with_shortcuts = list(map(summarize_anomalies, histories))
     monkeypatch.setattr(cycles, "_MAX_STARTS_IN_ONE_ROUND", 1_000_000)
-    monkeypatch.setattr(lost_writes, "_find_suspect_lists", lambda table, *_: np.arange(len(table.keys)))
+    monkeypatch.setattr(lost_writes, "_find_lists_with_possible_loss", lambda table, *_: np.arange(len(table.keys)))
     assert with_shortcuts == list(map(summarize_anomalies, histories))

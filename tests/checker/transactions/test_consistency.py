@@ -61,7 +61,7 @@ def test_summary_of_models_agrees_with_the_verdict_for_each_model() -> None:
                 verdict = check(history, make_model("list-append", consistency=model)).verdict
                 if model not in holds:
                     assert verdict == "invalid"
-                elif not consistency.order_query(model).stronger_model:
+                elif not consistency.get_version_order_requirements(model).stronger_model:
                     # The other models forbid anomalies that are searched for only on request.
                     assert verdict == "valid"
 
@@ -81,7 +81,7 @@ def test_stronger_models_forbid_more_and_match_adya() -> None:
     ]
 
     def forbidden_by(model: str) -> set[str]:
-        return {anomaly for anomaly in anomalies if consistency.forbids(model, anomaly)}
+        return {anomaly for anomaly in anomalies if consistency.model_forbids_anomaly(model, anomaly)}
 
     for model, weaker_models in consistency.WEAKER_MODELS.items():
         for weaker_model in weaker_models:
@@ -109,7 +109,7 @@ def test_partly_checked_model_is_valid_only_if_a_stronger_model_holds() -> None:
 
 
 def test_aliases_resolve_and_unknown_models_are_rejected() -> None:
-    assert consistency.canonical_name("PL-3") == "serializable"
+    assert consistency.resolve_consistency_model_alias("PL-3") == "serializable"
     with pytest.raises(ModelError, match="unknown consistency model 'snapshot': did you mean snapshot-isolation"):
         make_model("list-append", consistency="snapshot")
     with pytest.raises(ModelError, match="model register has no option 'consistency'"):

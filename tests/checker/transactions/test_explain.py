@@ -11,10 +11,10 @@ import pytest
 from splitbrain.checker import History, check, make_model
 from splitbrain.checker.budget import Budget, BudgetMeter
 from splitbrain.checker.history import Op
-from splitbrain.checker.transactions import explain, kernels
-from splitbrain.checker.transactions.analyze import Analysis, analyze_history, decide_consistency
+from splitbrain.checker.transactions import explain, numba_kernels
+from splitbrain.checker.transactions.analyze import TransactionAnalysis, analyze_history, decide_consistency
 from splitbrain.checker.transactions.cycles import classify_cycle
-from splitbrain.checker.transactions.refutation import Refutation
+from splitbrain.checker.transactions.violation_proof import Refutation
 from tests.support.checker import transaction_histories as stores
 from tests.support.checker.transaction_histories import (
     concurrent_history,
@@ -33,12 +33,12 @@ def _values_of(op: Op, function: str, key: object) -> list[Any]:
 
 def _has_edge(kind: int, source: Op, target: Op, history: History) -> bool:
     """Checks, by the definition, whether an edge of this kind leads from `source` to `target`."""
-    if kind == kernels.REALTIME:
+    if kind == numba_kernels.REALTIME:
         return source.returned is not None and source.returned < target.invoked
-    if kind == kernels.PROCESS:
+    if kind == numba_kernels.PROCESS:
         return source.process == target.process and source.invoked < target.invoked
     for function, key, value in target.result or target.value:
-        if kind == kernels.WR:
+        if kind == numba_kernels.WR:
             if function == "r" and value and value[-1] in _values_of(source, "append", key):
                 return True
         elif function == "append":
@@ -57,7 +57,7 @@ def _is_overwritten_by(kind: int, source: Op, target: Op, key: object, element: 
         preceding = longest
     else:
         return False
-    if kind == kernels.WW:
+    if kind == numba_kernels.WW:
         return any(earlier in preceding for earlier in _values_of(source, "append", key))
     for read in _values_of(source, "r", key):
         if read == preceding:
@@ -74,7 +74,7 @@ def test_every_step_of_a_cycle_is_a_real_dependency(level: str) -> None:
     cycle_count = 0
     for _ in range(60):
         history = stores.simulate_store(rng, level, transactions=30, clients=5)
-        analysis: Analysis = analyze_history(history, BudgetMeter(Budget()), of_lists=True)
+        analysis: TransactionAnalysis = analyze_history(history, BudgetMeter(Budget()), of_lists=True)
         for kind, cycle in analysis.cycles.shortest.items():
             cycle_count += 1
             assert classify_cycle(cycle.steps) == kind
@@ -127,14 +127,14 @@ def test_register_and_realtime_edges_are_explained() -> None:
 def test_reported_cycles_have_the_expected_edges() -> None:
     meter = BudgetMeter(Budget())
     cycle = analyze_history(concurrent_history("ax1 ay1", "rx1 ry"), meter, of_lists=True).cycles.shortest["G-single"]
-    assert sorted(step.kind for step in cycle.steps) == [kernels.WR, kernels.RW]
+    assert sorted(step.kind for step in cycle.steps) == [numba_kernels.WR, numba_kernels.RW]
     assert sorted((step.source, step.target) for step in cycle.steps) == [(0, 1), (1, 0)]
     assert analyze_history(serial_history("ax1", "rx1"), meter, of_lists=True).cycles.shortest == {}
     analysis = analyze_history(serial_register_history("wx1", "wx2", "rx1"), meter, of_lists=False)
     facts = decide_consistency(analysis, "strict-serializable", meter).unorderable
     assert facts is not None
     cycle = Refutation(analysis.findings, facts, "strict-serializable", meter).proof[-1].cycle
-    assert sorted(step.kind for step in cycle.steps) == [kernels.WW, kernels.REALTIME]
+    assert sorted(step.kind for step in cycle.steps) == [numba_kernels.WW, numba_kernels.REALTIME]
 
 
 def test_valid_verdict_lists_the_allowed_anomalies() -> None:

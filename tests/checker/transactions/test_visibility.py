@@ -122,7 +122,7 @@ def test_verdicts_on_registers_agree_with_the_definitions(level: str) -> None:
 @pytest.mark.parametrize("store", ["snapshot", "stale"])
 def test_no_level_rejects_a_store_that_provides_it(store: str, monkeypatch: pytest.MonkeyPatch) -> None:
     # A stronger model holds for these histories, which would end the check before it looks for the anomalies.
-    monkeypatch.setattr(analyze, "decide_consistency", lambda *_: analyze.Decision("unknown"))
+    monkeypatch.setattr(analyze, "decide_consistency", lambda *_: analyze.ConsistencyDecision("unknown"))
     # Snapshot isolation allows write skew. The stale store is serializable.
     levels = [level for level in LEVELS if (store, level) != ("snapshot", "update-serializable")]
     for seed in range(8):

@@ -12,7 +12,7 @@ from splitbrain.checker.history import FAIL, INFO, OK, History, Op
 from splitbrain.checker.models.bank import Bank
 from splitbrain.checker.models.base import Model, State
 from splitbrain.checker.models.catalog import make_model
-from splitbrain.checker.models.etcd import Etcd
+from splitbrain.checker.models.etcd import EtcdModel
 from splitbrain.checker.models.locks import FencingLock
 from splitbrain.checker.models.transactions import Transactions
 from tests.support.checker import model_operations as families
@@ -173,7 +173,7 @@ def _respond_as_set(state: Any, f: str, value: Any) -> bool:
 
 
 def _respond_as_etcd(state: Any, f: str, value: Any) -> Any:
-    return Etcd().respond(state, f, value)[1]
+    return EtcdModel().respond(state, f, value)[1]
 
 
 def _respond_to_transaction(state: Any, f: str, mops: list[list[Any]]) -> list[list[Any]]:

@@ -19,9 +19,9 @@ class Mutant(NamedTuple):
     by: str = "registers"
 
 
-_DEPTH = "splitbrain.checker.search.depth"
-_SWEEP = "splitbrain.checker.search.sweep"
-_PROBLEM = "splitbrain.checker.search.problem"
+_DEPTH = "splitbrain.checker.search.depth_first"
+_SWEEP = "splitbrain.checker.search.frontier_sweep"
+_PROBLEM = "splitbrain.checker.search.problem_encoding"
 _PREFIXES = "splitbrain.checker.fast.append_only"
 
 TWINS = [
@@ -221,7 +221,7 @@ TWINS = [
     Mutant(
         '"6" is 6',
         "splitbrain.checker.values",
-        "value is None:  # by far the most common case\n        return value  # type: ignore[no-any-return]",
+        "value is None:\n        return value  # type: ignore[no-any-return]",
         "value is None:\n        return int(value) if kind is str and value.isdigit() else value",
         "types are never coerced: a client that answers strings has a bug",
         "values",
@@ -242,7 +242,7 @@ TWINS = [
     ),
     Mutant(
         "learning: what is legal somewhere is legal everywhere",
-        "splitbrain.checker.search.infer_model",
+        "splitbrain.checker.search.effect_inference",
         "np.where(is_always_legal, NONE,",
         "np.where(legal_count >= 1, NONE,",
         "an operation that is legal in one state requires it",
@@ -282,7 +282,7 @@ TWINS = [
     ),
     Mutant(
         "strings that no get sees are one state for ever",
-        "splitbrain.checker.models.strings",
+        "splitbrain.checker.models.string_key_value",
         "if not self.blind(op):",
         "if True:",
         "a put leaves its string behind whatever there was",
@@ -290,9 +290,9 @@ TWINS = [
     ),
 ]
 
-_COMPILED_DEPTH = "splitbrain.checker.search.compiled_depth"
+_COMPILED_DEPTH = "splitbrain.checker.search.compiled_depth_first"
 _SETTLING = "splitbrain.checker.search.resolve_info_ops"
-_ZONES = "splitbrain.checker.fast.zones"
+_ZONES = "splitbrain.checker.fast.register_zones"
 
 KERNELS = [
     Mutant(
@@ -455,7 +455,7 @@ KERNELS = [
     ),
     Mutant(
         "settling without the condition that effects are known",
-        "splitbrain.checker.search.arrays",
+        "splitbrain.checker.search.array_encoding",
         "if None in problem.effects:",
         "if not any(problem.effects):",
         "an operation without assignment form may observe what the reduction drops (reductions 5 and 6)",
@@ -477,8 +477,8 @@ TRANSACTIONS = [
     Mutant(
         "transactions: the order of versions reversed",
         _APPENDS,
-        "edges.extend(table.txn[earlier], table.txn[later], kernels.WW, later)",
-        "edges.extend(table.txn[later], table.txn[earlier], kernels.WW, later)",
+        "edges.extend(table.txn[earlier], table.txn[later], numba_kernels.WW, later)",
+        "edges.extend(table.txn[later], table.txn[earlier], numba_kernels.WW, later)",
         "a later element of a list was appended later",
         "transactions",
     ),

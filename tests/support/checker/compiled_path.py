@@ -7,9 +7,9 @@ from contextlib import contextmanager
 
 from splitbrain.checker import Budget, History, Op, Verdict, algorithms, by_key, check
 from splitbrain.checker.history import HistoryBuilder
-from splitbrain.checker.models import warnings
-from splitbrain.checker.models.aliases import normalize_history
+from splitbrain.checker.models import history_warnings
 from splitbrain.checker.models.base import Model
+from splitbrain.checker.models.function_aliases import normalize_history_functions
 from tests.support.checker import brute_force as referee
 
 _IS_VALID = {"valid": True, "invalid": False}
@@ -62,8 +62,8 @@ def find_contradictions(model: Model, operations: Sequence[Op], *, expected: boo
                 problems.append(f"check of {representation}: {verdict.verdict} by {verdict.way} {verdict.reason}")
             if witness and operations and expected and not verdict.witness:
                 problems.append(f"check of {representation}: no order is given")
-            normalized = normalize_history(history, model)
-            expected_warnings = warnings.history_warnings(normalized, model)
+            normalized = normalize_history_functions(history, model)
+            expected_warnings = history_warnings.collect_history_warnings(normalized, model)
             for text in verdict.warnings:
                 if text not in expected_warnings:
                     problems.append(f"check of {representation} warns: {text}")

@@ -11,16 +11,16 @@ from random import Random
 
 from splitbrain.checker import History, Op, check
 from splitbrain.checker.budget import Budget, BudgetMeter
-from splitbrain.checker.fast import zones
+from splitbrain.checker.fast import register_zones
 from splitbrain.checker.models.base import Model
 from splitbrain.checker.models.lists import AppendList
 from splitbrain.checker.models.locks import Mutex
 from splitbrain.checker.models.registers import Register
-from splitbrain.checker.models.strings import KeyValueStrings
-from splitbrain.checker.search import arrays, compiled_depth, depth, resolve_info_ops
-from splitbrain.checker.search.arrays import OrderFound, Refuted
-from splitbrain.checker.search.problem import Problem
-from splitbrain.checker.search.sweep import Sweep
+from splitbrain.checker.models.string_key_value import KeyValueStrings
+from splitbrain.checker.search import array_encoding, compiled_depth_first, depth_first, resolve_info_ops
+from splitbrain.checker.search.array_encoding import OrderFound, Refuted
+from splitbrain.checker.search.frontier_sweep import Sweep
+from splitbrain.checker.search.problem_encoding import Problem
 from splitbrain.checker.verdict import GaveUp, Valid
 from tests.checker import test_agreement, test_history, test_models, test_traps, test_verdicts
 from tests.checker.transactions import test_serial_orders
@@ -41,28 +41,30 @@ def _compare_array_algorithms(model: Model, operations: list[Op]) -> Iterator[st
     """Runs the array-based algorithms as plain Python. These are the checks of `test_compiled.py` that stay fast."""
     problem = Problem(model, operations)
     expected = referee.is_linearizable(model, operations)
-    columns = arrays.from_problem(problem)
+    columns = array_encoding.encode_problem_from_lists(problem)
     outcomes: dict[str, OrderFound | Refuted | GaveUp] = {}
     if columns.has_assignment_form:
-        resolved = resolve_info_ops.resolve(columns)
+        resolved = resolve_info_ops.resolve_indeterminate_operations(columns)
         if isinstance(resolved, Refuted):
             outcomes["resolving info operations"] = resolved
         else:
-            outcomes["resolved, compiled depth first"] = compiled_depth.search(
+            outcomes["resolved, compiled depth first"] = compiled_depth_first.run_compiled_depth_first_search(
                 resolved, None, BudgetMeter(Budget()), 1 << 12
             )
-            outcomes["resolved, zones"] = zones.decide(resolved, witness=True)
+            outcomes["resolved, zones"] = register_zones.check_register_with_zones(resolved, witness=True)
     table = _build_transition_table(problem, is_needed=not columns.has_assignment_form)
-    outcomes["compiled depth first"] = compiled_depth.search(columns, table, BudgetMeter(Budget()), 1 << 12)
+    outcomes["compiled depth first"] = compiled_depth_first.run_compiled_depth_first_search(
+        columns, table, BudgetMeter(Budget()), 1 << 12
+    )
     for algorithm, outcome in outcomes.items():
         if isinstance(outcome, OrderFound | Refuted) and isinstance(outcome, OrderFound) != expected:
             yield f"{algorithm}: {outcome}, expected {expected}"
 
 
-def _build_transition_table(problem: Problem, *, is_needed: bool) -> arrays.TransitionTable | None:
+def _build_transition_table(problem: Problem, *, is_needed: bool) -> array_encoding.TransitionTable | None:
     if not is_needed:
         return None
-    return arrays.TransitionTable(problem.transitions, len(set(problem.classes)))
+    return array_encoding.TransitionTable(problem.transitions, len(set(problem.classes)))
 
 
 def _compare_on_random_histories(model: Model, count: int) -> Iterator[str]:
@@ -176,13 +178,13 @@ def check_search_limits() -> Iterator[str]:
         expected = referee.is_linearizable(model, operations)
         problem = Problem(model, operations)
         meter = BudgetMeter(Budget(seconds=None))
-        columns = arrays.from_problem(problem)
+        columns = array_encoding.encode_problem_from_lists(problem)
         table = _build_transition_table(problem, is_needed=not columns.has_assignment_form)
         for outcome in (
-            depth.search(problem, meter, 2),
+            depth_first.run_depth_first_search(problem, meter, 2),
             Sweep(problem, meter, 2).decide(),
             Sweep(problem, meter, 1 << 20, width=1).decide(),
-            compiled_depth.search(columns, table, meter, 2),
+            compiled_depth_first.run_compiled_depth_first_search(columns, table, meter, 2),
         ):
             if not isinstance(outcome, GaveUp) and isinstance(outcome, Valid | OrderFound) != expected:
                 yield f"with room for two nodes seed {seed} is {outcome}"

@@ -14,7 +14,7 @@ from splitbrain.checker.history import FAIL, INFO, OK, History, Op
 from splitbrain.checker.models.base import Model
 from splitbrain.checker.models.lists import AppendList
 from splitbrain.checker.models.locks import Mutex
-from splitbrain.checker.models.strings import KeyValueStrings
+from splitbrain.checker.models.string_key_value import KeyValueStrings
 from tests.support.checker import model_operations as families
 
 Shape = tuple[str, Any, Any]

@@ -1,0 +1,334 @@
+"""Finds the first violation in a large register, and the operations around it, using NumPy arrays and numba.
+
+If the theorem of `fast/register_zones.py` applies, the returns are bisected as in `first_failure.py`, which costs a few
+checks. Otherwise, a single sweep runs until it stops at the first impossible event. To find the states that the
+impossible operation could have observed, each candidate is probed from the sweep's position at that operation's
+invocation, so a probe costs only a few events.
+
+The reason itself comes from the same code as for small registers. That code gets only a window: the last operations
+before the failure and, for each state that they involve, the most recent updates that produced it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable, Iterable, Sequence
+from typing import NamedTuple
+
+import msgspec
+import numpy as np
+
+from ..budget import BudgetMeter
+from ..by_key import SelectedOperations
+from ..columns import FAIL_CODE
+from ..fast import register_zones
+from ..history import FAIL, OK, Op
+from ..models.base import Model, State
+from ..search import array_encoding, compiled_depth_first, resolve_info_ops
+from ..search.array_encoding import NONE, Int64Array, OrderFound, ProblemArrays, Refuted
+from ..search.compiled_frontier_sweep import CompiledSweep, can_observe_state, count_events_before
+from ..search.frontier_sweep import Reductions
+from ..search.problem_encoding import NEVER, OpKind, Problem
+from ..verdict import GaveUp, Valid
+from .first_failure import FirstFailure, bisect_first_impossible_return, last_return_position, truncate_history_at
+from .possible_states import MAX_PROBES, PossibleStates, find_possible_states, merge_possible_states
+from .register_violations import would_have_written_state
+from .value_lifetimes import BEFORE_ALL, get_produced_state
+
+_MAX_SWEEP_WIDTH = 1 << 12
+"""The sweep may hold this many configurations. The limit keeps it from taking longer than the check itself."""
+_MAX_SWEEPS = 3
+_WINDOW_RETURNS = 1 << 10
+"""The window reaches back this many returns from the invocation of the impossible operation."""
+_OLD_PRODUCERS_PER_STATE = 2
+"""The window includes this many older producers of each state. With just one, a repeated value would look unique."""
+_MAX_WITNESS_NODES = 1 << 20
+"""The search for a linearization of the operations before the failure may visit this many nodes."""
+
+
+class EncodedObject:
+    """The operations on one object as arrays. Operations and states are identified by their indices."""
+
+    def __init__(self, model: Model, encoded: ProblemArrays, load_rows: Callable[[Int64Array], Iterable[Op]]) -> None:
+        self.model = model
+        self.encoded = encoded._replace(rows=np.arange(len(encoded.rows)))
+        self._load_rows = load_rows
+        self._source_rows = encoded.rows
+        self._op_cache: dict[int, Op] = {}
+
+    def get_operations(self, indices: Iterable[int]) -> list[Op]:
+        """Returns the operations with these indices, in the given order. An index always yields the same object."""
+        requested = list(indices)
+        uncached = [index for index in dict.fromkeys(requested) if index not in self._op_cache]
+        if uncached:
+            ops = self._load_rows(self._source_rows[np.array(uncached, np.int64)])
+            self._op_cache.update(zip(uncached, ops, strict=True))
+        return [self._op_cache[index] for index in requested]
+
+    def get_operation(self, index: int) -> Op:
+        """Returns the operation with this index."""
+        return self.get_operations([index])[0]
+
+    def prefix_at(self, end: int) -> ProblemArrays:
+        """Returns the history as it was just after position `end`, like `first_failure.truncate_history_at`."""
+        encoded = self.encoded
+        count = int(np.searchsorted(encoded.invoked, end, "right"))
+        returned = np.where(encoded.returned[:count] <= end, encoded.returned[:count], NEVER)
+        return encoded.select(np.flatnonzero((encoded.kinds[:count] != OpKind.READER) | (returned != NEVER)), returned)
+
+    def decode_state(self, state_index: int) -> State:
+        """Returns the model's state with this index, by looking at an operation that produces or requires it."""
+        if state_index == self.encoded.initial_state:
+            return self.model.init
+        producers = np.flatnonzero(self.encoded.produces == state_index)
+        if len(producers):
+            effect = self.model.effect(self.get_operation(int(producers[0])))
+            assert effect is not None
+            return get_produced_state(effect)
+        observers = np.flatnonzero(self.encoded.requires == state_index)
+        effect = self.model.effect(self.get_operation(int(observers[0])))
+        assert effect is not None
+        return effect.requires
+
+
+class EncodedFailure(NamedTuple):
+    """The first event of an `EncodedObject` that cannot be linearized."""
+
+    register: EncodedObject
+    impossible_index: int
+    order: Int64Array | None
+    """A linearization of the operations before the failure, as indices, if one was found."""
+    possible: PossibleStates | None = None
+    """The states that the impossible operation could have observed, or None if they must come from the window."""
+
+    @property
+    def impossible(self) -> Op:
+        """The operation whose return is the first impossible event."""
+        return self.register.get_operation(self.impossible_index)
+
+    @property
+    def prefix_length(self) -> int:
+        """The number of operations in the linearization, or 0 if none was found."""
+        if self.order is None:
+            return 0
+        return len(self.order)
+
+    def last_linearized(self, count: int) -> tuple[list[Op], State]:
+        """Returns the last `count` operations of the linearization, and the state before them."""
+        if self.order is None:
+            return [], self.register.model.init
+        encoded = self.register.encoded
+        earlier_states = [state for state in encoded.produces[self.order[:-count]].tolist() if state != NONE]
+        state_index = encoded.initial_state
+        if earlier_states:
+            state_index = earlier_states[-1]
+        return self.register.get_operations(self.order[-count:].tolist()), self.register.decode_state(state_index)
+
+
+def locate_first_impossible_event(
+    model: Model, operations: Sequence[Op], evidence: Sequence[Op], meter: BudgetMeter
+) -> EncodedFailure | None:
+    """Finds the first event that cannot be linearized. Returns None if the zone check and a bounded sweep both give up.
+
+    Raises `OutOfBudgetError` if the budget runs out.
+    """
+    encoded, transitions, load_rows = array_encoding.encode_problem_as_arrays(Problem(model, operations))
+    if transitions is not None or (np.diff(encoded.invoked) <= 0).any():
+        return None
+    register = EncodedObject(model, encoded, load_rows)
+    return _locate_with_zones(register, evidence) or _locate_with_sweep(register, evidence, meter)
+
+
+def _locate_with_zones(register: EncodedObject, evidence: Sequence[Op]) -> EncodedFailure | None:
+    encoded = register.encoded
+    returns = np.sort(encoded.returned[encoded.returned != NEVER]).tolist()
+    has_undecided_prefix = False
+
+    def refute_prefix(end: int) -> int | None:
+        nonlocal has_undecided_prefix
+        outcome = _decide_with_zones(register.prefix_at(end))
+        if outcome is None:
+            has_undecided_prefix = True
+        if not isinstance(outcome, Refuted):
+            return None
+        evidence_returns = encoded.returned[np.array(outcome.evidence, np.int64)]
+        return int(evidence_returns[evidence_returns <= end].max(initial=-1))
+
+    if _decide_with_zones(register.prefix_at(returns[-1])) is None:
+        return None
+    end = returns[bisect_first_impossible_return(returns, last_return_position(evidence), refute_prefix)]
+    outcome_before = _decide_with_zones(register.prefix_at(end - 1), witness=True)
+    if has_undecided_prefix or not isinstance(outcome_before, OrderFound):
+        return None
+    return EncodedFailure(register, int(np.flatnonzero(encoded.returned == end)[0]), outcome_before.order)
+
+
+def _decide_with_zones(prefix: ProblemArrays, *, witness: bool = False) -> OrderFound | Refuted | None:
+    """Checks a prefix with the Gibbons-Korach zone algorithm, or returns None. Result indices refer to the whole
+    object.
+    """
+    resolved = resolve_info_ops.resolve_indeterminate_operations(prefix)
+    if isinstance(resolved, Refuted):
+        return Refuted(tuple(prefix.rows[np.array(resolved.evidence, np.int64)].tolist()))
+    outcome = register_zones.check_register_with_zones(resolved, witness=witness)
+    if isinstance(outcome, GaveUp):
+        return None
+    if isinstance(outcome, Refuted):
+        return Refuted(tuple(resolved.rows[np.array(outcome.evidence, np.int64)].tolist()))
+    if outcome.order is None:
+        return OrderFound(None)
+    return OrderFound(resolved.rows[outcome.order])
+
+
+def _locate_with_sweep(register: EncodedObject, evidence: Sequence[Op], meter: BudgetMeter) -> EncodedFailure | None:
+    """Locates the violation with the frontier sweep, which pauses at a suspected operation to find the states it could
+    see.
+
+    If there is no suspect or the sweep stops at another operation, that operation is the suspect in the next sweep.
+    """
+    encoded = register.encoded
+    suspect = None
+    if len(evidence) == 1 and evidence[0].returned is not None:
+        suspect = next(iter(np.flatnonzero(encoded.invoked == evidence[0].invoked).tolist()), None)
+    for _ in range(_MAX_SWEEPS):
+        # State merging is turned off because it looks ahead at later events.
+        sweep = CompiledSweep(encoded, None, meter, _MAX_SWEEP_WIDTH, reductions=Reductions(merging=False))
+        possible = None
+        if suspect is not None:
+            paused = sweep.run(upto=count_events_before(encoded, int(encoded.invoked[suspect])))
+            if paused.impossible_op is None:
+                possible = _find_observable_states(register, suspect, sweep, meter)
+        impossible_index = sweep.run().impossible_op
+        if impossible_index is None:
+            return None
+        if impossible_index == suspect and possible is not None:
+            order = _linearize_before_failure(register, impossible_index, meter)
+            return EncodedFailure(register, impossible_index, order, possible)
+        suspect = impossible_index
+    return None
+
+
+def _linearize_before_failure(register: EncodedObject, impossible_index: int, meter: BudgetMeter) -> Int64Array | None:
+    """Searches for a linearization of the history before the impossible event."""
+    end = int(register.encoded.returned[impossible_index])
+    resolved = resolve_info_ops.resolve_indeterminate_operations(register.prefix_at(end - 1))
+    assert not isinstance(resolved, Refuted)
+    outcome = compiled_depth_first.run_compiled_depth_first_search(
+        resolved, None, meter, _MAX_WITNESS_NODES, witness=True
+    )
+    if not isinstance(outcome, OrderFound) or outcome.order is None:
+        return None
+    return resolved.rows[outcome.order]
+
+
+def _find_observable_states(
+    register: EncodedObject, op_index: int, sweep: CompiledSweep, meter: BudgetMeter
+) -> PossibleStates:
+    """Returns the states that an operation could observe. `sweep` must be paused at that operation's invocation."""
+    encoded = register.encoded
+    end = encoded.returned[op_index]
+    updates = np.flatnonzero((encoded.produces != NONE) & (encoded.invoked <= end))
+    updates = updates[updates != op_index]
+    states = encoded.produces[updates]
+    returned = np.where(encoded.returned[updates] <= end, encoded.returned[updates], NEVER)
+    last_producer_return = np.full(encoded.state_count, BEFORE_ALL - 1, np.int64)
+    np.maximum.at(last_producer_return, states, returned)
+    last_producer_return[encoded.initial_state] = max(BEFORE_ALL, last_producer_return[encoded.initial_state])
+
+    # A state cannot be observed if another update ran entirely between the last write of that state and the operation.
+    horizon = int(encoded.invoked[updates][returned < encoded.invoked[op_index]].max(initial=BEFORE_ALL))
+    candidates = np.flatnonzero(last_producer_return >= horizon)
+    candidates = candidates[np.argsort(-last_producer_return[candidates], kind="stable")]
+
+    acknowledged = {encoded.initial_state, *states[returned != NEVER].tolist()}
+    definite: list[State] = []
+    indeterminate: list[State] = []
+    for state in candidates[:MAX_PROBES].tolist():
+        meter.check_limits()
+        if not can_observe_state(sweep, op_index, state):
+            continue
+        if state in acknowledged:
+            definite.append(register.decode_state(state))
+        else:
+            indeterminate.append(register.decode_state(state))
+    return merge_possible_states(definite, indeterminate)._replace(is_complete=len(candidates) <= MAX_PROBES)
+
+
+def extract_operations_around_failure(failure: EncodedFailure, key: Hashable) -> FirstFailure:
+    """Converts the failure to a `FirstFailure` that holds only the recent operations and the older ones they need."""
+    register = failure.register
+    encoded = register.encoded
+    impossible = failure.impossible
+    end = impossible.returned or 0
+    earlier_returns = np.sort(encoded.returned[encoded.returned < impossible.invoked])
+    start = BEFORE_ALL
+    if len(earlier_returns) > _WINDOW_RETURNS:
+        start = int(earlier_returns[-_WINDOW_RETURNS])
+    is_in_prefix = encoded.invoked <= end
+    is_old = encoded.returned <= start
+    recent = np.flatnonzero(is_in_prefix & ~is_old)
+
+    # For each state that a recent operation reads or writes, add the latest writes of that state from before the
+    # window.
+    states = np.union1d(encoded.requires[recent], encoded.produces[recent])
+    producers = np.flatnonzero(is_in_prefix & is_old & np.isin(encoded.produces, states[states != NONE]))
+    producers = producers[np.argsort(-encoded.returned[producers])]
+    old_ops: list[int] = []
+    for _ in range(_OLD_PRODUCERS_PER_STATE):
+        _, latest = np.unique(encoded.produces[producers], return_index=True)
+        old_ops += producers[latest].tolist()
+        producers = np.delete(producers, latest)
+
+    # For the observed state and the states of indeterminate updates, add the first old operation that observed them.
+    # It proves that the state had become current by then, so such an update cannot take effect later.
+    indeterminate = recent[encoded.returned[recent] > end]
+    states = np.append(encoded.produces[indeterminate], encoded.requires[failure.impossible_index])
+    observers = np.flatnonzero(is_old & np.isin(encoded.requires, states[states != NONE]))
+    observers = observers[np.argsort(encoded.returned[observers], kind="stable")]
+    _, earliest = np.unique(encoded.requires[observers], return_index=True)
+    old_ops += observers[earliest].tolist()
+
+    window = register.get_operations(np.union1d(recent, np.array(old_ops, np.int64)).tolist())
+    prefix = truncate_history_at(register.model, window, end)
+    return FirstFailure(key, window, impossible, prefix, evidence=(), outcome_before=Valid(()), window_start=start)
+
+
+def possible_states_in_window(failure: EncodedFailure, window: FirstFailure, meter: BudgetMeter) -> PossibleStates:
+    """Returns the states that the impossible operation could have observed."""
+    if failure.possible is not None:
+        return failure.possible
+    model = failure.register.model
+    effects = [model.effect(op) for op in window.prefix]
+    produced = {model.init, *(effect.produces for effect in effects if effect is not None)}
+    prefix = []
+    for op, effect in zip(window.prefix, effects, strict=True):
+        is_old_cas = op.f == "cas" and op.type == OK and (op.returned or 0) <= window.window_start
+        if is_old_cas and effect and effect.requires not in produced:
+            # The value that this cas replaced was written outside of the window, so the cas is treated as a plain
+            # write.
+            prefix.append(msgspec.structs.replace(op, f="write", value=op.value[1]))
+        else:
+            prefix.append(op)
+    return find_possible_states(model, window._replace(prefix=prefix), meter)
+
+
+def find_late_or_failed_writers(failure: EncodedFailure, all_ops: Sequence[Op]) -> list[Op]:
+    """Returns the failed or too late writes of the observed value, if no operation before the violation wrote it."""
+    register = failure.register
+    encoded = register.encoded
+    observed = encoded.requires[failure.impossible_index]
+    if observed == NONE:
+        return []
+    impossible = failure.impossible
+    producers = np.flatnonzero(encoded.produces == observed)
+    if observed == encoded.initial_state or (encoded.invoked[producers] <= (impossible.returned or 0)).any():
+        return []
+    state = register.decode_state(int(observed))
+    candidates = all_ops
+    if isinstance(all_ops, SelectedOperations):
+        candidates = all_ops.operations_at(np.flatnonzero(all_ops.columns.type == FAIL_CODE))
+    failed = [
+        op
+        for op in candidates
+        if op.type == FAIL and op.invoked != impossible.invoked and would_have_written_state(op, state)
+    ]
+    return sorted([*failed, *register.get_operations(producers.tolist())], key=lambda op: op.invoked)

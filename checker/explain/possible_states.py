@@ -1,0 +1,196 @@
+"""Finds the states that a non-linearizable operation could have observed, given all the other operations.
+
+If values are unique, these states follow from the blocks of `value_lifetimes.py`. Otherwise, each candidate state is
+probed: the impossible operation is replaced by one that merely requires this state, and the prefix is checked again.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Hashable, Iterable
+from typing import NamedTuple
+
+import msgspec
+
+from .. import algorithms
+from ..budget import BudgetMeter, OutOfBudgetError
+from ..history import OK, Op
+from ..models.base import NOTHING, Effect, Model, State
+from ..search import frontier_sweep
+from ..search.problem_encoding import Problem
+from ..verdict import GaveUp, Valid
+from .first_failure import FirstFailure
+from .value_lifetimes import (
+    BEFORE_ALL,
+    ValueLifetimes,
+    collect_value_lifetimes,
+    find_readable_values,
+    group_into_cas_chain_blocks,
+)
+
+MAX_PROBES = 100
+"""At most this many candidate states are probed."""
+_MAX_SWEEP_WIDTH = 1 << 10
+"""The sweep that collects candidate states may hold this many configurations."""
+_PROBE = "\\0look"
+"""The function name of a probe. No real history uses it."""
+_UNREACHABLE_STATE = object()
+
+
+class PossibleStates(NamedTuple):
+    """The states that an operation could have observed."""
+
+    states: list[State]
+    is_complete: bool
+    """Whether it is known that no other state was possible."""
+    indeterminate_count: int = 0
+    """This many states, at the end of the list, could only have been produced by indeterminate updates."""
+
+
+def find_possible_states(model: Model, failure: FirstFailure, meter: BudgetMeter) -> PossibleStates:
+    """Returns the states that the first non-linearizable operation could have observed."""
+    others = [op for op in failure.prefix if op is not failure.impossible]
+    lifetimes = collect_value_lifetimes(model, others)
+    invoked = failure.impossible.invoked
+    if not lifetimes.is_assignment_form:
+        candidates, has_all_candidates = _candidates_from_sweep(model, failure, meter)
+        probed = _filter_possible_states(model, failure, candidates, meter)
+        return probed._replace(is_complete=probed.is_complete and has_all_candidates)
+
+    if failure.is_certain:
+        blocks = group_into_cas_chain_blocks(lifetimes)
+        if blocks is not None:
+            return merge_possible_states(*find_readable_values(lifetimes, blocks, invoked))
+
+    probed = _filter_possible_states(model, failure, _candidates_from_lifetimes(lifetimes, invoked), meter)
+    acknowledged = set()
+    for state, lifetime in lifetimes.by_state.items():
+        if any(op.returned is not None for op in lifetime.producers):
+            acknowledged.add(state)
+    definite = [state for state in probed.states if state in acknowledged or state == model.init]
+    indeterminate = [state for state in probed.states if state not in definite]
+    return PossibleStates([*definite, *indeterminate], probed.is_complete, len(indeterminate))
+
+
+def merge_possible_states(definite: Iterable[State], indeterminate: Iterable[State]) -> PossibleStates:
+    """Merges two sets of states into a sorted `PossibleStates`. Only indeterminate updates produce those in
+    `indeterminate`.
+    """
+    last_states = sorted(indeterminate, key=_state_sort_key)
+    states = sorted(definite, key=_state_sort_key) + last_states
+    return PossibleStates(states, is_complete=True, indeterminate_count=len(last_states))
+
+
+def _candidates_from_lifetimes(lifetimes: ValueLifetimes, invoked: int) -> list[State]:
+    """Returns a superset of the states that are possible from the position `invoked` on, the most recent first.
+
+    A value is excluded if some update was invoked after all producers of the value had returned, and itself returned
+    before `invoked`. That update overwrote the value, and nothing can have restored it.
+    """
+    updates = [(op, state) for state, lifetime in lifetimes.by_state.items() for op in lifetime.producers]
+    last_return: dict[State, float] = {lifetimes.model.init: BEFORE_ALL}
+    for op, state in updates:
+        if op.returned is None:
+            last_return[state] = math.inf
+        else:
+            last_return[state] = max(last_return.get(state, BEFORE_ALL), op.returned)
+    finished_updates = (op for op, _ in updates if op.returned is not None and op.returned < invoked)
+    horizon = max((op.invoked for op in finished_updates), default=BEFORE_ALL)
+    candidates = [state for state, end in last_return.items() if end >= horizon]
+    return sorted(candidates, key=lambda state: -last_return[state])
+
+
+def _candidates_from_sweep(model: Model, failure: FirstFailure, meter: BudgetMeter) -> tuple[list[State], bool]:
+    """Returns the states that the frontier sweep visits while the failing operation is open, and whether the list is
+    complete.
+
+    The reduction for hidden writes is turned off, because it skips states that those writes pass through.
+    """
+    operations = []
+    for op in failure.prefix:
+        if op is failure.impossible:
+            operations.append(_make_state_probe_op(op, _UNREACHABLE_STATE))
+        else:
+            operations.append(op)
+    problem = Problem(_ProbeModel(model), operations)
+    reductions = frontier_sweep.Reductions(hidden_writes=False)
+    invoked = failure.impossible.invoked
+    try:
+        search = frontier_sweep.Sweep(problem, meter, _MAX_SWEEP_WIDTH, reductions=reductions, watched_from=invoked)
+        result = search.run()
+    except OutOfBudgetError:
+        return [], False
+    states = [problem.transitions.states[state] for state in search.visited_states]
+    return states, not result.give_up_reason and result.impossible_op is not None
+
+
+def _filter_possible_states(
+    model: Model, failure: FirstFailure, candidates: Iterable[State], meter: BudgetMeter
+) -> PossibleStates:
+    """Returns the candidate states that the operation could have observed. Marks the result incomplete if any is
+    undecided.
+    """
+    probe_model = _ProbeModel(model)
+    others = [op for op in failure.prefix if op is not failure.impossible]
+    possible: list[State] = []
+    is_complete = True
+    for probe_count, state in enumerate(candidates):
+        if probe_count == MAX_PROBES or meter.is_exhausted():
+            is_complete = False
+            break
+        outcome = algorithms.check_object_linearizability(
+            probe_model, [*others, _make_state_probe_op(failure.impossible, state)], meter
+        )
+        if isinstance(outcome, Valid):
+            possible.append(state)
+        elif isinstance(outcome, GaveUp):
+            is_complete = False
+    return PossibleStates(sorted(possible, key=_state_sort_key), is_complete)
+
+
+class _ProbeModel(Model):
+    """Extends a model with probes: read-only operations that are legal only in the state given as their value."""
+
+    def __init__(self, model: Model) -> None:
+        self.model = model
+        self.init = model.init
+        self.name = model.name
+
+    def step(self, state: State, op: Op) -> State | None:
+        if op.f != _PROBE:
+            return self.model.step(state, op)
+        if state == op.value:
+            return state
+        return None
+
+    def readonly(self, op: Op) -> bool:
+        return op.f == _PROBE or self.model.readonly(op)
+
+    def blind(self, op: Op) -> bool:
+        return op.f != _PROBE and self.model.blind(op)
+
+    def effect(self, op: Op) -> Effect | None:
+        if op.f == _PROBE:
+            return Effect(op.value, NOTHING)
+        return self.model.effect(op)
+
+    def identity(self, op: Op) -> Hashable:
+        return self.model.identity(op)
+
+    def observes(self, op: Op) -> bool:
+        return self.model.observes(op)
+
+
+def _make_state_probe_op(impossible: Op, state: State) -> Op:
+    """Returns a read-only operation that is legal only in `state`, and runs at the same time as `impossible`."""
+    return msgspec.structs.replace(impossible, f=_PROBE, value=state, type=OK, result=None, error=None)
+
+
+def _state_sort_key(state: State) -> tuple[float, str]:
+    """Sorts numbers first, by size, and then all other states by their text."""
+    value = state
+    if isinstance(state, tuple) and len(state) == 1:
+        value = state[0]
+    if isinstance(value, int | float):
+        return float(value), ""
+    return math.inf, repr(value)

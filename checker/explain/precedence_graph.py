@@ -1,0 +1,65 @@
+"""Converts the operations that prove a violation (the core) to a networkx graph of which must precede which."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+REAL_TIME = "real time"
+FORCED = "forced"
+
+
+def build_core_graph(core: Sequence[Mapping[str, Any]]) -> Any:
+    """Returns the core as a `networkx.MultiDiGraph`. Raises ImportError if networkx is not installed.
+
+    Each node is the index of an operation in the core, and has that operation's fields as attributes. Each edge has a
+    `kind` attribute:
+
+    - "real time": the source returned before the target was invoked. Transitively implied edges are omitted.
+    - "forced": the source is the only operation in the core that produced the value that the target observed.
+    """
+    import networkx as nx  # The import is late because importing networkx takes longer than most checks do.
+
+    graph: nx.MultiDiGraph[int] = nx.MultiDiGraph()
+    for index, row in enumerate(core):
+        graph.add_node(index, **row)
+
+    real_time: nx.DiGraph[int] = nx.DiGraph()
+    real_time.add_nodes_from(graph)
+    for source, source_row in enumerate(core):
+        for target, target_row in enumerate(core):
+            if _precedes_in_real_time(source_row, target_row):
+                real_time.add_edge(source, target)
+    graph.add_edges_from(nx.transitive_reduction(real_time).edges, kind=REAL_TIME)
+
+    for target, target_row in enumerate(core):
+        sources = [
+            index for index, row in enumerate(core) if index != target and _produced_observed_value(row, target_row)
+        ]
+        if len(sources) == 1:
+            graph.add_edge(sources[0], target, kind=FORCED)
+    return graph
+
+
+def _precedes_in_real_time(first: Mapping[str, Any], second: Mapping[str, Any]) -> bool:
+    """Checks whether `first` returned before `second` was invoked."""
+    if first["taken_as"] == "info" or first["return_index"] is None or second["invoke_index"] is None:
+        return False
+    return bool(first["return_index"] < second["invoke_index"])
+
+
+def _produced_observed_value(update: Mapping[str, Any], observer: Mapping[str, Any]) -> bool:
+    """Checks whether an update of a register or list produced a value that the other operation observed."""
+    if update["f"] == "append" and observer["f"] == "read":
+        return update["value"] in (observer["result"] or [])
+    if update["f"] not in {"write", "cas"} or observer["f"] not in {"read", "cas"} or observer["taken_as"] == "write":
+        return False
+    if update["f"] == "write":
+        produced = update["value"]
+    else:
+        produced = update["value"][1]
+    if observer["f"] == "read":
+        observed = observer["result"]
+    else:
+        observed = observer["value"][0]
+    return type(produced) is type(observed) and bool(produced == observed)

@@ -1,0 +1,217 @@
+"""Explains a register operation that cannot be linearized, and names the operations that contradict it.
+
+Most arguments rely on values with a single producer. Such a value is current during one unbroken period, so it is a
+contradiction if each of two values must have been current before the other. This is the argument of
+`fast/register_zones.py`, applied to single values. If no argument applies, for example because values repeat,
+`minimal_core.py` searches for a core.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import chain
+from typing import NamedTuple
+
+from ..history import FAIL, Op, freeze
+from ..models.base import NOTHING, Model, State
+from . import rules, text_formatting
+from .diagnosis import Diagnosis, sort_and_deduplicate_operations
+from .value_lifetimes import BEFORE_ALL, NEVER, ValueLifetime, ValueLifetimes, collect_value_lifetimes
+
+_READS = {"read", "get"}
+
+
+def diagnose_register_violation(impossible: Op, lifetimes: ValueLifetimes, all_ops: Sequence[Op]) -> Diagnosis | None:
+    """Explains why the operation is impossible, or returns None if that takes a search.
+
+    `lifetimes` describes the prefix that ends with the return of `impossible`. `all_ops` holds all operations on the
+    object, including later and failed ones.
+    """
+    model = lifetimes.model
+    effect = model.effect(impossible)
+    if effect is None and impossible.type == FAIL:
+        reason = "a cas that meets the value it expects is not refused"
+        return Diagnosis(reason, [impossible], rule=rules.REFUSED_WRONGLY)
+    if effect is None or effect.requires is NOTHING:
+        return None
+
+    observed = effect.requires
+    lifetime = lifetimes.lifetime_of(observed)
+    if not lifetime.producers and observed != model.init:
+        return _diagnose_unwritten_value(model, impossible, observed, all_ops)
+    source_count = len(lifetime.producers) + (observed == model.init)
+    if source_count > 1:
+        return _diagnose_superseded_producers(lifetimes, impossible, lifetime.producers)
+
+    rivals = [op for op in lifetime.observers if op is not impossible and lifetimes.is_replacement(op)]
+    if rivals and lifetimes.is_replacement(impossible):
+        reason = (
+            f"{text_formatting.describe_op_with_completion_time(rivals[0])} replaced {model.describe(observed)} as "
+            "well, "
+            "and nothing brought it back"
+        )
+        core = sort_and_deduplicate_operations([lifetime.first_producer, rivals[0], impossible])
+        return Diagnosis(reason, core, rule=rules.REPLACED_TWICE)
+
+    overwritten = _diagnose_overwritten_value(lifetimes, impossible, observed)
+    return overwritten or _diagnose_superseded_producers(lifetimes, impossible, lifetime.producers)
+
+
+def _diagnose_superseded_producers(
+    lifetimes: ValueLifetimes, impossible: Op, producers: Sequence[Op]
+) -> Diagnosis | None:
+    """Looks for an update that ran entirely after all writes of the observed value and before `impossible` began."""
+    if not producers:
+        return None
+    last_return = max(op.returned or NEVER for op in producers)
+    producer_positions = {op.invoked for op in producers}
+    for update in chain.from_iterable(lifetime.producers for lifetime in lifetimes.by_state.values()):
+        if update.invoked in producer_positions or update.returned is None:
+            continue
+        if last_return < update.invoked and update.returned < impossible.invoked:
+            observed = lifetimes.model.describe(lifetimes.effects[impossible.invoked].requires)
+            last_producer = max(producers, key=lambda op: op.returned or 0)
+            if impossible.f in _READS:
+                subject = "the read"
+                rule = rules.STALE
+            else:
+                subject = "it"
+                rule = rules.REPLACED_TWICE
+            reason = (
+                f"nothing brought {observed} after {text_formatting.describe_op_with_completion_time(last_producer)}, "
+                f"and {text_formatting.describe_op_with_completion_time(update)} replaced it before {subject} began"
+            )
+            core = sort_and_deduplicate_operations([last_producer, update, impossible])
+            return Diagnosis(reason, core, from_any_state=True, rule=rule)
+    return None
+
+
+def _diagnose_unwritten_value(model: Model, impossible: Op, observed: State, all_ops: Sequence[Op]) -> Diagnosis:
+    """Explains an observed value that was not written before: its write failed, came later, or does not exist."""
+    value = model.describe(observed)
+    end = impossible.returned or 0
+    failed = (op for op in all_ops if op.type == FAIL and op.invoked < end and op is not impossible)
+    failed_producers = [op for op in failed if would_have_written_state(op, observed)]
+    later_producers = (
+        collect_value_lifetimes(model, (op for op in all_ops if op.type != FAIL)).lifetime_of(observed).producers
+    )
+    if failed_producers:
+        producer = failed_producers[0]
+        reason = (
+            f"{value} could only come from {text_formatting.describe_op_with_completion_time(producer)}, which was "
+            "answered as failed"
+        )
+        return Diagnosis(reason, [producer, impossible], rule=rules.REFUSED)
+    if later_producers:
+        producer = later_producers[0]
+        reason = f"{value} was written only later, by {text_formatting.describe_op_with_invocation_time(producer)}"
+        return Diagnosis(reason, [impossible, producer], rule=rules.EARLY)
+    return Diagnosis(f"no operation ever wrote {value}", [impossible], rule=rules.INVENTED)
+
+
+def would_have_written_state(failed: Op, state: State) -> bool:
+    """Checks whether a failed write or cas would have changed the register to `state` if it had succeeded."""
+    if failed.f in {"write", "put"}:
+        return bool(state == (freeze(failed.value),))
+    if failed.f == "cas" and freeze(failed.value[0]) != freeze(failed.value[1]):
+        return bool(state == (freeze(failed.value[1]),))
+    return False
+
+
+class _Overwrite(NamedTuple):
+    """Proof that a newer value replaced the observed one before the impossible operation was invoked."""
+
+    newer: State
+    after_old: Op
+    """An operation on the newer value that was invoked after the observed value had become current."""
+    before_impossible: Op
+    """An operation on the newer value that returned before the impossible operation was invoked."""
+    core: list[Op]
+
+
+def _diagnose_overwritten_value(lifetimes: ValueLifetimes, impossible: Op, observed: State) -> Diagnosis | None:
+    """Looks for a value that became current after the observed one and before `impossible` was invoked.
+
+    If there are several, this picks the one with the smallest core, and among those the most recent.
+    """
+    overwrites = _find_overwrites(lifetimes, impossible, observed)
+    if not overwrites:
+        return None
+    best = min(overwrites, key=lambda overwrite: (len(overwrite.core), -overwrite.before_impossible.invoked))
+
+    reason = _describe_overwrite(lifetimes, impossible, observed, best)
+    for op in lifetimes.by_state[best.newer].observers:
+        if op.f in _READS and op.returned is not None and op.returned < impossible.invoked:
+            reason += f"; process {op.process} had already read {lifetimes.model.describe(best.newer)}"
+            break
+
+    if impossible.f in _READS:
+        rule = rules.STALE
+    elif impossible.type == FAIL:
+        rule = rules.STALE_VALUE
+    else:
+        rule = rules.REPLACED_TWICE
+    return Diagnosis(reason, best.core, rule=rule)
+
+
+def _find_overwrites(lifetimes: ValueLifetimes, impossible: Op, observed: State) -> list[_Overwrite]:
+    old = lifetimes.lifetime_of(observed)
+    # The register held the observed value no later than the first return of an operation that wrote or read it.
+    completed = [op for op in old.all_operations() if op is not impossible and op.returned is not None]
+    first_completed = min(completed, key=lambda op: op.returned or 0, default=None)
+    if not old.producers:
+        current_by = BEFORE_ALL
+    elif first_completed is not None:
+        current_by = first_completed.returned or 0
+    else:
+        return []
+
+    overwrites = []
+    for state, newer in lifetimes.by_state.items():
+        if len(newer.producers) != 1 or state in (observed, lifetimes.model.init):
+            continue
+        before_impossible = _find_op_returned_before(newer, impossible.invoked)
+        if before_impossible is None:
+            continue
+        after_old = _find_op_invoked_after(newer, current_by)
+        if after_old is None:
+            continue
+        core = [old.first_producer, first_completed, *newer.producers, after_old, before_impossible, impossible]
+        overwrites.append(_Overwrite(state, after_old, before_impossible, sort_and_deduplicate_operations(core)))
+    return overwrites
+
+
+def _find_op_returned_before(lifetime: ValueLifetime, position: int) -> Op | None:
+    """Returns an operation that wrote or read the value and returned before `position`. A write is preferred."""
+    for op in chain(lifetime.producers, lifetime.observers):
+        if op.returned is not None and op.returned < position:
+            return op
+    return None
+
+
+def _find_op_invoked_after(lifetime: ValueLifetime, position: int) -> Op | None:
+    """Returns an operation that wrote or read the value and was invoked after `position`. A write is preferred."""
+    for op in chain(lifetime.producers, lifetime.observers):
+        if op.invoked > position:
+            return op
+    return None
+
+
+def _describe_overwrite(lifetimes: ValueLifetimes, impossible: Op, observed: State, overwrite: _Overwrite) -> str:
+    old = lifetimes.model.describe(observed)
+    new = lifetimes.model.describe(overwrite.newer)
+    after_old, before_impossible = overwrite.after_old, overwrite.before_impossible
+    deadline = f"before the {impossible.f} began"
+    if after_old is before_impossible is lifetimes.lifetime_of(overwrite.newer).first_producer:
+        return f"{text_formatting.describe_op_with_completion_time(after_old)} had overwritten {old} {deadline}"
+
+    finished = text_formatting.describe_op_with_interval(before_impossible)
+    if not lifetimes.lifetime_of(observed).producers:
+        # The observed value is the initial value, so no operation is needed to show that it came first.
+        return f"{new} had overwritten {old}: {finished} was over {deadline}"
+    if after_old is before_impossible:
+        finished = "that"
+    return (
+        f"{new} had overwritten {old}: {old} was there before {text_formatting.describe_op_with_interval(after_old)}, "
+        f"and {finished} was over {deadline}"
+    )

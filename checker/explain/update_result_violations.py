@@ -1,0 +1,58 @@
+"""Explains violations that the results of updates reveal, such as two successful writes against the same version."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from ..history import FAIL, OK, Op
+from ..models.counters import Counter
+from ..models.result_checking_model import ResultCheckingModel
+from ..models.version_field_parsing import DELETES, READS, WRITES
+from ..models.versioned_key_value import Versioned
+from . import response_formatting, rules, text_formatting
+from .diagnosis import Diagnosis
+
+
+def diagnose_update_result(
+    model: Versioned | ResultCheckingModel, impossible: Op, prefix: Sequence[Op]
+) -> Diagnosis | None:
+    """Names the rule that `impossible`, the last operation of `prefix`, violates. The operations that prove it are
+    found later.
+    """
+    if isinstance(model, Versioned):
+        return _diagnose_versioned_key(model, impossible, prefix)
+    if model.is_refusal(impossible):
+        return Diagnosis(None, [], rule=rules.REFUSED_WRONGLY)
+    if isinstance(model.model, Counter) and model.checks_result(impossible):
+        return _diagnose_counter_result(impossible, prefix)
+    return None
+
+
+def _diagnose_counter_result(impossible: Op, prefix: Sequence[Op]) -> Diagnosis:
+    adds = [op for op in prefix if op.f == "add"]
+    duplicate = next((op for op in adds if op.invoked != impossible.invoked and op.result == impossible.result), None)
+    if duplicate is None or not all(op.value > 0 for op in adds):
+        return Diagnosis(None, [], rule=rules.WRONG_SUM)
+    reason = (
+        f"the counter only grows, but {text_formatting.describe_op_with_completion_time(duplicate)} returned the same"
+    )
+    return Diagnosis(reason, [], rule=rules.REPLACED_TWICE)
+
+
+def _diagnose_versioned_key(model: Versioned, impossible: Op, prefix: Sequence[Op]) -> Diagnosis | None:
+    if impossible.type == FAIL:
+        return Diagnosis(None, [], rule=rules.REFUSED_WRONGLY)
+    call = model.layout.parse_call(impossible)
+    if impossible.f in READS or not any(map(model.is_exclusive, call.conditions)):
+        return None
+    if any(op.f in DELETES for op in prefix):
+        # After a delete, the same condition can hold again, so two successful writes with that condition are legal.
+        return None
+    for op in prefix:
+        other = model.layout.parse_call(op)
+        is_rival = op.type == OK and op.f in WRITES and op.invoked != impossible.invoked
+        if is_rival and other.conditions == call.conditions and other.value != call.value:
+            rival = response_formatting.format_operation_list_entry(model, op)
+            reason = f"only one write can meet this condition, but another one did: {rival}"
+            return Diagnosis(reason, [], rule=rules.REPLACED_TWICE)
+    return None

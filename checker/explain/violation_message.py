@@ -1,0 +1,120 @@
+"""Composes the main sentence of an explanation: the impossible response, the possible states, and the reason."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from ..history import FAIL, Op
+from ..models.base import NOTHING, Model
+from ..models.lists import AppendList
+from ..models.locks import FencingLock, Mutex, OwnerLock
+from ..models.registers import Register
+from ..models.result_checking_model import ResultCheckingModel
+from . import response_formatting, rules, text_formatting
+from .diagnosis import Diagnosis
+from .minimal_core import MinimalCore
+from .possible_states import PossibleStates
+
+_MAX_INDETERMINATE_STATES = 4
+"""If more states than this come only from indeterminate updates, the message counts them instead of listing them."""
+_MAX_LISTED_OPS = 16
+"""The message lists only the last operations of a larger core, and counts the others."""
+
+
+class FailureAnalysis(NamedTuple):
+    """Collects the results of analyzing an operation that cannot be linearized."""
+
+    possible: PossibleStates
+    diagnosis: Diagnosis
+    core: MinimalCore | None
+    recorded: Sequence[Op]
+    """Operations in their original, unweakened form. They include at least those of the core."""
+
+
+def find_original_operations(operations: Sequence[Op], recorded: Sequence[Op]) -> dict[int, Op]:
+    """Maps the invocation position of each operation to its recorded form, from before minimization weakened it."""
+    positions = {op.invoked for op in operations}
+    return {op.invoked: op for op in recorded if op.invoked in positions}
+
+
+def compose_violation_message(model: Model, impossible: Op, analysis: FailureAnalysis) -> str:
+    """Returns one or two sentences that explain why the operation is impossible."""
+    possible = analysis.possible
+    reason = analysis.diagnosis.reason
+    headline = response_formatting.format_explanation_opening(model, impossible)
+    anomaly = rules.NAMED.get(analysis.diagnosis.rule)
+    if anomaly and reason:
+        if not isinstance(model, Register) or not possible.states or _could_observe(model, possible, impossible):
+            return f"{headline}, {anomaly}: {reason}."
+        states = _describe_states(model, possible)
+        if possible.is_complete:
+            return f"{headline}, {anomaly}: only {states} was possible, because {reason}."
+        return f"{headline}, {anomaly}: the orders that were tried leave {states}, because {reason}."
+    if isinstance(model, AppendList):
+        reason = reason or _describe_core(model, analysis)
+        return f"{headline}, but no order of the operations leaves that list: {reason}."
+    if reason and not isinstance(model, Register):
+        return f"{headline}, but {reason}."
+    contradiction = _describe_contradiction(model, impossible, possible)
+    if reason:
+        return f"{headline}, but {contradiction}: {reason}."
+    return f"{headline}, but {contradiction}. {text_formatting.capitalize_first(_describe_core(model, analysis))}."
+
+
+def _describe_contradiction(model: Model, impossible: Op, possible: PossibleStates) -> str:
+    """Lists the states that the other operations can lead to, unless the state that `impossible` needs is among them.
+
+    That exception can occur: a cas may find the value that it expects, and still be impossible because of its effect
+    on the operations after it.
+    """
+    contradicts_itself = isinstance(model, Register) and impossible.type == FAIL and model.effect(impossible) is None
+    if _could_observe(model, possible, impossible) or contradicts_itself:
+        return "no order of the operations allows that"
+    if not possible.states:
+        return "no order of the operations explains that"
+
+    states = _describe_states(model, possible)
+    inner_model = model
+    if isinstance(model, ResultCheckingModel):
+        inner_model = model.model
+    if isinstance(inner_model, Mutex | OwnerLock | FencingLock):
+        states = f"the lock {states}"
+    if possible.is_complete:
+        return f"every order of the operations leaves {states}"
+    return f"the orders that were tried leave {states}"
+
+
+def _could_observe(model: Model, possible: PossibleStates, impossible: Op) -> bool:
+    """Checks whether the state that the operation requires is among the possible states."""
+    effect = model.effect(impossible)
+    return effect is not None and effect.requires is not NOTHING and effect.requires in possible.states
+
+
+def _describe_states(model: Model, possible: PossibleStates) -> str:
+    texts = [text_formatting.shorten_with_ellipsis(model.describe(state)) for state in possible.states]
+    definite_count = len(texts) - possible.indeterminate_count
+    if possible.indeterminate_count > _MAX_INDETERMINATE_STATES and definite_count:
+        texts[definite_count:] = [f"what one of {possible.indeterminate_count} unanswered updates would leave"]
+    return text_formatting.join_alternatives(texts)
+
+
+def _describe_core(model: Model, analysis: FailureAnalysis) -> str:
+    """Lists the operations of the core in their original form."""
+    core = analysis.core
+    if core is None:
+        return "the budget was too small to find the operations that show it"
+    count = len(core.operations)
+    if count == 1:
+        return "this operation is impossible by itself"
+    claim = f"these {count} operations alone are impossible together"
+    if core.from_any_state:
+        claim += ", whatever the state was before them"
+    originals = find_original_operations(core.operations, analysis.recorded)
+    entries = [
+        response_formatting.format_operation_list_entry(model, originals[op.invoked])
+        for op in core.operations[-_MAX_LISTED_OPS:]
+    ]
+    if count > _MAX_LISTED_OPS:
+        entries.insert(0, f"{count - _MAX_LISTED_OPS} earlier ones")
+    return f"{claim}: {', '.join(entries)}"

@@ -1,0 +1,65 @@
+"""Limits the size of the input, and enforces the budget of a check while a history is read.
+
+The budget meter is a context variable because the loops that must check it are spread over all parsers, down to the
+loop over the elements of a single EDN vector.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import TypeVar
+
+from ..budget import BudgetMeter, OutOfBudgetError
+from ..history import HistoryError
+
+MAX_LINE_BYTES = 64 << 20
+MAX_SHEET_CELLS = 20_000_000
+MAX_WORKBOOK_BYTES = 1 << 30
+"""The limit for the unpacked content of a workbook."""
+ITEMS_PER_BUDGET_CHECK = 512
+
+_Item = TypeVar("_Item")
+_METER: ContextVar[BudgetMeter | None] = ContextVar("reading meter", default=None)
+
+
+@contextmanager
+def enforce_budget_while_reading(meter: BudgetMeter | None) -> Iterator[None]:
+    """Makes the readers raise `OutOfBudgetError` when the meter's time or memory limit is exceeded."""
+    token = _METER.set(meter)
+    try:
+        yield
+    finally:
+        _METER.reset(token)
+
+
+def check_reading_budget() -> None:
+    """Raises `OutOfBudgetError` if reading has used up its budget."""
+    meter = _METER.get()
+    if meter is not None:
+        meter.check_limits()
+
+
+def require_memory_in_budget(size_bytes: int) -> None:
+    """Raises `OutOfBudgetError` if a step that cannot be interrupted would exceed the memory budget."""
+    meter = _METER.get()
+    if meter is not None and meter.budget.bytes is not None and size_bytes > meter.budget.bytes:
+        raise OutOfBudgetError(
+            f"it needs at least {size_bytes:,} bytes, more than the {meter.budget.bytes:,} of the budget",
+            out_of_memory=True,
+        )
+
+
+def iter_with_budget_checks(items: Iterable[_Item]) -> Iterator[_Item]:
+    """Yields the items and checks the budget after every `ITEMS_PER_BUDGET_CHECK` of them."""
+    for count, item in enumerate(items, 1):
+        if count % ITEMS_PER_BUDGET_CHECK == 0:
+            check_reading_budget()
+        yield item
+
+
+def make_line_too_long_error(line: int) -> HistoryError:
+    return HistoryError(
+        f"the line is longer than the limit of {MAX_LINE_BYTES >> 20} MiB: write one event per line", line
+    )

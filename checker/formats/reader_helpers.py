@@ -1,0 +1,157 @@
+"""Helpers that all readers share: line numbering, event normalization, and pairing of events into operations."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from itertools import chain
+from typing import Any, TypeAlias
+
+from ..history import INFO, INVOKE, NEMESIS, OK, TYPES, History, HistoryError, Op, get_event_process
+from ..models.micro_operations import APPENDS, READS, WRITES
+from .input_limits import ITEMS_PER_BUDGET_CHECK, check_reading_budget
+
+NumberedEvents: TypeAlias = Iterator[tuple[int, Any]]
+"""Pairs of a line number and the event that starts on that line."""
+OTHER_LOG_LINE = object()
+"""A reader yields this sentinel instead of an event for a log line that contains no event."""
+COMPLETIONS_ONLY_WARNING = (
+    "it has only completions, so the starts of the operations are unknown: the checker ignores real time, as if all "
+    "operations had run concurrently"
+)
+
+_LONG_LINE_LENGTH = 1 << 16
+_KEYWORD_FIELDS = ("type", "f", "process", "client", "node", "op", "workload")
+"""The values of these fields are identifiers, so the keyword `:read` and the string "read" mean the same."""
+_COMPLETION_ONLY_FIELDS = frozenset({"i", "index", "t", "time", "error"})
+"""These fields are not copied when an invocation is made up for a completion."""
+_TRANSACTION_STEPS = READS | WRITES | APPENDS
+
+
+class TruncatedInputError(Exception):
+    """Raised when the text ends in the middle of an event. The reader has already yielded all earlier events."""
+
+    def __init__(self, line: int, problem: str) -> None:
+        super().__init__(problem)
+        self.line = line
+
+
+def make_malformed_line_error(message: str, line: int, *, is_last: bool) -> TruncatedInputError | HistoryError:
+    """Returns the error for a malformed line. The last line may just be cut off, so it gets `TruncatedInputError`."""
+    if is_last:
+        return TruncatedInputError(line, message)
+    return HistoryError(message, line)
+
+
+def iter_numbered_lines(text: str) -> Iterator[tuple[int, str, bool]]:
+    """Yields (line number, line, is_last). The last line is the text after the final newline, and may be empty.
+
+    This is a generator because a list of all lines would use more memory than the history itself.
+    """
+    start = number = 0
+    while (end := text.find("\n", start)) >= 0:
+        number += 1
+        if number % ITEMS_PER_BUDGET_CHECK == 0 or end - start > _LONG_LINE_LENGTH:
+            check_reading_budget()
+        yield number, text[start:end], False
+        start = end + 1
+    yield number + 1, text[start:], True
+
+
+def strip_edn_keyword_colons(raw_event: Mapping[Any, Any]) -> dict[str, Any]:
+    """Removes the colon from EDN keywords that are field names or identifiers. Keywords in values keep their colon."""
+    event = {str(name).removeprefix(":"): value for name, value in raw_event.items()}
+    for name in _KEYWORD_FIELDS:
+        if isinstance(event.get(name), str):
+            event[name] = event[name].removeprefix(":")
+    for name in ("time", "t"):
+        if event.get(name) == -1:  # Jepsen writes -1 for an unknown time.
+            event[name] = None
+    return event
+
+
+def is_two_element_list(value: Any) -> bool:
+    return isinstance(value, list) and len(value) == 2
+
+
+def is_transaction(value: Any) -> bool:
+    """Checks whether a value is a list of steps such as [:append 1 2] or ["r", 3, null]."""
+    return isinstance(value, list) and all(
+        isinstance(step, list) and len(step) >= 2 and isinstance(step[0], str) for step in value
+    )
+
+
+def flatten_keyed_transaction(value: Any) -> Any:
+    """Turns a `jepsen.independent` transaction, [key steps], into a plain one. Other values are returned unchanged.
+
+    The outer key becomes part of each step's key: [7 [[:r 0 nil]]] becomes [[:r [7 0] nil]]. This preserves the
+    verdict. No transaction spans two outer keys, so by locality the whole history is strictly serializable if the
+    subhistory of each outer key is.
+    """
+    if not (isinstance(value, list) and len(value) == 2 and isinstance(value[1], list) and value[1]):
+        return value
+    outer_key, steps = value
+    if is_transaction(value) or not is_transaction(steps) or any(step[0] not in _TRANSACTION_STEPS for step in steps):
+        return value
+    return [[name, [outer_key, inner_key], *rest] for name, inner_key, *rest in steps]
+
+
+def pair_invocations_with_completions(events: NumberedEvents) -> History:
+    """Pairs invocations with completions and returns the history. Raises `HistoryError`.
+
+    If the first event is a completion, the history must consist only of completions, as hand-written examples often
+    do. The start times are then unknown, so all operations are treated as concurrent. Only their results constrain the
+    order, and for transactions also the order within each process.
+    """
+    for line, first_event in events:
+        if get_event_process(first_event) != NEMESIS:
+            events = chain([(line, first_event)], events)
+            break
+    else:
+        return History(())
+    if first_event.get("type") not in TYPES or first_event["type"] == INVOKE:
+        return History.paired(events)
+    operations = list(History.paired(_insert_invocations(events)))
+    _reject_ambiguous_pairs(operations)
+    history = History.placed(operations, [_concurrent_interval(op) for op in operations])
+    history.warnings = [COMPLETIONS_ONLY_WARNING]
+    return history
+
+
+def _concurrent_interval(op: Op) -> tuple[int, int | None]:
+    """Returns an interval for the operation that overlaps the intervals of all other operations."""
+    if op.type == INFO:
+        return 0, None
+    return 0, 1
+
+
+def _insert_invocations(completions: NumberedEvents) -> NumberedEvents:
+    """Inserts an invocation before each completion, so that the usual well-formedness checks apply."""
+    first_line = 0
+    for line, event in completions:
+        if event.get("type") == INVOKE and get_event_process(event) != NEMESIS:
+            raise HistoryError(
+                f"this is an invocation, but the first event, in line {first_line}, is a completion without one: "
+                "expected an invocation before each completion, or only completions",
+                line,
+            )
+        first_line = first_line or line
+        f = event.get("f")
+        if "f" not in event and is_transaction(event.get("value")):
+            f = "txn"
+        invocation = {name: value for name, value in event.items() if name not in _COMPLETION_ONLY_FIELDS}
+        yield line, {**invocation, "type": INVOKE, "f": f}
+        yield line, {**event, "f": f}
+
+
+def _reject_ambiguous_pairs(operations: list[Op]) -> None:
+    """Raises `HistoryError` if all values are pairs, which may or may not mean [key value].
+
+    Normally, reads that are invoked with [key nil] settle this question, but this history has no invocations.
+    """
+    successful = [op for op in operations if op.type == OK and op.key is None and not is_transaction(op.value)]
+    if any(op.f == "read" for op in successful) and all(is_two_element_list(op.value) for op in successful):
+        raise HistoryError(
+            "all values are pairs, and only invocations would show whether they mean [key value]: "
+            "add the invocations, or put the keys into a field :key",
+            successful[0].line,
+        )

@@ -1,0 +1,105 @@
+"""Reads tables from CSV files with any common separator, and from workbooks."""
+
+from __future__ import annotations
+
+import csv
+import io
+import re
+from itertools import islice
+
+from ...history import History, HistoryError
+from ...ignored_input import Ignored, IgnoredKind
+from .. import input_limits
+from ..byte_source import HEAD_BYTES, Source
+from . import workbooks
+from .cell_parsing import normalize_cell
+from .rows_to_history import (
+    MAX_HEADER_SEARCH_ROWS,
+    TableRow,
+    count_header_columns,
+    find_header_row,
+    read_history_from_table,
+)
+
+_SEPARATORS = ",;\t|"
+_MARKDOWN_RULE = re.compile(r":?-+:?")
+_NO_HEADER_MESSAGE = (
+    "no row names the columns: expected names such as process, function, key, value, result, start and end"
+)
+
+
+def detect_separator(text: str) -> str | None:
+    """Returns the separator that gives the header with the most columns, or None if none gives a header."""
+    column_counts = {}
+    for separator in _SEPARATORS:
+        rows = _parse_rows(text[:HEAD_BYTES], separator, MAX_HEADER_SEARCH_ROWS)
+        header_index = find_header_row(rows)
+        if header_index is not None:
+            column_counts[separator] = len(rows[header_index].cells)
+    return max(column_counts, key=column_counts.__getitem__, default=None)
+
+
+def _parse_rows(text: str, separator: str, max_rows: int | None = None) -> list[TableRow]:
+    """Splits CSV or a Markdown table into rows. With `max_rows`, the text is only a sample, so errors are ignored."""
+    is_strict = max_rows is None
+    reader = csv.reader(io.StringIO(text, newline=""), delimiter=separator, skipinitialspace=True, strict=is_strict)
+    rows = []
+    try:
+        for cells in input_limits.iter_with_budget_checks(islice(reader, max_rows)):
+            if separator == "|" and len(cells) > 1 and not cells[0] and not cells[-1]:
+                cells = cells[1:-1]  # A Markdown row starts and ends with the separator.
+            cells = [cell.strip() for cell in cells]
+            is_markdown_rule = cells and all(map(_MARKDOWN_RULE.fullmatch, cells))
+            if not is_markdown_rule:
+                rows.append(TableRow(reader.line_num, cells))
+    except csv.Error as error:
+        if is_strict:
+            raise HistoryError(f"not CSV: {error}", reader.line_num) from None
+    return rows
+
+
+def load_csv(source: Source) -> History:
+    """Reads a history from CSV or a Markdown table. Raises `HistoryError`."""
+    text = source.text()
+    separator = detect_separator(text)
+    if separator is None:
+        raise HistoryError(_NO_HEADER_MESSAGE, 1)
+    # The csv module's field size limit is global, and its default is too small for a read of a large set.
+    csv.field_size_limit(max(csv.field_size_limit(), input_limits.MAX_LINE_BYTES))
+    rows = _parse_rows(text, separator)
+    header_index = find_header_row(rows)
+    assert header_index is not None
+    return read_history_from_table(rows, header_index, decimal_comma=separator == ";")
+
+
+def load_workbook(source: Source) -> History:
+    """Reads a history from a workbook. Raises `HistoryError` unless exactly one sheet has a table of operations."""
+    sheets = workbooks.read_sheets(source.read_bytes())
+    header_indices = {}
+    for name, rows in sheets.items():
+        header_index = find_header_row(rows)
+        if header_index is not None:
+            header_indices[name] = header_index
+    if not header_indices:
+        raise HistoryError(f"in no sheet ({', '.join(sheets)}) {_NO_HEADER_MESSAGE}")
+    if len(header_indices) > 1:
+        raise HistoryError(
+            f"several sheets hold operations ({', '.join(header_indices)}): save the right one as a separate file"
+        )
+    ((name, header_index),) = header_indices.items()
+    rows, ignored_cells = _crop_to_header(sheets[name], header_index)
+    history = read_history_from_table(rows, header_index)
+    history.ignored += ignored_cells
+    history.ignored += [Ignored(IgnoredKind.SHEET, other) for other in sheets if other != name and sheets[other]]
+    return history
+
+
+def _crop_to_header(rows: list[TableRow], header_index: int) -> tuple[list[TableRow], list[Ignored]]:
+    """Removes the cells to the right of the named columns, such as notes, and lists them as ignored."""
+    width = count_header_columns(rows[header_index].cells)
+    table = rows[header_index:]
+    cropped_rows = rows[:header_index] + [TableRow(row.number, row.cells[:width]) for row in table]
+    lines = [row.number for row in table if any(map(normalize_cell, row.cells[width:]))]
+    if not lines:
+        return cropped_rows, []
+    return cropped_rows, [Ignored(IgnoredKind.LINE, "cells to the right of the table", len(lines), lines[0])]

@@ -1,0 +1,247 @@
+"""Helpers that all writers share: turning operations back into events, and reporting what a format loses."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+import msgspec
+import numpy as np
+import numpy.typing as npt
+
+from ..columns import INFO_CODE, NEVER, UNKNOWN, Columns
+from ..history import FAIL, INFO, INVOKE, OK, History, HistoryError, Op, rename_columns_clashing_with_event_fields
+from ..values import NONE_CODE, Integers, thaw
+from .fast_reader import has_key_value_pairs
+from .reader_helpers import is_transaction
+
+ECHOED_FUNCTIONS = frozenset({"write", "put", "cas", "append", "add", "insert", "enqueue", "push"})
+"""In Jepsen's histories, the completion of these updates repeats the argument.
+
+Jepsen's tools rely on this: they would conclude that a write which completes with nil has written nil.
+"""
+
+
+def iter_events(history: History, *, echo: bool = False) -> Iterator[dict[str, Any]]:
+    """Yields the events of a history in order, with Splitbrain's field names. Fields that are None are omitted.
+
+    With `echo`, an update without a result completes with its argument (see `ECHOED_FUNCTIONS`). Events at the same
+    position are concurrent, so invocations come before completions. Raises `HistoryError` if the events could not be
+    read back, for example because a process has two pending operations.
+    """
+    if has_key_value_pairs(history.columns):
+        raise HistoryError("every read has the value [key nil], so the file would be read as a history with keys")
+    rows, is_completion = _sort_events(history.columns)
+    operations = iter(history)
+    pending: dict[int, Op] = {}
+    latest_row: dict[int | str, int] = {}
+    for row, completes in zip(rows.tolist(), is_completion.tolist(), strict=True):
+        if completes:
+            if row in pending:
+                yield _build_completion_event(pending.pop(row), echo=echo)
+            continue
+        op = next(operations)
+        previous = pending.pop(latest_row.get(op.process, -1), None)
+        if previous is not None:
+            if previous.type != INFO:
+                raise HistoryError(
+                    f"process {op.process} invokes {op.f} while another of its operations is open: "
+                    "such a history could not be read back",
+                    op.line,
+                )
+            # A process that invokes a new operation has abandoned its previous one.
+            yield _build_completion_event(previous, echo=echo)
+        latest_row[op.process] = row
+        pending[row] = op
+        yield _build_invocation_event(op)
+
+
+def _sort_events(columns: Columns) -> tuple[Integers, npt.NDArray[np.bool_]]:
+    """Returns two arrays in event order: the row of each event's operation, and whether the event is a completion."""
+    completed_rows = np.flatnonzero(columns.returned < NEVER)
+    info_rows = _rows_with_info_event(columns)
+    rows = np.concatenate([np.arange(len(columns)), completed_rows, info_rows])
+    positions = np.concatenate(
+        [columns.invoked, columns.returned[completed_rows], _info_event_positions(columns, info_rows)]
+    )
+    is_completion = np.arange(len(rows)) >= len(columns)
+    order = np.lexsort((is_completion, positions))
+    return rows[order], is_completion[order]
+
+
+def _rows_with_info_event(columns: Columns) -> Integers:
+    """Returns the rows of the indeterminate operations that had an `info` event, in the order of those events.
+
+    The event itself is not stored, but any data that only a completion can supply shows that there was one.
+    """
+    has_completion_data = (
+        (columns.return_index != UNKNOWN)
+        | (columns.return_time != UNKNOWN)
+        | (columns.error != NONE_CODE)
+        | (columns.result != NONE_CODE)
+    )
+    if columns.result_fields is not None:
+        has_completion_data |= columns.result_fields != NONE_CODE
+    rows = np.flatnonzero((columns.type == INFO_CODE) & has_completion_data)
+    return rows[np.lexsort((columns.return_time[rows], columns.return_index[rows]))]
+
+
+def _info_event_positions(columns: Columns, rows: Integers) -> Integers:
+    """Chooses a position for the `info` event of each row: first the unused positions, then new ones at the end.
+
+    The only requirement is that an `info` event comes after its invocation. If the history was built from events, the
+    unused positions are exactly the original positions of the `info` events.
+    """
+    used = np.concatenate([columns.invoked, columns.returned[columns.returned < NEVER]])
+    end = int(used.max(initial=-1)) + 1
+    unused = np.setdiff1d(np.arange(min(end, 2 * len(used) + len(rows))), used)
+    if len(unused) < len(rows):
+        unused = np.concatenate([unused, np.arange(end, end + len(rows) - len(unused))])
+    positions = unused[: len(rows)]
+    return np.where(positions > columns.invoked[rows], positions, end + len(rows))
+
+
+def _build_invocation_event(op: Op) -> dict[str, Any]:
+    event = _build_standard_fields(op, op.invoke_index, op.invoke_time, INVOKE, op.value)
+    event |= rename_columns_clashing_with_event_fields(op.fields or {})
+    return {name: value for name, value in event.items() if value is not None}
+
+
+def _build_completion_event(op: Op, *, echo: bool) -> dict[str, Any]:
+    result = op.result
+    if result is None and (op.type != OK or (echo and op.f in ECHOED_FUNCTIONS)):
+        result = op.value
+    event = _build_standard_fields(op, op.return_index, op.return_time, op.type, result)
+    event["error"] = op.error
+    event |= op.result_fields or {}
+    return {name: value for name, value in event.items() if value is not None}
+
+
+def _build_standard_fields(op: Op, index: int | None, time: int | None, event_type: str, value: Any) -> dict[str, Any]:
+    """Returns the standard fields of an event, in the order in which they are written."""
+    return {
+        "i": index,
+        "t": time,
+        "type": event_type,
+        "process": op.process,
+        "node": op.node,
+        "f": op.f,
+        "key": thaw(op.key),
+        "value": value,
+        "op": op.op,
+        "workload": op.workload or None,
+        "error": None,
+    }
+
+
+def describe_information_lost(history: History, format_name: str) -> list[str]:
+    """Returns messages about what is lost in a format that stores only processes, functions, keys, values and types."""
+    columns = history.columns
+    affected_rows = {
+        "the index of its events": (columns.invoke_index != UNKNOWN) | (columns.return_index != UNKNOWN),
+        "times": (columns.invoke_time != UNKNOWN) | (columns.return_time != UNKNOWN),
+        "an error": columns.error != NONE_CODE,
+    }
+    optional_columns = {
+        "a node": columns.node,
+        "an identifier": columns.op,
+        "a workload": columns.workload,
+        "the extra fields of an invocation": columns.fields,
+        "the extra fields of a completion": columns.result_fields,
+    }
+    for label, codes in optional_columns.items():
+        if codes is not None:
+            affected_rows[label] = codes != NONE_CODE
+    return [
+        f"{format_name} does not hold {label}: {mask.sum():,} of {len(history):,} operations lose it"
+        for label, mask in affected_rows.items()
+        if mask.any()
+    ]
+
+
+def remove_fail_and_info_events(history: History, format_name: str) -> tuple[History, list[str]]:
+    """Adapts a history to a format that has numeric process IDs and no `fail` or `info` events.
+
+    Returns the adapted history and all loss messages.
+    """
+    history, renumbering_messages = renumber_processes(history, format_name)
+    history, info_messages = _start_new_process_after_info(history, format_name)
+    losses = [*describe_information_lost(history, format_name), *renumbering_messages, *info_messages]
+    failure_count = sum(op.type == FAIL for op in history)
+    if failure_count:
+        losses.append(
+            f"{format_name} can't hold failed operations: {failure_count:,} are left out, which changes nothing"
+        )
+        history = History(op for op in history if op.type != FAIL)
+    return history, losses
+
+
+def _start_new_process_after_info(history: History, format_name: str) -> tuple[History, list[str]]:
+    """Renumbers the processes that continue after an `info`, for formats in which that operation never returns."""
+    first_unused = next_number = int(history.columns.process.max(initial=0)) + 1
+    numbers: dict[int | str, int | str] = {}
+    operations = []
+    for op in history:
+        operations.append(msgspec.structs.replace(op, process=numbers.get(op.process, op.process)))
+        if op.type == INFO:
+            numbers[op.process] = next_number
+            next_number += 1
+    if not any(int(op.process) >= first_unused for op in operations):
+        return history, []
+    message = f"{format_name} gives a process a new number after an operation with an unknown outcome"
+    return History(operations), [message]
+
+
+def renumber_processes(history: History, format_name: str) -> tuple[History, list[str]]:
+    """Renumbers all processes from 0 if any has a name or a negative number. Returns the history and a message about
+    that.
+    """
+    if np.all(history.columns.process >= 0):
+        return history, []
+    numbers: dict[int | str, int] = {}
+    for op in history:
+        numbers.setdefault(op.process, len(numbers))
+    renumbered = History(msgspec.structs.replace(op, process=numbers[op.process]) for op in history)
+    first_process = next(iter(numbers))
+    message = (
+        f"{format_name} numbers its processes: they are numbered in the order in which they began, "
+        f"{first_process!r} as 0"
+    )
+    return renumbered, [message]
+
+
+def can_write_keys_as_pairs(history: History) -> bool:
+    """Checks whether the reader would recognize the keys if values were written as Jepsen's [key value] pairs."""
+    columns = history.columns
+    read_arguments = columns.value[columns.f == columns.function_code("read")]
+    return bool(len(read_arguments) and np.all(columns.key != NONE_CODE) and np.all(read_arguments == NONE_CODE))
+
+
+def require_json_representable(value: Any, line: int | None = None) -> None:
+    """Raises `HistoryError` for a value that JSON would change, such as a set or a map with non-string keys."""
+    if isinstance(value, Mapping):
+        invalid_key = next((key for key in value if not isinstance(key, str)), None)
+        if invalid_key is not None:
+            raise HistoryError(f"JSON can't hold a map with the key {invalid_key!r}: its keys are strings", line)
+        value = list(value.values())
+    if isinstance(value, list | tuple):
+        for item in value:
+            require_json_representable(item, line)
+    elif not isinstance(value, str | int | float | bool | None):
+        raise HistoryError(f"JSON can't hold {value!r}: expected numbers, strings, lists and maps", line)
+
+
+def format_micro_operation_names(f: str, value: Any, *, keywords: bool) -> Any:
+    """Turns the step names of a transaction into keywords (for EDN) or plain strings (for JSON).
+
+    A value that is not a transaction is returned unchanged.
+    """
+    if f != "txn" or not is_transaction(value):
+        return value
+    steps = []
+    for name, *arguments in value:
+        name = name.removeprefix(":")
+        if keywords:
+            name = f":{name}"
+        steps.append([name, *arguments])
+    return steps

@@ -1,0 +1,85 @@
+"""Records the parts of the input that a check did not use, so that they can be listed next to the verdict."""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Sequence
+
+import msgspec
+
+NEMESIS_EVENTS = "events of the nemesis"
+MAX_PRINTED = 20
+
+
+class IgnoredKind(enum.StrEnum):
+    FIELD = "field"  # A field of events, or a column of a table, was ignored.
+    RESULT = "result"  # The results of one function were ignored.
+    EVENT = "event"
+    LINE = "line"
+    SHEET = "sheet"
+    FILE = "file"
+
+
+class Ignored(msgspec.Struct, frozen=True):
+    """A part of the input that had no influence on the verdict.
+
+    `name` is the name of the field, function, sheet or file; for events and lines it describes which ones are meant.
+    `count` is the number of operations, events, lines or files, and `line` is the line of the first one.
+    """
+
+    kind: IgnoredKind
+    name: str
+    count: int = 1
+    line: int | None = None
+
+    def describe(self) -> str:
+        """Returns a phrase such as "field 'etag' (3 operations, first in line 2)"."""
+        subject, unit = _PHRASES[self.kind]
+        details = []
+        if self.count > 1:
+            details.append(f"{self.count:,} {unit}")
+            if self.line is not None:
+                details.append(f"first in line {self.line}")
+        elif self.line is not None:
+            details.append(f"line {self.line}")
+        phrase = subject.format(self.name)
+        if details:
+            phrase += f" ({', '.join(details)})"
+        return phrase
+
+
+_PHRASES = {
+    IgnoredKind.FIELD: ("field {!r}", "operations"),
+    IgnoredKind.RESULT: ("results of {}", "operations"),
+    IgnoredKind.EVENT: ("{}", "events"),
+    IgnoredKind.LINE: ("{}", "lines"),
+    IgnoredKind.SHEET: ("sheet {!r}", "sheets"),
+    IgnoredKind.FILE: ("file {}", "files"),
+}
+
+
+def describe_ignored_input(ignored: Sequence[Ignored]) -> list[str]:
+    """Returns one line for each record, up to `MAX_PRINTED`."""
+    lines = [record.describe() for record in ignored[:MAX_PRINTED]]
+    if len(ignored) > MAX_PRINTED:
+        lines.append(f"{len(ignored) - MAX_PRINTED:,} more, which --json lists")
+    return lines
+
+
+class IgnoredTally:
+    """Counts ignored parts by kind and name."""
+
+    def __init__(self) -> None:
+        self._records: dict[tuple[IgnoredKind, str], Ignored] = {}
+
+    def add(self, kind: IgnoredKind, name: str, line: int | None, count: int = 1) -> None:
+        previous = self._records.get((kind, name))
+        if previous is not None:
+            count += previous.count
+            if line is None or (previous.line is not None and previous.line < line):
+                line = previous.line
+        self._records[kind, name] = Ignored(kind, name, count, line)
+
+    def sorted_records(self) -> list[Ignored]:
+        """Returns the records in the order of their first lines."""
+        return sorted(self._records.values(), key=lambda record: (record.line or 0, record.name))

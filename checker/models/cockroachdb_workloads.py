@@ -1,0 +1,212 @@
+"""Checks the order in which writes become visible: CockroachDB's comments and sequential, and TiDB's monotonic."""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections import Counter
+from collections.abc import Hashable, Iterator, Mapping, Sequence
+from typing import Any, ClassVar
+
+import msgspec
+
+from ..budget import BudgetMeter
+from ..explain import text_formatting
+from ..history import FAIL, OK, History, Op, freeze
+from ..verdict import Verdict
+from .base import is_integer
+from .invariant_model import InvariantModel, KeyAnalysis, list_successful_reads, make_invalid_read_anomaly
+from .sets import GrowOnlySet, get_elements_returned_by_read
+from .transactions import RegisterTransactions
+
+
+class Comments(InvariantModel, GrowOnlySet):
+    """A table of rows: write one, read all; no row is visible without those acknowledged before its write began \
+(Cockroach's comments).
+
+    Reads may be stale, unless `linearizable` is set.
+    """
+
+    name = "comments"
+    algorithm = "visible writes"
+    functions = frozenset({"write", "read"})
+    options = frozenset({"linearizable"})
+
+    def analyze_key(self, operations: Sequence[Op], meter: BudgetMeter) -> KeyAnalysis:
+        """Checks that each read contains every write that completed before its latest visible write was invoked.
+
+        Checking the latest visible write is enough, because the earlier ones require a subset of the same rows.
+        """
+        writes = [op for op in operations if op.f == "write" and op.type != FAIL]
+        # If several writes have equal values, the first is kept, because it requires the fewest other rows to be
+        # visible.
+        first_writes: dict[Hashable, Op] = {}
+        for op in writes:
+            first_writes.setdefault(freeze(op.value), op)
+        acknowledged = sorted((op for op in writes if op.type == OK), key=lambda op: op.returned or 0)
+        completions = [op.returned or 0 for op in acknowledged]
+        for read in meter.iter_with_budget(list_successful_reads(operations)):
+            rows = set(get_elements_returned_by_read(read))
+            new_rows = rows - self.init
+            unwritten = [
+                row for row in get_elements_returned_by_read(read) if row in new_rows and row not in first_writes
+            ]
+            if unwritten:
+                error = f"holds {text_formatting.format_value(unwritten[0])}, which no write brought"
+                return make_invalid_read_anomaly("unexpected", error, read)
+            if not new_rows:
+                continue
+            latest = max((first_writes[row] for row in new_rows), key=lambda write: write.invoked)
+            if latest.invoked > (read.returned or 0):
+                error = f"holds {text_formatting.format_value(latest.value)}, whose write began only later"
+                return make_invalid_read_anomaly("unexpected", error, latest, read)
+            for earlier in acknowledged[: bisect_left(completions, latest.invoked)]:
+                if freeze(earlier.value) not in rows:
+                    error = (
+                        f"holds {text_formatting.format_value(latest.value)} and not "
+                        f"{text_formatting.format_value(earlier.value)}, "
+                        f"although {text_formatting.describe_op_with_completion_time(earlier)} was acknowledged "
+                        f"before {text_formatting.describe_op_with_invocation_time(latest)}"
+                    )
+                    return make_invalid_read_anomaly("reversed", error, earlier, latest, read)
+        return KeyAnalysis()
+
+
+class Sequential(InvariantModel):
+    """Write k inserts its rows one after the other; read k asks for them from the last to the first \
+(Cockroach's sequential).
+
+    Each row is accessed in a separate transaction. Once a read has seen a row, it must also find the rows that were
+    inserted earlier, which it reads later. A read returns [key, rows] or just the rows, with nil for a missing row.
+    """
+
+    name = "sequential"
+    algorithm = "rows in order"
+    functions = frozenset({"write", "read"})
+    fixed_init_reason = "no row is there at the start"
+
+    def analyze_key(self, operations: Sequence[Op], meter: BudgetMeter) -> KeyAnalysis:
+        """Looks for a read in which a missing row follows a present one."""
+        for read in meter.iter_with_budget(list_successful_reads(operations)):
+            rows = _parse_rows(read) or []
+            first_present = next((index for index, row in enumerate(rows) if row is not None), None)
+            if first_present is not None and None in rows[first_present:]:
+                missing = rows.index(None, first_present)
+                error = (
+                    f"found {text_formatting.format_value(rows[first_present])}, and then not the row in place "
+                    f"{missing + 1}, "
+                    "which had been inserted before it"
+                )
+                return make_invalid_read_anomaly("reversed", error, read)
+        return KeyAnalysis()
+
+    def suits(self, history: History) -> bool:
+        """Returns whether the first successful read returned the requested key and a list of rows."""
+        for op in history:
+            if op.f == "read" and op.type == OK:
+                return _is_key_and_rows(op.result) and freeze(op.result[0]) == freeze(op.value)
+        return False
+
+    def refuses(self, op: Op) -> str:
+        if op.f == "read" and op.type == OK and _parse_rows(op) is None:
+            return f"a read must answer with [key, rows], this is {op.result!r}"
+        return ""
+
+
+def _is_key_and_rows(result: Any) -> bool:
+    return isinstance(result, list | tuple) and len(result) == 2 and isinstance(result[1], list | tuple)
+
+
+def _parse_rows(read: Op) -> list[Any] | None:
+    """Returns the rows of a read in reverse order of insertion, or None if its result is malformed."""
+    if _is_key_and_rows(read.result):
+        return list(read.result[1])
+    if isinstance(read.result, list | tuple):
+        return list(read.result)
+    return None
+
+
+class Monotonic(RegisterTransactions):
+    """Numbers by key: inc adds 1 to one of them, read asks for several; all see them grow in one order \
+(TiDB's monotonic).
+
+    A result is a map of keys to numbers. An inc returns the new number. An empty map carries no information.
+    """
+
+    name = "monotonic"
+    functions = frozenset({"txn", "read"})
+    aliases: ClassVar[Mapping[str, str]] = {"inc": "txn"}
+    fixed_init_reason = "the least number that was seen of a key is taken for its first one"
+
+    def judge(self, history: History, meter: BudgetMeter) -> Verdict:
+        """Checks the history as register transactions: an inc reads one number and writes the next.
+
+        Each number also serves as the revision that orders the versions of its key.
+        """
+        return super().judge(History([*_to_register_transactions(history)]), meter)
+
+    def refuses(self, op: Op) -> str:
+        if op.type == OK and not (isinstance(op.result, Mapping) and all(map(is_integer, op.result.values()))):
+            return f"the answer must be a map of keys to whole numbers, this is {op.result!r}"
+        return ""
+
+
+def _to_register_transactions(history: History) -> Iterator[Op]:
+    """Yields the operations of a monotonic history as transactions.
+
+    A number may be observed although no successful inc returned it. For each such number, other than the initial one,
+    an indeterminate write comes first.
+    """
+    written: set[tuple[Hashable, int]] = set()
+    observed: set[tuple[Hashable, int]] = set()
+    for op in history:
+        if op.type != OK:
+            continue
+        for key, number in op.result.items():
+            observed.add((freeze(key), _get_number_before_inc(op, number)))
+            if op.f == "txn":
+                written.add((freeze(key), number))
+    initial: dict[Hashable, int] = {}
+    for key, number in observed | written:
+        initial[key] = min(number, initial.get(key, number))
+    for index, (key, number) in enumerate(sorted(observed - written, key=repr), 1):
+        if number != initial[key]:
+            write = ["w", key, number, number]
+            yield Op(process=f"unknown {index}", f="txn", value=[write], invoked=-index, invoke_index=0)
+    write_counts = Counter[tuple[Hashable, int]]()
+    for op in history:
+        if op.type == OK:
+            mops = _to_micro_operations(op, initial, write_counts)
+            yield msgspec.structs.replace(op, f="txn", value=mops, result=mops)
+        else:
+            yield msgspec.structs.replace(op, f="txn", value=[], result=None)
+
+
+def _to_micro_operations(
+    op: Op, initial: Mapping[Hashable, int], write_counts: Counter[tuple[Hashable, int]]
+) -> list[list[Any]]:
+    """Converts a successful operation to `[function, key, value, revision]` items, and counts its writes."""
+    mops: list[list[Any]] = []
+    for key, number in op.result.items():
+        before = _get_number_before_inc(op, number)
+        if before == initial[freeze(key)]:
+            mops.append(["r", key, None, before])
+        else:
+            mops.append(["r", key, before, before])
+        if op.f != "txn":
+            continue
+        write_counts[freeze(key), number] += 1
+        count = write_counts[freeze(key), number]
+        if count == 1:
+            mops.append(["w", key, number, number])
+        else:
+            # If a second inc returns the same number, an update was lost. The two writes still need distinct values for
+            # the analysis.
+            mops.append(["w", key, [number, count], number])
+    return mops
+
+
+def _get_number_before_inc(op: Op, returned_number: int) -> int:
+    """Returns the number that the operation read. An inc returns one more than that."""
+    if op.f == "txn":
+        return returned_number - 1
+    return returned_number

@@ -1,0 +1,106 @@
+"""Translates the function names of a history to those of a model, and expands composite operations into their parts."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import pairwise
+
+import msgspec
+
+from ..history import History, Op
+from .base import Model
+
+
+def normalize_history_functions(history: History, model: Model) -> History:
+    """Returns the history with aliases resolved and composite operations expanded, or the same object if it has
+    neither.
+
+    A composite operation, such as the drain of a queue, is expanded into its parts, which run one after the other
+    between its invocation and its completion. If other operations have events in that interval, the history does not
+    show which parts came before those events. Each part then gets the whole interval, which drops the order among the
+    parts. The returned history has a warning about this weaker check.
+    """
+    if model.functions.issuperset(history.functions()):
+        return history
+    operations = [resolve_function_alias(op, model) for op in history]
+    expansions = [_expand_composite_operation(op, operations, model) for op in operations]
+    if all(parts is None for parts in expansions):
+        return History(operations)
+    return _build_expanded_history(operations, expansions)
+
+
+def normalize_function_name(f: str, model: Model | None) -> str:
+    """Matches a function name without regard to case, as the table reader does: `PUT` is `put`, `getall` `getAll`."""
+    if model is None:
+        return f.casefold()
+    if f in model.functions:
+        return f
+    names = {*model.functions, *model.aliases, *model.unfolds}
+    if f in names:
+        return f
+    return next((name for name in sorted(names) if name.casefold() == f.casefold()), f.casefold())
+
+
+def resolve_function_alias(op: Op, model: Model) -> Op:
+    """Returns the operation with the model's name for its function, and with the default argument if it has none."""
+    if op.f in model.functions or op.f not in model.aliases:
+        return op
+    value = op.value
+    if value is None:
+        value = model.defaults.get(op.f)
+    return msgspec.structs.replace(op, f=model.aliases[op.f], value=value)
+
+
+def _expand_composite_operation(op: Op, operations: Sequence[Op], model: Model) -> list[Op] | None:
+    """Returns the parts of a composite operation, or None for an ordinary operation."""
+    if op.f in model.functions:
+        return None
+    parts = model.unfolded(op, operations)
+    if parts is None:
+        return None
+    return [resolve_function_alias(part, model) for part in parts]
+
+
+def _build_expanded_history(operations: Sequence[Op], expansions: Sequence[Sequence[Op] | None]) -> History:
+    """Replaces composite operations by their parts. Event positions are scaled up to make room for the parts."""
+    scale = 2 * max(len(parts) for parts in expansions if parts is not None) + 2
+    positions = {op.invoked for op in operations} | {op.returned for op in operations if op.returned is not None}
+    next_position = dict(pairwise(sorted(positions)))
+    expanded: list[Op] = []
+    warnings: list[str] = []
+    for op, parts in zip(operations, expansions, strict=True):
+        start = op.invoked * scale
+        if parts is None:
+            end = None if op.returned is None else op.returned * scale
+            expanded.append(_reposition_sub_operation(op, op, start, end))
+            continue
+        ran_alone = op.returned is not None and next_position.get(op.invoked) == op.returned
+        if len(parts) > 1 and op.returned is not None and not ran_alone:
+            warnings.append(
+                f"the {op.f} of process {op.process} ran concurrently with others, "
+                "so the order of its parts was not used"
+            )
+        # Operations are identified by the positions of their events, so no two parts may share a position.
+        for index, part in enumerate(parts):
+            if ran_alone:
+                expanded.append(_reposition_sub_operation(part, op, start + 2 * index, start + 2 * index + 1))
+            elif op.returned is None:
+                expanded.append(_reposition_sub_operation(part, op, start + index, None))
+            else:
+                expanded.append(_reposition_sub_operation(part, op, start + index, op.returned * scale + index))
+    history = History(expanded)
+    history.warnings = warnings
+    return history
+
+
+def _reposition_sub_operation(part: Op, original: Op, invoked: int, returned: int | None) -> Op:
+    """Returns `part` at new positions. It keeps the event indices of `original`, which messages refer to."""
+    invoke_index = original.invoke_index
+    if invoke_index is None:
+        invoke_index = original.invoked
+    return_index = original.return_index
+    if return_index is None:
+        return_index = original.returned
+    return msgspec.structs.replace(
+        part, invoked=invoked, returned=returned, invoke_index=invoke_index, return_index=return_index
+    )

@@ -1,0 +1,53 @@
+"""Defines `Interpretation`: one way to understand a history whose results or fields are ambiguous."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple
+
+from ..history import History, Op
+from ..ignored_input import Ignored, IgnoredKind
+from .base import Model
+
+
+class MeaningChoice(NamedTuple):
+    """The meaning that an interpretation gives to the results of a function, or to a field.
+
+    `--meaning subject=meaning` makes the same choice. `clause` completes the sentence "The history is valid if ...".
+    `is_guess` is true if the history would also fit another meaning, so that the verdict has to name this one.
+    """
+
+    subject: str
+    meaning: str
+    clause: str
+    is_guess: bool = False
+
+    @property
+    def option(self) -> str:
+        return f"{self.subject}={self.meaning}"
+
+
+class Interpretation(NamedTuple):
+    """A history and a model in which all ambiguous results have been given one meaning, ready to be checked.
+
+    A fallback is a plausible interpretation that checks less than the others. If only a fallback makes the history
+    valid, the user has to choose: accepting it could hide a violation, and rejecting it could blame a correct store.
+
+    `relaxed` is the same interpretation without the results of updates, or without versions. It allows more histories,
+    so any violation of it also violates this one, and the fast algorithms can find and explain such a violation.
+    """
+
+    history: History
+    model: Model
+    choices: Sequence[MeaningChoice] = ()
+    ignored: Sequence[Ignored] = ()
+    is_fallback: bool = False
+    relaxed: Interpretation | None = None
+
+
+def make_ignored_results_record(name: str, operations: Iterable[Op]) -> list[Ignored]:
+    """Returns the record that lists the results of these operations as ignored, or no record if there are none."""
+    lines = [op.line for op in operations]
+    if not lines:
+        return []
+    return [Ignored(IgnoredKind.RESULT, name, len(lines), lines[0])]

@@ -1,0 +1,153 @@
+"""Warns about histories that test little, or in which values or keys differ only in their type."""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Iterable, Iterator, Mapping
+from itertools import chain, islice
+from typing import Any
+
+import numpy as np
+
+from ..columns import OK_CODE
+from ..history import FAIL, INFO, OK, ColumnarOperations, History, Op
+from ..values import format_ignoring_type, freeze, thaw
+from .base import Model, format_frozen_value
+from .micro_operations import READS
+
+_READS = frozenset({"read", "get"})
+_OBSERVATIONS = _READS | {"head", "contains", "range", "dequeue", "pop", "poll", "receive", "drain", "release"}
+"""Functions that can only reveal or undo what another function did."""
+_BATCH_SIZE = 64
+"""Values are flattened in batches this small, so that they are freed before the garbage collector scans them."""
+
+
+def collect_history_warnings(history: History, model: Model) -> list[str]:
+    """Returns the warnings about a history that was checked against this model. The model's own come last."""
+    return [*_coverage_warnings(history, model), *_key_type_warnings(history), *model.remarks(history)]
+
+
+def collect_type_mismatch_warnings(history: History) -> list[str]:
+    """Warns if a result such as "1" occurs in requests only with another type, such as 1.
+
+    That is often the only reason why a history is invalid.
+    """
+    requested = _collect_nested_scalars(chain(_iter_field(history, "key"), _iter_field(history, "value")))
+    only_returned = _collect_nested_scalars(_iter_field(history, "result")) - requested
+    if not only_returned:
+        return []
+    requested_by_text = {format_ignoring_type(leaf): leaf for leaf in requested}
+    mismatched = {leaf for leaf in only_returned if format_ignoring_type(leaf) in requested_by_text}
+    if not mismatched:
+        return []
+    result = next(leaf for op in history for leaf in iter_nested_scalars(op.result) if leaf in mismatched)
+    value = requested_by_text[format_ignoring_type(result)]
+    return [
+        (
+            f"the answer {format_frozen_value(result)} and the value {format_frozen_value(value)} are different: types "
+            "are never converted"
+        )
+    ]
+
+
+def _iter_field(history: History, name: str) -> Iterator[Any]:
+    """Yields each distinct key, value or result at least once. For a columnar history, no `Op` objects are created."""
+    if isinstance(history.operations, ColumnarOperations):
+        columns = history.columns
+        codes = np.flatnonzero(np.bincount(getattr(columns, name))).tolist()
+        return map(columns.values.__getitem__, codes)
+    if name == "key":
+        return (thaw(op.key) for op in history)
+    return (getattr(op, name) for op in history)
+
+
+def _collect_nested_scalars(values: Iterator[Any]) -> set[Hashable]:
+    """Returns the `iter_nested_scalars` of many values.
+
+    Lists are flattened one level at a time, because a function call per element would take longer than the check.
+    """
+    leaves: set[Hashable] = set()
+    while level := list(islice(values, _BATCH_SIZE)):
+        while True:
+            types = set(map(type, level))
+            if types <= {int, str, type(None)}:
+                break
+            if not types <= {list, tuple}:
+                nested = []
+                for item in level:
+                    item_type = type(item)
+                    if item_type is int or item_type is str or item is None:
+                        leaves.add(item)
+                    elif item_type is list or item_type is tuple:
+                        nested.append(item)
+                    else:
+                        leaves.update(iter_nested_scalars(item))
+                level = nested
+            level = list(chain.from_iterable(level))
+        leaves.update(level)
+    return leaves - {None}
+
+
+def _coverage_warnings(history: History, model: Model) -> list[str]:
+    """Warns if no operation, no read or no update succeeded: a valid verdict then says little about the store."""
+    if isinstance(history.operations, ColumnarOperations):
+        columns = history.columns
+        succeeded = {columns.names[f] for f in np.unique(columns.f[columns.type == OK_CODE]).tolist()}
+    else:
+        succeeded = {op.f for op in history if op.type == OK}
+    functions = history.functions()
+    reads = _READS.intersection(functions)
+    lacks_reads = not succeeded or (bool(reads) and reads.isdisjoint(succeeded))
+    if functions and lacks_reads and not any(op.type == FAIL and model.observes(op) for op in history):
+        if succeeded:
+            return [f"no {min(reads)} succeeded, so nothing was tested"]
+        return ["no operation succeeded, so nothing was tested"]
+    updates = [f for f in functions if f not in _OBSERVATIONS]
+    if updates and succeeded.isdisjoint(updates):
+        outcome = "succeeded"
+        if any(op.type == INFO and op.f in updates for op in history):
+            outcome = "was acknowledged"
+        return [f"no {' or '.join(updates)} {outcome}, so the verdict says little about updates"]
+    if updates == ["txn"]:
+        has_successful_write = any(op.type == OK and _may_write(op) for op in history)
+        if not has_successful_write and any(map(_may_write, history)):
+            return ["no transaction that writes succeeded, so the verdict says little about updates"]
+    return []
+
+
+def _may_write(transaction: Op) -> bool:
+    """Returns false only for a list of micro-operations that are all reads."""
+    if not isinstance(transaction.value, list | tuple):
+        return True
+    return not all(isinstance(mop, list | tuple) and mop and str(mop[0]) in READS for mop in transaction.value)
+
+
+def _key_type_warnings(history: History) -> list[str]:
+    """Warns about keys such as 1 and "1", which look alike but are checked as separate objects."""
+    if isinstance(history.operations, ColumnarOperations):
+        columns = history.columns
+        keys: Iterable[Hashable] = (columns.values.frozen_value(code) for code in np.unique(columns.key).tolist())
+    else:
+        keys = {op.key: None for op in history}
+    keys_by_text: dict[str, Hashable] = {}
+    for key in keys:
+        if isinstance(key, int | float | str):
+            other = keys_by_text.setdefault(format_ignoring_type(key), key)
+            if other != key:
+                return [
+                    (
+                        f"keys {format_frozen_value(other)} and {format_frozen_value(key)} are different keys: types are "
+                        "never converted"
+                    )
+                ]
+    return []
+
+
+def iter_nested_scalars(value: Any) -> Iterator[Hashable]:
+    """Yields the numbers, strings and booleans in a nested value, frozen."""
+    if isinstance(value, Mapping):
+        value = [*value, *value.values()]
+    if isinstance(value, list | tuple | set | frozenset):
+        for item in value:
+            yield from iter_nested_scalars(item)
+    elif isinstance(value, int | float | str):
+        yield freeze(value)

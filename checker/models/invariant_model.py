@@ -1,0 +1,139 @@
+"""Base class for models that check invariants of the responses, as Jepsen's workloads do, instead of linearizability.
+
+Such a model analyzes all operations of a key together and reports anomalies. An anomaly is either forbidden, which
+makes the history invalid, or allowed. An allowed anomaly becomes a warning that names the option which forbids it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Mapping, Sequence
+from typing import Any, NamedTuple
+
+from ..budget import BudgetMeter
+from ..explain import text_formatting
+from ..history import OK, History, Op
+from ..verdict import INVALID, UNKNOWN, VALID, Verdict, worst_verdict
+from .base import BuiltInModel, format_frozen_value
+
+
+class KeyAnomaly(NamedTuple):
+    """One kind of anomaly. `message` and `operations` describe its first occurrence."""
+
+    kind: str
+    message: str
+    operations: Sequence[Op] = ()
+    occurrences: int = 1
+    forbidden: bool = True
+
+
+class KeyAnalysis(NamedTuple):
+    """The anomalies of one key. `unknown_reason` is set if the key cannot be shown to be valid."""
+
+    anomalies: Sequence[KeyAnomaly] = ()
+    unknown_reason: str | None = None
+
+    @property
+    def verdict(self) -> str:
+        """The verdict on the key. A forbidden anomaly makes it invalid, even if other checks were inconclusive."""
+        if any(anomaly.forbidden for anomaly in self.anomalies):
+            return INVALID
+        if self.unknown_reason is not None:
+            return UNKNOWN
+        return VALID
+
+
+def list_successful_reads(operations: Sequence[Op]) -> list[Op]:
+    """Returns the successful reads in the order of their completions."""
+    return sorted((op for op in operations if op.f == "read" and op.type == OK), key=lambda op: op.returned or 0)
+
+
+def make_invalid_read_anomaly(kind: str, error: str, *operations: Op) -> KeyAnalysis:
+    """Reports the last of `operations` as an invalid read. `error` completes the sentence "The read by ... "."""
+    read = operations[-1]
+    message = f"The read by process {read.process} {text_formatting.format_completion_time(read)} {error}"
+    return KeyAnalysis([KeyAnomaly(kind, message, operations)])
+
+
+class InvariantModel(BuiltInModel):
+    """A model that checks each key with `analyze_key`.
+
+    A subclass that also has a `step` can offer the option `linearizable`, which runs the search instead. The class
+    attributes `waits` and `any_start` describe `analyze_key`, so that option turns them off.
+    """
+
+    algorithm = "answers"
+    """The name under which the verdict reports this check."""
+
+    def __init__(self, init: Any = None, name: str = "", *, linearizable: bool = False) -> None:
+        super().__init__(init, name)
+        self.linearizable = linearizable
+        self.waits &= not linearizable
+        self.any_start &= not linearizable
+
+    def analyze_key(self, operations: Sequence[Op], meter: BudgetMeter) -> KeyAnalysis:
+        """Finds the anomalies in the operations of one key."""
+        raise NotImplementedError
+
+    def judge(self, history: History, meter: BudgetMeter) -> Verdict | None:
+        """Combines the analyses of all keys into one verdict. Returns None if `linearizable` is set."""
+        if self.linearizable:
+            return None
+        by_key: dict[Hashable, list[Op]] = {}
+        for op in meter.iter_with_budget(history.operations):
+            by_key.setdefault(self.partition(op), []).append(op)
+        analyses = {key: self.analyze_key(operations, meter) for key, operations in by_key.items()}
+        verdict = Verdict(
+            verdict=worst_verdict(analysis.verdict for analysis in analyses.values()),
+            model=self.name,
+            way=self.algorithm,
+            operations=len(history),
+            per_key=[self._summarize_key(key, by_key[key], analysis) for key, analysis in analyses.items()],
+        )
+        _add_anomalies(verdict, analyses)
+        return verdict
+
+    def _summarize_key(self, key: Hashable, operations: Sequence[Op], analysis: KeyAnalysis) -> dict[str, Any]:
+        """Returns the key's entry in `Verdict.per_key`."""
+        return {
+            "key": key,
+            "verdict": analysis.verdict,
+            "operations": len(operations),
+            "unanswered": sum(1 for op in operations if op.returned is None),
+            "way": self.algorithm,
+            "seconds": 0.0,
+            "reason": analysis.unknown_reason if analysis.verdict == UNKNOWN else "",
+        }
+
+
+def _add_anomalies(verdict: Verdict, analyses: Mapping[Hashable, KeyAnalysis]) -> None:
+    """Counts all anomalies in the verdict, warns about the allowed ones, and explains the earliest forbidden one."""
+    forbidden: list[tuple[Hashable, KeyAnomaly]] = []
+    for key, analysis in analyses.items():
+        for anomaly in analysis.anomalies:
+            summary = verdict.anomalies.setdefault(anomaly.kind, {"count": 0, "forbidden": anomaly.forbidden})
+            summary["count"] += anomaly.occurrences
+            if anomaly.forbidden:
+                forbidden.append((key, anomaly))
+            else:
+                verdict.warnings.append(anomaly.message + _format_key_suffix(key))
+    if forbidden:
+        verdict.key, anomaly = min(forbidden, key=lambda pair: _last_event_position(pair[1]))
+        verdict.reason = verdict.explanation = anomaly.message + _format_key_suffix(verdict.key)
+        verdict.core = [op.as_dict() for op in anomaly.operations]
+        if verdict.core:
+            verdict.first_impossible = verdict.core[-1]
+        return
+    for key, analysis in analyses.items():
+        if analysis.verdict == UNKNOWN:
+            verdict.reason = f"{analysis.unknown_reason}{_format_key_suffix(key)}"
+            return
+
+
+def _last_event_position(anomaly: KeyAnomaly) -> int:
+    return max((op.returned or op.invoked for op in anomaly.operations), default=0)
+
+
+def _format_key_suffix(key: Hashable) -> str:
+    if key is None:
+        return ""
+    return f" (key {format_frozen_value(key)})"

@@ -1,0 +1,205 @@
+"""Wraps a model whose initial value is unknown: a history is valid if some initial value explains it."""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Callable, Hashable, Mapping, Sequence
+from typing import Any
+
+import msgspec
+
+from ..columns import NEVER
+from ..history import FAIL, INFO, Op, freeze
+from .base import NOTHING, Effect, Model, ModelError, State
+from .counters import Counter
+from .invariant_model import InvariantModel
+from .key_value import KeyValue
+from .lists import AppendList
+from .locks import Mutex, OwnerLock, ReentrantLock
+from .registers import Register
+from .sets import ElementSet, GrowOnlySet, get_elements_returned_by_read
+from .string_key_value import KeyValueStrings
+
+
+class _UnrevealedState(msgspec.Struct, frozen=True):
+    """The state of an object whose initial value is unknown, until a response reveals the value.
+
+    For an accumulating model, `updates` is the result of applying the updates so far to an empty object. For other
+    models it is None. This class is not a NamedTuple, because it would then equal the state (None,) of a register.
+    """
+
+    updates: State
+
+
+_InferState = Callable[[State, Op], State | None]
+"""Takes the updates so far and a read or cas. Returns the state that the operation observed, or None if no initial
+value followed by these updates leads to that state."""
+
+
+def _infer_counter_state(_updates: State, op: Op) -> State | None:
+    return int(op.result)
+
+
+def _infer_list_state(updates: State, op: Op) -> State | None:
+    elements: Any = freeze(op.result or ())
+    if len(elements) >= len(updates) and elements[len(elements) - len(updates) :] == updates:
+        return elements
+    return None
+
+
+def _infer_set_state(updates: State, op: Op) -> State | None:
+    elements = get_elements_returned_by_read(op)
+    if len(set(elements)) == len(elements) and updates.issubset(elements):
+        return frozenset(elements)
+    return None
+
+
+def _infer_string_state(updates: State, op: Op) -> State | None:
+    observed = op.result
+    if op.f == "cas":
+        observed = op.value[0]
+    text = str(observed or "")
+    if text.endswith(str(updates)):
+        return text
+    return None
+
+
+_ACCUMULATING_MODELS: Mapping[type[Model], _InferState] = {
+    Counter: _infer_counter_state,
+    AppendList: _infer_list_state,
+    GrowOnlySet: _infer_set_state,
+    KeyValueStrings: _infer_string_state,
+}
+"""The models whose updates add to the current value instead of replacing it."""
+
+
+class UnknownInitModel(Model):
+    """Wraps a model so that it can start in any state.
+
+    If the model's operations have an assignment form, the first one that requires a state reveals it. If its updates
+    accumulate, the first read reveals it.
+    """
+
+    def __init__(self, model: Model) -> None:
+        self._infer_state = next((infer for cls, infer in _ACCUMULATING_MODELS.items() if isinstance(model, cls)), None)
+        has_effects = isinstance(model, Register | Mutex | ElementSet | OwnerLock)
+        has_effects = has_effects and not isinstance(model, ReentrantLock)
+        if isinstance(model, InvariantModel) and not model.linearizable:
+            raise ModelError(f"model {model.name} can begin with an unknown value only with --linearizable")
+        if self._infer_state is None and not has_effects:
+            raise ModelError(f"model {model.name} can't begin with an unknown value")
+        self.model = model
+        self.name = model.name
+        self.functions = model.functions
+        self.unfolds = model.unfolds
+        self.aliases = model.aliases  # type: ignore[misc]
+        self.defaults = model.defaults  # type: ignore[misc]
+        self.init: State = _UnrevealedState(None)
+        if self._infer_state is not None:
+            self.init = _UnrevealedState(model.init)
+
+    def blind(self, op: Op) -> bool:
+        return self.model.blind(op)
+
+    def partition(self, op: Op) -> Hashable:
+        return self.model.partition(op)
+
+    def identity(self, op: Op) -> Hashable:
+        return self.model.identity(op)
+
+    def observes(self, op: Op) -> bool:
+        return self.model.observes(op)
+
+    def unfolded(self, op: Op, operations: Sequence[Op]) -> Sequence[Op] | None:
+        return self.model.unfolded(op, operations)
+
+    def is_known(self, state: State) -> bool:
+        """Returns whether a response or an overwrite has revealed the value."""
+        return not isinstance(state, _UnrevealedState)
+
+    def step(self, state: State, op: Op) -> State | None:
+        if not isinstance(state, _UnrevealedState):
+            return self.model.step(state, op)
+        if self._infer_state is not None:
+            return self._step_accumulating(self._infer_state, state, op)
+        effect = self.model.effect(op)
+        if effect is None:
+            if op.type == INFO and self.model.readonly(op):
+                return state
+            return None
+        if effect.produces is not NOTHING:
+            return effect.produces
+        if effect.requires is not NOTHING:
+            return effect.requires
+        return state
+
+    def _step_accumulating(self, infer_state: _InferState, state: _UnrevealedState, op: Op) -> State | None:
+        """Applies an operation to a value of which only the updates since the start are known."""
+        if self.model.blind(op):
+            return self.model.step(state.updates, op)
+        if op.f not in {"read", "get", "cas"}:
+            return _UnrevealedState(self.model.step(state.updates, op))
+        if op.type == INFO and self.model.readonly(op):
+            return state
+        before = infer_state(state.updates, op)
+        if before is None:
+            return None
+        return self.model.step(before, op)
+
+    def readonly(self, op: Op) -> bool:
+        """Returns True only for an indeterminate read-only operation, because any response may reveal the unknown
+        value.
+        """
+        return op.type == INFO and self.model.readonly(op)
+
+    def effect(self, op: Op) -> Effect | None:
+        """Returns the wrapped model's effect only for an operation that is legal in every state."""
+        if self._infer_state is not None:
+            return None
+        effect = self.model.effect(op)
+        if effect is not None and effect.requires is NOTHING:
+            return effect
+        return None
+
+    def narrowed(self, operations: Sequence[Op]) -> Model:
+        """Unwraps the model if the operations determine the initial value, or if none of them can observe it.
+
+        If an operation requires a state and completed before any operation that produces this state was invoked, that
+        state is the initial one. If all operations that require a state were invoked after some update had completed,
+        the initial value does not matter.
+        """
+        if self._infer_state is not None:
+            return self
+        observers: list[tuple[Op, State]] = []
+        first_invocations: dict[State, int] = {}
+        first_update_end = NEVER
+        for op in operations:
+            if op.type == FAIL and not self.model.observes(op):
+                continue
+            effect = self.model.effect(op)
+            if effect is None:
+                continue
+            if effect.requires is not NOTHING:
+                observers.append((op, effect.requires))
+            if effect.produces is not NOTHING:
+                first_invocations.setdefault(effect.produces, op.invoked)
+                if op.returned is not None:
+                    first_update_end = min(first_update_end, op.returned)
+        for op, required in observers:
+            if op.returned is not None and first_invocations.get(required, op.returned) >= op.returned:
+                model = copy.copy(self.model)
+                model.init = required
+                return model.narrowed(operations)
+        if any(op.invoked < first_update_end for op, _ in observers):
+            return self
+        return self.model.narrowed(operations)
+
+    def refuses(self, op: Op) -> str:
+        if isinstance(self.model, KeyValue) and op.f == "append":
+            return "an append needs a list, so the first value must not be unknown"
+        return self.model.refuses(op)
+
+    def describe(self, state: State) -> str:
+        if isinstance(state, _UnrevealedState):
+            return "a first value that no answer has told"
+        return self.model.describe(state)

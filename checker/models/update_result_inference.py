@@ -1,0 +1,399 @@
+"""Infers what the results of updates mean in a history, for the built-in models.
+
+The models' own `step` ignores these results, and the fast algorithms rely on that. A history in which they are all null
+or echo the argument, as in Jepsen and in Splitbrain's runs, is therefore checked as it is. Otherwise
+`list_result_interpretations` returns one interpretation for each combination of meanings that fits, and
+`ResultCheckingModel` wraps the model so that the general search checks the results. Results that no meaning fits are
+listed as ignored.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Mapping, Sequence
+from itertools import product
+
+import msgspec
+import numpy as np
+
+from ..columns import OK_CODE
+from ..history import FAIL, INFO, OK, ColumnarOperations, History, Op, freeze
+from ..ignored_input import Ignored
+from ..values import NONE_CODE
+from . import update_result_meanings
+from .bank import Bank
+from .base import Model, ModelError
+from .cockroachdb_workloads import Comments, Sequential
+from .counters import Counter, EventualCounter
+from .history_interpretation import Interpretation, MeaningChoice, make_ignored_results_record
+from .key_value import KeyValue
+from .lists import AppendList
+from .locks import FencingLock, Mutex, OwnerLock, Semaphore
+from .queues import DrainableQueue, Stack
+from .registers import Register
+from .result_checking_model import ResultCheckingModel
+from .sets import FullSet, GrowOnlySet
+from .string_key_value import KeyValueStrings
+from .unknown_initial_value import UnknownInitModel
+from .update_result_meanings import Meaning, ResultSample, parse_success_flag, result_repeats_argument
+from .user_model_guard import is_builtin_model
+from .work_queues import WorkQueue
+
+_IGNORED = Meaning()
+_SUCCESS = update_result_meanings.Success()
+_STATUS = update_result_meanings.OpaqueStatus()
+_STRICT = update_result_meanings.StrictCondition()
+_HTTP = update_result_meanings.HttpStatus()
+ECHOED_AMOUNTS = "add that repeat the amount"
+_FLAG_NAMES = frozenset({"ok", "success", "succeeded", "applied", "[applied]", "swapped", "acquired"})
+
+# These are the candidate meanings for the results of each kind of update.
+_PLAIN = (
+    update_result_meanings.EvidentSuccess(),
+    update_result_meanings.EchoedArgument(),
+    update_result_meanings.SuccessOrEcho(),
+    _HTTP,
+)
+_WRITE = (
+    *_PLAIN,
+    update_result_meanings.ReplacedValue(),
+    update_result_meanings.Created(),
+    update_result_meanings.Replaced(),
+    _STATUS,
+    update_result_meanings.RowCount(),
+)
+_DELETE = (
+    update_result_meanings.Existed(),
+    update_result_meanings.ReplacedValue(),
+    update_result_meanings.DeleteSuccess(),
+    _STATUS,
+    _HTTP,
+)
+_LOCK = (_STRICT, update_result_meanings.NullIsRefusal(), update_result_meanings.ContendedCondition(), _HTTP)
+_CAS = (*_LOCK, update_result_meanings.ComparedValue(), update_result_meanings.ValueAfterCas(), _STATUS)
+_COUNT = (
+    _SUCCESS,
+    update_result_meanings.NewValue(int),
+    update_result_meanings.OldValue(int),
+    update_result_meanings.ConstantStatus(),
+    _HTTP,
+)
+_PERMIT = (update_result_meanings.NoPermitLeft(), update_result_meanings.ContendedNoPermitLeft())
+
+
+def _list_append_result_meanings(*types: type) -> tuple[Meaning, ...]:
+    values = update_result_meanings.NewValue(*types), update_result_meanings.OldValue(*types)
+    return (*_PLAIN, update_result_meanings.NewLength(), update_result_meanings.Index(), *values, _STATUS)
+
+
+def _list_zero_result_meanings(*, has_tokens: bool) -> tuple[Meaning, ...]:
+    classes = (
+        update_result_meanings.ZeroIsSuccess,
+        update_result_meanings.ZeroIsRefusal,
+        update_result_meanings.ContendedZeroIsRefusal,
+    )
+    return tuple(cls(uses_results=has_tokens) for cls in classes)
+
+
+_ACQUIRE = (*_LOCK, *_list_zero_result_meanings(has_tokens=False))
+_FENCED_ACQUIRE = (
+    update_result_meanings.TokenOrFalse(),
+    update_result_meanings.ContendedTokenOrFalse(),
+    *_list_zero_result_meanings(has_tokens=True),
+)
+
+_MEANINGS: Mapping[type[Model], Mapping[str, tuple[Meaning, ...]]] = {
+    Register: {"write": _WRITE, "delete": _DELETE, "cas": _CAS},
+    KeyValue: {"put": _WRITE, "delete": _DELETE, "cas": _CAS, "append": _list_append_result_meanings(list, tuple)},
+    KeyValueStrings: {"put": _WRITE, "delete": _DELETE, "cas": _CAS, "append": _list_append_result_meanings(str)},
+    AppendList: {"append": _list_append_result_meanings(list, tuple)},
+    Counter: {"add": _COUNT},
+    EventualCounter: {"add": _PLAIN},
+    GrowOnlySet: {"add": (update_result_meanings.Added(), update_result_meanings.AddSuccess(), _STATUS, _HTTP)},
+    FullSet: {"add": (update_result_meanings.AppliedOrUnknown(),)},
+    Comments: {"write": _PLAIN},
+    Sequential: {"write": _PLAIN},
+    DrainableQueue: {"enqueue": _PLAIN},
+    Stack: {"push": _PLAIN},
+    WorkQueue: {"enqueue": _PLAIN},
+    Bank: {"transfer": _PLAIN},
+    Mutex: {"acquire": _ACQUIRE, "release": _LOCK},
+    OwnerLock: {"acquire": _ACQUIRE, "release": _LOCK},
+    Semaphore: {"acquire": _ACQUIRE, "release": _LOCK},
+    FencingLock: {"acquire": _FENCED_ACQUIRE, "release": _LOCK},
+}
+"""For each model, the functions whose results `step` does not check, and what these results can mean."""
+
+
+def _unwrap_model(model: Model) -> Model:
+    if isinstance(model, UnknownInitModel):
+        return model.model
+    return model
+
+
+def list_possible_result_meanings(model: Model) -> Mapping[str, tuple[Meaning, ...]]:
+    """Returns the candidate meanings for each update of a built-in model. User-defined models have none."""
+    if not is_builtin_model(model):
+        return {}
+    inner = _unwrap_model(model)
+    if isinstance(inner, Semaphore) and inner.permits is None:
+        return {"acquire": _PERMIT, "release": _LOCK}
+    return next((_MEANINGS[cls] for cls in type(inner).__mro__ if cls in _MEANINGS), {})
+
+
+def list_result_meaning_names(model: Model) -> dict[str, list[str]]:
+    """Returns the values that `--meaning` accepts for each function."""
+    return {f: list(_index_by_name(options)) for f, options in list_possible_result_meanings(model).items()}
+
+
+def _index_by_name(options: Sequence[Meaning]) -> dict[str, Meaning]:
+    by_name = {meaning.name: meaning for meaning in options}
+    by_name[_IGNORED.name] = _IGNORED
+    if _is_conditional_update(options):
+        by_name[_SUCCESS.name] = update_result_meanings.UncheckedCondition()
+    return by_name
+
+
+def _is_conditional_update(options: Sequence[Meaning]) -> bool:
+    """Returns whether these are the meanings of a conditional update, such as a cas or an acquire."""
+    return any(meaning.name == _STRICT.name for meaning in options)
+
+
+def has_informative_result(model: Model, op: Op) -> bool:
+    """Returns whether the result of this update can only be interpreted together with the whole history."""
+    if op.type != OK or op.result is None or result_repeats_argument(op):
+        return False
+    options = list_possible_result_meanings(model).get(op.f)
+    if options is None or _is_fencing_token_result(model, op):
+        return False
+    is_acknowledgement = isinstance(op.result, str) and parse_success_flag(op.result)
+    return _is_conditional_update(options) or not is_acknowledgement
+
+
+def _is_fencing_token_result(model: Model, op: Op) -> bool:
+    """Returns whether this is a successful acquire of a fencing lock, whose result the model checks itself."""
+    if not isinstance(model, FencingLock) or op.f != "acquire" or parse_success_flag(op.result) is False:
+        return False
+    return op.result != 0 or bool(op.workload)  # Outside Splitbrain's own runs, 0 may be a refusal.
+
+
+def _functions_with_results(recorded: History, model: Model) -> set[str]:
+    """Returns the updates, by the model's names, that ever returned anything but null or their argument."""
+    options = list_possible_result_meanings(model)
+    names = {f: model.aliases.get(f, f) for f in recorded.functions()}
+    updates = {f for f, name in names.items() if name in options}
+    if not updates:
+        return set()
+    if isinstance(recorded.operations, ColumnarOperations):
+        columns = recorded.columns
+        differs = (columns.type == OK_CODE) & (columns.result != NONE_CODE) & (columns.result != columns.value)
+        functions = {columns.names[f] for f in np.unique(columns.f[differs]).tolist()} & updates
+    else:
+        calls = (op for op in recorded if op.f in updates and op.type == OK and op.result is not None)
+        functions = {op.f for op in calls if not result_repeats_argument(op)}
+    return {names[f] for f in functions}
+
+
+def _is_part_of_request(model: Model, op: Op) -> bool:
+    """Returns whether the result is a part of the request: the new value of a cas, the key, or the lock's client."""
+    if op.f == "cas":
+        may_be_refusal = op.result == 0 or parse_success_flag(op.result) is False
+        return result_repeats_argument(op) or (freeze(op.result) == freeze(op.value[1]) and not may_be_refusal)
+    if op.f == "delete":
+        return freeze(op.result) == op.key
+    if op.f == "acquire" and isinstance(model, FencingLock):
+        return False
+    return op.f in {"acquire", "release"} and freeze(op.result) == op.process
+
+
+def list_result_interpretations(recorded: History, history: History, model: Model) -> list[Interpretation]:
+    """Returns the possible interpretations of the results of updates. The lenient fallback interpretations come last.
+
+    `history` is `recorded` with the model's names for the functions. Raises `ModelError` if the results do not fit a
+    meaning that the user chose.
+    """
+    if not list_possible_result_meanings(model):
+        return [Interpretation(history, model)]
+    chosen = {f for f, name in model.meanings.items() if name != _IGNORED.name}
+    functions = sorted(_functions_with_results(recorded, model) | chosen)
+    ignored = _list_ignored_counter_results(history, model, functions)
+    if not functions:
+        return [Interpretation(history, model, ignored=ignored)]
+    samples, fitting = _select_meanings_per_function(history, model, functions)
+    # Even if no meaning fits all results of a function, calls that were clearly refused must not count as successes.
+    unfitting = (samples[f] for f, options in fitting.items() if options == [_IGNORED] and f not in model.meanings)
+    refusals = {op.invoked: FAIL for sample in unfitting for op in _find_evident_refusals(sample)}
+    if refusals:
+        unchecked = (
+            op
+            for op in history
+            if op.invoked in refusals and _is_conditional_update(list_possible_result_meanings(model)[op.f])
+        )
+        ignored += make_ignored_results_record("refusals, which count as plain failures", unchecked)
+        history = _replace_operation_outcomes(history, refusals)
+        samples, fitting = _select_meanings_per_function(history, model, functions)
+    relaxations: dict[Hashable, Interpretation] = {}
+    candidates = []
+    for combination in product(*fitting.values()):
+        selection = dict(zip(fitting, combination, strict=True))
+        candidate = _build_interpretation(history, model, selection, samples, relaxations)
+        is_fallback = any(_is_fallback_meaning(meaning, fitting[f]) for f, meaning in selection.items())
+        choices = [
+            choice._replace(is_guess=_is_guessed_meaning(fitting[choice.subject])) for choice in candidate.choices
+        ]
+        candidates.append(
+            candidate._replace(choices=choices, ignored=[*candidate.ignored, *ignored], is_fallback=is_fallback)
+        )
+    return sorted(candidates, key=lambda candidate: candidate.is_fallback)
+
+
+def _select_meanings_per_function(
+    history: History, model: Model, functions: Sequence[str]
+) -> tuple[dict[str, ResultSample], dict[str, list[Meaning]]]:
+    """Returns the successful calls of each function, and the meanings to try for each function with informative
+    results.
+    """
+    operations = list(history)
+    samples = {}
+    fitting = {}
+    for f in functions:
+        calls = [op for op in operations if op.f == f and op.type == OK]
+        samples[f] = ResultSample(calls, operations, model)
+        options = _select_meanings_for_function(f, samples[f])
+        if options:
+            fitting[f] = options
+    return samples, fitting
+
+
+def _find_evident_refusals(sample: ResultSample) -> list[Op]:
+    """Returns the calls that were clearly refused, whatever the other results of their function mean."""
+    refusals = [op for op in sample.calls if _is_refusal(op)]
+    if refusals or sample.calls[0].f != "acquire":
+        return refusals
+    # An acquire that returns null instead of a token was refused, unless its client later released the lock
+    # successfully.
+    nulls = [op for op in sample.calls if op.result is None]
+    possible_acquires = sum(op.f == "acquire" and op.type != FAIL for op in sample.operations) - len(nulls)
+    releases = sum(op.f == "release" and op.type == OK and not _is_refusal(op) for op in sample.operations)
+    if releases > possible_acquires or _has_release_after_null(sample.operations):
+        return []
+    return nulls
+
+
+def _has_release_after_null(operations: Sequence[Op]) -> bool:
+    """Returns whether a client went on to release a lock successfully after its acquire had returned null."""
+    got_null: dict[Hashable, bool] = {}
+    for op in operations:
+        holder = op.process, op.key
+        if op.f == "release" and op.type == OK and not _is_refusal(op) and got_null.get(holder):
+            return True
+        if op.f == "acquire" and op.type != FAIL:
+            got_null[holder] = op.type == OK and op.result is None
+    return False
+
+
+def _is_refusal(op: Op) -> bool:
+    """Recognizes results such as false, "busy", `{"succeeded": false}`, and `[false, 7]` from a cas."""
+    if result_repeats_argument(op):
+        return False
+    if isinstance(op.result, Mapping):
+        return any(flag is False and str(name).lstrip(":").lower() in _FLAG_NAMES for name, flag in op.result.items())
+    if isinstance(op.result, list | tuple):
+        return op.f in {"cas", "acquire"} and any(part is False for part in op.result)
+    return parse_success_flag(op.result) is False
+
+
+def _is_fallback_meaning(meaning: Meaning, options: Sequence[Meaning]) -> bool:
+    """Returns whether the meaning is only a fallback, which is the case if a stricter meaning fits too."""
+    return meaning.is_fallback and not all(option.is_fallback for option in options)
+
+
+def _is_guessed_meaning(options: Sequence[Meaning]) -> bool:
+    """Returns whether the verdict has to name the chosen meaning, because the results could mean something else."""
+    return _HTTP in options or sum(not meaning.is_fallback for meaning in options) > 1
+
+
+def _list_ignored_counter_results(history: History, model: Model, interpreted: Sequence[str]) -> list[Ignored]:
+    """Lists counter results that equal the argument as ignored. Two increments by 1 that both return 1 may be a lost
+    update.
+    """
+    if not isinstance(_unwrap_model(model), Counter) or "add" in interpreted or history.workloads():
+        return []
+    echoes = (op for op in history if op.f == "add" and op.type == OK and op.result is not None)
+    return make_ignored_results_record(ECHOED_AMOUNTS, echoes)
+
+
+def _select_meanings_for_function(f: str, sample: ResultSample) -> list[Meaning]:
+    """Returns the meanings to try for one function, or none if its results add nothing to the check."""
+    options = list_possible_result_meanings(sample.model)[f]
+    informative = [
+        op for op in sample.calls if op.result is not None and not _is_fencing_token_result(sample.model, op)
+    ]
+    name = sample.model.meanings.get(f)
+    if name is not None:
+        meaning = _index_by_name(options)[name]
+        if not meaning.can_interpret_results(sample):
+            raise ModelError(f"--meaning {f}={name} says that {meaning.clause.format(f=f)}, but its results do not fit")
+        return [meaning]
+    if all(_is_part_of_request(sample.model, op) for op in informative) or all(op.result == "" for op in informative):
+        return []
+    only_acknowledges = all(parse_success_flag(op.result) for op in informative)
+    fitting = [meaning for meaning in options if meaning.fits(sample)]
+    if only_acknowledges and not any(meaning.checks_state for meaning in fitting):
+        return []
+    return fitting or [_IGNORED]
+
+
+def _build_interpretation(
+    history: History,
+    model: Model,
+    chosen: Mapping[str, Meaning],
+    samples: Mapping[str, ResultSample],
+    relaxations: dict[Hashable, Interpretation],
+) -> Interpretation:
+    """Builds the interpretation for one choice of meanings. `relaxations` caches the shared variants that ignore
+    results.
+    """
+    choices = [MeaningChoice(f, meaning.name, meaning.clause.format(f=f)) for f, meaning in chosen.items()]
+    ignored = []
+    # Both dicts map an invocation to its new type. `outcomes` has every call that did not plainly succeed, for the
+    # relaxed interpretation. `excused` has only the calls whose results are not checked against the state.
+    excused: dict[int, str] = {}
+    outcomes: dict[int, str] = {}
+    checked_meanings: dict[str, Meaning] = {}
+    for f, meaning in chosen.items():
+        calls = samples[f].calls
+        if not meaning.uses_results:
+            ignored += make_ignored_results_record(f, (op for op in calls if op.result is not None))
+        excused |= {op.invoked: FAIL for op in meaning.find_uninformative_refusals(samples[f])}
+        for op in calls:
+            outcome = meaning.outcome(op)
+            if outcome != OK:
+                outcomes[op.invoked] = outcome
+            if outcome == INFO and not meaning.checks_state:
+                excused[op.invoked] = INFO
+        if any(meaning.needs_check(op) and op.invoked not in excused for op in calls):
+            checked_meanings[f] = meaning
+    signature = frozenset(outcomes.items())
+    if signature not in relaxations:
+        relaxations[signature] = Interpretation(_replace_operation_outcomes(history, outcomes), model)
+    relaxed = relaxations[signature]
+    if not checked_meanings:
+        return Interpretation(relaxed.history, model, choices, ignored)
+    checked = _replace_operation_outcomes(history, excused)
+    return Interpretation(checked, ResultCheckingModel(model, checked_meanings), choices, ignored, relaxed=relaxed)
+
+
+def _replace_operation_outcomes(history: History, outcomes: Mapping[int, str]) -> History:
+    """Returns the history with the given outcome, and no result, for the operations invoked at these positions."""
+    if not outcomes:
+        return history
+    operations = []
+    for op in history:
+        outcome = outcomes.get(op.invoked)
+        if outcome is None:
+            operations.append(op)
+        elif outcome == INFO:
+            operations.append(msgspec.structs.replace(op, type=INFO, result=None, returned=None))
+        else:
+            operations.append(msgspec.structs.replace(op, type=FAIL, result=None, error=None))
+    return History(operations)

@@ -1,0 +1,726 @@
+"""Defines what the result of an update can mean: a success flag, the previous value, the new length, and so on.
+
+Clients record whatever their store's API returns, and a history does not say which API that was. Each `Meaning` tests
+whether the recorded results have its shape, and then checks them against the state. A meaning that observes the value
+does so with a read of the underlying model, so it cannot disagree with that model about what a read would return.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Hashable, Sequence
+from itertools import accumulate, pairwise
+from typing import Any, NamedTuple
+
+import msgspec
+
+from ..columns import NEVER
+from ..history import FAIL, INFO, OK, Op, freeze
+from ..values import is_frozen_list
+from .base import Model, State, is_integer
+from .http_statuses import USUAL_STATUSES, outcome_of_status
+from .locks import FencingLock
+from .string_key_value import KeyValueStrings
+from .unknown_initial_value import UnknownInitModel
+
+_SUCCESS_STRINGS = frozenset({"ok", "true", "yes", "success", "succeeded", "done", "acquired", "released", "stored"})
+_REFUSAL_STRINGS = frozenset({"false", "no", "fail", "failed", "busy", "refused", "rejected", "denied", "mismatch"})
+_HTTP_SUCCESS = frozenset({200, 201, 204})
+_HTTP_REFUSAL = frozenset({409, 412, 423})
+
+
+def parse_success_flag(result: Any) -> bool | None:
+    """Returns whether a result such as true, "OK" or "busy" reports success, or None if the result is no such flag."""
+    if isinstance(result, bool):
+        return result
+    if isinstance(result, str):
+        text = result.removeprefix(":").lower()
+        if text in _SUCCESS_STRINGS or text in _REFUSAL_STRINGS:
+            return text in _SUCCESS_STRINGS
+    return None
+
+
+def _parse_flag_or_status_code(result: Any) -> bool | None:
+    """Like `parse_success_flag`, but also accepts 1 and 0, and HTTP status codes."""
+    if not is_integer(result):
+        return parse_success_flag(result)
+    if result == 1 or result in _HTTP_SUCCESS:
+        return True
+    if result == 0 or result in _HTTP_REFUSAL:
+        return False
+    return None
+
+
+class ResultSample(NamedTuple):
+    """The successful calls of one function, with the history and the model that they belong to."""
+
+    calls: Sequence[Op]
+    operations: Sequence[Op]
+    model: Model
+
+    @property
+    def results(self) -> list[Any]:
+        """The results that are not null."""
+        return [op.result for op in self.calls if op.result is not None]
+
+    @property
+    def has_null_result(self) -> bool:
+        return any(op.result is None for op in self.calls)
+
+
+class Meaning:
+    """Defines one way to interpret the results of an update function. This base class ignores the results.
+
+    `name` is the value that `--meaning` takes, and `clause` completes the sentence "The history is valid if ...".
+    `is_fallback` marks a meaning that checks less than its competitors; see `Interpretation`. Unless `uses_results` is
+    set, the verdict lists the results as ignored. `checks_state` is set if `step` compares them with the state.
+    """
+
+    name = "ignored"
+    clause = "the results of {f} are ignored"
+    is_fallback = False
+    uses_results = False
+    checks_state = False
+
+    def fits(self, sample: ResultSample) -> bool:
+        """Returns whether the recorded results have the shape that this meaning expects."""
+        return False
+
+    def can_interpret_results(self, sample: ResultSample) -> bool:
+        """Returns whether `step` can handle the results. Unlike `fits`, this also accepts an unlikely meaning."""
+        return True
+
+    def needs_check(self, op: Op) -> bool:
+        """Returns whether `step` has to check the result of this successful call."""
+        return self.checks_state and op.result is not None
+
+    def outcome(self, op: Op) -> str:
+        """Returns what the result says about the update: OK (applied), FAIL (not applied) or INFO (either)."""
+        return OK
+
+    def find_uninformative_refusals(self, sample: ResultSample) -> list[Op]:
+        """Returns the refusals that count as plain failures, which say nothing about the state."""
+        if self.checks_state:
+            return []
+        return [op for op in sample.calls if self.outcome(op) == FAIL]
+
+    def step(self, model: Model, state: State, op: Op) -> State | None:
+        """Returns the state after the call, or None if the call cannot have this result in this state."""
+        raise NotImplementedError
+
+
+class OpaqueStatus(Meaning):
+    """Ignores results that the model cannot predict, such as status codes, row counts or revisions."""
+
+    is_fallback = True
+    clause = "the results of {f} are only acknowledgements or revisions"
+
+    def fits(self, sample: ResultSample) -> bool:
+        results = sample.results
+        if all(result is True for result in results):
+            return True
+        if not all(map(is_integer, results)):
+            return False
+        if sample.has_null_result and sample.calls[0].f != "append":
+            return False  # Numbers and nulls from a write, a delete or a cas are previous values.
+        calls = [op for op in sample.calls if op.result is not None]
+        are_bytes_written = all(isinstance(op.value, str) and op.result == len(op.value.encode()) for op in calls)
+        return _is_one_status_code(results) or are_bytes_written or _are_revisions(calls)
+
+
+class ConstantStatus(OpaqueStatus):
+    """Treats the results of a counter's adds as a constant status. Growing numbers are sums, not revisions."""
+
+    clause = "the results of {f} are only acknowledgements"
+
+    def fits(self, sample: ResultSample) -> bool:
+        return _is_one_status_code(sample.results)
+
+
+def _is_one_status_code(results: Sequence[Any]) -> bool:
+    if not all(map(is_integer, results)):
+        return False
+    return set(results) in ({0}, {1}) or _HTTP_SUCCESS.issuperset(results)
+
+
+def _are_revisions(calls: Sequence[Op]) -> bool:
+    """Returns whether the results of each key are distinct and grow in real time."""
+    by_key: dict[Hashable, list[Op]] = {}
+    for op in calls:
+        by_key.setdefault(op.key, []).append(op)
+    for key_calls in by_key.values():
+        key_calls.sort(key=lambda op: int(op.result))
+        latest_invocations = accumulate((op.invoked for op in key_calls), max)
+        for (earlier, later), latest_invocation in zip(pairwise(key_calls), latest_invocations, strict=False):
+            if earlier.result == later.result or (later.returned or 0) < latest_invocation:
+                return False
+    return True
+
+
+class Success(Meaning):
+    """Treats the result as a success flag: false means that the update was not applied, for whatever reason."""
+
+    name = "success"
+    clause = "{f} returns whether it succeeded, and may fail for any reason"
+    uses_results = True
+
+    def fits(self, sample: ResultSample) -> bool:
+        return all(parse_success_flag(result) is not None for result in sample.results)
+
+    def can_interpret_results(self, sample: ResultSample) -> bool:
+        return all(_parse_flag_or_status_code(result) is not None for result in sample.results)
+
+    def outcome(self, op: Op) -> str:
+        if _parse_flag_or_status_code(op.result) is False:
+            return FAIL
+        return OK
+
+
+class HttpStatus(Meaning):
+    """Treats the results as HTTP statuses, including errors. A success may also be null or an acknowledgement."""
+
+    name = "http"
+    clause = "{f} returns an HTTP status"
+    uses_results = True
+
+    def fits(self, sample: ResultSample) -> bool:
+        codes = [op.result for op in sample.calls if is_integer(op.result) and not result_repeats_argument(op)]
+        if not USUAL_STATUSES.issuperset(codes) or all(outcome_of_status(code) == OK for code in codes):
+            return False
+        if sample.calls[0].f in {"cas", "acquire", "release"} and StrictCondition().fits(sample):
+            return False  # `StrictCondition` fits too and is preferred, because it also checks the refusals.
+        return self.can_interpret_results(sample)
+
+    def can_interpret_results(self, sample: ResultSample) -> bool:
+        calls = (op for op in sample.calls if op.result is not None and not result_repeats_argument(op))
+        return all(is_integer(op.result) or parse_success_flag(op.result) for op in calls)
+
+    def outcome(self, op: Op) -> str:
+        if is_integer(op.result) and not result_repeats_argument(op):
+            return outcome_of_status(op.result)
+        return OK
+
+
+def result_repeats_argument(op: Op) -> bool:
+    """Returns whether the result just repeats the argument."""
+    return op.result is op.value or freeze(op.result) == freeze(op.value)
+
+
+class EchoedArgument(Meaning):
+    """Treats a result that looks like a refusal as a copy of the argument, as when a write of false returns false."""
+
+    name = "echo"
+    clause = "{f} returns its argument or an acknowledgement"
+    uses_results = True
+
+    def fits(self, sample: ResultSample) -> bool:
+        calls = [op for op in sample.calls if op.result is not None]
+        if not any(result_repeats_argument(op) and parse_success_flag(op.result) is False for op in calls):
+            return False
+        return all(
+            result_repeats_argument(op) or (isinstance(op.result, str) and parse_success_flag(op.result))
+            for op in calls
+        )
+
+
+class EvidentSuccess(Success):
+    """Treats the results as success flags, in a history where they cannot be copies of the arguments."""
+
+    def fits(self, sample: ResultSample) -> bool:
+        return super().fits(sample) and not EchoedArgument().fits(sample)
+
+
+class SuccessOrEcho(Success):
+    """Treats the results as success flags, although each apparent refusal could also be a copy of the argument."""
+
+    is_fallback = True
+
+    def fits(self, sample: ResultSample) -> bool:
+        return super().fits(sample) and EchoedArgument().fits(sample)
+
+
+class AppliedOrUnknown(Success):
+    """Treats the result false as ambiguous: either the element was already present, or it was not added."""
+
+    def outcome(self, op: Op) -> str:
+        if _parse_flag_or_status_code(op.result) is False:
+            return INFO
+        return OK
+
+
+class DeleteSuccess(Success):
+    """Treats a delete's result as a success flag, although such a flag usually says whether the key existed.
+
+    If every false result came when the key may have been missing, the usual meaning applies, and this one does not fit.
+    """
+
+    is_fallback = True
+
+    def fits(self, sample: ResultSample) -> bool:
+        if not all(map(_is_zero_or_one, sample.results)):
+            return super().fits(sample)
+        by_key: dict[Hashable, list[Op]] = {}
+        for op in sample.operations:
+            if op.type != FAIL and op.f not in {"read", "get"}:
+                by_key.setdefault(op.key, []).append(op)
+        return any(map(self._refuses_existing_key, by_key.values()))
+
+    def _refuses_existing_key(self, updates: Sequence[Op]) -> bool:
+        """Returns whether a delete returned false after a write that no other delete can have undone."""
+        deletes = [op for op in updates if op.f == "delete" and self.outcome(op) == OK]
+        delete_starts = [op.invoked for op in deletes]
+        latest_delete_ends = [-1, *accumulate((_end_position(op) for op in deletes), max)]
+        writes = sorted((op for op in updates if op.f != "delete" and self.outcome(op) == OK), key=_end_position)
+        write_ends = [_end_position(op) for op in writes]
+        latest_write_starts = [-1, *accumulate((op.invoked for op in writes), max)]
+        for op in updates:
+            if op.f == "delete" and self.outcome(op) == FAIL:
+                write_start = latest_write_starts[bisect_left(write_ends, op.invoked)]
+                if write_start > latest_delete_ends[bisect_left(delete_starts, _end_position(op))]:
+                    return True
+        return False
+
+
+class AddSuccess(Success):
+    """Treats the result of an add to a set as a success flag. This fits if no other call added a refused element."""
+
+    is_fallback = True
+
+    def fits(self, sample: ResultSample) -> bool:
+        if not all(map(_is_zero_or_one, sample.results)):
+            return super().fits(sample)
+        adds = (op for op in sample.operations if op.f == "add" and op.type != FAIL)
+        added = {(op.key, freeze(op.value)) for op in adds if self.outcome(op) == OK}
+        return any((op.key, freeze(op.value)) not in added for op in sample.calls)
+
+
+def _end_position(op: Op) -> int:
+    if op.returned is None:
+        return NEVER
+    return op.returned
+
+
+class StrictCondition(Success):
+    """Assumes that a cas or a try-lock returns false only if its condition does not hold."""
+
+    name = "strict"
+    clause = "{f} is refused only when its condition does not hold"
+    checks_state = True
+
+    def fits(self, sample: ResultSample) -> bool:
+        results = sample.results
+        if all(map(is_integer, results)) and sample.has_null_result:
+            return False  # Numbers and nulls are stored values, not success flags.
+        if all(map(_is_zero, results)) and not _is_cas_with_only_zeros(sample):
+            return False  # If every result is zero, that is more likely the usual return code for success.
+        return all(_parse_flag_or_status_code(result) is not None for result in results)
+
+    def needs_check(self, op: Op) -> bool:
+        return self.checks_state and self.outcome(op) == FAIL
+
+    def step(self, model: Model, state: State, op: Op) -> State | None:
+        if isinstance(model, UnknownInitModel) and not model.is_known(state):
+            return state
+        if model.step(state, op) is None:
+            return state
+        return None
+
+
+def _is_zero(result: Any) -> bool:
+    return is_integer(result) and result == 0
+
+
+def _is_cas_with_only_zeros(sample: ResultSample) -> bool:
+    """Returns whether every cas returned 0, which could be a refusal, a stored value or a success code."""
+    return bool(sample.calls) and all(op.f == "cas" and _is_zero(op.result) for op in sample.calls)
+
+
+class UncheckedCondition(StrictCondition):
+    """Assumes that a cas or a try-lock returns a success flag, and may be refused for any reason."""
+
+    name = Success.name
+    clause = Success.clause
+    checks_state = False
+
+
+class RowCount(UncheckedCondition):
+    """Treats the result of a write as the number of rows that it changed, 1 or 0."""
+
+    is_fallback = True
+
+    def fits(self, sample: ResultSample) -> bool:
+        return super().fits(sample) and all(map(is_integer, sample.results))
+
+
+class ContendedCondition(StrictCondition):
+    """Assumes that a concurrent update may also make a cas or a try-lock fail, as with Redlock or Redis' WATCH."""
+
+    name = "contended"
+    clause = "{f} may also be refused because another update runs at the same time"
+    is_fallback = True
+
+    def fits(self, sample: ResultSample) -> bool:
+        return super().fits(sample) and bool(self.find_uninformative_refusals(sample))
+
+    def find_uninformative_refusals(self, sample: ResultSample) -> list[Op]:
+        refusals = [op for op in sample.calls if self.outcome(op) == FAIL]
+        updates = [op for op in sample.operations if op.f not in {"read", "get"}]
+        return find_refusals_overlapping_updates(refusals, updates)
+
+
+def find_refusals_overlapping_updates(refusals: Sequence[Op], updates: Sequence[Op]) -> list[Op]:
+    """Returns the refusals that overlap another update of their key. `updates` includes the refusals."""
+    starts: dict[Hashable, list[int]] = {}
+    ends: dict[Hashable, list[int]] = {}
+    for op in updates:
+        starts.setdefault(op.key, []).append(op.invoked)
+        if op.returned is not None:
+            ends.setdefault(op.key, []).append(op.returned)
+    for positions in (*starts.values(), *ends.values()):
+        positions.sort()
+    contended = []
+    for op in refusals:
+        # The overlapping updates are those that started before this one ended, minus those that ended before it
+        # started.
+        overlap_count = bisect_left(starts[op.key], op.returned or 0) - bisect_left(ends[op.key], op.invoked)
+        if overlap_count > 1:  # The count includes the refused update itself.
+            contended.append(op)
+    return contended
+
+
+class NoPermitLeft(StrictCondition):
+    """Assumes that a semaphore refuses an acquire only while a permit is held, whatever the number of permits."""
+
+    def step(self, model: Model, state: State, op: Op) -> State | None:
+        return state or None
+
+
+class ContendedNoPermitLeft(ContendedCondition, NoPermitLeft):
+    """Like `NoPermitLeft`, but an acquire may also lose against a concurrent update."""
+
+
+class NullIsRefusal(StrictCondition):
+    """Treats a null result as a refusal and any other result as a success, as with Redis' SET NX."""
+
+    name = "null-refused"
+    clause = "{f} returns null when its condition does not hold"
+
+    def fits(self, sample: ResultSample) -> bool:
+        return sample.has_null_result and all(map(parse_success_flag, sample.results))
+
+    def outcome(self, op: Op) -> str:
+        if op.result is None:
+            return FAIL
+        return OK
+
+
+class TokenOrFalse(StrictCondition):
+    """Assumes that a fencing lock returns its token, or false if the lock is already held."""
+
+    def fits(self, sample: ResultSample) -> bool:
+        return any(parse_success_flag(result) is False for result in sample.results)
+
+    def can_interpret_results(self, sample: ResultSample) -> bool:
+        return True
+
+    def outcome(self, op: Op) -> str:
+        if parse_success_flag(op.result) is False:
+            return FAIL
+        return OK
+
+    def step(self, model: Model, state: State, op: Op) -> State | None:
+        # The refusal is passed on as indeterminate. Otherwise a fencing lock would treat false as a token that is too
+        # small, and so wrongly accept the refusal.
+        return super().step(model, state, msgspec.structs.replace(op, type=INFO, result=None))
+
+
+class ContendedTokenOrFalse(ContendedCondition, TokenOrFalse):
+    """Like `TokenOrFalse`, but an acquire may also lose against a concurrent update."""
+
+
+class ZeroIsSuccess(Meaning):
+    """Treats 0 from an acquire as the first token or a success code. `uses_results` is set if tokens are checked."""
+
+    name = "zero-granted"
+    clause = "0 from {f} is a success"
+
+    def __init__(self, *, uses_results: bool) -> None:
+        self.uses_results = uses_results
+
+    def fits(self, sample: ResultSample) -> bool:
+        return _has_ambiguous_zero(sample)
+
+
+class ZeroIsRefusal(TokenOrFalse):
+    """Treats 0 from a try-lock as a refusal because the lock is held, and not as a token."""
+
+    name = "zero-refused"
+    clause = "{f} returns 0 when the lock is held"
+    is_fallback = True
+
+    def __init__(self, *, uses_results: bool) -> None:
+        self.uses_results = uses_results
+
+    def fits(self, sample: ResultSample) -> bool:
+        return _has_ambiguous_zero(sample)
+
+    def outcome(self, op: Op) -> str:
+        if _is_zero(op.result):
+            return FAIL
+        return super().outcome(op)
+
+
+class ContendedZeroIsRefusal(ContendedCondition, ZeroIsRefusal):
+    """Like `ZeroIsRefusal`, but an acquire may also lose against a concurrent update."""
+
+    name = "zero-contended"
+    clause = "{f} returns 0 when the lock is held or another update runs at the same time"
+
+
+def _has_ambiguous_zero(sample: ResultSample) -> bool:
+    """Returns whether an acquire returned 0, and no other result shows how the lock reports a refusal."""
+    results = sample.results
+    # Splitbrain's runs record refusals as failures, so a zero in their histories is not ambiguous.
+    if not any(_is_zero(op.result) and not op.workload for op in sample.calls):
+        return False
+    if not all(map(is_integer, results)) or (sample.has_null_result and any(results)):
+        return False
+    return isinstance(sample.model, FencingLock) or not StrictCondition().fits(sample)
+
+
+def _apply_result_as_read(model: Model, state: State | None, op: Op) -> State | None:
+    """Applies a read that returns the result of `op`. Returns None if no read can return that in this state."""
+    if state is None:
+        return None
+    read = msgspec.structs.replace(op, f="read" if "read" in model.functions else "get", value=None)
+    if model.refuses(read):
+        return None
+    return model.step(state, read)
+
+
+class _ObservedValue(Meaning):
+    """Treats the result as the whole value of the object, before or after the update."""
+
+    uses_results = True
+    checks_state = True
+
+    def __init__(self, *types: type) -> None:
+        self._types = types
+
+    def fits(self, sample: ResultSample) -> bool:
+        results = sample.results
+        if not all(type(result) in self._types for result in results):
+            return False
+        if str not in self._types:
+            return True
+        # A string may be a status as well as a value, so at least one result has to end with an appended string.
+        suffixes = tuple({op.value for op in sample.calls if op.value})
+        return any(result.endswith(suffixes) for result in results)
+
+
+class NewValue(_ObservedValue):
+    name = "new"
+    clause = "{f} returns the new value"
+
+    def step(self, model: Model, state: State, op: Op) -> State | None:
+        return _apply_result_as_read(model, model.step(state, op), op)
+
+
+class OldValue(_ObservedValue):
+    name = "old"
+    clause = "{f} returns the previous value"
+
+    def step(self, model: Model, state: State, op: Op) -> State | None:
+        before = _apply_result_as_read(model, state, op)
+        if before is None:
+            return None
+        return model.step(before, op)
+
+
+class ReplacedValue(OldValue):
+    """Assumes that a put or a delete returns the previous value, or null if there was none."""
+
+    def fits(self, sample: ResultSample) -> bool:
+        """Returns whether every result is a value that the key may have held. Stores return many other things from a
+        write.
+        """
+        if not sample.has_null_result and _is_one_status_code(sample.results) and not _is_cas_with_only_zeros(sample):
+            return False
+        finds_initial_value = any(
+            _apply_result_as_read(sample.model, sample.model.init, op) is not None for op in sample.calls
+        )
+        if not finds_initial_value and sample.calls[0].f != "cas" and OpaqueStatus().fits(sample):
+            return False
+        appended_keys = {op.key for op in sample.operations if op.f == "append"}
+        written = {(op.key, freeze(_written_value(op))) for op in sample.operations}
+        unwritten: dict[Hashable, set[Hashable]] = {}
+        for op in sample.calls:
+            if op.result is None or (op.key, freeze(op.result)) in written:
+                continue
+            if op.key in appended_keys and isinstance(op.result, str | list) and parse_success_flag(op.result) is None:
+                continue
+            if _apply_result_as_read(sample.model, sample.model.init, op) is None:
+                return False
+            unwritten.setdefault(op.key, set()).add(freeze(op.result))
+        # With an unknown initial value, each key can have had one value that nobody wrote.
+        return all(len(values) == 1 for values in unwritten.values())
+
+    def needs_check(self, op: Op) -> bool:
+        return True
+
+
+def _written_value(op: Op) -> Any:
+    if op.f == "cas" and isinstance(op.value, list | tuple) and len(op.value) == 2:
+        return op.value[1]
+    return op.value
+
+
+class ComparedValue(ReplacedValue):
+    """Assumes that a cas returns the value that it found, as compare-and-exchange instructions do."""
+
+    clause = "{f} returns the value that it found"
+
+    def outcome(self, op: Op) -> str:
+        if freeze(op.result) == freeze(op.value[0]):
+            return OK
+        return FAIL
+
+    def step(self, model: Model, state: State, op: Op) -> State | None:
+        before = _apply_result_as_read(model, state, op)
+        if before is None or self.outcome(op) == FAIL:
+            return before
+        return model.step(before, op)
+
+
+class ValueAfterCas(ReplacedValue):
+    """Assumes that a cas returns the value of the register after the call, whether or not the cas changed it."""
+
+    name = "new"
+    clause = "{f} returns the value that it left"
+
+    def outcome(self, op: Op) -> str:
+        if freeze(op.result) == freeze(op.value[1]):
+            return INFO
+        return FAIL
+
+    def step(self, model: Model, state: State, op: Op) -> State | None:
+        if isinstance(model, UnknownInitModel) and not model.is_known(state):
+            return _apply_result_as_read(model, state, op)
+        after = model.step(state, op)
+        if after is None:
+            after = state  # The comparison failed.
+        return _apply_result_as_read(model, after, op)
+
+
+class _DerivedValue(Meaning):
+    """Base class for results that are computed from the state, such as a length. The initial state must be known."""
+
+    uses_results = True
+    checks_state = True
+
+    def fits(self, sample: ResultSample) -> bool:
+        return self.can_interpret_results(sample)
+
+    def can_interpret_results(self, sample: ResultSample) -> bool:
+        return not isinstance(sample.model, UnknownInitModel) and all(
+            map(self._has_expected_result_type, sample.results)
+        )
+
+    def _has_expected_result_type(self, result: Any) -> bool:
+        return _is_zero_or_one(result)
+
+
+class NewLength(_DerivedValue):
+    name = "length"
+    clause = "{f} returns the new length"
+
+    def _has_expected_result_type(self, result: Any) -> bool:
+        return is_integer(result)
+
+    def step(self, model: Model, state: State, op: Op) -> State | None:
+        after = model.step(state, op)
+        if after is not None and op.result in _possible_lengths(model, after):
+            return after
+        return None
+
+
+class Index(NewLength):
+    name = "index"
+    clause = "{f} returns the position at which it appended"
+
+    def step(self, model: Model, state: State, op: Op) -> State | None:
+        if op.result in _possible_lengths(model, state):
+            return model.step(state, op)
+        return None
+
+
+def _possible_lengths(model: Model, state: State) -> set[int]:
+    """Returns the length of a list, or the lengths of a string in characters and in bytes."""
+    if isinstance(state, str):
+        return {len(state), len(state.encode())}
+    elements = state
+    if "get" in model.functions:  # The state of a key-value store wraps its value in a tuple.
+        elements = state[0]
+        if elements is None:
+            elements = ()
+    if is_frozen_list(elements):
+        return {len(elements)}
+    return set()
+
+
+class Existed(_DerivedValue):
+    name = "existed"
+    clause = "{f} returns whether the key existed"
+
+    def fits(self, sample: ResultSample) -> bool:
+        # The models do not distinguish an empty value from a missing key.
+        empty_values: list[str | None] = [None]
+        if isinstance(sample.model, KeyValueStrings):
+            empty_values.append("")
+        writes = (op for op in sample.operations if op.f in {"write", "put", "cas", "append"})
+        if any(_written_value(op) in empty_values for op in writes):
+            return False
+        return super().fits(sample)
+
+    def step(self, model: Model, state: State, op: Op) -> State | None:
+        if bool(op.result) == _key_exists(state):
+            return model.step(state, op)
+        return None
+
+
+class Replaced(Existed):
+    """Assumes that a write returns whether the key already existed.
+
+    Most stores acknowledge every write with true or 1, so this meaning only fits if both results occur.
+    """
+
+    def fits(self, sample: ResultSample) -> bool:
+        return super().fits(sample) and len(set(sample.results)) == 2
+
+
+class Created(Replaced):
+    name = "created"
+    clause = "{f} returns whether it created the key"
+
+    def step(self, model: Model, state: State, op: Op) -> State | None:
+        if bool(op.result) != _key_exists(state):
+            return model.step(state, op)
+        return None
+
+
+class Added(_DerivedValue):
+    name = "added"
+    clause = "{f} returns whether the element was new"
+
+    def step(self, model: Model, state: State, op: Op) -> State | None:
+        if bool(op.result) == (freeze(op.value) not in state):
+            return model.step(state, op)
+        return None
+
+
+def _is_zero_or_one(result: Any) -> bool:
+    return isinstance(result, int) and result in {0, 1}
+
+
+def _key_exists(state: State) -> bool:
+    return state not in {"", (None,)}

@@ -1,0 +1,446 @@
+"""Finds where a history records versions and conditions, and parses each operation into a `VersionedCall`.
+
+APIs have many spellings for the same few concepts. A version is called `version`, `ETag` or `mod_revision`, and appears
+in an extra field, in a map next to the value, or at the end of a tuple. A refusal is a failure with an error such as
+412, a result such as `ErrVersion`, or false. The model `versioned` only sees `VersionedCall`s.
+"""
+
+from __future__ import annotations
+
+import enum
+import re
+from collections.abc import Hashable, Iterable, Mapping, Sequence
+from functools import lru_cache
+from typing import Any, NamedTuple
+
+from ..history import FAIL, INFO, OK, Op, freeze
+from .base import is_integer
+from .http_statuses import USUAL_STATUSES
+from .update_result_meanings import parse_success_flag
+
+READS = frozenset({"get", "read", "head"})
+CREATES = frozenset({"create", "insert", "setnx", "put_if_absent", "put-if-absent", "putifabsent"})
+WRITES = CREATES | {"put", "write", "set", "update", "replace", "cas"}
+DELETES = frozenset({"delete", "remove"})
+
+VERSION_NAMES = ("etag", "version", "mod_revision", "resource_version", "modify_index", "revision", "rev", "generation")
+"""In the order of preference, for a history that has several of them."""
+_MATCH_NAMES = (
+    *("if_match", "if_version", "if_revision", "if_generation_match"),
+    *("expected_version", "expected_etag", "expected_revision", "prev_version", "prev_revision"),
+)
+_VERSION_NAMES_BY_WORD = {
+    "version": ("version", "resource_version"),
+    "revision": ("mod_revision", "revision", "rev"),
+    "generation": ("generation",),
+}
+"""A condition such as `if_revision` refers to one of these, even if the responses also have ETags or other versions."""
+_NONE_MATCH_NAMES = ("if_none_match", "if_absent", "if_not_exists")
+_ERROR_NAMES = ("err", "error")
+_STATUS_NAMES = (*_ERROR_NAMES, "status", "status_code", "code")
+_VALUE_NAMES = ("value", "val", "data", "body")
+_ANY = "*"
+_ANY_ZOOKEEPER_VERSION = -1
+_NO_ERROR = frozenset({"", "-", "0", "ok", "no", "false", "none", "null", "nil", "<nil>"})
+
+
+def _list_case_style_variants(name: str) -> set[str]:
+    """Returns a snake_case name in all common styles, such as if_match, If-Match, ifMatch and :if-match."""
+    words = name.split("_")
+    capitalized = [word.capitalize() for word in words]
+    spellings = {name, name.upper(), "-".join(words), "".join(words), "".join(capitalized), "-".join(capitalized)}
+    spellings |= {words[0] + "".join(capitalized[1:])}
+    spellings |= {spelling.replace("Etag", "ETag") for spelling in spellings}
+    return spellings | {f":{spelling}" for spelling in spellings}  # The variants with a leading colon are EDN keywords.
+
+
+_CANONICAL_NAMES = {
+    spelling: name
+    for name in (*VERSION_NAMES, *_MATCH_NAMES, *_NONE_MATCH_NAMES, *_STATUS_NAMES, *_VALUE_NAMES, "key")
+    for spelling in _list_case_style_variants(name)
+} | {"eTag": "etag"}
+_PROTOCOL_NAMES = frozenset({*VERSION_NAMES, *_MATCH_NAMES, *_NONE_MATCH_NAMES, *_STATUS_NAMES})
+FIELDS = frozenset({"value", *(spelling for spelling, name in _CANONICAL_NAMES.items() if name in _PROTOCOL_NAMES)})
+"""The extra fields that a `VersionLayout` reads. "value" is the value of a failed operation's completion."""
+
+
+class CallOutcome(enum.StrEnum):
+    """The outcome that a response reports. The model stores it in `Op.error` when it changes an operation to `fail`."""
+
+    APPLIED = "applied"  # For a read, this means that the store returned the key's state.
+    REFUSED = "the condition did not hold"
+    MISSING = "the key did not exist"
+    # This is the outcome of a delete that returned false.
+    DECLINED = "the key did not exist, or the condition did not hold"
+    FAILED = "failed"  # The call failed for a reason that says nothing about the key.
+    UNKNOWN = "unknown"
+
+
+class ConditionKind(enum.Enum):
+    """The test that a condition applies to the key. The values complete the phrase "if the key ..." in messages."""
+
+    EQUALS = "has"
+    DIFFERS = "does not have"
+    # The client proposes the new version, and the current version must be the one before it.
+    PRECEDES = "is just before"
+    EXISTS = "exists"
+    ABSENT = "does not exist"
+
+
+class VersionCondition(NamedTuple):
+    test: ConditionKind
+    version: Hashable = None
+
+
+class VersionedCall(NamedTuple):
+    """An operation in the model's terms. `value` was written or read, and `version` is the one in the response."""
+
+    conditions: tuple[VersionCondition, ...]
+    outcome: CallOutcome
+    value: Hashable = None
+    version: Hashable = None
+
+
+_INDETERMINATE_PATTERN = re.compile(r"maybe|indeterminate")
+_OUTCOME_PATTERNS = (
+    (CallOutcome.UNKNOWN, _INDETERMINATE_PATTERN),
+    # S3 uses these errors to report a race with another request, so the condition may have held.
+    (CallOutcome.FAILED, re.compile(r"conditionalrequestconflict|transactionconflict|unsupported")),
+    (CallOutcome.MISSING, re.compile(r"nosuch(key|object)|(key|object)(notfound|doesnotexist)|#404")),
+    (CallOutcome.REFUSED, re.compile(r"condition(al)?(check)?failed|#(304|409|412)")),
+    # Errors such as "leader not found" or "stale leader" contain the words below, but say nothing about the key.
+    (CallOutcome.UNKNOWN, re.compile(r"leader|quorum|host|region|shard|replica|route|session|available|connection")),
+    (CallOutcome.UNKNOWN, re.compile(r"protocol|checksum|certificate|credential|#(40[138]|429|5\d\d)")),
+    (CallOutcome.MISSING, re.compile(r"no(such)?(key|node|object)|notfound|notexist|missing")),
+    (CallOutcome.REFUSED, re.compile(r"version|revision|etag|condition|conflict|mismatch|exists|stale|notmodified")),
+    (CallOutcome.REFUSED, re.compile(r"wronglastseq|cas(failed|refused)")),
+    (CallOutcome.APPLIED, re.compile(r"#20[014]|^(ok|success|created|stored|deleted)$")),
+    (CallOutcome.UNKNOWN, re.compile(r"timeout|timedout|unknown|#4\d\d")),
+)
+"""The first matching pattern decides. A text is first reduced to its lowercase letters and digits, followed by `#` and
+its HTTP status code if it has one."""
+_HTTP_CODE = re.compile(r"\W*(?:http[\W_]*)?(\d{3})(?![a-z0-9]|-[0-9a-f]{4})", re.IGNORECASE)
+"""Matches a leading HTTP status code, but not an ETag or a UUID that merely starts with three digits."""
+_STATUS_STRING = re.compile(r"OK|Err[A-Z]\w*")
+
+
+@lru_cache(maxsize=1024)
+def _outcome_of_text(text: str) -> CallOutcome | None:
+    letters = re.sub(r"[^a-z0-9]", "", text.lower())
+    code = _HTTP_CODE.match(text)
+    if code is not None:
+        letters += f"#{code[1]}"
+    return next((outcome for outcome, pattern in _OUTCOME_PATTERNS if pattern.search(letters)), None)
+
+
+def is_error_field_set(content: Any) -> bool:
+    """Returns whether the content of a field named `error` reports one."""
+    return bool(content) and str(content).strip().lower() not in _NO_ERROR
+
+
+def _normalize_version(version: Any) -> Hashable:
+    """Returns a version in the form in which versions are compared: 7, "7" and W/"7" are the same."""
+    if not isinstance(version, str):
+        return freeze(version)
+    text = version.removeprefix("W/").strip('"')
+    if re.fullmatch(r"0|-?[1-9][0-9]{0,18}", text):
+        return int(text)
+    return text
+
+
+def _extract_protocol_fields(mapping: Any) -> dict[str, Any]:
+    """Returns the entries of a map that have one of the known names, by their canonical names."""
+    if not isinstance(mapping, Mapping):
+        return {}
+    named = ((_CANONICAL_NAMES.get(name), part) for name, part in mapping.items())
+    return {name: part for name, part in named if name is not None and part is not None}
+
+
+def _get_first_present_field(parts: Mapping[str, Any], names: Iterable[str]) -> Any:
+    return next((parts[name] for name in names if name in parts), None)
+
+
+def is_tuple_ending_with_status(result: Any) -> bool:
+    """Returns whether a result is a tuple such as ("a", 1, "OK") or ("ErrVersion",)."""
+    if not isinstance(result, list | tuple) or len(result) not in {1, 3}:
+        return False
+    return isinstance(result[-1], str) and _STATUS_STRING.fullmatch(result[-1]) is not None
+
+
+def _is_versioned_pair(value: Any) -> bool:
+    return isinstance(value, list | tuple) and len(value) == 2 and is_integer(_normalize_version(value[1]))
+
+
+class ParsedPayload(NamedTuple):
+    """A request or a response, split into the stored value and the parts that belong to the protocol."""
+
+    value: Any
+    parts: dict[str, Any]
+    unused: Sequence[Any] = ()  # These are the names of the other entries beside the value.
+
+
+class VersionLayout:
+    """Knows where one history records versions and conditions, and parses its operations.
+
+    A version next to a written value is usually the one that the client expects to replace. But in a table, where one
+    row holds both the request and the response, it can also be the version that the write created. Set
+    `versions_are_new` for that meaning.
+
+    The revision in the response to a read is usually the key's. In etcd's response header it is the whole store's,
+    which says nothing about the key. Set `reads_have_store_revision` for that meaning.
+    """
+
+    def __init__(
+        self, operations: Sequence[Op] = (), *, versions_are_new: bool = False, reads_have_store_revision: bool = False
+    ) -> None:
+        self.versions_are_new = versions_are_new
+        self.reads_have_store_revision = reads_have_store_revision
+        outer_names = {
+            name
+            for op in operations
+            for name in (*_extract_protocol_fields(op.fields), *_extract_protocol_fields(op.result_fields))
+        }
+        # If versions are in extra fields, then values are the user's data, even if they have an entry "version".
+        self.has_inline_versions = outer_names.isdisjoint(VERSION_NAMES)
+        self._has_inline_conditions = self.has_inline_versions or not any(
+            _extract_protocol_fields(op.fields) for op in operations if op.f not in READS
+        )
+        updates = [op for op in operations if op.f in WRITES]
+        self._has_pairs = outer_names.isdisjoint((*VERSION_NAMES, *_MATCH_NAMES)) and all(
+            _is_versioned_pair(op.value) for op in updates
+        )
+        requests = [self.parse_request(op).parts for op in operations]
+        responses = [self.parse_response(op).parts for op in operations]
+        self.names = {name for parts in (*requests, *responses) for name in parts}
+        self.version_name = _choose_version_name(self.names)
+        self.has_match_conditions = not self.names.isdisjoint(_MATCH_NAMES)
+        self.has_conditions = self.has_match_conditions or not self.names.isdisjoint(_NONE_MATCH_NAMES)
+        self._results_are_versions = False
+        self._results_are_counts = False
+        self._results_are_statuses = False
+        self._results_are_values = False
+        self._setnx_acknowledges = any(op.f == "setnx" and parse_success_flag(op.result) for op in operations)
+        self._classify_results(operations)
+
+    def _classify_results(self, operations: Sequence[Op]) -> None:
+        """Decides whether the plain results of updates are versions, row counts, HTTP statuses or stored values."""
+        results = {
+            _normalize_version(result) for result in map(self.get_informative_result, operations) if result is not None
+        }
+        calls = [self.parse_call(op) for op in operations]
+        versions = {call.version for call in calls} | {test.version for call in calls for test in call.conditions}
+        values = {_normalize_version(self.parse_request(op).value) for op in operations if op.f in WRITES}
+        self._results_are_counts = bool(results) and results <= {0, 1}
+        if not self._results_are_counts:
+            self._results_are_versions = not results.isdisjoint(versions) and not results <= values
+            self._results_are_statuses = not self._results_are_versions and results <= USUAL_STATUSES
+            only_creates = all(op.f in CREATES for op in operations if self.get_informative_result(op) is not None)
+            self._results_are_values = only_creates and results <= values and not self._results_are_statuses
+
+    def get_informative_result(self, op: Op) -> Any:
+        """Returns the result of a successful update, unless it is empty, a copy of the argument or a status."""
+        if op.f in READS or op.type != OK:
+            return None
+        result = self.parse_response(op).value
+        if (
+            result == ""
+            or parse_success_flag(result) is not None
+            or freeze(result) == freeze(self.parse_request(op).value)
+        ):
+            return None
+        if _is_non_numeric_text(result) and _outcome_of_text(result):
+            return None
+        return result
+
+    def uses_plain_results(self) -> bool:
+        return self._results_are_versions or self._results_are_counts or self._results_are_statuses
+
+    def parse_request(self, op: Op) -> ParsedPayload:
+        payload = ParsedPayload(op.value, {})
+        if op.f in WRITES and self._has_pairs:
+            payload = ParsedPayload(op.value[0], {"version": op.value[1]})
+        elif (
+            op.f in DELETES
+            and self._has_pairs
+            and is_integer(_normalize_version(op.value))
+            and freeze(op.value) != op.key
+        ):
+            payload = ParsedPayload(None, {"version": op.value})
+        elif self._has_inline_conditions:
+            payload = _split_payload(op.value)
+        return payload._replace(parts=_extract_protocol_fields(op.fields) | payload.parts)
+
+    def parse_response(self, op: Op) -> ParsedPayload:
+        outer = _extract_protocol_fields(op.result_fields)
+        if op.type == OK:
+            result = op.result
+        else:
+            result = outer.pop("value", None)
+        payload = ParsedPayload(result, {})
+        if op.f not in READS and freeze(result) == freeze(op.value):
+            payload = ParsedPayload(None, {})  # The response only repeats the request, so it carries no information.
+        elif is_tuple_ending_with_status(result) and len(result) == 1:
+            payload = ParsedPayload(None, {"status": result[0]})
+        elif is_tuple_ending_with_status(result):
+            payload = ParsedPayload(result[0], {"version": result[1], "status": result[2]})
+        elif op.f in READS and self._has_pairs and _is_versioned_pair(result):
+            payload = ParsedPayload(result[0], {"version": result[1]})
+        elif self.has_inline_versions or op.f not in READS:
+            payload = _split_payload(result)
+        return payload._replace(parts=outer | payload.parts)
+
+    def written_version(self, op: Op) -> Hashable:
+        """Returns the version that an update's request names without saying whether it is expected or new."""
+        if op.f in READS or self.has_match_conditions:
+            return None
+        return _normalize_version(self.parse_request(op).parts.get(self.version_name))
+
+    def parse_call(self, op: Op) -> VersionedCall:
+        request, response = self.parse_request(op), self.parse_response(op)
+        outcome = self._infer_outcome(op, request, response)
+        conditions = _explicit_conditions(op, request.parts)
+        version = _normalize_version(response.parts.get(self.version_name))
+        requested = _normalize_version(request.parts.get(self.version_name))
+        if op.f in READS or self.has_match_conditions or self.versions_are_new:
+            if version is None:
+                version = requested
+            if outcome is CallOutcome.REFUSED and op.f in WRITES and not conditions and requested is not None:
+                conditions.append(VersionCondition(ConditionKind.PRECEDES, requested))
+        elif requested is not None and requested != _ANY_ZOOKEEPER_VERSION:
+            conditions.append(VersionCondition(ConditionKind.EQUALS, requested))
+            if version == requested:
+                version = None  # The response only repeats the version from the request.
+        if version is None and self._results_are_versions:
+            version = _normalize_version(self.get_informative_result(op))
+        if self.ignores_response_version(op):
+            version = None
+        if outcome is not CallOutcome.APPLIED:
+            if op.f in WRITES:
+                return VersionedCall(tuple(conditions), outcome, freeze(request.value))
+            return VersionedCall(tuple(conditions), outcome)
+        if op.f in DELETES:
+            return VersionedCall(tuple(conditions), outcome, None, version)
+        if op.f == "head" and self._reports_existence(op, request, response):
+            return VersionedCall((*conditions, VersionCondition(ConditionKind.EXISTS)), outcome, None, version)
+        if op.f in READS:
+            return VersionedCall(tuple(conditions), outcome, freeze(response.value), version)
+        return VersionedCall(tuple(conditions), outcome, freeze(request.value), version)
+
+    def ignores_response_version(self, op: Op) -> bool:
+        """Returns whether the version in this response is ignored, because it is the whole store's revision."""
+        return self.reads_have_store_revision and op.f in READS and op.f != "head"
+
+    def _reports_existence(self, op: Op, request: ParsedPayload, response: ParsedPayload) -> bool:
+        """Returns whether a successful HEAD request returned true or a status, and no value."""
+        return response.value is True or (
+            response.value is None and bool(self._collect_statuses(op, request, response))
+        )
+
+    def reported_version(self, op: Op) -> Hashable:
+        return _normalize_version(self.parse_response(op).parts.get(self.version_name))
+
+    def _collect_statuses(self, op: Op, request: ParsedPayload, response: ParsedPayload) -> list[Any]:
+        """Returns every part of the operation that may be a status or an error."""
+        statuses = [
+            op.error,
+            _get_first_present_field(response.parts, _STATUS_NAMES),
+            _get_first_present_field(request.parts, _STATUS_NAMES),
+        ]
+        is_text = _is_non_numeric_text(response.value)
+        is_code = self._results_are_statuses and self.get_informative_result(op) is not None
+        if op.type != OK or is_code or (is_text and (op.f not in READS or response.value.startswith("Err"))):
+            statuses.append(response.value)
+        return [status for status in statuses if status is not None]
+
+    def _reports_existing_key(self, op: Op) -> bool:
+        """Recognizes null from Redis' SET NX, and the present value from a put-if-absent."""
+        if op.result is None:
+            return op.f == "setnx" and self._setnx_acknowledges and not op.result_fields
+        return self._results_are_values and self.get_informative_result(op) is not None
+
+    def _infer_outcome(self, op: Op, request: ParsedPayload, response: ParsedPayload) -> CallOutcome:
+        if op.type == INFO:
+            return CallOutcome.UNKNOWN
+        if isinstance(op.error, CallOutcome):
+            return op.error
+        texts = [str(status) for status in self._collect_statuses(op, request, response)]
+        reported = next(filter(None, map(_outcome_of_text, texts)), None)
+        if op.type == FAIL:
+            # The recorder marked the operation as failed. Only an error that explicitly says "maybe" overrides that.
+            if any(_INDETERMINATE_PATTERN.search(text.lower()) for text in texts):
+                return CallOutcome.UNKNOWN
+            if reported in {CallOutcome.REFUSED, CallOutcome.MISSING}:
+                return reported
+            return CallOutcome.FAILED
+        if reported is not None:
+            return reported
+        if any(text != "OK" and _STATUS_STRING.fullmatch(text) for text in texts):
+            return CallOutcome.UNKNOWN
+        if any(
+            is_error_field_set(error)
+            for error in (op.error, _get_first_present_field(response.parts | request.parts, _ERROR_NAMES))
+        ):
+            return CallOutcome.UNKNOWN
+        if op.f == "head" and response.value is False:
+            return CallOutcome.MISSING
+        if self._reports_existing_key(op):
+            return CallOutcome.REFUSED
+        is_zero_rows = self._results_are_counts and is_integer(response.value) and response.value == 0
+        if op.f in READS or not (is_zero_rows or parse_success_flag(response.value) is False):
+            return CallOutcome.APPLIED
+        if op.f in DELETES:
+            return CallOutcome.DECLINED
+        return CallOutcome.REFUSED
+
+
+def _choose_version_name(names: set[str]) -> str:
+    """Returns which of the names in a history holds the versions, or an empty string if none does."""
+    words = [word for name in _MATCH_NAMES if name in names for word in name.split("_")]
+    named_by_conditions = [name for word in words for name in _VERSION_NAMES_BY_WORD.get(word, ())]
+    return next((name for name in (*named_by_conditions, *VERSION_NAMES) if name in names), "")
+
+
+def _split_payload(content: Any) -> ParsedPayload:
+    """Splits a map such as {"value": "a", "version": 3}. Without an entry for the value, the rest is the value."""
+    if not isinstance(content, Mapping):
+        return ParsedPayload(content, {})
+    parts = {name: part for name, part in _extract_protocol_fields(content).items() if name in _PROTOCOL_NAMES}
+    rest = {name: part for name, part in content.items() if _CANONICAL_NAMES.get(name) not in _PROTOCOL_NAMES}
+    value_name = next((name for name in rest if _CANONICAL_NAMES.get(name) in _VALUE_NAMES), None)
+    if value_name is not None and (len(rest) < len(content) or len(rest) == 1):
+        unused = [name for name in rest if name != value_name and _CANONICAL_NAMES.get(name) != "key"]
+        return ParsedPayload(rest[value_name], parts, unused)
+    if parts.keys() <= set(_STATUS_NAMES) and rest:
+        # The map is a stored document that happens to have an entry such as "status".
+        return ParsedPayload(content, {})
+    for name, part in content.items():
+        if _CANONICAL_NAMES.get(name) in {"status", "code"} and part is not None and not _is_status(part):
+            rest[name] = part  # This status belongs to the stored document, such as "paid", and not to the protocol.
+            parts.pop(_CANONICAL_NAMES[name], None)
+    return ParsedPayload(rest or None, parts)
+
+
+def _is_non_numeric_text(result: Any) -> bool:
+    """Returns whether a result is a text other than a number, which could be a version."""
+    return isinstance(result, str) and not result.strip('"').isdigit()
+
+
+def _is_status(content: Any) -> bool:
+    text = str(content)
+    return content == 0 or _outcome_of_text(text) is not None or _STATUS_STRING.fullmatch(text) is not None
+
+
+def _explicit_conditions(op: Op, parts: Mapping[str, Any]) -> list[VersionCondition]:
+    """Returns the conditions that the function or the names of the request's parts state explicitly."""
+    conditions = []
+    match = _normalize_version(_get_first_present_field(parts, _MATCH_NAMES))
+    if match == _ANY:
+        conditions.append(VersionCondition(ConditionKind.EXISTS))
+    elif match is not None and match != _ANY_ZOOKEEPER_VERSION:
+        conditions.append(VersionCondition(ConditionKind.EQUALS, match))
+    none_match = _get_first_present_field(parts, _NONE_MATCH_NAMES)
+    if op.f in CREATES or none_match == _ANY or parse_success_flag(none_match):
+        conditions.append(VersionCondition(ConditionKind.ABSENT))
+    elif none_match not in (None, "") and parse_success_flag(none_match) is None:
+        conditions.append(VersionCondition(ConditionKind.DIFFERS, _normalize_version(none_match)))
+    return conditions

@@ -1,0 +1,755 @@
+"""Models a key-value store with versions and conditional writes: ETags, version numbers or revisions.
+
+A history does not always reveal the version that a write created, for example after a timeout. The state then holds
+what is known about it, a lower bound and some excluded versions, until a response or a condition reveals it.
+`version_field_parsing.py` parses the operations.
+"""
+
+from __future__ import annotations
+
+import copy
+import enum
+from collections import Counter
+from collections.abc import Hashable, Iterator, Mapping, Sequence
+from itertools import islice
+from typing import Any, NamedTuple
+
+import msgspec
+
+from ..history import FAIL, INFO, OK, ColumnarOperations, History, Op, freeze
+from ..ignored_input import Ignored, IgnoredKind
+from ..values import thaw
+from .base import Model, ModelError, Start, State, format_frozen_value, is_integer
+from .history_interpretation import Interpretation, MeaningChoice, make_ignored_results_record
+from .registers import Register
+from .update_result_meanings import find_refusals_overlapping_updates
+from .version_field_parsing import (
+    CREATES,
+    DELETES,
+    FIELDS,
+    READS,
+    VERSION_NAMES,
+    WRITES,
+    CallOutcome,
+    ConditionKind,
+    VersionCondition,
+    VersionedCall,
+    VersionLayout,
+    is_tuple_ending_with_status,
+)
+
+_SAMPLE_SIZE = 1000
+"""The number of operations whose values show whether a history without extra fields has versions."""
+_MIN_OPS_TO_RELAX = 500
+"""Smaller histories are searched quickly enough, and their violations are better explained in terms of versions."""
+_NO_VERSION = (0, "")
+"""The versions that stand for a missing key."""
+_REFUSALS = frozenset({CallOutcome.REFUSED, CallOutcome.MISSING, CallOutcome.DECLINED})
+
+
+class Numbering(enum.StrEnum):
+    """Says how a version changes with each write: by exactly 1, by any increase, or without any order."""
+
+    COUNTER = "counter"
+    GROWING = "growing"
+    OPAQUE = "opaque"
+
+
+_CLAUSES = {
+    "version": {
+        "counter": "each write adds 1 to the version of its key",
+        "growing": "versions only have to grow",
+        "opaque": "versions are tags without an order",
+    },
+    "written-version": {
+        "expected": "the version given with a write is the one that it expects to replace",
+        "new": "the version given with a write is the one that it creates",
+    },
+    "read-revision": {
+        "key": "a read returns the revision of its key",
+        "store": "a read returns the revision of the whole store",
+    },
+    "refusal": {
+        "strict": "a write is refused only when its condition does not hold",
+        "contended": "a write may also be refused because another one runs at the same time",
+        "ignored": "a write may be refused for any reason",
+    },
+}
+MEANING_NAMES = {subject: list(clauses) for subject, clauses in _CLAUSES.items()}
+
+
+class SpecialValue(enum.Enum):
+    """A placeholder for the value of a key that is missing, or whose value is not known."""
+
+    NEVER_WRITTEN = "no such key"
+    DELETED = "no such key (deleted)"
+    UNSEEN = "a value that nobody read"
+    ANY_VALUE = "an unknown value"
+    ANYTHING = "an initial state that no response has revealed"
+
+
+class HiddenVersion(msgspec.Struct, frozen=True):
+    """A version that no response has revealed."""
+
+    at_least: int | None = None
+    excluded: frozenset[Hashable] = frozenset()
+
+    def can_be(self, version: Hashable) -> bool:
+        if self.at_least is not None and isinstance(version, int) and version < self.at_least:
+            return False
+        return version not in self.excluded
+
+
+class VersionedEntry(NamedTuple):
+    """The state of a key."""
+
+    value: Hashable
+    version: Hashable = None
+
+    @property
+    def exists(self) -> bool:
+        return self.value not in {SpecialValue.NEVER_WRITTEN, SpecialValue.DELETED}
+
+
+class Versioned(Model):
+    """Keys with versions: conditional puts and deletes by ETag or version number, their refusals, and reads.
+
+    `step` only works on the copies that `interpretations` returns, which know the layout and numbering of one history.
+    """
+
+    name = "versioned"
+    functions = READS | WRITES | DELETES
+    fields = FIELDS
+
+    def __init__(self, init: Any = None, name: str = "versioned") -> None:
+        self.name = name
+        self.init = _initial_entry(init)
+        self.layout = VersionLayout()
+        self.numbering = Numbering.OPAQUE
+        self.first_version = 1
+        self.versions_are_known = False  # True if counting the writes gives every version.
+        # The keys of the next dict, and the elements of the three sets, are (key, version) or (key, value) pairs.
+        self.values_by_version: Mapping[Hashable, set[Hashable]] = {}
+        self.tombstones: set[Hashable] = set()  # the versions of deletes
+        self.unseen_values: set[Hashable] = set()  # the values that only occur in one indeterminate write
+        self.unversioned_values: set[Hashable] = set()  # the values of writes whose version was not recorded
+        self.calls: dict[int, tuple[Op, VersionedCall]] = {}  # the parsed operations, by `id(op)`
+
+    def suits(self, history: History) -> bool:
+        """Returns whether the history clearly has versions or conditions, which a plain register would ignore."""
+        functions = set(history.functions())
+        if not functions <= self.functions or not _may_have_versions(history):
+            return False
+        operations = list(history)
+        layout = VersionLayout(operations)
+        if layout.has_conditions:
+            return True
+        if not functions.isdisjoint(CREATES):
+            return not _reads_return_collections(layout, operations)
+        if any(is_tuple_ending_with_status(op.result) for op in operations if op.f in READS) and layout.version_name:
+            return True
+        calls = [layout.parse_call(op) for op in operations]
+        if any(call.outcome is CallOutcome.REFUSED and call.conditions for call in calls):
+            return True
+        versions = _collect_versions(calls)
+        # Versions under other names are metadata: the version of a schema or of the server, or the store's revision.
+        if layout.version_name not in {"etag", "version"} or not versions:
+            return False
+        is_constant = len(versions) == 1 and versions != {0}
+        if layout.version_name == "version" and (is_constant or not all(map(is_integer, versions))):
+            return False
+        return not (layout.has_inline_versions and _reads_return_what_was_written(operations))
+
+    def prepared(self, history: History) -> Model:
+        """Returns the model unchanged. Overriding this makes `needs_whole_history` true, which `interpretations`
+        requires.
+        """
+        return self
+
+    def interpretations(self, history: History) -> list[Interpretation]:
+        """Returns the possible interpretations, fallbacks last. Raises `ModelError` for a meaning that does not fit."""
+        operations = list(history)
+        candidates = []
+        for layout, layout_choices, is_unusual_layout in self._candidate_layouts(operations):
+            calls = [layout.parse_call(op) for op in operations]
+            typed_ops = [_with_implied_type(op, call) for op, call in zip(operations, calls, strict=True)]
+            ignored = _list_ignored_input(layout, operations, calls)
+            models = [
+                self._configure_copy(layout, numbering, typed_ops, calls)
+                for numbering in self._candidate_numberings(layout, calls)
+            ]
+            relaxed = None
+            if len(typed_ops) >= _MIN_OPS_TO_RELAX:
+                relaxed = models[0].as_register(typed_ops)
+            for rank, model in enumerate(models):
+                for refusal, checked in self._refusal_variants(model, typed_ops):
+                    choices = [
+                        *layout_choices,
+                        _make_meaning_choice("version", model.numbering),
+                        _make_meaning_choice("refusal", refusal),
+                    ]
+                    is_lenient = refusal != self.meanings.get("refusal", "strict")
+                    is_fallback = is_unusual_layout or rank > 0 or is_lenient
+                    candidates.append(Interpretation(History(checked), model, choices, ignored, is_fallback, relaxed))
+        return sorted(candidates, key=lambda reading: reading.is_fallback)
+
+    def _candidate_layouts(self, operations: Sequence[Op]) -> Iterator[tuple[VersionLayout, list[MeaningChoice], bool]]:
+        """Yields each plausible location of versions in the history, with the guesses it makes and whether it is a
+        fallback.
+        """
+        for layout, choices, is_fallback in self._candidate_write_layouts(operations):
+            revisions = (layout.parse_call(op).version for op in operations if op.f in READS)
+            if layout.version_name != "revision" or not any(map(is_integer, revisions)):
+                yield layout, choices, is_fallback
+                continue
+            chosen = self.meanings.get("read-revision")
+            if chosen != "store":
+                yield layout, [*choices, _make_meaning_choice("read-revision", "key")], is_fallback
+            if chosen != "key":
+                store_layout = VersionLayout(
+                    operations, versions_are_new=layout.versions_are_new, reads_have_store_revision=True
+                )
+                yield (
+                    store_layout,
+                    [*choices, _make_meaning_choice("read-revision", "store")],
+                    is_fallback or chosen is None,
+                )
+
+    def _candidate_write_layouts(
+        self, operations: Sequence[Op]
+    ) -> Iterator[tuple[VersionLayout, list[MeaningChoice], bool]]:
+        """Yields one `VersionLayout` for each possible meaning of an unlabeled version in a write request."""
+        layout = VersionLayout(operations)
+        ambiguous = [op for op in operations if layout.written_version(op) is not None]
+        if not ambiguous:
+            yield layout, [], False
+            return
+        calls = [layout.parse_call(op) for op in ambiguous]
+        if "written-version" in self.meanings:
+            names = [self.meanings["written-version"]]
+        elif any(call.version is not None for call in calls):
+            # The responses hold the new versions, so the version in a request must be the expected one.
+            names = ["expected"]
+        else:
+            names = ["expected", "new"]
+        # A table row does not show whether its version belongs to the request or the response, unless such a write was
+        # refused.
+        are_equally_likely = not layout.has_inline_versions and all(call.outcome not in _REFUSALS for call in calls)
+        for name in names:
+            choice = _make_meaning_choice("written-version", name)._replace(
+                is_guess=len(names) > 1 and are_equally_likely
+            )
+            is_fallback = name != names[0] and not are_equally_likely
+            yield VersionLayout(operations, versions_are_new=name == "new"), [choice], is_fallback
+
+    def _candidate_numberings(self, layout: VersionLayout, calls: Sequence[VersionedCall]) -> list[Numbering]:
+        """Returns the numberings that fit the names and the values of the versions, the most likely first."""
+        are_numbers = all(map(is_integer, _collect_versions(calls) - {""}))
+        if "version" in self.meanings:
+            numbering = Numbering(self.meanings["version"])
+            if numbering is not Numbering.OPAQUE and not are_numbers:
+                raise ModelError(f"--meaning version={numbering} needs versions that are whole numbers")
+            return [numbering]
+        if not are_numbers or layout.version_name == "etag" or "expected_etag" in layout.names:
+            return [Numbering.OPAQUE]
+        if layout.version_name:
+            names = {layout.version_name}
+        else:
+            names = layout.names
+        if any(name.endswith("version") and name != "resource_version" for name in names):
+            return [Numbering.COUNTER, Numbering.GROWING]
+        if layout.names <= {"if_match", "if_none_match"}:
+            return [Numbering.OPAQUE]
+        return [Numbering.GROWING]
+
+    def _configure_copy(
+        self, layout: VersionLayout, numbering: Numbering, operations: Sequence[Op], calls: Sequence[VersionedCall]
+    ) -> Versioned:
+        """Returns a copy of the model that is set up for one history, layout and numbering."""
+        model = copy.copy(self)
+        model.layout = layout
+        model.numbering = numbering
+        deleted_keys = {op.key for op in operations if op.f in DELETES}
+        values_by_version: dict[Hashable, set[Hashable]] = {}
+        tombstones: set[Hashable] = set()
+        first_version = 1
+        for op, call in zip(operations, calls, strict=True):
+            if call.version is None:
+                continue
+            if call.version == 0 and (op.f in WRITES or call.value not in {None, ""}):
+                first_version = 0  # Versions start at 0, as they do in ZooKeeper.
+            if call.value is None and op.key in deleted_keys and call.version not in _NO_VERSION:
+                tombstones.add((op.key, call.version))
+            # Version numbers may restart after a delete, so in a history with deletes one version can belong to any
+            # value.
+            if call.value is not None and not (is_integer(call.version) and op.key in deleted_keys):
+                values_by_version.setdefault((op.key, call.version), set()).add(call.value)
+        model.first_version = first_version
+        model.values_by_version = values_by_version
+        model.tombstones = tombstones
+        model.calls = {id(op): (op, call) for op, call in zip(operations, calls, strict=True)}
+        model.unseen_values = _find_unobserved_values(operations, calls)
+        writes = ((op, call) for op, call in zip(operations, calls, strict=True) if op.f in WRITES and op.type != FAIL)
+        model.unversioned_values = {(op.key, call.value) for op, call in writes if call.version is None}
+        model.versions_are_known = numbering is Numbering.COUNTER and not deleted_keys
+        return model
+
+    def as_register(self, operations: Sequence[Op]) -> Interpretation | None:
+        """Returns the history without versions, as a register, in which stale reads and lost updates are found in
+        linear time.
+
+        A conditional write becomes a cas if its version belongs to one known value, and a plain write otherwise.
+        Returns None if the keys do not start empty, or if an empty value could be mistaken for a missing key.
+        """
+        if self.init.exists or any(op.f in WRITES and self.calls[id(op)][1].value in {None, ""} for op in operations):
+            return None
+        translated = []
+        for op in operations:
+            call = self.calls[id(op)][1]
+            if _only_shows_existence(op, call):
+                continue
+            is_missing = call.outcome is CallOutcome.MISSING or (
+                call.value in {None, ""} and call.version in {None, 0, ""}
+            )
+            if op.f in READS and (call.outcome is CallOutcome.MISSING or (op.type == OK and is_missing)):
+                translated.append(msgspec.structs.replace(op, f="read", type=OK, value=None, result=None, error=None))
+            elif op.f in READS and op.type == OK and call.value is not None:
+                translated.append(msgspec.structs.replace(op, f="read", value=None, result=thaw(call.value)))
+            elif op.f in DELETES:
+                translated.append(msgspec.structs.replace(op, f="delete", value=None, result=None, error=None))
+            elif op.f in WRITES:
+                expected = self._expected_values(op.key, call)
+                write = msgspec.structs.replace(op, f="write", value=thaw(call.value), result=None, error=None)
+                if len(expected) == 1:
+                    write = msgspec.structs.replace(write, f="cas", value=[thaw(expected[0]), write.value])
+                translated.append(write)
+        return Interpretation(History(translated), Register(name=self.name))
+
+    def _expected_values(self, key: Hashable, call: VersionedCall) -> list[Hashable]:
+        """Returns the values that can meet a write's condition (None for a missing key), or [] if they are unknown."""
+        for test, version in call.conditions:
+            if test is ConditionKind.ABSENT or (
+                test is ConditionKind.EQUALS and self._version_means_missing_key(version)
+            ):
+                return [None]
+            if test is ConditionKind.EQUALS and (key, version) not in self.tombstones:
+                return list(self.values_by_version.get((key, version), ()))
+        return []
+
+    def with_unknown_start(self) -> Versioned:
+        model = copy.copy(self)
+        model.init = VersionedEntry(SpecialValue.ANYTHING)
+        return model
+
+    def _refusal_variants(self, model: Versioned, operations: list[Op]) -> Iterator[tuple[str, list[Op]]]:
+        """Yields the operations with all refused writes, and then without the refusals that a race may explain."""
+        updates = [op for op in operations if op.f not in READS]
+        refusals = [op for op in updates if op.type == FAIL and model.observes(op)]
+        chosen = self.meanings.get("refusal")
+        if chosen in {None, "strict"}:
+            yield "strict", operations
+        if chosen == "strict":
+            return
+        if chosen != "ignored":
+            refusals = find_refusals_overlapping_updates(refusals, updates)
+        excused = {op.invoked for op in refusals}
+        if excused or chosen:
+            yield chosen or "contended", [_as_plain_failure(op) if op.invoked in excused else op for op in operations]
+
+    def _canonical_call(self, op: Op) -> VersionedCall:
+        """Returns the parsed operation. All values that are never observed become the same placeholder."""
+        cached = self.calls.get(id(op))
+        if cached is not None and cached[0] is op:
+            call = cached[1]
+        else:
+            call = self.layout.parse_call(op)
+        if call.outcome is CallOutcome.UNKNOWN and (op.key, call.value) in self.unseen_values:
+            return call._replace(value=SpecialValue.UNSEEN)
+        return call
+
+    def signature(self, op: Op) -> Hashable:
+        """Returns the parts of an operation that `step` depends on. Timed-out writes with equal signatures are
+        interchangeable.
+        """
+        return op.f, op.key, self._canonical_call(op)
+
+    def step(self, state: State, op: Op) -> State | None:
+        call = self._canonical_call(op)
+        if call.outcome is CallOutcome.UNKNOWN and op.f in READS:
+            return state
+        if state.value is not SpecialValue.ANYTHING:
+            after = self._step_entry(state, op, call)
+            if after is not None and self._is_observation(op, call) and not self._may_reveal_hidden_version(op, call):
+                return state
+            return after
+        # The initial state is still unknown, so try both a missing and an existing key.
+        if_missing = self._step_entry(VersionedEntry(SpecialValue.DELETED), op, call)
+        if_present = self._step_entry(VersionedEntry(SpecialValue.ANY_VALUE, HiddenVersion()), op, call)
+        if if_missing is None or if_present is None:
+            return if_missing or if_present
+        if if_missing == if_present or not self._is_observation(op, call):
+            return if_missing
+        return state
+
+    def _step_entry(self, entry: VersionedEntry, op: Op, call: VersionedCall) -> VersionedEntry | None:
+        if call.outcome is CallOutcome.MISSING:
+            if entry.exists:
+                return None
+            return entry
+        if call.outcome is CallOutcome.DECLINED and not entry.exists:
+            return entry
+        if call.outcome in _REFUSALS or _is_not_modified(op, call):
+            return self._step_refusal(entry, op, call)
+        for condition in call.conditions:
+            matching = self._assume_condition(entry, op.key, condition, holds=True)
+            if matching is None:
+                return None
+            entry = matching
+        if op.f in READS:
+            return self._step_read(entry, op, call)
+        if op.f in DELETES:
+            return VersionedEntry(SpecialValue.DELETED)
+        return self._step_write(entry, call)
+
+    def _step_refusal(self, entry: VersionedEntry, op: Op, call: VersionedCall) -> VersionedEntry | None:
+        """Applies a refused operation, which is legal only if one of its conditions does not hold."""
+        refuting = [self._assume_condition(entry, op.key, condition, holds=False) for condition in call.conditions]
+        possible = [state for state in refuting if state is not None]
+        if len(possible) > 1:
+            return entry
+        return next(iter(possible), None)
+
+    def _assume_condition(
+        self, entry: VersionedEntry, key: Hashable, condition: VersionCondition, *, holds: bool
+    ) -> VersionedEntry | None:
+        """Returns the entry refined by the fact that the condition is true or false, or None if that is impossible."""
+        test, version = condition
+        if test in {ConditionKind.EXISTS, ConditionKind.ABSENT}:
+            if (entry.exists == (test is ConditionKind.EXISTS)) == holds:
+                return entry
+            return None
+        if test is ConditionKind.PRECEDES:
+            if self._is_next_version(entry, version):
+                return None
+            return entry
+        wants_equal = (test is ConditionKind.EQUALS) == holds
+        if not entry.exists:
+            if self._can_match_missing_key(entry, key, version, wants_equal=wants_equal):
+                return entry
+            return None
+        if self._version_means_missing_key(version):
+            if wants_equal:
+                return None
+            return entry
+        if not isinstance(entry.version, HiddenVersion):
+            if (entry.version == version) == wants_equal:
+                return entry
+            return None
+        values = self.values_by_version.get((key, version), {entry.value})
+        can_be_equal = entry.version.can_be(version) and (
+            entry.value in values or entry.value is SpecialValue.ANY_VALUE
+        )
+        if wants_equal:
+            if can_be_equal:
+                return VersionedEntry(entry.value, version)
+            return None
+        if not can_be_equal:
+            return entry
+        return VersionedEntry(entry.value, HiddenVersion(entry.version.at_least, entry.version.excluded | {version}))
+
+    def _can_match_missing_key(
+        self, entry: VersionedEntry, key: Hashable, version: Hashable, *, wants_equal: bool
+    ) -> bool:
+        if entry.value is SpecialValue.DELETED and self.tombstones:
+            # Some stores give a delete a version, and expect that version or 0 from the write that follows it.
+            return not wants_equal or self._version_means_missing_key(version) or (key, version) in self.tombstones
+        return self._version_means_missing_key(version) == wants_equal
+
+    def is_exclusive(self, condition: VersionCondition) -> bool:
+        """Returns whether a write that meets this condition also makes it false."""
+        return condition.test in {ConditionKind.EQUALS, ConditionKind.ABSENT}
+
+    def _version_means_missing_key(self, version: Hashable) -> bool:
+        return version == "" or (version == 0 and self.first_version != 0)
+
+    def _is_next_version(self, entry: VersionedEntry, version: Hashable) -> bool:
+        """Returns whether a store would certainly accept this as the key's next version."""
+        if self.numbering is Numbering.OPAQUE or not isinstance(version, int):
+            return False
+        if entry.value is SpecialValue.NEVER_WRITTEN:
+            return version == self.first_version
+        return isinstance(entry.version, int) and version == entry.version + 1
+
+    def _step_read(self, entry: VersionedEntry, op: Op, call: VersionedCall) -> VersionedEntry | None:
+        is_empty = call.value is None or (call.value == "" and call.version in _NO_VERSION)
+        has_no_version = call.version is None or call.version in _NO_VERSION
+        if not entry.exists:
+            is_tombstone = entry.value is SpecialValue.DELETED and op.f != "head"
+            if is_empty and (has_no_version or is_tombstone):
+                return entry
+            return None
+        # A response with a version and no value, such as that of a HEAD request, says nothing about the value.
+        has_value = call.value is not None or call.version is None or self._version_means_missing_key(call.version)
+        has_value = has_value and not _only_shows_existence(op, call)
+        value = entry.value
+        if has_value and value is SpecialValue.ANY_VALUE and not (is_empty and has_no_version):
+            value = call.value
+        if has_value and value != call.value:
+            return None
+        if call.version is None:
+            return VersionedEntry(value, entry.version)
+        if isinstance(entry.version, HiddenVersion):
+            if entry.version.can_be(call.version):
+                return VersionedEntry(value, call.version)
+            return None
+        if entry.version == call.version:
+            return VersionedEntry(value, call.version)
+        return None
+
+    def _step_write(self, entry: VersionedEntry, call: VersionedCall) -> VersionedEntry | None:
+        is_same_value = entry.value in {call.value, SpecialValue.ANY_VALUE} and entry.value is not SpecialValue.UNSEEN
+        version = self._next_version(entry, is_same_value=is_same_value)
+        if call.version is None:
+            return VersionedEntry(call.value, version)
+        if isinstance(version, HiddenVersion):
+            fits = version.can_be(call.version)
+        else:
+            fits = version == call.version
+        if fits:
+            return VersionedEntry(call.value, call.version)
+        return None
+
+    def _next_version(self, entry: VersionedEntry, *, is_same_value: bool) -> Hashable:
+        """Returns the version after a write. An ETag may be a hash of the value, and a no-op write may keep its
+        revision.
+        """
+        current = entry.version
+        if self.numbering is Numbering.OPAQUE:
+            if not entry.exists or is_same_value or isinstance(current, HiddenVersion):
+                return HiddenVersion()
+            return HiddenVersion(excluded=frozenset({current}))
+        is_counter = self.numbering is Numbering.COUNTER
+        if entry.value is SpecialValue.NEVER_WRITTEN and is_counter:
+            return self.first_version
+        if is_counter and isinstance(current, int):
+            return current + 1
+        lowest = current
+        if isinstance(current, HiddenVersion):
+            lowest = current.at_least
+        if not isinstance(lowest, int):
+            return HiddenVersion(self.first_version)  # After a delete, versions may restart or continue.
+        if is_same_value and not is_counter:
+            return HiddenVersion(lowest)
+        return HiddenVersion(lowest + 1)
+
+    @staticmethod
+    def _is_observation(op: Op, call: VersionedCall) -> bool:
+        return op.f in READS or call.outcome in _REFUSALS
+
+    def _may_reveal_hidden_version(self, op: Op, call: VersionedCall) -> bool:
+        """Returns whether a read or a refusal can say something about a hidden version, and so change the state."""
+        if self.init.value in {SpecialValue.ANYTHING, SpecialValue.ANY_VALUE} or isinstance(
+            self.init.version, HiddenVersion
+        ):
+            return True
+        if self.versions_are_known:
+            return False
+        if call.version is not None and (call.value is None or (op.key, call.value) in self.unversioned_values):
+            return True
+        for condition in call.conditions:
+            if condition.version is not None and not self._version_means_missing_key(condition.version):
+                values = self.values_by_version.get((op.key, condition.version))
+                if values is None or any((op.key, value) in self.unversioned_values for value in values):
+                    return True
+        return False
+
+    def readonly(self, op: Op) -> bool:
+        if op.type == INFO:
+            return op.f in READS
+        call = self._canonical_call(op)
+        return self._is_observation(op, call) and not self._may_reveal_hidden_version(op, call)
+
+    def observes(self, op: Op) -> bool:
+        call = self._canonical_call(op)
+        return call.outcome in _REFUSALS and not _is_refused_without_condition(call)
+
+    def identity(self, op: Op) -> Hashable:
+        return op.key
+
+    def refuses(self, op: Op) -> str:
+        if op.f == "cas" and isinstance(op.value, list | tuple) and not op.fields:
+            return "this cas compares values, not versions: use --model key-value, or record its version as if_match"
+        return ""
+
+    def describe(self, state: State) -> str:
+        if isinstance(state.value, SpecialValue):
+            value = state.value.value
+        else:
+            value = format_frozen_value(state.value)
+        if state.version is None:
+            return value
+        if not isinstance(state.version, HiddenVersion):
+            return f"{value} with {self.describe_version(state.version)}"
+        bounds = []
+        if state.version.at_least is not None:
+            bounds.append(f"at least {state.version.at_least}")
+        bounds += sorted(f"not {format_frozen_value(version)}" for version in state.version.excluded)
+        text = f"{value} with an unknown {self._version_noun}"
+        if bounds:
+            text += f" ({', '.join(bounds)})"
+        return text
+
+    @property
+    def _version_noun(self) -> str:
+        return (self.layout.version_name or "version").replace("etag", "ETag").replace("_", " ")
+
+    def describe_version(self, version: Hashable) -> str:
+        return f"{self._version_noun} {format_frozen_value(version)}"
+
+
+def versions_may_be_metadata(history: History) -> bool:
+    """Returns whether only an extra field named `version` suggests versions. It may be a schema's or a client's."""
+    operations = list(history)
+    layout = VersionLayout(operations)
+    if layout.version_name != "version" or layout.has_conditions or layout.has_inline_versions:
+        return False
+    return not any(layout.parse_call(op).outcome is CallOutcome.REFUSED for op in operations)
+
+
+def _initial_entry(init: Any) -> VersionedEntry:
+    if init is None:
+        return VersionedEntry(SpecialValue.NEVER_WRITTEN)
+    if init is Start.UNKNOWN:
+        return VersionedEntry(SpecialValue.ANYTHING)
+    read = Op(process=0, f="get", type=OK, result=init, invoked=0)
+    call = VersionLayout([read]).parse_call(read)
+    entry = VersionedEntry(call.value, call.version)
+    if call.value is None:
+        entry = entry._replace(value=SpecialValue.ANY_VALUE)
+    if call.version is None:
+        entry = entry._replace(version=HiddenVersion())
+    return entry
+
+
+def _find_unobserved_values(operations: Sequence[Op], calls: Sequence[VersionedCall]) -> set[Hashable]:
+    """Returns the (key, value) pairs that occur in one indeterminate write and in no other operation."""
+    pairs = list(zip(operations, calls, strict=True))
+    counts = Counter((op.key, call.value) for op, call in pairs)
+    timed_out = ((op.key, call.value) for op, call in pairs if op.f in WRITES and op.type == INFO)
+    return {value for value in timed_out if counts[value] == 1}
+
+
+def _make_meaning_choice(subject: str, meaning: str) -> MeaningChoice:
+    return MeaningChoice(subject, meaning, _CLAUSES[subject][meaning])
+
+
+def _may_have_versions(history: History) -> bool:
+    """Rules out most histories without looking at all their operations."""
+    if not CREATES.isdisjoint(history.functions()):
+        return True
+    if isinstance(history.operations, ColumnarOperations):
+        columns = history.columns
+        codes = set()
+        for column in (columns.fields, columns.result_fields):
+            if column is not None:
+                codes.update(column.tolist())
+        extras = (columns.values[code] for code in codes)
+    else:
+        extras = (extra for op in history for extra in (op.fields, op.result_fields))
+    if any(not FIELDS.isdisjoint(extra or ()) for extra in extras):
+        return True
+    contents = (content for op in islice(history, _SAMPLE_SIZE) for content in (op.value, op.result))
+    return any(
+        is_tuple_ending_with_status(content) or (isinstance(content, Mapping) and not FIELDS.isdisjoint(content))
+        for content in contents
+    )
+
+
+def _reads_return_what_was_written(operations: Sequence[Op]) -> bool:
+    """Returns whether the versions are just a part of stored documents, which the store does not interpret."""
+    written = {freeze(op.value) for op in operations if op.f in WRITES}
+    returned = {freeze(op.result) for op in operations if op.f in READS and op.result is not None}
+    return bool(returned) and returned <= written
+
+
+def _reads_return_collections(layout: VersionLayout, operations: Sequence[Op]) -> bool:
+    """Returns whether a read returned a list that nobody wrote: then `insert` adds an element, and creates no key."""
+    written = {layout.parse_call(op).value for op in operations if op.f in WRITES}
+    values = (layout.parse_response(op).value for op in operations if op.f in READS)
+    return any(isinstance(value, list | tuple | set | frozenset) and freeze(value) not in written for value in values)
+
+
+def _collect_versions(calls: Sequence[VersionedCall]) -> set[Hashable]:
+    versions = {call.version for call in calls} | {test.version for call in calls for test in call.conditions}
+    return versions - {None}
+
+
+def _is_not_modified(op: Op, call: VersionedCall) -> bool:
+    """Returns whether this is a conditional read that got an empty response, like HTTP's 304."""
+    return (
+        op.f in READS - {"head"}
+        and call.value is None
+        and call.version is not None
+        and (VersionCondition(ConditionKind.DIFFERS, call.version) in call.conditions)
+    )
+
+
+def _only_shows_existence(op: Op, call: VersionedCall) -> bool:
+    return op.f == "head" and call.value is None and VersionCondition(ConditionKind.EXISTS) in call.conditions
+
+
+def _is_refused_without_condition(call: VersionedCall) -> bool:
+    """Returns whether the operation was refused although it has no condition."""
+    return call.outcome is CallOutcome.REFUSED and not call.conditions
+
+
+def _with_implied_type(op: Op, call: VersionedCall) -> Op:
+    """Returns the operation with the type that its response implies, such as `info` for the result "ErrMaybe"."""
+    if call.outcome is CallOutcome.UNKNOWN:
+        return msgspec.structs.replace(op, type=INFO, result=None, returned=None)
+    if call.outcome is CallOutcome.APPLIED or op.type == FAIL:
+        return op
+    return msgspec.structs.replace(op, type=FAIL, error=call.outcome)
+
+
+def _as_plain_failure(op: Op) -> Op:
+    return msgspec.structs.replace(op, error=CallOutcome.FAILED)
+
+
+def _list_ignored_input(
+    layout: VersionLayout, operations: Sequence[Op], calls: Sequence[VersionedCall]
+) -> list[Ignored]:
+    """Returns the records of the results, failures and fields that this layout does not check."""
+    ignored = []
+    if not layout.uses_plain_results():
+        for f in sorted({op.f for op in operations}):
+            ignored += make_ignored_results_record(
+                f, (op for op in operations if op.f == f and layout.get_informative_result(op) is not None)
+            )
+    pairs = list(zip(operations, calls, strict=True))
+    unclear = (
+        op
+        for op, call in pairs
+        if _is_refused_without_condition(call) or (call.outcome is CallOutcome.FAILED and call.conditions)
+    )
+    ignored += make_ignored_results_record("failed operations that name no broken condition", unclear)
+    erroneous_reads = (
+        op for op, call in pairs if op.type == OK and op.f in READS and call.outcome is CallOutcome.UNKNOWN
+    )
+    ignored += make_ignored_results_record("reads that report an error", erroneous_reads)
+    lines_by_field: dict[str, list[int | None]] = {}
+    for op, call in pairs:
+        request, response = layout.parse_request(op), layout.parse_response(op)
+        names = {*map(str, request.unused), *map(str, response.unused)}
+        names |= (request.parts.keys() | response.parts.keys()) & set(VERSION_NAMES) - {layout.version_name}
+        reported = layout.reported_version(op)
+        if call.outcome is not CallOutcome.APPLIED and reported not in {
+            None,
+            *(test.version for test in call.conditions),
+        }:
+            names.add(layout.version_name)
+        if layout.ignores_response_version(op) and layout.version_name in request.parts | response.parts:
+            names.add(layout.version_name)
+        for name in sorted(names):
+            lines_by_field.setdefault(name, []).append(op.line)
+    return ignored + [Ignored(IgnoredKind.FIELD, name, len(lines), lines[0]) for name, lines in lines_by_field.items()]

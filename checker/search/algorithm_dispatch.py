@@ -1,0 +1,134 @@
+"""Runs the search algorithms on one object: in plain Python if the history is small, and compiled otherwise.
+
+The depth-first search and the sweep are each implemented twice, because one source cannot serve both purposes. Loading
+the compiled versions takes a second, and their source is fifteen times slower than the plain versions when it is
+interpreted. The plain versions are also the reference in tests, and only the plain sweep can return a linearization.
+"""
+
+from __future__ import annotations
+
+from functools import cached_property
+
+import numpy as np
+
+from ..budget import BudgetMeter
+from ..fast import register_zones
+from ..verdict import GaveUp, Invalid, Outcome, Valid
+from . import depth_first, resolve_info_ops
+from .array_encoding import (
+    SLOT_COUNT,
+    OrderFound,
+    ProblemArrays,
+    Refuted,
+    TransitionTable,
+    encode_events,
+    encode_problem_as_arrays,
+)
+from .effect_inference import infer_operation_effects
+from .frontier_sweep import Sweep
+from .problem_encoding import NEVER, NO_LIMIT, Problem
+
+_MAX_RELAXED_CONFIGURATIONS = 1 << 9
+"""Limits a relaxed sweep that calls the model, because reusable info appends create infinitely many states."""
+
+
+class ObjectSearch:
+    """Runs the search algorithms on one object, after resolving as many of its indeterminate operations as possible.
+
+    With `witness`, a valid outcome includes a linearization. With `large`, the compiled searches are used. A caller may
+    clear `compiled` to force the plain Python searches.
+    """
+
+    def __init__(self, problem: Problem, meter: BudgetMeter, *, witness: bool = True, large: bool = False) -> None:
+        self._problem = problem
+        self._witness = witness
+        self.compiled: bool | None = large
+        arrays, transitions, self._operations_at = encode_problem_as_arrays(problem, large=large)
+        self._table: TransitionTable | None = None
+        if large and transitions is not None:
+            arrays = infer_operation_effects(arrays, transitions, meter)
+            if not arrays.has_assignment_form:
+                self._table = TransitionTable(transitions, int(arrays.classes.max(initial=0)) + 1)
+        self.arrays: ProblemArrays = arrays
+        self._is_reduced = False
+        self._refutation: Outcome | None = None
+        if arrays.has_assignment_form:
+            resolved = resolve_info_ops.resolve_indeterminate_operations(arrays)
+            self._is_reduced = resolved is not arrays
+            if isinstance(resolved, Refuted):
+                self._refutation = self._to_outcome(resolved)
+            else:
+                self.arrays = resolved
+
+    def __len__(self) -> int:
+        return len(self.arrays.rows)
+
+    @cached_property
+    def _plain_problem(self) -> Problem:
+        """Returns the remaining problem in the form that the plain Python searches need."""
+        if not self._is_reduced:
+            return self._problem
+        problem = Problem(self._problem.model, self._operations_at(self.arrays.rows), self._problem.meter)
+        problem.returned = self.arrays.returned.tolist()
+        return problem
+
+    @property
+    def has_info_ops(self) -> bool:
+        """Checks whether any indeterminate operation remains whose outcome could not be inferred."""
+        return bool((self.arrays.returned == NEVER).any())
+
+    @property
+    def has_too_many_open_ops(self) -> bool:
+        """Checks whether more operations are open at once than the compiled searches have slots for."""
+        codes = encode_events(self.arrays)
+        is_completed = self.arrays.returned[codes >> 1] != NEVER
+        open_counts = np.cumsum(np.where(codes & 1, -1, 1) * is_completed)
+        return bool(open_counts.max(initial=0) > SLOT_COUNT)
+
+    def check_info_ops(self) -> Outcome:
+        """Returns Invalid if a value was observed before its only writer, an indeterminate operation, was invoked."""
+        return self._refutation or GaveUp("every answer may come from operations that had been invoked")
+
+    def check_zones(self) -> Outcome:
+        """Runs the Gibbons-Korach algorithm, which applies if each required value has exactly one producer."""
+        return self._to_outcome(register_zones.check_register_with_zones(self.arrays, witness=self._witness))
+
+    def run_depth_first(
+        self, meter: BudgetMeter, limit: int, *, oldest_first: bool = False, patience: int = NO_LIMIT
+    ) -> Outcome:
+        """Runs the depth-first search, which gives up after `limit` nodes or `patience` nodes without progress."""
+        if not self.compiled:
+            return depth_first.run_depth_first_search(
+                self._plain_problem, meter, limit, oldest_first=oldest_first, patience=patience
+            )
+        from . import compiled_depth_first  # The import is late because importing numba takes a second.
+
+        result = compiled_depth_first.run_compiled_depth_first_search(
+            self.arrays, self._table, meter, limit, oldest_first=oldest_first, patience=patience, witness=self._witness
+        )
+        return self._to_outcome(result)
+
+    def run_sweep(self, meter: BudgetMeter, limit: int, *, width: int = 0, relaxed: bool = False) -> Outcome:
+        """Runs `frontier_sweep.Sweep` or its compiled form, giving up above `limit` configurations at one event."""
+        if relaxed and not (self.compiled and self.arrays.has_assignment_form):
+            limit = min(limit, _MAX_RELAXED_CONFIGURATIONS)
+        if self.compiled:
+            from .compiled_frontier_sweep import (
+                CompiledSweep,  # The import is late because importing numba takes a second.
+            )
+
+            result = CompiledSweep(self.arrays, self._table, meter, limit, width=width, relaxed=relaxed).decide()
+            # The compiled sweep does not record a linearization, so a witness needs a second run in plain Python.
+            if not (self._witness and isinstance(result, OrderFound)):
+                return self._to_outcome(result)
+        return Sweep(self._plain_problem, meter, limit, width=width, relaxed=relaxed).decide()
+
+    def _to_outcome(self, result: OrderFound | Refuted | GaveUp) -> Outcome:
+        """Converts a result that refers to operation indices into one that holds the operations."""
+        if isinstance(result, GaveUp):
+            return result
+        if isinstance(result, Refuted):
+            return Invalid(self._operations_at(self.arrays.rows[np.array(result.evidence, np.int64)]))
+        if result.order is None:
+            return Valid(())
+        return Valid(self._operations_at(self.arrays.rows[result.order]))

@@ -1,0 +1,115 @@
+"""Checks many small registers in one search by concatenating their histories (requires numba).
+
+A *batch* is the history of a single register in which the objects' histories follow one another in time. Each object
+gets its own state numbers and starts with a write of its initial value that overlaps no other operation.
+
+A batch is linearizable if and only if each of its objects is:
+
+- The concatenation of the objects' linearizations is a linearization of the batch.
+- A linearization of the batch, restricted to one object, is a linearization of that object. The state that an operation
+  requires was produced by an update of the same object, or by that object's initial write, which precedes all of the
+  object's operations. No other update of the object lies between the producer and the operation.
+
+The same holds for every prefix of a batch. So if the search cannot get past some return, all objects before the one
+with that return are linearizable. That object is left to be checked individually, and the search continues with the
+objects after it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import numpy as np
+
+from ..budget import BudgetMeter
+from ..by_key import SelectedOperations, concatenate_object_columns
+from ..models.base import Model
+from . import compiled_depth_first, resolve_info_ops
+from .array_encoding import (
+    NONE,
+    OrderFound,
+    ProblemArrays,
+    Refuted,
+    build_arrays_from_state_effects,
+    encode_columns_by_state_effects,
+    renumber_states,
+)
+from .problem_encoding import NEVER, NO_LIMIT
+
+_MAX_STALLED_NODES = 1 << 10
+"""The search may visit this many nodes without progress. It is low because a hard object is checked individually."""
+_MIN_OBJECTS_PER_RESTART = 4
+"""A batch is abandoned if more than about one object in this many is skipped. It would cost more than it saves."""
+_FREE_RESTARTS = 4
+"""This many restarts are allowed before `_MIN_OBJECTS_PER_RESTART` applies."""
+
+
+def find_valid_objects(model: Model, objects: Sequence[SelectedOperations], meter: BudgetMeter) -> list[bool] | None:
+    """Returns for each object whether it was proved linearizable. False means undecided, not invalid.
+
+    Returns None if the model has no assignment form. Raises `OutOfBudgetError`.
+    """
+    is_valid = np.zeros(len(objects), np.bool_)
+    concatenation = _build_batch(model, objects)
+    if concatenation is None:
+        return None
+    batch, positions_per_object = concatenation
+    objects_passed = 0
+    restarts = 0
+    while len(batch.invoked) and restarts <= _FREE_RESTARTS + objects_passed // _MIN_OBJECTS_PER_RESTART:
+        resolved = resolve_info_ops.resolve_indeterminate_operations(batch)
+        object_of_op = batch.invoked // positions_per_object
+        if isinstance(resolved, Refuted):
+            refuted_object = int(batch.invoked[resolved.evidence[0]]) // positions_per_object
+            is_remaining = object_of_op != refuted_object
+        else:
+            search_meter = meter.make_sub_meter()
+            outcome = compiled_depth_first.run_compiled_depth_first_search(
+                resolved, None, search_meter, NO_LIMIT, patience=_MAX_STALLED_NODES
+            )
+            if isinstance(outcome, OrderFound):
+                objects_passed = len(objects)
+            else:
+                objects_passed = search_meter.progress[0] // positions_per_object
+            searched_objects = np.unique(object_of_op)
+            is_valid[searched_objects[searched_objects < objects_passed]] = True
+            # The comparison is strict in order to skip the object at which the search stopped.
+            is_remaining = object_of_op > objects_passed
+        batch = batch.select(np.flatnonzero(is_remaining), batch.returned)
+        restarts += 1
+    return is_valid.tolist()
+
+
+def _build_batch(model: Model, objects: Sequence[SelectedOperations]) -> tuple[ProblemArrays, int] | None:
+    """Joins the objects into one history, and returns it with the number of event positions per object. Returns None if
+    the model declares no effects.
+    """
+    columns, object_of_row = concatenate_object_columns(objects)
+    arrays = encode_columns_by_state_effects(model, columns)
+    if arrays is None:
+        return None
+    object_of_op = object_of_row[arrays.rows]
+    all_objects = np.arange(len(objects))
+
+    # In each array below, the initial writes of all objects come first, followed by the real operations.
+    state_offsets = object_of_op * arrays.state_count
+    requires = np.where(arrays.requires == NONE, NONE, state_offsets + arrays.requires)
+    produces = np.where(arrays.produces == NONE, NONE, state_offsets + arrays.produces)
+    requires = np.concatenate([np.full(len(objects), NONE), requires])
+    produces = np.concatenate([all_objects * arrays.state_count + arrays.initial_state, produces])
+    # The joined history starts in a state that none of the objects uses.
+    initial_state, state_count = renumber_states(requires, produces, len(objects) * arrays.state_count)
+
+    # The first two positions of each object are the invocation and the return of its initial write.
+    last_position = int(max(arrays.invoked.max(initial=0), arrays.returned[arrays.returned != NEVER].max(initial=0)))
+    positions_per_object = last_position + 3
+    position_offsets = object_of_op * positions_per_object + 2
+    invoked = np.concatenate([all_objects * positions_per_object, position_offsets + arrays.invoked])
+    returned = np.where(arrays.returned == NEVER, NEVER, position_offsets + arrays.returned)
+    returned = np.concatenate([all_objects * positions_per_object + 1, returned])
+
+    rows = np.arange(len(invoked))
+    batch = build_arrays_from_state_effects(
+        requires, produces, invoked, returned, initial_state=initial_state, state_count=state_count, rows=rows
+    )
+    return batch.select(np.argsort(invoked, kind="stable"), batch.returned), positions_per_object

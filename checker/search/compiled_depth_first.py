@@ -1,0 +1,686 @@
+"""Compiled depth-first search with just-in-time linearization (requires numba).
+
+This is the algorithm of `depth_first.py`, which explains why it is exact. A node is (event, state, done, used), where
+`event` is the index of the next return that the search has to get past. Nodes do not store which operations are open.
+Instead, a cursor walks forwards through the events, and backwards when the search backtracks, and tracks the open
+operations.
+
+Info operations of one class form a *group*. A *move* is either the index of an open update, or `-1 - group` for the
+next unused info operation of a group.
+
+The data is packed into a few arrays with several columns, because every array argument adds to the cost of a call.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import NamedTuple
+
+import numpy as np
+from numba import int64
+
+from ..budget import BudgetMeter, KernelPacer
+from ..verdict import GaveUp
+from .array_encoding import (
+    NONE,
+    SLOT_COUNT,
+    UNKNOWN,
+    Int32Array,
+    Int64Array,
+    OrderFound,
+    ProblemArrays,
+    Refuted,
+    StepArrays,
+    TransitionTable,
+    build_transition_arrays,
+    encode_events,
+)
+from .numba_helpers import hash_int, jit_kernel, look_up_next_state, lowest_set_bit
+from .problem_encoding import NEVER, OpKind
+
+# The compiled functions return one of these status codes.
+_SUCCESS = 0  # `_run_search_loop` found a linearization, or `_descend_to_next_successor` found a new node.
+_EXHAUSTED = 1  # The search has no moves left to try.
+_MISSING_TRANSITION = 2  # The transition table lacks the entry `cursor[_MISSING_KEY]`. The search state is unchanged.
+_OUT_OF_NODES = 3  # The node table is full, or too many nodes were visited without progress.
+_PAUSED = 4  # The search paused so that the caller can check the budget.
+
+_READER = int(OpKind.READER)
+_BLIND = int(OpKind.BLIND)
+
+_MAX_COMPARISONS = 64
+"""A new node is checked for dominance against at most this many visited nodes. Any limit is sound."""
+_INITIAL_STEPS_PER_CALL = 1 << 12
+_MAX_STEPS_PER_CALL = 1 << 17
+"""These two bound the number of steps that the kernel takes between two checks of the budget."""
+_INITIAL_NODE_CAPACITY = 1 << 12
+_REHASH_CHUNK_NODES = 1 << 17
+"""This many nodes are rehashed between checks of the budget. With a cache miss for each, that takes tens of ms."""
+_HASH_BYTES_PER_NODE = 20
+"""An upper bound on the memory per node in `_NodeStore.buckets` and `_NodeStore.next_node`."""
+
+# Each counter of used indeterminate operations takes 16 bits, so four fit in a word. The top bit of each counter stays
+# zero, so that all four can be compared with one subtraction.
+_COUNTERS_PER_WORD = 4
+_COUNTER_BITS = 16
+_MAX_COUNTER = (1 << 15) - 1
+_COUNTER_TOP_BITS = -9223231297218904064  # 0x8000800080008000 as a signed integer.
+
+# Columns of `_EventTable.operations`.
+_CLASS = 0
+_KIND = 1
+_SLOT = 2  # This column holds the bit that represents the operation while it is open.
+_RETURN_EVENT = 3  # This column holds the index of the operation's return in `events`.
+_GROUP = 4  # This column holds the group of an indeterminate operation, or -1.
+_OPERATION_COLUMNS = 5
+
+# Columns of `groups`, which has one row per group of info operations.
+_GROUP_CLASS = 0
+_IS_OBSERVER = 1  # This is 1 if the group's operations depend on the state, that is, are not blind writes.
+_AVAILABLE = 2  # This counts the group's operations that were invoked before the current event.
+_USED = 3  # This counts the group's operations that have taken effect on the current path.
+_GROUP_COLUMNS = 4
+
+# Columns of `_NodeStore.nodes`.
+_NODE_EVENT = 0
+_NODE_STATE = 1
+_NODE_DONE = 2
+_NODE_USED = 3  # The packed counters of used indeterminate operations start in this column.
+
+# Columns of `_NodeStore.path`.
+_PATH_NODE = 0
+_PATH_MOVE = 1  # The move that led to the node.
+_PATH_TRIED = 2  # How many of the node's candidate moves have been tried.
+_PATH_COLUMNS = 3
+
+# Entries of `cursor`, which holds the current node and the progress of the search.
+_EVENT = 0
+_STATE = 1
+_DONE = 2  # The bit mask of the open operations that are linearized.
+_OPEN = 3  # The bit mask of the open operations.
+_READERS = 4  # The bit mask of the open readers.
+_BLIND_WRITES = 5  # The bit mask of the open blind writes.
+_UPDATE_COUNT = 6  # The number of open updates.
+_DEPTH = 7  # The index of the last row of the path.
+_NODE_COUNT = 8
+_FURTHEST_EVENT = 9
+_NODES_AT_LAST_PROGRESS = 10  # The node count when the furthest event was reached.
+_MAX_STALLED_NODES = 11  # How many nodes may be visited without reaching a further event.
+_STEPS = 12
+_PAUSE_AT_STEPS = 13
+_MISSING_KEY = 14  # The key of the transition that the table lacks.
+_SLOT_OPS = 15  # The list of the operation in each slot starts at this index.
+_OPEN_UPDATES = _SLOT_OPS + SLOT_COUNT  # The start of the list of open updates, in invocation order.
+_CURSOR_SIZE = _OPEN_UPDATES + SLOT_COUNT + 1
+
+# Values of the `change` argument of `_update_open_ops`.
+_OPENS = 1
+_CLOSES = -1
+
+
+class _NodeStore(NamedTuple):
+    """Holds the current search path, and the visited search nodes in a hash table keyed by (event, state, done)."""
+
+    nodes: Int64Array
+    buckets: Int32Array  # The newest node with each key; -1 for a free bucket.
+    next_node: Int32Array  # For each node, the next older node with the same key, or -1.
+    path: Int32Array
+
+
+class _EventTable(NamedTuple):
+    """Holds the input of the search, which does not change while the search runs."""
+
+    operations: Int32Array
+    events: Int32Array  # `array_encoding.encode_events` describes the encoding.
+    info_ops: Int64Array  # The indeterminate operations are sorted by group, and by invocation within each group.
+    group_starts: Int64Array  # The index in `info_ops` at which each group starts.
+
+
+@jit_kernel
+def _assign_slots(events: Int32Array, operations: Int32Array) -> bool:
+    """Gives each completed operation the lowest bit (slot) that is free at its invocation. Returns False if none is
+    free.
+    """
+    occupied = int64(0)
+    all_slots = (int64(1) << SLOT_COUNT) - 1
+    for event in range(len(events)):
+        index = events[event] >> 1
+        if operations[index, _GROUP] >= 0:
+            continue
+        if events[event] & 1:
+            occupied &= ~(int64(1) << operations[index, _SLOT])
+            operations[index, _RETURN_EVENT] = event
+        else:
+            if occupied == all_slots:
+                return False
+            operations[index, _SLOT] = lowest_set_bit(int(~occupied))
+            occupied |= int64(1) << operations[index, _SLOT]
+    return True
+
+
+@jit_kernel
+def _update_open_ops(
+    operations: Int32Array, event_code: int, groups: Int64Array, cursor: Int64Array, change: int
+) -> None:
+    """Opens or closes the operation of an event. `change` is `_OPENS` or `_CLOSES`."""
+    index = event_code >> 1
+    if operations[index, _GROUP] >= 0:
+        groups[operations[index, _GROUP], _AVAILABLE] += change
+        return
+    bit = int64(1) << operations[index, _SLOT]
+    cursor[_OPEN] ^= bit
+    kind = operations[index, _KIND]
+    if kind == _READER:
+        cursor[_READERS] ^= bit
+    elif kind == _BLIND:
+        cursor[_BLIND_WRITES] ^= bit
+    if change == _OPENS:
+        cursor[_SLOT_OPS + operations[index, _SLOT]] = index
+    if kind == _READER:
+        return
+    # Operations are indexed in invocation order, so the list of open updates is kept sorted by index.
+    entry = _OPEN_UPDATES + cursor[_UPDATE_COUNT]
+    cursor[_UPDATE_COUNT] += change
+    if change == _OPENS:
+        while entry > _OPEN_UPDATES and cursor[entry - 1] > index:
+            cursor[entry] = cursor[entry - 1]
+            entry -= 1
+        cursor[entry] = index
+    else:
+        entry -= 1
+        displaced = cursor[entry]
+        while displaced != index:
+            entry -= 1
+            displaced, cursor[entry] = cursor[entry], displaced
+
+
+@jit_kernel
+def _seek_event(operations: Int32Array, events: Int32Array, groups: Int64Array, cursor: Int64Array, event: int) -> None:
+    """Moves the cursor backwards or forwards to an event, and updates the set of open operations."""
+    while cursor[_EVENT] > event:
+        cursor[_EVENT] -= 1
+        event_code = events[cursor[_EVENT]]
+        if event_code & 1:
+            _update_open_ops(operations, event_code, groups, cursor, _OPENS)
+        else:
+            _update_open_ops(operations, event_code, groups, cursor, _CLOSES)
+    while cursor[_EVENT] < event:
+        event_code = events[cursor[_EVENT]]
+        cursor[_EVENT] += 1
+        if event_code & 1:
+            _update_open_ops(operations, event_code, groups, cursor, _CLOSES)
+        else:
+            _update_open_ops(operations, event_code, groups, cursor, _OPENS)
+
+
+@jit_kernel
+def _advance_past_linearized_returns(
+    operations: Int32Array,
+    events: Int32Array,
+    steps: StepArrays,
+    groups: Int64Array,
+    cursor: Int64Array,
+    order: Int64Array,
+    order_length: int,
+) -> int:
+    """Linearizes the open reads that are legal now, and moves past the returns of operations that are already
+    linearized.
+
+    Unless `order` is empty, the readers are written to it from index `order_length` on. Returns the new length of the
+    order, or UNKNOWN if the table lacks a transition.
+    """
+    while True:
+        while cursor[_EVENT] < len(events) and events[cursor[_EVENT]] & 1 == 0:
+            _update_open_ops(operations, events[cursor[_EVENT]], groups, cursor, _OPENS)
+            cursor[_EVENT] += 1
+        readers = cursor[_READERS] & ~cursor[_DONE]
+        while readers:
+            slot = lowest_set_bit(readers)
+            readers &= readers - 1
+            index = cursor[_SLOT_OPS + slot]
+            next_state = _look_up_transition(steps, cursor, cursor[_STATE], operations[index, _CLASS])
+            if next_state == UNKNOWN:
+                return UNKNOWN
+            if next_state != NONE:
+                cursor[_DONE] |= int64(1) << slot
+                if len(order):
+                    order[order_length] = index
+                    order_length += 1
+        if cursor[_EVENT] == len(events):
+            return order_length
+        event_code = events[cursor[_EVENT]]
+        bit = int64(1) << operations[event_code >> 1, _SLOT]
+        if cursor[_DONE] & bit == 0:
+            return order_length
+        cursor[_DONE] &= ~bit
+        _update_open_ops(operations, event_code, groups, cursor, _CLOSES)
+        cursor[_EVENT] += 1
+
+
+@jit_kernel
+def _look_up_transition(steps: StepArrays, cursor: Int64Array, state: int, op_class: int) -> int:
+    """Calls `numba_helpers.look_up_next_state`, and records the key of the transition if the table lacks it."""
+    next_state = look_up_next_state(steps, state, op_class)
+    if next_state == UNKNOWN:
+        cursor[_MISSING_KEY] = state * steps.width + op_class
+    return next_state
+
+
+@jit_kernel
+def _find_bucket(nodes: Int64Array, buckets: Int32Array, node: int) -> int:
+    """Returns the bucket for the node's key (event, state, done), or the free bucket in which that key belongs."""
+    size = len(buckets)
+    event, state, done = nodes[node, _NODE_EVENT], nodes[node, _NODE_STATE], nodes[node, _NODE_DONE]
+    bucket = hash_int(hash_int(hash_int(event) + state) + done) & (size - 1)
+    head = buckets[bucket]
+    while head >= 0 and not (
+        nodes[head, _NODE_EVENT] == event and nodes[head, _NODE_STATE] == state and nodes[head, _NODE_DONE] == done
+    ):
+        bucket = (bucket + 1) & (size - 1)
+        head = buckets[bucket]
+    return bucket
+
+
+@jit_kernel
+def _record_visited_node(store: _NodeStore, groups: Int64Array, cursor: Int64Array) -> bool:
+    """Records the current node. Returns False if a visited node dominates it; see `depth_first._VisitedNodes`."""
+    nodes = store.nodes
+    new = cursor[_NODE_COUNT]
+    nodes[new, _NODE_EVENT] = cursor[_EVENT]
+    nodes[new, _NODE_STATE] = cursor[_STATE]
+    nodes[new, _NODE_DONE] = cursor[_DONE]
+    for word in range(_NODE_USED, nodes.shape[1]):
+        nodes[new, word] = 0
+    for group in range(len(groups)):
+        shift = _COUNTER_BITS * (group % _COUNTERS_PER_WORD)
+        nodes[new, _NODE_USED + group // _COUNTERS_PER_WORD] |= groups[group, _USED] << shift
+    bucket = _find_bucket(nodes, store.buckets, new)
+    other = store.buckets[bucket]
+    store.next_node[new] = other
+    comparisons = 0
+    while other >= 0 and comparisons < _MAX_COMPARISONS:
+        is_dominated = True
+        for word in range(_NODE_USED, nodes.shape[1]):
+            # The subtraction clears a counter's top bit exactly if the other node has used more operations of that
+            # group.
+            if ((nodes[new, word] | _COUNTER_TOP_BITS) - nodes[other, word]) & _COUNTER_TOP_BITS != _COUNTER_TOP_BITS:
+                is_dominated = False
+        if is_dominated:
+            return False
+        other = store.next_node[other]
+        comparisons += 1
+    store.buckets[bucket] = new
+    cursor[_NODE_COUNT] += 1
+    return True
+
+
+@jit_kernel
+def _can_any_op_observe_state(
+    operations: Int32Array, steps: StepArrays, groups: Int64Array, cursor: Int64Array, state: int
+) -> int:
+    """Returns 1 if an operation that depends on the state could be linearized next in `state`, and 0 otherwise.
+
+    Returns UNKNOWN if the table lacks a transition.
+    """
+    observers = cursor[_OPEN] & ~cursor[_DONE] & ~cursor[_BLIND_WRITES]
+    while observers:
+        index = cursor[_SLOT_OPS + lowest_set_bit(observers)]
+        observers &= observers - 1
+        next_state = _look_up_transition(steps, cursor, state, operations[index, _CLASS])
+        if next_state == UNKNOWN:
+            return UNKNOWN
+        if next_state != NONE:
+            return 1
+    for group in range(len(groups)):
+        if groups[group, _IS_OBSERVER] and groups[group, _AVAILABLE] > 0:
+            next_state = _look_up_transition(steps, cursor, state, groups[group, _GROUP_CLASS])
+            if next_state == UNKNOWN:
+                return UNKNOWN
+            if next_state != NONE:
+                return 1
+    return 0
+
+
+@jit_kernel
+def _try_candidate_move(
+    operations: Int32Array, steps: StepArrays, groups: Int64Array, cursor: Int64Array, candidate: int
+) -> int:
+    """Tries to linearize one candidate operation. Returns the next state, NONE if it is illegal or pruned, or UNKNOWN.
+
+    The candidates are numbered: first the open updates in invocation order, then the groups of info operations.
+    """
+    state = cursor[_STATE]
+    group = candidate - cursor[_UPDATE_COUNT]
+    if group >= 0:
+        if groups[group, _USED] >= min(groups[group, _AVAILABLE], _MAX_COUNTER):
+            return NONE
+        next_state = _look_up_transition(steps, cursor, state, groups[group, _GROUP_CLASS])
+        if next_state < 0:
+            return next_state
+        if next_state == state:
+            return NONE
+        has_observer = _can_any_op_observe_state(operations, steps, groups, cursor, next_state)
+        if has_observer == UNKNOWN:
+            return UNKNOWN
+        if has_observer:
+            return next_state
+        return NONE
+    index = cursor[_OPEN_UPDATES + candidate]
+    if cursor[_DONE] & int64(1) << operations[index, _SLOT]:
+        return NONE
+    op_class = operations[index, _CLASS]
+    next_state = _look_up_transition(steps, cursor, state, op_class)
+    if next_state >= 0:
+        for entry in range(_OPEN_UPDATES, _OPEN_UPDATES + cursor[_UPDATE_COUNT]):
+            other = cursor[entry]
+            if (
+                operations[other, _CLASS] == op_class
+                and operations[other, _RETURN_EVENT] < operations[index, _RETURN_EVENT]
+                and cursor[_DONE] & int64(1) << operations[other, _SLOT] == 0
+            ):
+                return NONE  # An interchangeable update that returns earlier must be linearized first (reduction 4).
+    return next_state
+
+
+@jit_kernel
+def _move_passes_next_return(
+    operations: Int32Array, returning_op: int, steps: StepArrays, cursor: Int64Array, next_state: int, move: int
+) -> int:
+    """Returns 1 if the move that leads to `next_state` lets the search get past the next return event, and 0 otherwise.
+
+    Returns UNKNOWN if the table lacks a transition.
+    """
+    if operations[returning_op, _KIND] != _READER:
+        return int(move == returning_op)
+    state_after_read = _look_up_transition(steps, cursor, next_state, operations[returning_op, _CLASS])
+    if state_after_read == UNKNOWN:
+        return UNKNOWN
+    return int(state_after_read != NONE)
+
+
+@jit_kernel
+def _apply_move(operations: Int32Array, groups: Int64Array, cursor: Int64Array, next_state: int, move: int) -> None:
+    cursor[_STATE] = next_state
+    if move >= 0:
+        cursor[_DONE] |= int64(1) << operations[move, _SLOT]
+    else:
+        groups[-1 - move, _USED] += 1
+
+
+@jit_kernel
+def _descend_to_next_successor(
+    event_table: _EventTable,
+    steps: StepArrays,
+    groups: Int64Array,
+    cursor: Int64Array,
+    store: _NodeStore,
+    order: Int64Array,
+    rounds: int,
+) -> int:
+    """Moves to the next unvisited successor of the current node. Returns `_EXHAUSTED` if there is none.
+
+    If `rounds` is 1, the candidates are tried in order. If it is 2, the first round tries only the moves that get past
+    the next return, and the second round tries the others.
+    """
+    operations, events, path = event_table.operations, event_table.events, store.path
+    depth = cursor[_DEPTH]
+    event, state, done = cursor[_EVENT], cursor[_STATE], cursor[_DONE]
+    update_count = cursor[_UPDATE_COUNT]
+    returning_op = events[event] >> 1
+    candidate_count = update_count + len(groups)
+    while path[depth, _PATH_TRIED] < candidate_count * rounds:
+        cursor[_STEPS] += 1
+        candidate = path[depth, _PATH_TRIED] % candidate_count
+        if candidate < update_count:
+            move = cursor[_OPEN_UPDATES + candidate]
+        else:
+            move = -1 - (candidate - update_count)
+        next_state = _try_candidate_move(operations, steps, groups, cursor, candidate)
+        if next_state == UNKNOWN:
+            return _MISSING_TRANSITION
+        if next_state >= 0 and rounds == 2:
+            passes_return = _move_passes_next_return(operations, returning_op, steps, cursor, next_state, move)
+            if passes_return == UNKNOWN:
+                return _MISSING_TRANSITION
+            is_first_round = path[depth, _PATH_TRIED] < candidate_count
+            if passes_return != is_first_round:
+                next_state = NONE
+        if next_state >= 0:
+            _apply_move(operations, groups, cursor, next_state, move)
+            has_advanced = (
+                _advance_past_linearized_returns(operations, events, steps, groups, cursor, order, 0) != UNKNOWN
+            )
+            if has_advanced and _record_visited_node(store, groups, cursor):
+                path[depth, _PATH_TRIED] += 1
+                path[depth + 1, _PATH_NODE] = cursor[_NODE_COUNT] - 1
+                path[depth + 1, _PATH_MOVE] = move
+                path[depth + 1, _PATH_TRIED] = 0
+                cursor[_DEPTH] += 1
+                return _SUCCESS
+            # Undo the move.
+            if move < 0:
+                groups[-1 - move, _USED] -= 1
+            _seek_event(operations, events, groups, cursor, event)
+            cursor[_STATE], cursor[_DONE] = state, done
+            if not has_advanced:
+                return _MISSING_TRANSITION
+        path[depth, _PATH_TRIED] += 1
+    return _EXHAUSTED
+
+
+@jit_kernel
+def _run_search_loop(
+    event_table: _EventTable,
+    steps: StepArrays,
+    groups: Int64Array,
+    cursor: Int64Array,
+    store: _NodeStore,
+    order: Int64Array,
+    rounds: int,
+) -> int:
+    """Searches until the problem is decided or the caller has to act, and returns a status. A new call resumes."""
+    nodes, path = store.nodes, store.path
+    if cursor[_NODE_COUNT] == 0:
+        # Reset the mask, because a missing transition may have interrupted an earlier call at this point.
+        cursor[_DONE] = 0
+        _seek_event(event_table.operations, event_table.events, groups, cursor, 0)
+        if (
+            _advance_past_linearized_returns(
+                event_table.operations, event_table.events, steps, groups, cursor, order, 0
+            )
+            == UNKNOWN
+        ):
+            return _MISSING_TRANSITION
+        _record_visited_node(store, groups, cursor)
+    while cursor[_DEPTH] >= 0:
+        if cursor[_EVENT] == len(event_table.events):
+            return _SUCCESS
+        stalled_nodes = cursor[_NODE_COUNT] - cursor[_NODES_AT_LAST_PROGRESS]
+        if cursor[_NODE_COUNT] == len(nodes) or stalled_nodes > cursor[_MAX_STALLED_NODES]:
+            return _OUT_OF_NODES
+        if cursor[_STEPS] >= cursor[_PAUSE_AT_STEPS]:
+            return _PAUSED
+        status = _descend_to_next_successor(event_table, steps, groups, cursor, store, order, rounds)
+        if status == _MISSING_TRANSITION:
+            return _MISSING_TRANSITION
+        if cursor[_EVENT] > cursor[_FURTHEST_EVENT]:
+            cursor[_FURTHEST_EVENT] = cursor[_EVENT]
+            cursor[_NODES_AT_LAST_PROGRESS] = cursor[_NODE_COUNT]
+        if status == _EXHAUSTED:  # Backtrack to the parent node.
+            depth = cursor[_DEPTH]
+            cursor[_DEPTH] -= 1
+            if depth > 0:
+                if path[depth, _PATH_MOVE] < 0:
+                    groups[-1 - path[depth, _PATH_MOVE], _USED] -= 1
+                parent = path[depth - 1, _PATH_NODE]
+                _seek_event(event_table.operations, event_table.events, groups, cursor, nodes[parent, _NODE_EVENT])
+                cursor[_STATE], cursor[_DONE] = nodes[parent, _NODE_STATE], nodes[parent, _NODE_DONE]
+    return _EXHAUSTED
+
+
+@jit_kernel
+def _replay_path(
+    event_table: _EventTable,
+    steps: StepArrays,
+    groups: Int64Array,
+    cursor: Int64Array,
+    path: Int32Array,
+    final_depth: int,
+    order: Int64Array,
+) -> int:
+    """Replays a successful path from the first event, writes the linearization to `order`, and returns its length."""
+    operations, events = event_table.operations, event_table.events
+    order_length = _advance_past_linearized_returns(operations, events, steps, groups, cursor, order, 0)
+    for depth in range(1, final_depth + 1):
+        move = path[depth, _PATH_MOVE]
+        if move >= 0:
+            op_class = operations[move, _CLASS]
+            order[order_length] = move
+        else:
+            group = -1 - move
+            op_class = groups[group, _GROUP_CLASS]
+            order[order_length] = event_table.info_ops[event_table.group_starts[group] + groups[group, _USED]]
+        _apply_move(operations, groups, cursor, look_up_next_state(steps, cursor[_STATE], op_class), move)
+        order_length = _advance_past_linearized_returns(
+            operations, events, steps, groups, cursor, order, order_length + 1
+        )
+    return order_length
+
+
+@jit_kernel
+def _rehash_nodes(nodes: Int64Array, buckets: Int32Array, next_node: Int32Array, start: int, end: int) -> None:
+    """Inserts the nodes in `range(start, end)` into the hash table, which must already hold all earlier nodes."""
+    for node in range(start, end):
+        bucket = _find_bucket(nodes, buckets, node)
+        next_node[node] = buckets[bucket]
+        buckets[bucket] = node
+
+
+def run_compiled_depth_first_search(
+    arrays: ProblemArrays,
+    table: TransitionTable | None,
+    meter: BudgetMeter,
+    limit: int,
+    *,
+    oldest_first: bool = False,
+    patience: int | None = None,
+    witness: bool = False,
+) -> OrderFound | Refuted | GaveUp:
+    """Searches depth-first for a linearization. Gives up after `limit` nodes, or after `patience` nodes without
+    progress.
+
+    The operations must be in invocation order. `depth_first.run_depth_first_search` explains `oldest_first`. Raises
+    `OutOfBudgetError`.
+    """
+    event_table, groups = _build_event_table(arrays)
+    if not _assign_slots(event_table.events, event_table.operations):
+        return GaveUp(f"more than {SLOT_COUNT} operations were open at once")
+    node_words = _NODE_USED + math.ceil(len(groups) / _COUNTERS_PER_WORD)
+    path = np.zeros((len(arrays.invoked) + 1, _PATH_COLUMNS), np.int32)
+    store = _allocate_node_store(min(limit, _INITIAL_NODE_CAPACITY) + 1, node_words, path)
+    cursor = _initial_cursor(arrays)
+    if patience is None:
+        patience = limit
+    cursor[_MAX_STALLED_NODES] = patience
+    steps = build_transition_arrays(arrays, table, event_table.operations[:, _CLASS])
+    no_order = np.zeros(0, np.int64)
+    rounds = 1 if oldest_first else 2
+    pace = KernelPacer(meter, _INITIAL_STEPS_PER_CALL, _MAX_STEPS_PER_CALL)
+    while True:
+        steps_before = int(cursor[_STEPS])
+        cursor[_PAUSE_AT_STEPS] = steps_before + pace.steps
+        status = _run_search_loop(event_table, steps, groups, cursor, store, no_order, rounds)
+        size_bytes = sum(array.nbytes for array in (*event_table, *store))
+        if table is not None:
+            size_bytes += table.size_bytes
+        meter.progress = (
+            _event_position(arrays, event_table, max(0, cursor[_FURTHEST_EVENT] - 1)),
+            _event_position(arrays, event_table, -1),
+        )
+        pace.spend(int(cursor[_STEPS]) - steps_before, size_bytes)
+        if status == _MISSING_TRANSITION:
+            assert table is not None
+            table.fill(*divmod(int(cursor[_MISSING_KEY]), table.width))
+            steps = build_transition_arrays(arrays, table, event_table.operations[:, _CLASS])
+        elif status == _OUT_OF_NODES:
+            if cursor[_NODE_COUNT] - cursor[_NODES_AT_LAST_PROGRESS] > patience or cursor[_NODE_COUNT] > limit:
+                progress = f"got past {cursor[_FURTHEST_EVENT]:,} of {len(event_table.events):,} events"
+                return GaveUp(f"a depth-first search of {cursor[_NODE_COUNT]:,} nodes {progress}")
+            capacity = min(limit + 1, 2 * len(store.nodes))
+            meter.spend(0, size_bytes + capacity * (store.nodes.itemsize * node_words + _HASH_BYTES_PER_NODE))
+            store = _grow_node_store(store, capacity, meter)
+        elif status == _EXHAUSTED:
+            return Refuted(_find_blocking_op(event_table, int(cursor[_FURTHEST_EVENT])))
+        elif status == _SUCCESS:
+            if not witness:
+                return OrderFound()
+            groups[:, [_AVAILABLE, _USED]] = 0
+            order = np.zeros(len(arrays.invoked), np.int64)
+            length = _replay_path(event_table, steps, groups, _initial_cursor(arrays), path, cursor[_DEPTH], order)
+            return OrderFound(order[:length])
+
+
+def _find_blocking_op(event_table: _EventTable, furthest_event: int) -> tuple[int, ...]:
+    """Returns the operation whose return no search path got past, if any. The explanation examines that operation
+    first.
+    """
+    if furthest_event >= len(event_table.events):
+        return ()
+    index, is_return = divmod(int(event_table.events[furthest_event]), 2)
+    if not is_return:
+        return ()
+    return (index,)
+
+
+def _event_position(arrays: ProblemArrays, event_table: _EventTable, event: int) -> int:
+    """Converts an index into `event_table.events` to a position in the whole history."""
+    if not len(event_table.events):
+        return 0
+    index, is_return = divmod(int(event_table.events[event]), 2)
+    if is_return:
+        return int(arrays.returned[index])
+    return int(arrays.invoked[index])
+
+
+def _build_event_table(arrays: ProblemArrays) -> tuple[_EventTable, Int64Array]:
+    """Returns the event table, in which no slots are assigned yet, and the `groups` array."""
+    classes = arrays.classes
+    info_ops = np.flatnonzero(arrays.returned == NEVER)
+    group_classes, first_members, group_of_op = np.unique(classes[info_ops], return_index=True, return_inverse=True)
+    groups = np.zeros((len(group_classes), _GROUP_COLUMNS), np.int64)
+    groups[:, _GROUP_CLASS] = group_classes
+    groups[:, _IS_OBSERVER] = arrays.kinds[info_ops[first_members]] != _BLIND
+    operations = np.full((len(arrays.invoked), _OPERATION_COLUMNS), -1, np.int32)
+    operations[:, _CLASS] = classes
+    operations[:, _KIND] = arrays.kinds
+    operations[info_ops, _GROUP] = group_of_op
+    by_group = np.argsort(group_of_op, kind="stable")
+    group_starts = np.searchsorted(group_of_op[by_group], np.arange(len(group_classes)))
+    return _EventTable(operations, encode_events(arrays), info_ops[by_group], group_starts), groups
+
+
+def _initial_cursor(arrays: ProblemArrays) -> Int64Array:
+    cursor = np.zeros(_CURSOR_SIZE, np.int64)
+    cursor[_STATE] = arrays.initial_state
+    return cursor
+
+
+def _allocate_node_store(capacity: int, node_words: int, path: Int32Array) -> _NodeStore:
+    return _NodeStore(
+        nodes=np.empty((capacity, node_words), np.int64),
+        buckets=np.full(1 << (2 * capacity - 1).bit_length(), -1, np.int32),
+        next_node=np.empty(capacity, np.int32),
+        path=path,
+    )
+
+
+def _grow_node_store(old_store: _NodeStore, capacity: int, meter: BudgetMeter) -> _NodeStore:
+    """Copies a full store into a new one with room for `capacity` nodes. Raises `OutOfBudgetError`."""
+    node_count, node_words = old_store.nodes.shape
+    store = _allocate_node_store(capacity, node_words, old_store.path)
+    for start in range(0, node_count, _REHASH_CHUNK_NODES):
+        end = min(node_count, start + _REHASH_CHUNK_NODES)
+        store.nodes[start:end] = old_store.nodes[start:end]
+        _rehash_nodes(store.nodes, store.buckets, store.next_node, start, end)
+        meter.check_limits()
+    return store

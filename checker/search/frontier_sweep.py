@@ -1,0 +1,435 @@
+"""Implements the frontier sweep: a breadth-first search that tracks every partial linearization, event by event.
+
+A *configuration* is a tuple (state, done, hideable, used):
+
+- `done` is the bit mask of the open operations that are already linearized.
+- `hideable` is the bit mask of the open blind writes that can be linearized retroactively, without changing the state.
+  Another blind write was linearized while they were open, so they can be placed directly before that write, where
+  nothing observes them (reduction 3).
+- `used` counts the info operations of each class that have taken effect (reduction 2).
+
+The *frontier* is the current set of configurations. At the return of x, each configuration is extended by the sequences
+of open operations that end in x (just-in-time linearization, Lowe 2017). Configurations without such an extension are
+dropped. The invariant is that every operation that returned before the current event is linearized in every
+configuration of the frontier. The sweep never looks ahead, so the event at which the frontier becomes empty is the
+first event that no linearization can explain.
+
+The sweep is exact, but it has two one-sided variants. A *beam search* truncates the frontier, so it can only prove a
+history valid. A *relaxed* sweep may use each info operation any number of times, so it can only prove it invalid.
+
+`problem_encoding.py` defines the other terms and lists the numbered reductions.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from ..budget import BudgetMeter
+from ..verdict import GaveUp, Invalid, Outcome, Valid
+from .problem_encoding import ILLEGAL, NEVER, OpKind, Problem
+
+CONFIGURATION_BYTES = 500
+"""The memory per configuration, including its trail and its dictionary entry, measured on CPython 3.11."""
+BEAM_PATHS_PER_CONFIGURATION = 4
+"""Once a beam is full, the closure of a return stops after extending this many times the beam's width in paths."""
+_MAX_COMPARISONS = 64
+"""A configuration is checked for dominance against at most this many others with the same state. Any limit is sound."""
+_CONFIGURATIONS_PER_STEP = 16
+"""Cheap passes over the frontier cost one step of the budget per this many configurations."""
+
+RELAXED_INCONCLUSIVE = "possible if unanswered operations could happen any number of times"
+"""The reason for giving up when a relaxed sweep reaches the end of the history."""
+
+_Configuration = tuple[int, int, int, tuple[int, ...]]
+"""(state, done, hideable, used); see the module's docstring."""
+Trail = tuple["Trail | None", int]
+"""A linked list of the operations that led to a configuration, newest first. A hidden write is stored as `~index`."""
+
+
+class Reductions(NamedTuple):
+    """Switches the pruning rules (reductions) of the sweep on or off. No switch may change a verdict."""
+
+    hidden_writes: bool = True  # Reduction 3 handles writes that are overwritten before any operation observes them.
+    earliest_first: bool = True  # Reduction 4 linearizes interchangeable updates in the order of their returns.
+    # Reduction 2 keeps only the paths that used the fewest indeterminate operations, while one return is processed.
+    fewest_used: bool = True
+    dominance: bool = True  # Drops dominated configurations from the frontier.
+    # Reduction 7 merges states that nothing observes any more. Only the compiled sweep implements it.
+    merging: bool = True
+
+
+ALL_REDUCTIONS = Reductions()
+
+
+class SweepResult(NamedTuple):
+    """Describes where a sweep stopped. Both optional fields are None if the sweep processed all requested events."""
+
+    position: int  # The first event that was not processed.
+    impossible_op: int | None = None  # The index of the operation that could not be linearized before its return.
+    give_up_reason: str | None = None
+
+
+class Sweep:
+    """Runs the frontier sweep in plain Python. Holds the current configurations (the frontier) and the open operations.
+
+    A nonzero `width` selects a beam search, which keeps that many configurations and prefers those that have used the
+    fewest info operations. Its result is conclusive only if it finds a linearization. With `relaxed`, info operations
+    may take effect any number of times. If there is no linearization even then, the history is invalid.
+
+    `visited_states` holds the states that the sweep passed through at the most recent return. It accumulates over all
+    returns after the position `watched_from`.
+    """
+
+    def __init__(
+        self,
+        problem: Problem,
+        meter: BudgetMeter,
+        limit: int,
+        *,
+        width: int = 0,
+        relaxed: bool = False,
+        reductions: Reductions = ALL_REDUCTIONS,
+        watched_from: int = NEVER,
+    ) -> None:
+        self.problem = problem
+        self.meter = meter
+        self.limit = limit
+        self.width = width
+        self.relaxed = relaxed
+        self.reductions = reductions
+        # Entry i is the class whose used operations are counted in `used[i]` of a configuration.
+        self.info_classes = list(problem.info_ops_by_class)
+        self.available = dict.fromkeys(self.info_classes, 0)  # The number of info operations invoked, by class.
+        self.bits: dict[int, int] = {}  # The bit of each open operation, by index.
+        self.readers: dict[int, int] = {}  # The entries of `bits` that belong to readers.
+        self.updates: dict[int, int] = {}  # The entries of `bits` that belong to updates.
+        self.blind_bits = 0  # The bits of the open blind writes.
+        self.frontier: dict[_Configuration, Trail | None] = {(0, 0, 0, (0,) * len(self.info_classes)): None}
+        self.visited_states: set[int] = set()
+        self._watched_from = watched_from
+
+    def decide(self) -> Outcome:
+        """Checks linearizability. Gives up when the frontier exceeds the limit. Raises `OutOfBudgetError`."""
+        result = self.run()
+        if result.give_up_reason is not None:
+            return GaveUp(result.give_up_reason)
+        if result.impossible_op is None:
+            if self.relaxed:
+                return GaveUp(RELAXED_INCONCLUSIVE)
+            order = reconstruct_linearization(self.problem, next(iter(self.frontier.values())))
+            return Valid(self.problem.operations_at(order))
+        if self.width:
+            return GaveUp(f"a beam of {self.width} configurations found no order")
+        return Invalid(self.problem.operations_at([result.impossible_op]))
+
+    def run(self) -> SweepResult:
+        """Processes events until the history ends, or the frontier becomes empty or exceeds the limit."""
+        returned = self.problem.returned
+        for position, is_return, index in self.problem.events:
+            if is_return:
+                self.meter.progress = (position, self.problem.events[-1][0])
+                result = self.process_return(position, index)
+                if result is not None:
+                    return result
+            elif returned[index] == NEVER:
+                self.available[self.problem.classes[index]] += 1
+            else:
+                self.process_invocation(index)
+        return SweepResult(len(self.problem.events))
+
+    def process_return(self, position: int, index: int) -> SweepResult | None:
+        """Processes the return of an operation. Returns a result if the sweep has to stop, and None otherwise."""
+        closure = _Closure(self, index)
+        if not closure.compute():
+            reason = f"more than {self.limit:,} configurations at event {position:,}"
+            return SweepResult(position, give_up_reason=reason)
+        earlier_states: set[int] = set()
+        if self.problem.returned[index] > self._watched_from:
+            earlier_states = self.visited_states
+        self.visited_states = earlier_states | closure.states
+        if not closure.reached:
+            return SweepResult(position, index)
+        self.blind_bits &= ~self.bits.pop(index)
+        self.readers.pop(index, None)
+        self.updates.pop(index, None)
+        self.frontier = self._drop_dominated_configurations(closure.reached)
+        return None
+
+    def process_invocation(self, index: int) -> None:
+        """Processes the invocation of an operation that has a return."""
+        used_bits = sum(self.bits.values())
+        bit = ~used_bits & (used_bits + 1)  # This expression isolates the lowest zero bit of `used_bits`.
+        self.bits[index] = bit
+        kind = self.problem.kinds[index]
+        if kind != OpKind.READER:
+            self.updates[index] = bit
+            if kind == OpKind.BLIND:
+                self.blind_bits |= bit
+            return
+        # A read is linearized at once in every configuration in which it is legal (reduction 1).
+        self.meter.spend(len(self.frontier) // _CONFIGURATIONS_PER_STEP)
+        self.readers[index] = bit
+        op_class = self.problem.classes[index]
+        step = self.problem.transitions.step
+        frontier: dict[_Configuration, Trail | None] = {}
+        legal_states = {state for state, *_ in self.frontier if step(state, op_class) != ILLEGAL}
+        for configuration, trail in self.frontier.items():
+            state, done, hideable, used = configuration
+            if state in legal_states:
+                frontier[state, done | bit, hideable, used] = (trail, index)
+            else:
+                frontier[configuration] = trail
+        self.frontier = frontier
+
+    def _drop_dominated_configurations(
+        self, reached: dict[_Configuration, Trail | None]
+    ) -> dict[_Configuration, Trail | None]:
+        """Returns the configurations that no other one makes redundant. A beam search keeps at most its width."""
+        frontier = reached
+        if len(reached) > 1 and self.reductions.dominance:
+            frontier = {}
+            by_state: dict[int, list[_Configuration]] = {}
+            size_bytes = 2 * len(reached) * CONFIGURATION_BYTES + self.problem.transitions.size_bytes
+            for count, candidate in enumerate(sorted(reached, key=_count_info_ops_used), 1):
+                self.meter.spend(count % _CONFIGURATIONS_PER_STEP == 0, size_bytes)
+                same_state = by_state.setdefault(candidate[0], [])
+                if not any(self._dominates(other, candidate) for other in same_state[:_MAX_COMPARISONS]):
+                    same_state.append(candidate)
+                    frontier[candidate] = reached[candidate]
+        if self.width and len(frontier) > self.width:
+            beam = sorted(frontier, key=_count_info_ops_used)[: self.width]
+            frontier = {configuration: frontier[configuration] for configuration in beam}
+        return frontier
+
+    def _dominates(self, strong: _Configuration, weak: _Configuration) -> bool:
+        """Checks whether `strong` can be continued in every way that `weak` can. Both must have the same state.
+
+        That is the case if three conditions hold:
+
+        - Each open operation that only one of the two has linearized is either a reader that `strong` has linearized,
+          or a blind write that `strong` has not linearized but can hide. `strong` can then still choose between hiding
+          that write and using it (reduction 3).
+        - `strong` can hide every outstanding write that `weak` can hide.
+        - `strong` has used no more info operations of any class, so it can repeat whatever `weak` does (reduction 2).
+        """
+        _, done, hideable, used = strong
+        _, weak_done, weak_hideable, weak_used = weak
+        differing = done ^ weak_done
+        if differing:
+            reader_bits = sum(self.readers.values())
+            if differing & ~((differing & hideable & ~done) | (differing & done & reader_bits)):
+                return False
+        if weak_hideable & ~weak_done & ~done & ~hideable:
+            return False
+        return all(count <= weak_count for count, weak_count in zip(used, weak_used, strict=True))
+
+
+def _count_info_ops_used(configuration: _Configuration) -> int:
+    return sum(configuration[3])
+
+
+class _Path(NamedTuple):
+    """An intermediate configuration in which the returning operation is not linearized yet."""
+
+    configuration: _Configuration
+    is_unobserved: bool  # The last operation was a blind write or an info operation, and nothing has observed it yet.
+    trail: Trail | None
+
+
+class _Closure:
+    """Processes one return: extends each configuration by open operations until the returning one is linearized."""
+
+    def __init__(self, sweep: Sweep, target: int) -> None:
+        self.sweep = sweep
+        self.target = target  # The index of the returning operation.
+        self.target_bit = sweep.bits[target]
+        self.reached: dict[_Configuration, Trail | None] = {}  # The configurations after the return.
+        self.states: set[int] = set()  # All states that any path passed through.
+        self._queue: list[_Path] = []
+        self._queued_used_counts: dict[tuple[int, int, int, bool], list[tuple[int, ...]]] = {}
+        self._has_observer_cache: dict[tuple[int, int], bool] = {}
+        self._updates_by_class: dict[int, dict[int, int]] = {}
+        if sweep.reductions.earliest_first:
+            for index, bit in sweep.updates.items():
+                self._updates_by_class.setdefault(sweep.problem.classes[index], {})[index] = bit
+
+    def compute(self) -> bool:
+        """Fills `reached`. Returns False if the number of configurations exceeds the sweep's limit."""
+        sweep, bit = self.sweep, self.target_bit
+        for configuration, trail in sweep.frontier.items():
+            state, done, hideable, used = configuration
+            if done & bit:
+                self._record_reached_configuration(configuration, trail)
+                continue
+            if hideable & bit:
+                # The returning write can be linearized unobserved, directly before an earlier blind write that
+                # overwrites it.
+                self._record_reached_configuration((state, done | bit, hideable, used), (trail, ~self.target))
+            self._enqueue_path(_Path(configuration, is_unobserved=False, trail=trail))
+        max_beam_paths = BEAM_PATHS_PER_CONFIGURATION * sweep.width
+        for extended_count, path in enumerate(self._queue):  # The queue grows during the iteration.
+            if sweep.width and len(self.reached) >= sweep.width and extended_count >= max_beam_paths:
+                return True
+            size = len(self._queue) + len(self.reached)
+            if size > sweep.limit:
+                return False
+            sweep.meter.spend(1, size * CONFIGURATION_BYTES + sweep.problem.transitions.size_bytes)
+            self._extend_by_open_updates(path)
+            self._extend_by_info_ops(path)
+        return True
+
+    def _record_reached_configuration(self, configuration: _Configuration, trail: Trail | None) -> None:
+        """Records a configuration in which the target is linearized, and frees the target's bit in it."""
+        state, done, hideable, used = configuration
+        self.states.add(state)
+        self.reached.setdefault((state, done & ~self.target_bit, hideable & ~self.target_bit, used), trail)
+
+    def _enqueue_path(self, path: _Path) -> None:
+        """Queues a path, unless an otherwise equal path has used no more indeterminate operations of any class.
+
+        Without this check, two info operations could lead back and forth between the same states.
+        """
+        state, done, hideable, used = path.configuration
+        self.states.add(state)
+        queued = self._queued_used_counts.setdefault((state, done, hideable, path.is_unobserved), [])
+        if self.sweep.reductions.fewest_used:
+            if any(all(old <= new for old, new in zip(other, used, strict=True)) for other in queued):
+                return
+        elif used in queued:
+            return
+        queued.append(used)
+        self._queue.append(path)
+
+    def _extend_by_open_updates(self, path: _Path) -> None:
+        """Extends the search path by each open update that the pruning rules allow.
+
+        A blind write is not tried directly after an unobserved write. That order would hide the first write, and it is
+        already covered by the first write's bit in `hideable` (reduction 3).
+        """
+        sweep = self.sweep
+        problem = sweep.problem
+        hides_writes = sweep.reductions.hidden_writes
+        state, done, hideable, used = path.configuration
+        for index, bit in sweep.updates.items():
+            is_blind = hides_writes and bool(bit & sweep.blind_bits)
+            if (
+                done & bit
+                or (path.is_unobserved and is_blind)
+                or self._must_wait_for_earlier_update(index, bit, done, hideable)
+            ):
+                continue
+            next_state = problem.transitions.step(state, problem.classes[index])
+            if next_state == ILLEGAL:
+                continue
+            if is_blind and index != self.target and not self._can_any_op_observe_state(next_state, done):
+                continue
+            next_done = done | bit
+            next_hideable = hideable & ~bit
+            if is_blind:
+                next_hideable |= sweep.blind_bits & ~next_done
+            self._record_extended_path(
+                _Path((next_state, next_done, next_hideable, used), is_blind, (path.trail, index))
+            )
+
+    def _extend_by_info_ops(self, path: _Path) -> None:
+        """Extends the path by one info operation of each class, if another operation could observe its effect."""
+        sweep = self.sweep
+        problem = sweep.problem
+        hides_writes = sweep.reductions.hidden_writes
+        state, done, hideable, used = path.configuration
+        for group, op_class in enumerate(sweep.info_classes):
+            if used[group] >= sweep.available[op_class]:
+                continue
+            next_state = problem.transitions.step(state, op_class)
+            index = problem.info_ops_by_class[op_class][used[group]]
+            is_blind = hides_writes and problem.kinds[index] == OpKind.BLIND
+            # An info operation that leaves the state unchanged can be skipped, unless it hides a write. For example, in
+            # state 1, let write(2) be concurrent with an info write(1) and a cas(1, 3), and let a later read return 3.
+            # That history may need the order write(2), write(1), cas, read.
+            hides_a_write = is_blind and bool(sweep.blind_bits & ~(done | hideable))
+            if next_state == ILLEGAL or (next_state == state and not hides_a_write):
+                continue
+            if (path.is_unobserved and is_blind) or (
+                hides_writes and not self._can_any_op_observe_state(next_state, done)
+            ):
+                continue
+            if any(not bit & (done | hideable) for bit in self._updates_by_class.get(op_class, {}).values()):
+                # An interchangeable open update goes first, because an indeterminate operation has no deadline
+                # (reduction 4).
+                continue
+            next_used = used
+            if not sweep.relaxed:
+                next_used = (*used[:group], used[group] + 1, *used[group + 1 :])
+            next_hideable = hideable
+            if is_blind:
+                next_hideable |= sweep.blind_bits & ~done
+            self._record_extended_path(
+                _Path((next_state, done, next_hideable, next_used), hides_writes, (path.trail, index))
+            )
+
+    def _record_extended_path(self, path: _Path) -> None:
+        """Linearizes the open reads that have become legal (reduction 1), then records or queues the path."""
+        (state, done_before, hideable, used), is_unobserved, trail = path
+        done = done_before
+        problem = self.sweep.problem
+        for index, bit in self.sweep.readers.items():
+            if not done & bit and problem.transitions.step(state, problem.classes[index]) != ILLEGAL:
+                done |= bit
+                trail = (trail, index)
+        if done & self.target_bit:
+            self._record_reached_configuration((state, done, hideable, used), trail)
+        else:
+            self._enqueue_path(_Path((state, done, hideable, used), is_unobserved and done == done_before, trail))
+
+    def _must_wait_for_earlier_update(self, index: int, bit: int, done: int, hideable: int) -> bool:
+        """Checks whether an interchangeable open update returns earlier, and so must be linearized first (reduction 4).
+
+        The reduction swaps the two updates in a continuation, so this update must be able to take the position of the
+        earlier one. If the earlier one is hideable, its position may lie in the past. In that case both orders are
+        tried, unless this update is hideable too.
+        """
+        returned = self.sweep.problem.returned
+        return any(
+            not done & other_bit and returned[other] < returned[index] and (not hideable & other_bit or hideable & bit)
+            for other, other_bit in self._updates_by_class.get(self.sweep.problem.classes[index], {}).items()
+        )
+
+    def _can_any_op_observe_state(self, state: int, done: int) -> bool:
+        """Checks whether an open or info operation that depends on the state could be linearized next in `state`.
+
+        A write that nothing observes need not be linearized before its return. It can equally well be hidden before the
+        next write (reduction 3) or, if it is an info operation, be left out.
+        """
+        if (state, done) not in self._has_observer_cache:
+            sweep = self.sweep
+            problem = sweep.problem
+            step = problem.transitions.step
+            has_open_observer = any(
+                not bit & (done | sweep.blind_bits) and step(state, problem.classes[index]) != ILLEGAL
+                for index, bit in (*sweep.readers.items(), *sweep.updates.items())
+            )
+            self._has_observer_cache[state, done] = has_open_observer or any(
+                sweep.available[op_class]
+                and problem.kinds[indices[0]] != OpKind.BLIND
+                and step(state, op_class) != ILLEGAL
+                for op_class, indices in problem.info_ops_by_class.items()
+            )
+        return self._has_observer_cache[state, done]
+
+
+def reconstruct_linearization(problem: Problem, trail: Trail | None) -> list[int]:
+    """Returns the linearization that a search path describes. An unobserved write goes just before the write that hid
+    it.
+    """
+    entries = []
+    while trail is not None:
+        trail, entry = trail
+        entries.append(entry)
+    order: list[int] = []
+    for entry in reversed(entries):
+        if entry >= 0:
+            order.append(entry)
+            continue
+        hiding_write = next(i for i in reversed(range(len(order))) if problem.kinds[order[i]] == OpKind.BLIND)
+        order.insert(hiding_write, ~entry)
+    return order

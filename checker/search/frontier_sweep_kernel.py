@@ -1,0 +1,839 @@
+"""Implements the inner loops of the frontier sweep for numba. `compiled_frontier_sweep.py` calls them.
+
+This is the algorithm of `frontier_sweep.py`, which defines configurations and explains why the sweep is exact.
+`problem_encoding.py` lists the numbered reductions. Each reduction is restated here at the code that relies on it.
+
+When the kernel cannot continue, it returns a status and may be called again. It then either restarts the current event
+or resumes with the same path of the closure. Extending a path twice is harmless, because the extensions from the first
+attempt are recognized as duplicates.
+
+A *move* is a column of `SweepMemory.moves`. The first `SLOT_COUNT` columns belong to the slots of the open operations.
+Each further column belongs to a *group*, which consists of the info operations of one class.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from numba import uint64
+
+from .array_encoding import NONE, SLOT_COUNT, UNKNOWN, Int8Array, Int32Array, Int64Array, StepArrays
+from .frontier_sweep import BEAM_PATHS_PER_CONFIGURATION
+from .numba_helpers import SOURCE_CHECKSUM, hash_int, jit_inner_kernel, jit_kernel, look_up_next_state, lowest_set_bit
+from .problem_encoding import NEVER, OpKind
+
+# The compiled functions return one of these status codes.
+CONTINUE = 0  # An inner function completed its work. The entry point never returns this status.
+FINISHED = 1  # All requested events were processed.
+IMPOSSIBLE = 2  # The returning operation cannot be linearized. The frontier is still the one before its return.
+MISSING_TRANSITION = 3  # The transition table lacks the entry (MISSING_STATE, MISSING_CLASS).
+PAUSED = 4  # The sweep paused so that the caller can check the budget.
+OUT_OF_SLOTS = 5  # More than SLOT_COUNT operations are open.
+OUT_OF_ROWS = 6  # There is no room for another configuration.
+OUT_OF_GROUPS = 7  # There is no column for another group of info operations.
+COUNTER_OVERFLOW = 8  # A configuration would use more than MAX_COUNTER info operations of one group.
+
+# Rows of `SweepInput.by_class`.
+OPEN_UPDATES = 0  # The bit mask of the open updates of the class.
+GROUP_MOVE = 1  # The column in `moves` of the class's info operations, or NONE.
+BY_CLASS_ROWS = 2
+
+# Columns of `SweepMemory.rows`. Each row is a configuration.
+STATE = 0
+DONE = 1  # The bit mask of the open operations that are linearized.
+HIDEABLE = 2  # This masks the open blind writes that can be linearized unobserved, just before another blind write.
+UNOBSERVED = 3  # In a queued path: 1 if nothing has observed the effect of the last operation yet.
+NEXT = 4  # This column links to the next row in a linked list.
+USED = 5  # The packed counters of used indeterminate operations start in this column.
+# Two columns are reused for the configurations after a return, once their first meaning is no longer needed.
+_IS_DOMINATED = UNOBSERVED
+_TOTAL_USED = NEXT
+
+# Rows of `SweepMemory.moves`.
+CLASS = 0  # This row holds the class of the operation, or NONE if the group column is free.
+RETURN = 1  # The position of an open operation's return.
+GOES_AFTER = 2  # The bit mask of the open updates of the same class that must be linearized first (reduction 4).
+KIND = 3  # The `OpKind` of a group.
+AVAILABLE = 4  # The number of invoked info operations in a group, minus those that every configuration has used.
+MOVE_ROWS = 5
+
+NO_MOVE = -1
+
+# Rows of `SweepMemory.states`, which is only used in assignment form. It has one column per state, and a last column
+# that represents all states that no remaining operation requires (reduction 7).
+REQUIRED_BY_OPEN = 0  # The bit mask of the open operations that require the state.
+REQUIRED_BY_INFO = 1  # The number of invoked info operations that require the state.
+REQUIRED_BY_FUTURE = 2  # The number of operations that require the state and have not been invoked yet.
+STATE_ROWS = 3
+
+# Entries of `SweepMemory.scalars` that the driver sets.
+HAS_ASSIGNMENT_FORM = 0
+HIDDEN_WRITES = 1  # This and the next four entries are the fields of `frontier_sweep.Reductions`.
+EARLIEST_FIRST = 2
+FEWEST_USED = 3
+DOMINANCE = 4
+MERGING = 5
+RELAXED = 6  # Whether info operations may be used any number of times.
+BEAM_WIDTH = 7  # The beam width is 0 for an exact sweep.
+CAPACITY = 8  # The maximum number of rows in the frontier.
+# Entries of `SweepMemory.scalars` that hold the progress of the sweep.
+EVENT = 9  # The index of the current event.
+PHASE = 10  # This entry says how far the current return has been processed.
+FRONTIER_SIZE = 11
+REACHED_COUNT = 12  # The number of configurations after the current return.
+QUEUE_SIZE = 13
+CURSOR = 14  # The next path to extend or, while pruning, the next configuration to compare.
+GENERATION = 15  # Hash table entries of other generations count as free.
+STEPS = 16  # The steps taken in this call of `run`.
+# Entries of `SweepMemory.scalars` that are bit masks of open operations.
+OPEN = 17
+READERS = 18
+BLIND_WRITES = 19
+UNCONDITIONAL = 20  # This masks the operations that require no particular state. It is used only in assignment form.
+# Entries of `SweepMemory.scalars` that identify the transition that the table lacks.
+MISSING_STATE = 21
+MISSING_CLASS = 22
+SCALAR_COUNT = 23
+
+# The entry PHASE has one of these values.
+NOT_STARTED = 0
+_EXTENDING = 1
+_PRUNING = 2
+
+# Rows of `SweepMemory.hash_tables`. An entry is `generation << _ROW_BITS | row`.
+_REACHED_TABLE = 0
+_QUEUE_TABLE = 1
+HASH_TABLE_COUNT = 2
+_ROW_BITS = 32
+_ROW_MASK = (1 << _ROW_BITS) - 1
+
+# Each counter of used indeterminate operations takes 16 bits, so four fit in a word. The top bit of each counter stays
+# zero, so that all four can be compared with one subtraction.
+COUNTERS_PER_WORD = 4
+MAX_COUNTER = (1 << 15) - 1
+_COUNTER_BITS = 16
+_COUNTER_TOP_BITS = 0x8000800080008000
+
+_READER = int(OpKind.READER)
+_BLIND = int(OpKind.BLIND)
+
+_MAX_COMPARISONS = 64
+"""A configuration is checked for dominance against at most this many others with the same state. Any limit is sound."""
+
+
+class SweepMemory(NamedTuple):
+    """Holds the arrays that are used while a return is processed. The constants above describe their layout.
+
+    `rows` has three regions: the frontier from row 0, the configurations after the current return from row CAPACITY,
+    and the queue of paths towards that return from row 2 * CAPACITY. `hash_tables` indexes the last two regions.
+    """
+
+    scalars: Int64Array
+    rows: Int64Array
+    hash_tables: Int64Array
+    moves: Int64Array
+    states: Int64Array
+    steps: StepArrays
+
+
+class SweepInput(NamedTuple):
+    """Holds the arrays that only the event handlers need: the operations, and two indexes of those that are open."""
+
+    events: Int32Array  # `array_encoding.encode_events` describes the encoding.
+    classes: Int64Array
+    kinds: Int8Array
+    returned: Int64Array
+    slot_of_op: Int8Array  # An entry is valid only while its operation is open.
+    by_class: Int64Array
+
+
+@jit_kernel
+def run_frontier_sweep(
+    inputs: SweepInput,
+    memory: SweepMemory,
+    end_event: int,
+    max_steps: int,
+    source_checksum: int = SOURCE_CHECKSUM,  # noqa: ARG001
+) -> int:
+    """Processes the events before index `end_event`, for about `max_steps` steps at most. Returns a status.
+
+    Callers must not pass `source_checksum`. Its default value invalidates numba's cache when a source file changes.
+    """
+    scalars, events, returned = memory.scalars, inputs.events, inputs.returned
+    scalars[STEPS] = 0
+    while scalars[EVENT] < end_event:
+        index = int(events[scalars[EVENT]]) >> 1
+        if events[scalars[EVENT]] & 1:
+            status = _process_return(inputs, memory, index, max_steps)
+        elif returned[index] == NEVER:
+            status = _process_info_op(inputs, memory, index)
+        else:
+            status = _process_invocation(inputs, memory, index)
+        if status != CONTINUE:
+            return status
+        scalars[EVENT] += 1
+        scalars[STEPS] += 1 + (scalars[FRONTIER_SIZE] >> 4)  # Most events make one pass over the frontier.
+        if scalars[STEPS] >= max_steps:
+            return PAUSED
+    return FINISHED
+
+
+# ---- Handlers for invocations and returns
+
+
+@jit_inner_kernel
+def _process_invocation(inputs: SweepInput, memory: SweepMemory, index: int) -> int:
+    """Processes the invocation of a completed operation, and gives it a bit (slot) in the masks of open ones."""
+    scalars, moves = memory.scalars, memory.moves
+    if scalars[OPEN] == (1 << SLOT_COUNT) - 1:
+        return OUT_OF_SLOTS
+    slot = lowest_set_bit(~scalars[OPEN])
+    bit = 1 << slot
+    op_class = inputs.classes[index]
+    moves[CLASS, slot] = op_class
+    moves[RETURN, slot] = inputs.returned[index]
+    moves[GOES_AFTER, slot] = 0
+    if inputs.kinds[index] == _READER:
+        if not _linearize_new_reader(memory, slot):
+            return MISSING_TRANSITION
+        scalars[READERS] |= bit
+    else:
+        if inputs.kinds[index] == _BLIND and scalars[HIDDEN_WRITES]:
+            scalars[BLIND_WRITES] |= bit
+        if scalars[EARLIEST_FIRST]:
+            _order_within_class(inputs.by_class, moves, op_class, slot)
+    inputs.slot_of_op[index] = slot
+    scalars[OPEN] |= bit
+    if scalars[HAS_ASSIGNMENT_FORM]:
+        required = memory.steps.requires[op_class]
+        if required == NONE:
+            scalars[UNCONDITIONAL] |= bit
+        else:
+            memory.states[REQUIRED_BY_OPEN, required] |= bit
+            memory.states[REQUIRED_BY_FUTURE, required] -= 1
+    return CONTINUE
+
+
+@jit_inner_kernel
+def _linearize_new_reader(memory: SweepMemory, slot: int) -> bool:
+    """Linearizes a newly invoked read in every configuration in which it is legal (reduction 1).
+
+    This loses nothing, because the reader can be moved to the front of any continuation. Returns False, without
+    changing a configuration, if the table lacks a transition.
+    """
+    scalars, rows = memory.scalars, memory.rows
+    frontier_size = scalars[FRONTIER_SIZE]
+    op_class = memory.moves[CLASS, slot]
+    if not scalars[HAS_ASSIGNMENT_FORM]:
+        for row in range(frontier_size):
+            if _look_up_transition(memory, rows[row, STATE], op_class) == UNKNOWN:
+                return False
+    for row in range(frontier_size):
+        if _look_up_transition(memory, rows[row, STATE], op_class) != NONE:
+            rows[row, DONE] |= 1 << slot
+    return True
+
+
+@jit_inner_kernel
+def _order_within_class(by_class: Int64Array, moves: Int64Array, op_class: int, slot: int) -> None:
+    """Orders a new update among interchangeable open updates by return (reduction 4). Indeterminate operations come
+    last.
+    """
+    bit = 1 << slot
+    others = by_class[OPEN_UPDATES, op_class]
+    while others:
+        other = lowest_set_bit(others)
+        others &= others - 1
+        if moves[RETURN, other] < moves[RETURN, slot]:
+            moves[GOES_AFTER, slot] |= 1 << other
+        elif moves[RETURN, other] > moves[RETURN, slot]:
+            moves[GOES_AFTER, other] |= bit
+    by_class[OPEN_UPDATES, op_class] |= bit
+    if by_class[GROUP_MOVE, op_class] != NONE:
+        moves[GOES_AFTER, by_class[GROUP_MOVE, op_class]] = by_class[OPEN_UPDATES, op_class]
+
+
+@jit_inner_kernel
+def _release_slot(inputs: SweepInput, memory: SweepMemory, index: int) -> None:
+    """Removes an operation that has returned from all bit masks of open operations."""
+    scalars, moves, by_class = memory.scalars, memory.moves, inputs.by_class
+    slot = inputs.slot_of_op[index]
+    other_slots = ~(1 << slot)
+    op_class = moves[CLASS, slot]
+    by_class[OPEN_UPDATES, op_class] &= other_slots
+    same_class = by_class[OPEN_UPDATES, op_class]
+    while same_class:
+        moves[GOES_AFTER, lowest_set_bit(same_class)] &= other_slots
+        same_class &= same_class - 1
+    if by_class[GROUP_MOVE, op_class] != NONE:
+        moves[GOES_AFTER, by_class[GROUP_MOVE, op_class]] &= other_slots
+    scalars[OPEN] &= other_slots
+    scalars[READERS] &= other_slots
+    scalars[BLIND_WRITES] &= other_slots
+    scalars[UNCONDITIONAL] &= other_slots
+    if scalars[HAS_ASSIGNMENT_FORM] and memory.steps.requires[op_class] != NONE:
+        memory.states[REQUIRED_BY_OPEN, memory.steps.requires[op_class]] &= other_slots
+
+
+@jit_inner_kernel
+def _process_info_op(inputs: SweepInput, memory: SweepMemory, index: int) -> int:
+    """Counts an indeterminate operation in its group of interchangeable ones, instead of giving it a slot (reduction
+    2).
+    """
+    moves, requires = memory.moves, memory.steps.requires
+    op_class = inputs.classes[index]
+    move = inputs.by_class[GROUP_MOVE, op_class]
+    if move == NONE:
+        move = SLOT_COUNT
+        while move < moves.shape[1] and moves[CLASS, move] != NONE:
+            move += 1
+        if move == moves.shape[1]:
+            return OUT_OF_GROUPS
+    inputs.by_class[GROUP_MOVE, op_class] = move
+    moves[CLASS, move] = op_class
+    moves[KIND, move] = inputs.kinds[index]
+    moves[GOES_AFTER, move] = inputs.by_class[OPEN_UPDATES, op_class]
+    moves[AVAILABLE, move] += 1
+    if memory.scalars[HAS_ASSIGNMENT_FORM] and requires[op_class] != NONE:
+        memory.states[REQUIRED_BY_INFO, requires[op_class]] += 1
+        memory.states[REQUIRED_BY_FUTURE, requires[op_class]] -= 1
+    return CONTINUE
+
+
+@jit_inner_kernel
+def _process_return(inputs: SweepInput, memory: SweepMemory, index: int, max_steps: int) -> int:
+    """Replaces the frontier with the configurations in which the returning operation is linearized.
+
+    It is enough to extend each configuration by the sequences of open operations that end in the returning one
+    (just-in-time linearization, Lowe 2017).
+    """
+    scalars, rows = memory.scalars, memory.rows
+    slot = inputs.slot_of_op[index]
+    if scalars[PHASE] == NOT_STARTED:
+        if _clear_if_done_everywhere(scalars, rows, slot):
+            _release_slot(inputs, memory, index)
+            return CONTINUE
+        if not _start_closure(memory, slot):
+            return OUT_OF_ROWS
+        scalars[PHASE] = _EXTENDING
+    if scalars[PHASE] == _EXTENDING:
+        status = _extend_queued_paths(memory, slot, max_steps)
+        if status != CONTINUE:
+            return status
+        scalars[PHASE] = _PRUNING
+        scalars[CURSOR] = 0
+        scalars[GENERATION] += 1
+    if scalars[DOMINANCE] and not _drop_dominated_configurations(scalars, rows, memory.hash_tables, max_steps):
+        return PAUSED
+    scalars[PHASE] = NOT_STARTED
+    if scalars[REACHED_COUNT] == 0:
+        return IMPOSSIBLE
+    if scalars[BEAM_WIDTH] and scalars[REACHED_COUNT] > scalars[BEAM_WIDTH]:
+        _truncate_to_beam(scalars, rows, memory.moves.shape[1] - SLOT_COUNT)
+    _release_slot(inputs, memory, index)
+    for row in range(scalars[REACHED_COUNT]):
+        _copy_row(rows, scalars[CAPACITY] + row, row)
+    scalars[FRONTIER_SIZE] = scalars[REACHED_COUNT]
+    if memory.moves.shape[1] > SLOT_COUNT:
+        _discard_used_info_ops(memory, inputs.by_class)
+    return CONTINUE
+
+
+@jit_inner_kernel
+def _clear_if_done_everywhere(scalars: Int64Array, rows: Int64Array, slot: int) -> bool:
+    """Clears the slot's bit and returns True if every configuration has already linearized the operation.
+
+    In that case the return changes nothing else, and no closure is needed.
+    """
+    for row in range(scalars[FRONTIER_SIZE]):
+        if not rows[row, DONE] >> slot & 1:
+            return False
+    for row in range(scalars[FRONTIER_SIZE]):
+        rows[row, DONE] &= ~(1 << slot)
+    return True
+
+
+@jit_inner_kernel
+def _discard_used_info_ops(memory: SweepMemory, by_class: Int64Array) -> None:
+    """Discards the info operations that every configuration has used, and frees the columns of empty groups."""
+    scalars, rows, moves = memory.scalars, memory.rows, memory.moves
+    for move in range(SLOT_COUNT, moves.shape[1]):
+        used_by_all = moves[AVAILABLE, move]
+        row = 0
+        while used_by_all and row < scalars[FRONTIER_SIZE]:
+            used_by_all = min(used_by_all, _get_used_info_op_count(rows, row, move - SLOT_COUNT))
+            row += 1
+        if used_by_all == 0:
+            continue
+        for row in range(scalars[FRONTIER_SIZE]):
+            _add_to_used_info_op_count(rows, row, move - SLOT_COUNT, -used_by_all)
+        moves[AVAILABLE, move] -= used_by_all
+        op_class = moves[CLASS, move]
+        if scalars[HAS_ASSIGNMENT_FORM] and memory.steps.requires[op_class] != NONE:
+            memory.states[REQUIRED_BY_INFO, memory.steps.requires[op_class]] -= used_by_all
+        if moves[AVAILABLE, move] == 0:
+            moves[CLASS, move] = NONE
+            by_class[GROUP_MOVE, op_class] = NONE
+
+
+# ---- Extending configurations until the returning operation, whose slot is `target`, is linearized
+
+
+@jit_inner_kernel
+def _start_closure(memory: SweepMemory, target: int) -> bool:
+    """Starts to process a return by queueing every configuration of the frontier. Returns False if there is no room."""
+    scalars, rows = memory.scalars, memory.rows
+    bit = 1 << target
+    scalars[GENERATION] += 1
+    scalars[REACHED_COUNT] = 0
+    scalars[QUEUE_SIZE] = 0
+    scalars[CURSOR] = 0
+    for row in range(scalars[FRONTIER_SIZE]):
+        state, done, hideable = rows[row, STATE], rows[row, DONE], rows[row, HIDEABLE]
+        if not done & bit:
+            if not _enqueue_path(memory, state, done, hideable, 0, row, NO_MOVE):
+                return False
+            # The returning write may also be linearized unobserved, just before the blind write that overwrites it
+            # (reduction 3).
+            if not hideable & bit:
+                continue
+        if not _record_reached_configuration(memory, state, done | bit, hideable, bit, row, NO_MOVE):
+            return False
+    return True
+
+
+@jit_inner_kernel
+def _extend_queued_paths(memory: SweepMemory, target: int, max_steps: int) -> int:
+    """Extends every search path in the queue, including the paths that are queued along the way."""
+    scalars = memory.scalars
+    width = scalars[BEAM_WIDTH]
+    while scalars[CURSOR] < scalars[QUEUE_SIZE]:
+        if width and scalars[REACHED_COUNT] >= width and scalars[CURSOR] >= BEAM_PATHS_PER_CONFIGURATION * width:
+            break
+        if scalars[STEPS] >= max_steps:
+            return PAUSED
+        status = _extend_path(memory, 2 * scalars[CAPACITY] + scalars[CURSOR], target)
+        if status != CONTINUE:
+            if status == OUT_OF_ROWS:
+                scalars[PHASE] = NOT_STARTED
+            return status
+        scalars[CURSOR] += 1
+        scalars[STEPS] += 1
+    return CONTINUE
+
+
+@jit_inner_kernel
+def _extend_path(memory: SweepMemory, row: int, target: int) -> int:
+    """Extends a path by each legal open update, and then by one info operation of each group."""
+    scalars, rows, moves = memory.scalars, memory.rows, memory.moves
+    candidates = scalars[OPEN] & ~rows[row, DONE] & ~scalars[READERS]
+    if rows[row, UNOBSERVED]:
+        # A blind write here would overwrite an unobserved write. The HIDEABLE mask already covers that order (reduction
+        # 3).
+        candidates &= ~scalars[BLIND_WRITES]
+    updates = _filter_legal_slots(memory, rows[row, STATE], candidates)
+    if updates == UNKNOWN:
+        return MISSING_TRANSITION
+    group_move = SLOT_COUNT - 1
+    while True:
+        if updates:
+            move = lowest_set_bit(updates)
+            updates &= updates - 1
+        else:
+            group_move += 1
+            if group_move == moves.shape[1]:
+                return CONTINUE
+            if _get_used_info_op_count(rows, row, group_move - SLOT_COUNT) >= moves[AVAILABLE, group_move]:
+                continue
+            if rows[row, UNOBSERVED] and scalars[HIDDEN_WRITES] and moves[KIND, group_move] == _BLIND:
+                continue
+            move = group_move
+        status = _try_move(memory, row, move, target)
+        if status != CONTINUE:
+            return status
+
+
+@jit_inner_kernel
+def _try_move(memory: SweepMemory, row: int, move: int, target: int) -> int:
+    """Extends a path by one move, unless the move is illegal or pruned, and records or queues the result."""
+    scalars, rows, moves = memory.scalars, memory.rows, memory.moves
+    state, done, hideable = rows[row, STATE], rows[row, DONE], rows[row, HIDEABLE]
+    is_info = move >= SLOT_COUNT
+    if is_info:
+        bit = 0
+        is_blind = scalars[HIDDEN_WRITES] != 0 and moves[KIND, move] == _BLIND
+        is_unobserved = scalars[HIDDEN_WRITES] != 0
+    else:
+        bit = 1 << move
+        is_blind = scalars[BLIND_WRITES] & bit != 0
+        is_unobserved = is_blind
+    # An open update of the same class that returns earlier goes first, and an info operation can wait forever
+    # (reduction 4). The reduction swaps the two in a continuation, so each must be able to take the other's position.
+    # That fails if only the earlier one is hideable, because its position may then lie in the past.
+    must_go_first = moves[GOES_AFTER, move] & ~done
+    if not hideable & bit:
+        must_go_first &= ~hideable
+    if must_go_first:
+        return CONTINUE
+    next_state = _look_up_transition(memory, state, moves[CLASS, move])
+    if next_state == UNKNOWN:
+        return MISSING_TRANSITION
+    if next_state == NONE:
+        return CONTINUE
+    next_done = done | bit
+    next_hideable = hideable & ~bit
+    if is_blind:
+        next_hideable |= scalars[BLIND_WRITES] & ~next_done
+    if is_info and next_state == state and next_hideable == hideable:
+        # An info operation that leaves the state unchanged is only needed if it hides a write. For example, in state 1,
+        # let write(2) be concurrent with an info write(1) and a cas(1, 3), and let a later read return 3. That history
+        # may need the order write(2), write(1), cas, read.
+        return CONTINUE
+    if is_unobserved and move != target:
+        has_observer = _can_any_op_observe_state(memory, next_state, done)
+        if has_observer == UNKNOWN:
+            return MISSING_TRANSITION
+        if not has_observer:
+            return CONTINUE
+    if is_info and _get_used_info_op_count(rows, row, move - SLOT_COUNT) == MAX_COUNTER:
+        return COUNTER_OVERFLOW
+    # Reads that have become legal are linearized at once (reduction 1).
+    readers = _filter_legal_slots(memory, next_state, scalars[READERS] & ~next_done)
+    if readers == UNKNOWN:
+        return MISSING_TRANSITION
+    next_done |= readers
+    target_bit = 1 << target
+    if next_done & target_bit:
+        has_room = _record_reached_configuration(memory, next_state, next_done, next_hideable, target_bit, row, move)
+    else:
+        has_room = _enqueue_path(
+            memory, next_state, next_done, next_hideable, int(is_unobserved and not readers), row, move
+        )
+    if not has_room:
+        return OUT_OF_ROWS
+    return CONTINUE
+
+
+@jit_inner_kernel
+def _can_any_op_observe_state(memory: SweepMemory, state: int, done: int) -> int:
+    """Returns 1 if an operation that depends on the state could be linearized next in `state`, and 0 otherwise.
+
+    A write that nothing observes need not be linearized before its return. It can equally well be hidden before the
+    next write (reduction 3) or, if it is an info operation, be left out. Returns UNKNOWN if the table lacks a
+    transition.
+    """
+    scalars, moves = memory.scalars, memory.moves
+    observers = _filter_legal_slots(memory, state, scalars[OPEN] & ~done & ~scalars[BLIND_WRITES])
+    if observers == UNKNOWN:
+        return UNKNOWN
+    if observers:
+        return 1
+    if scalars[HAS_ASSIGNMENT_FORM] and memory.states[REQUIRED_BY_INFO, state] == 0:
+        return 0
+    for move in range(SLOT_COUNT, moves.shape[1]):
+        if moves[AVAILABLE, move] and moves[KIND, move] != _BLIND:
+            next_state = _look_up_transition(memory, state, moves[CLASS, move])
+            if next_state == UNKNOWN:
+                return UNKNOWN
+            if next_state != NONE:
+                return 1
+    return 0
+
+
+@jit_inner_kernel
+def _look_up_transition(memory: SweepMemory, state: int, op_class: int) -> int:
+    """Looks up the next state in the transition table, and records the state and the class if it is missing."""
+    next_state = look_up_next_state(memory.steps, state, op_class)
+    if next_state == UNKNOWN:
+        memory.scalars[MISSING_STATE] = state
+        memory.scalars[MISSING_CLASS] = op_class
+    return next_state
+
+
+@jit_inner_kernel
+def _filter_legal_slots(memory: SweepMemory, state: int, slots: int) -> int:
+    """Returns the bits of `slots` whose operations are legal in `state`, or UNKNOWN if the table lacks a transition."""
+    if memory.scalars[HAS_ASSIGNMENT_FORM]:
+        return int(slots & (memory.states[REQUIRED_BY_OPEN, state] | memory.scalars[UNCONDITIONAL]))
+    legal = 0
+    while slots:
+        next_state = _look_up_transition(memory, state, memory.moves[CLASS, lowest_set_bit(slots)])
+        if next_state == UNKNOWN:
+            return UNKNOWN
+        if next_state != NONE:
+            legal |= slots & -slots
+        slots &= slots - 1
+    return legal
+
+
+# ---- Sets of configurations. A new configuration extends the row `parent` by `move`.
+
+
+@jit_inner_kernel
+def _record_reached_configuration(
+    memory: SweepMemory, state: int, done: int, hideable: int, target_bit: int, parent: int, move: int
+) -> bool:
+    """Records a configuration after the return, unless it is a duplicate. Returns False if there is no room."""
+    scalars, rows, hash_tables = memory.scalars, memory.rows, memory.hash_tables
+    if scalars[REACHED_COUNT] == scalars[CAPACITY]:
+        return False
+    row = scalars[CAPACITY] + scalars[REACHED_COUNT]
+    done &= ~target_bit
+    # In assignment form, an operation depends on the state only by requiring it. So all states that no remaining
+    # operation requires behave alike, and they are merged into one (reduction 7).
+    if scalars[MERGING] and not _is_state_still_required(memory.states, state, done):
+        state = memory.states.shape[1] - 1
+    _write_row(scalars, rows, row, state, done, hideable & ~target_bit, 0, parent, move)
+    if _find_or_insert_row(scalars, rows, hash_tables, _REACHED_TABLE, row, rows.shape[1]) == NONE:
+        scalars[REACHED_COUNT] += 1
+    return True
+
+
+@jit_inner_kernel
+def _is_state_still_required(states: Int64Array, state: int, done: int) -> bool:
+    """Checks whether a future operation, an info operation or an open operation outside `done` requires the state."""
+    return bool(
+        states[REQUIRED_BY_FUTURE, state] or states[REQUIRED_BY_INFO, state] or states[REQUIRED_BY_OPEN, state] & ~done
+    )
+
+
+@jit_inner_kernel
+def _enqueue_path(
+    memory: SweepMemory, state: int, done: int, hideable: int, unobserved: int, parent: int, move: int
+) -> bool:
+    """Queues a path, unless an otherwise equal path has used no more indeterminate operations of any group.
+
+    Without this check, two info operations could lead back and forth between the same states. Returns False if there is
+    no room.
+    """
+    scalars, rows, hash_tables = memory.scalars, memory.rows, memory.hash_tables
+    row = 2 * scalars[CAPACITY] + scalars[QUEUE_SIZE]
+    if row == len(rows):
+        return False
+    _write_row(scalars, rows, row, state, done, hideable, unobserved, parent, move)
+    head = _find_or_insert_row(scalars, rows, hash_tables, _QUEUE_TABLE, row, USED)
+    if head != NONE:
+        if _is_redundant_path(scalars, rows, head, row):
+            return True
+        # The first path of the list stays in the hash table, and the new path is linked in after it.
+        rows[row, NEXT] = rows[head, NEXT]
+        rows[head, NEXT] = row
+    else:
+        rows[row, NEXT] = NONE
+    scalars[QUEUE_SIZE] += 1
+    return True
+
+
+@jit_inner_kernel
+def _is_redundant_path(scalars: Int64Array, rows: Int64Array, other: int, row: int) -> bool:
+    """Checks whether a path in the list that starts at `other` has used no more info operations than `row`.
+
+    If reduction 2 is switched off, only an identical path makes `row` redundant.
+    """
+    while other != NONE:
+        if scalars[FEWEST_USED]:
+            if _has_used_no_more_info_ops(rows, other, row):
+                return True
+        elif _are_rows_equal(rows, other, row, rows.shape[1]):
+            return True
+        other = rows[other, NEXT]
+    return False
+
+
+@jit_inner_kernel
+def _find_or_insert_row(
+    scalars: Int64Array, rows: Int64Array, hash_tables: Int64Array, table: int, row: int, end_column: int
+) -> int:
+    """Returns the row in a hash table that equals `row` before `end_column`, or inserts `row` and returns NONE."""
+    row_hash = hash_int(rows[row, STATE] + 2 * rows[row, UNOBSERVED])
+    row_hash = hash_int(row_hash ^ rows[row, DONE])
+    row_hash = hash_int(row_hash ^ rows[row, HIDEABLE])
+    for word in range(USED, end_column):
+        row_hash = hash_int(row_hash ^ rows[row, word])
+    mask = hash_tables.shape[1] - 1
+    bucket = row_hash & mask
+    while hash_tables[table, bucket] >> _ROW_BITS == scalars[GENERATION]:
+        other = hash_tables[table, bucket] & _ROW_MASK
+        if _are_rows_equal(rows, other, row, end_column):
+            return int(other)
+        bucket = (bucket + 1) & mask
+    hash_tables[table, bucket] = scalars[GENERATION] << _ROW_BITS | row
+    return NONE
+
+
+@jit_inner_kernel
+def _write_row(
+    scalars: Int64Array,
+    rows: Int64Array,
+    row: int,
+    state: int,
+    done: int,
+    hideable: int,
+    unobserved: int,
+    parent: int,
+    move: int,
+) -> None:
+    """Writes a configuration. Its counters are those of the parent, plus one if the move is an info operation."""
+    rows[row, STATE] = state
+    rows[row, DONE] = done
+    rows[row, HIDEABLE] = hideable
+    rows[row, UNOBSERVED] = unobserved
+    for word in range(USED, rows.shape[1]):
+        rows[row, word] = rows[parent, word]
+    if move >= SLOT_COUNT and not scalars[RELAXED]:
+        _add_to_used_info_op_count(rows, row, move - SLOT_COUNT, 1)
+
+
+@jit_inner_kernel
+def _copy_row(rows: Int64Array, source: int, destination: int) -> None:
+    for column in range(rows.shape[1]):
+        rows[destination, column] = rows[source, column]
+
+
+@jit_inner_kernel
+def _are_rows_equal(rows: Int64Array, row: int, other: int, end_column: int) -> bool:
+    """Checks whether two rows are equal in all columns before `end_column`, except for NEXT."""
+    for column in range(NEXT):
+        if rows[row, column] != rows[other, column]:
+            return False
+    for word in range(USED, end_column):  # noqa: SIM110 - kernels have no generators
+        if rows[row, word] != rows[other, word]:
+            return False
+    return True
+
+
+@jit_inner_kernel
+def _get_used_info_op_count(rows: Int64Array, row: int, group: int) -> int:
+    """Returns how many info operations of a group the configuration has used."""
+    word = rows[row, USED + group // COUNTERS_PER_WORD]
+    return int((word >> (group % COUNTERS_PER_WORD * _COUNTER_BITS)) & MAX_COUNTER)
+
+
+@jit_inner_kernel
+def _add_to_used_info_op_count(rows: Int64Array, row: int, group: int, count: int) -> None:
+    """Adds `count` to the configuration's counter for a group. The caller must ensure that the result fits."""
+    rows[row, USED + group // COUNTERS_PER_WORD] += count << (group % COUNTERS_PER_WORD * _COUNTER_BITS)
+
+
+@jit_inner_kernel
+def _has_used_no_more_info_ops(rows: Int64Array, row: int, other: int) -> bool:
+    """Checks whether `row` has used no more info operations than `other` in every group.
+
+    All counters of a word are compared at once. The top bit of each counter is set in the minuend, so a borrow never
+    leaves its counter, and the top bit stays set exactly where no borrow was needed.
+    """
+    top_bits = uint64(_COUNTER_TOP_BITS)
+    for word in range(USED, rows.shape[1]):
+        if ((uint64(rows[other, word]) | top_bits) - uint64(rows[row, word])) & top_bits != top_bits:
+            return False
+    return True
+
+
+@jit_inner_kernel
+def _dominates(scalars: Int64Array, rows: Int64Array, strong: int, weak: int) -> bool:
+    """Checks whether `strong` can be continued in every way that `weak` can. Both must have the same state.
+
+    Each open operation that only one of the two has linearized must be a reader that `strong` has linearized, or a
+    blind write that `strong` can still either hide or use (reduction 3). `strong` must be able to hide every
+    outstanding write that `weak` can hide, and it must have used no more info operations (reduction 2).
+    """
+    done, hideable, weak_done = rows[strong, DONE], rows[strong, HIDEABLE], rows[weak, DONE]
+    differing = done ^ weak_done
+    if differing & ~((differing & hideable & ~done) | (differing & done & scalars[READERS])):
+        return False
+    if rows[weak, HIDEABLE] & ~weak_done & ~done & ~hideable:
+        return False
+    return _has_used_no_more_info_ops(rows, strong, weak)
+
+
+@jit_inner_kernel
+def _drop_dominated_configurations(
+    scalars: Int64Array, rows: Int64Array, hash_tables: Int64Array, max_steps: int
+) -> bool:
+    """Removes each configuration after the return that another one makes redundant (dominates).
+
+    The configurations are linked into one list per state and compared within that list. Returns False if it is time to
+    check the budget; the next call then resumes at CURSOR.
+    """
+    if scalars[REACHED_COUNT] < 2:
+        return True
+    generation = scalars[GENERATION]
+    mask = hash_tables.shape[1] - 1
+    start = scalars[CAPACITY]
+    end = start + scalars[REACHED_COUNT]
+    while scalars[CURSOR] < scalars[REACHED_COUNT]:
+        if scalars[STEPS] >= max_steps:
+            return False
+        row = start + scalars[CURSOR]
+        bucket = hash_int(rows[row, STATE]) & mask
+        head = NONE
+        while hash_tables[_REACHED_TABLE, bucket] >> _ROW_BITS == generation:
+            other = hash_tables[_REACHED_TABLE, bucket] & _ROW_MASK
+            if rows[other, STATE] == rows[row, STATE]:
+                head = other
+                break
+            bucket = (bucket + 1) & mask
+        rows[row, NEXT] = head
+        if not _mark_dominated_configurations(scalars, rows, row, head):
+            hash_tables[_REACHED_TABLE, bucket] = generation << _ROW_BITS | row
+        scalars[CURSOR] += 1
+        scalars[STEPS] += scalars[CURSOR] & 15 == 0  # Sixteen configurations count as one step.
+    destination = start
+    for row in range(start, end):
+        if not rows[row, _IS_DOMINATED]:
+            if destination != row:
+                _copy_row(rows, row, destination)
+            destination += 1
+    scalars[REACHED_COUNT] = destination - start
+    return True
+
+
+@jit_inner_kernel
+def _mark_dominated_configurations(scalars: Int64Array, rows: Int64Array, row: int, other: int) -> bool:
+    """Compares `row` with each row in the linked list that starts at `other`, and marks the redundant row of each pair.
+
+    Returns True if `row` itself is dominated.
+    """
+    comparisons = 0
+    while other != NONE and comparisons < _MAX_COMPARISONS:
+        comparisons += 1
+        if not rows[other, _IS_DOMINATED]:
+            if _dominates(scalars, rows, other, row):
+                rows[row, _IS_DOMINATED] = 1
+                return True
+            if _dominates(scalars, rows, row, other):
+                rows[other, _IS_DOMINATED] = 1
+        other = rows[other, NEXT]
+    return False
+
+
+@jit_inner_kernel
+def _truncate_to_beam(scalars: Int64Array, rows: Int64Array, group_count: int) -> None:
+    """Keeps the BEAM_WIDTH configurations that have used the fewest info operations. Ties go to the earlier rows."""
+    start = scalars[CAPACITY]
+    end = start + scalars[REACHED_COUNT]
+    for row in range(start, end):
+        rows[row, _TOTAL_USED] = 0
+        for group in range(group_count):
+            rows[row, _TOTAL_USED] += _get_used_info_op_count(rows, row, group)
+    # The cutoff is the smallest count of used operations at which the configurations up to that count fill the beam.
+    cutoff = 0
+    while _count_rows_up_to(rows, start, end, cutoff) < scalars[BEAM_WIDTH]:
+        cutoff += 1
+    room_at_cutoff = scalars[BEAM_WIDTH] - _count_rows_up_to(rows, start, end, cutoff - 1)
+    destination = start
+    for row in range(start, end):
+        if rows[row, _TOTAL_USED] < cutoff or (rows[row, _TOTAL_USED] == cutoff and room_at_cutoff > 0):
+            if rows[row, _TOTAL_USED] == cutoff:
+                room_at_cutoff -= 1
+            _copy_row(rows, row, destination)
+            destination += 1
+    scalars[REACHED_COUNT] = destination - start
+
+
+@jit_inner_kernel
+def _count_rows_up_to(rows: Int64Array, start: int, end: int, max_total_used: int) -> int:
+    count = 0
+    for row in range(start, end):
+        count += int(rows[row, _TOTAL_USED] <= max_total_used)
+    return count

@@ -1,0 +1,152 @@
+"""Provides what the compiled searches share: numba decorators, the transition function, hashing and bit tricks.
+
+A *kernel* is a function that numba compiles. Kernels never call the model. A kernel returns a status when a transition
+is missing from the table, when its memory is full, or when the budget is due for a check, and the next call resumes
+where it stopped. The tests interrupt the kernels at every point where they can stop.
+
+Kernels take a few arrays with several columns each, because passing a record of twenty arrays made every call four
+times as expensive.
+"""
+
+from __future__ import annotations
+
+import functools
+import logging
+import warnings
+import zlib
+from collections.abc import Callable
+from pathlib import Path
+from types import FunctionType
+from typing import Any, TypeVar, cast
+
+import numpy as np
+from numba import int64, njit, uint64
+from numba.core import event
+from numba.core.options import DefaultOptions
+from numba.extending import register_jitable
+
+from ..budget import CLOCK
+from .array_encoding import EMPTY_KEY, HASH_MULTIPLIER, NONE, UNKNOWN, StepArrays
+
+_Function = TypeVar("_Function", bound=Callable[..., object])
+
+
+def _can_cache_on_disk() -> bool:
+    """Checks whether numba can write its cache next to the modules, in the user's cache or in NUMBA_CACHE_DIR."""
+    try:
+        # This probes numba's cache directory. Any function of this file would serve.
+        njit(cache=True)(_can_cache_on_disk)
+    except RuntimeError as error:
+        warnings.warn(
+            f"the checker compiles its search anew in each process, which takes some ten seconds: {error};"
+            " set NUMBA_CACHE_DIR to a folder that can be written",
+            RuntimeWarning,
+            stacklevel=2,
+        )
+        return False
+    return True
+
+
+_CACHE_ON_DISK = _can_cache_on_disk()
+
+
+class _CompileListener(event.Listener):
+    """Logs one warning when numba starts compiling, and keeps the compile time out of all budgets."""
+
+    has_warned = not _CACHE_ON_DISK  # Without a cache, `_can_cache_on_disk` has already warned.
+
+    def on_start(self, event: object) -> None:
+        CLOCK.pause()
+        if not self.has_warned:
+            self.has_warned = True
+            logging.getLogger(__name__).warning("compiling the checker's search, once; this takes some ten seconds")
+
+    def on_end(self, event: object) -> None:
+        CLOCK.resume()
+
+
+event.register("numba:compile", _CompileListener())  # type: ignore[no-untyped-call]
+
+
+def jit_kernel(function: _Function) -> _Function:
+    """Compiles a function on its first call, and caches the machine code on disk if possible."""
+    return cast("_Function", njit(cache=_CACHE_ON_DISK)(function))
+
+
+@functools.cache
+def jit_compile_with_callees(loop: FunctionType) -> Callable[..., int]:
+    """Compiles a plain Python function, such as those in `transactions/numba_kernels.py`, and its callees."""
+    for name in loop.__code__.co_names:
+        callee = loop.__globals__.get(name)
+        if isinstance(callee, FunctionType):
+            register_jitable(callee)
+    return jit_kernel(loop)
+
+
+_INNER_KERNEL_OPTIONS = {
+    name: value
+    for name, value in {"_nrt": False, "no_cpython_wrapper": True, "no_cfunc_wrapper": True}.items()
+    if hasattr(DefaultOptions, name)
+}
+"""These options are internal to numba. Without them the results are the same, but the code is five times slower."""
+
+
+def jit_inner_kernel(function: _Function) -> _Function:
+    """Compiles a function that only kernels call and that allocates no arrays. It is compiled as part of its caller.
+
+    Reference counting of arrays is disabled, because it costs more than the work of a small function. This is safe
+    because the Python caller of the outer kernel holds references to all arrays.
+    """
+    return cast("_Function", cast("Callable[..., Any]", njit)(**_INNER_KERNEL_OPTIONS)(function))
+
+
+SOURCE_CHECKSUM = zlib.crc32(b"".join(path.read_bytes() for path in sorted(Path(__file__).parent.glob("*.py"))))
+"""The checksum of all source files in this folder.
+
+Numba invalidates a cached kernel only when the kernel's own file changes. A kernel that calls functions in other files
+takes this checksum as a parameter default, which makes it part of the cache key.
+"""
+
+_DE_BRUIJN = 0x03F79D71B4CB0A89
+_DE_BRUIJN_SHIFT = 58
+_DE_BRUIJN_BITS = np.zeros(64, np.int64)
+for _bit in range(64):
+    _DE_BRUIJN_BITS[((_DE_BRUIJN << _bit) & (2**64 - 1)) >> _DE_BRUIJN_SHIFT] = _bit
+
+
+@njit(cache=_CACHE_ON_DISK, inline="always")
+def lowest_set_bit(mask: int) -> int:
+    """Returns the index of the lowest set bit, using a de Bruijn sequence (Leiserson, Prokop & Randall 1998)."""
+    return int(_DE_BRUIJN_BITS[int64((uint64(mask & -mask) * uint64(_DE_BRUIJN)) >> uint64(_DE_BRUIJN_SHIFT))])
+
+
+@njit(cache=_CACHE_ON_DISK, inline="always")
+def hash_int(number: int) -> int:
+    """Returns a hash whose low bits depend on all bits of the number (Fibonacci hashing)."""
+    product = int64(number) * int64(HASH_MULTIPLIER)
+    return int(product ^ int64(uint64(product) >> uint64(32)))
+
+
+@jit_kernel
+def look_up_next_state(steps: StepArrays, state: int, op_class: int) -> int:
+    """Returns the state after an operation of the class, NONE if it is illegal, or UNKNOWN if the table lacks it."""
+    # Without a transition table, each operation is described by its required and produced state.
+    if len(steps.cells) == 0:
+        requires, produces = steps.requires[op_class], steps.produces[op_class]
+        if requires != NONE and requires != state:  # noqa: PLR1714 - a tuple is slower to compile and to test
+            return NONE
+        if produces == NONE:
+            return state
+        return int(produces)
+    key = state * steps.width + op_class
+    size = len(steps.keys)
+    if size == 0:  # A hash table size of 0 means that the transition table is dense.
+        if key < len(steps.cells):
+            return int(steps.cells[key])
+        return UNKNOWN
+    bucket = hash_int(key) & (size - 1)
+    while steps.keys[bucket] != key:
+        if steps.keys[bucket] == EMPTY_KEY:
+            return UNKNOWN
+        bucket = (bucket + 1) & (size - 1)
+    return int(steps.cells[bucket])

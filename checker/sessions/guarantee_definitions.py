@@ -1,0 +1,54 @@
+"""Defines the four session guarantees, the result of checking one, and how operations are grouped into sessions."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from ..history import Op
+
+READ_YOUR_WRITES = "read your writes"
+MONOTONIC_READS = "monotonic reads"
+MONOTONIC_WRITES = "monotonic writes"
+WRITES_FOLLOW_READS = "writes follow reads"
+GUARANTEES = (READ_YOUR_WRITES, MONOTONIC_READS, MONOTONIC_WRITES, WRITES_FOLLOW_READS)
+
+
+class GuaranteeResult(NamedTuple):
+    """The result of checking one guarantee. `holds` is None if it could not be decided.
+
+    `because` explains a violation or an undecided result, and `evidence` holds the operations that show a violation.
+    """
+
+    holds: bool | None
+    because: str = ""
+    evidence: tuple[Op, ...] = ()
+
+
+HOLDS = GuaranteeResult(holds=True)
+
+
+def make_violated_guarantee_result(because: str, *evidence: Op) -> GuaranteeResult:
+    return GuaranteeResult(holds=False, because=because, evidence=evidence)
+
+
+def make_all_guarantees_undecided(because: str) -> dict[str, GuaranteeResult]:
+    """Returns an undecided result for every guarantee, all with the same reason."""
+    return dict.fromkeys(GUARANTEES, GuaranteeResult(holds=None, because=because))
+
+
+def split_into_sessions(operations: Iterable[Op]) -> list[list[Op]]:
+    """Groups operations, given in invocation order, into sessions.
+
+    A session is a sequence of operations of one process. It ends with an indeterminate operation, because it is unknown
+    what that operation observed or whether it came before the process's next one.
+    """
+    sessions: list[list[Op]] = []
+    current_sessions: dict[int | str, list[Op]] = {}
+    for op in operations:
+        session = current_sessions.get(op.process)
+        if session is None or session[-1].returned is None:
+            session = current_sessions[op.process] = []
+            sessions.append(session)
+        session.append(op)
+    return sessions

@@ -1,0 +1,186 @@
+"""Checks the session guarantees on an append-only list, where each read shows the entire state of one replica."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Hashable, Iterator, Mapping, Sequence
+from itertools import pairwise
+from typing import NamedTuple
+
+from ..explain.text_formatting import format_completion_time, format_value
+from ..history import FAIL, OK, Op, freeze
+from .guarantee_definitions import (
+    HOLDS,
+    MONOTONIC_READS,
+    MONOTONIC_WRITES,
+    READ_YOUR_WRITES,
+    WRITES_FOLLOW_READS,
+    GuaranteeResult,
+    make_all_guarantees_undecided,
+    make_violated_guarantee_result,
+    split_into_sessions,
+)
+
+MAX_COMPARISONS = 4_000_000
+"""If the reads disagree on the order of the elements, each must be examined. Beyond this limit the check gives up."""
+_ALREADY_FROZEN_TYPES = {int, str}
+
+Elements = tuple[Hashable, ...]
+ElementsByRead = Mapping[int, Elements]
+"""Maps the invocation position of each successful read to the elements that it returned."""
+
+
+class _IndexedRead(NamedTuple):
+    """A read, with the index of each element in the list that it returned."""
+
+    op: Op
+    indices: dict[Hashable, int]
+
+    def respects_order(self, first: Hashable, second: Hashable) -> bool:
+        """Checks that the list either lacks `second`, or contains `first` before it."""
+        second_index = self.indices.get(second)
+        return second_index is None or self.indices.get(first, second_index) < second_index
+
+
+def check_list_session_guarantees(initial: Sequence[Hashable], operations: Sequence[Op]) -> dict[str, GuaranteeResult]:
+    """Returns the result for each of the four guarantees."""
+    reads = {op.invoked: get_elements_returned_by_read(op) for op in operations if op.f == "read" and op.type == OK}
+    append_counts = Counter(initial)
+    append_counts.update(freeze(op.value) for op in operations if op.f == "append" and op.type != FAIL)
+    has_repeated_append = any(count > 1 for count in append_counts.values())
+    if has_repeated_append or any(len(set(elements)) < len(elements) for elements in reads.values()):
+        return make_all_guarantees_undecided("an element was appended, or stands in a read, more than once")
+
+    effective_ops = [op for op in operations if op.invoked in reads or (op.f == "append" and op.type != FAIL)]
+    representatives = []
+    for op in select_reads_covering_all_orders(effective_ops, reads):
+        representatives.append(_IndexedRead(op, {element: index for index, element in enumerate(reads[op.invoked])}))
+    if len(representatives) > 1 and len(representatives) * sum(map(len, reads.values())) > MAX_COMPARISONS:
+        return make_all_guarantees_undecided("the reads do not agree on one order, and there are too many to compare")
+    sessions = split_into_sessions(effective_ops)
+    return {
+        READ_YOUR_WRITES: next(_read_your_writes_violations(sessions, reads), HOLDS),
+        MONOTONIC_READS: next(_monotonic_reads_violations(sessions, reads), HOLDS),
+        MONOTONIC_WRITES: next(_monotonic_writes_violations(sessions, representatives), HOLDS),
+        WRITES_FOLLOW_READS: next(_writes_follow_reads_violations(sessions, reads, representatives), HOLDS),
+    }
+
+
+def get_elements_returned_by_read(op: Op) -> Elements:
+    """Returns the frozen elements of the list that a read returned."""
+    elements = op.result or ()
+    if set(map(type, elements)) <= _ALREADY_FROZEN_TYPES:
+        return tuple(elements)
+    return tuple(freeze(element) for element in elements)
+
+
+def select_reads_covering_all_orders(operations: Sequence[Op], reads: ElementsByRead) -> list[Op]:
+    """Returns a subset of the reads that together show every order of elements that any read returned.
+
+    This is only the longest read if all others are prefixes of it. Otherwise it is all reads, the shortest first.
+    """
+    by_length = sorted((op for op in operations if op.invoked in reads), key=lambda op: len(reads[op.invoked]))
+    lists = [reads[op.invoked] for op in by_length]
+    if all(longer[: len(shorter)] == shorter for shorter, longer in pairwise(lists)):
+        return by_length[-1:]
+    return by_length
+
+
+def _read_your_writes_violations(sessions: Sequence[Sequence[Op]], reads: ElementsByRead) -> Iterator[GuaranteeResult]:
+    """Finds reads that lack an element which their own session had appended."""
+    for session in sessions:
+        appends: dict[Hashable, Op] = {}
+        for op in session:
+            if op.f == "append":
+                appends[freeze(op.value)] = op
+            elif appends and (missing := appends.keys() - set(reads[op.invoked])):
+                first = min((appends[element] for element in missing), key=lambda append: append.invoked)
+                yield make_violated_guarantee_result(
+                    f"process {op.process} appended {format_value(first.value)} ({format_completion_time(first)}) and "
+                    "then read a list "
+                    f"without it ({format_completion_time(op)})",
+                    first,
+                    op,
+                )
+
+
+def _monotonic_reads_violations(sessions: Sequence[Sequence[Op]], reads: ElementsByRead) -> Iterator[GuaranteeResult]:
+    """Finds reads that lack an element which the previous read of their session returned."""
+    for session in sessions:
+        for earlier, later in pairwise(op for op in session if op.f == "read"):
+            earlier_list, later_list = reads[earlier.invoked], reads[later.invoked]
+            if later_list[: len(earlier_list)] == earlier_list:
+                continue
+            present = set(later_list)
+            missing = next((element for element in earlier_list if element not in present), None)
+            if missing is not None:
+                yield make_violated_guarantee_result(
+                    f"process {later.process} read a list with {format_value(missing)} and then one without it "
+                    f"({format_completion_time(later)})",
+                    earlier,
+                    later,
+                )
+
+
+def _monotonic_writes_violations(
+    sessions: Sequence[Sequence[Op]], representatives: Sequence[_IndexedRead]
+) -> Iterator[GuaranteeResult]:
+    """Finds reads in which a session's append is not preceded by the previous append of that session.
+
+    By induction, it is enough to compare consecutive appends.
+    """
+    for session in sessions:
+        appends = [op for op in session if op.f == "append"]
+        for first, second in pairwise(appends):
+            for read in representatives:
+                if not read.respects_order(freeze(first.value), freeze(second.value)):
+                    yield make_violated_guarantee_result(
+                        f"process {first.process} appended {format_value(first.value)} and then "
+                        f"{format_value(second.value)}, but {_describe_wrong_order(read)}",
+                        first,
+                        second,
+                        read.op,
+                    )
+
+
+def _writes_follow_reads_violations(
+    sessions: Sequence[Sequence[Op]], reads: ElementsByRead, representatives: Sequence[_IndexedRead]
+) -> Iterator[GuaranteeResult]:
+    """Finds reads in which a session's append is not preceded by everything that the session had read before it.
+
+    Of the elements that the session had read, only one needs to be compared: the one that comes last in the examined
+    read, where a missing element counts as coming after all others.
+    """
+    for session in sessions:
+        for read in representatives:
+            last_element: Hashable = None
+            last_index = -1
+            for op in session:
+                if op.f == "read":
+                    elements = reads[op.invoked]
+                    if len(representatives) == 1:
+                        # All reads are prefixes of one list, so only the elements beyond the previous read need
+                        # checking.
+                        elements = elements[last_index + 1 :]
+                    for element in elements:
+                        index = read.indices.get(element, len(read.indices))
+                        if index > last_index:
+                            last_element, last_index = element, index
+                elif last_index >= 0 and not read.respects_order(last_element, freeze(op.value)):
+                    source = next(
+                        other for other in session if other.f == "read" and last_element in reads[other.invoked]
+                    )
+                    yield make_violated_guarantee_result(
+                        f"process {op.process} read a list with {format_value(last_element)} and then appended "
+                        f"{format_value(op.value)}, but {_describe_wrong_order(read)}",
+                        source,
+                        op,
+                        read.op,
+                    )
+
+
+def _describe_wrong_order(read: _IndexedRead) -> str:
+    return (
+        f"the read by process {read.op.process} ({format_completion_time(read.op)}) has the second without or before "
+        "the first"
+    )

@@ -1,0 +1,448 @@
+"""Checks the session guarantees on a register and finds its stale reads, if every value that was read was written once.
+
+A *version* is the initial value or an update that took effect. Reads may return old values here, so a read proves only
+that its value existed when the read returned. A *block* is a write together with the chain of cas operations that built
+on it; no other version can come between these in any order. A guarantee is a set of constraints "version a precedes or
+equals version b", and it holds if these constraints and real time form no cycle.
+
+A history can have a million operations, so everything is computed on arrays, and only a few blocks are passed to
+`can_order_version_blocks`. To choose them, let L be the order of all blocks by the smaller of their `ends` and
+`starts`, where `starts` also counts reads. A cycle must return to its origin, so every rank in L between its first and
+its last block is spanned by an edge that points backwards in L. Every cycle therefore lies within a range that backward
+edges cover, and only the blocks in such ranges need to be ordered. A linearizable history has no backward edge, because
+each operation of a session returned before the next one began, so that their blocks are in real-time order. A history
+with few faults has few backward edges.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import NamedTuple
+
+import numpy as np
+
+from ..by_key import SelectedOperations
+from ..columns import UNKNOWN, none_if_unknown
+from ..explain import text_formatting
+from ..explain.value_lifetimes import BEFORE_ALL
+from ..fast import register_zones
+from ..history import Op
+from ..models.base import Model
+from ..search import array_encoding, resolve_info_ops
+from ..search.array_encoding import NONE, BoolArray, Int64Array, ProblemArrays, Refuted
+from ..search.problem_encoding import NEVER, Problem
+from .guarantee_definitions import (
+    HOLDS,
+    MONOTONIC_READS,
+    MONOTONIC_WRITES,
+    READ_YOUR_WRITES,
+    WRITES_FOLLOW_READS,
+    GuaranteeResult,
+    make_all_guarantees_undecided,
+    make_violated_guarantee_result,
+)
+from .staleness import (
+    MAX_LISTED_EVENTS,
+    MAX_WORST_READS,
+    StaleRead,
+    StaleReads,
+    make_stale_read,
+    stalest_first_sort_key,
+)
+from .version_block_order import can_order_version_blocks
+
+
+class _BlockSpans(NamedTuple):
+    """Holds time bounds for each block: its first version took effect by `ends`, and its last not before `starts`."""
+
+    ends: Int64Array
+    starts: Int64Array
+
+
+class _Versions(NamedTuple):
+    """The versions of a register. A version has the index of its update; the initial value has the last index."""
+
+    # The next four arrays are indexed by version.
+    is_version: BoolArray  # false for reads, and for updates that are not known to have taken effect
+    block: Int64Array  # Block 0 starts with the initial value.
+    index_in_block: Int64Array
+    end: Int64Array  # the position by which the version had certainly taken effect
+    # The next array is indexed by state, and is meaningful only for the states that some operation observed.
+    by_state: Int64Array
+    # The next two arrays are indexed by block.
+    spans: _BlockSpans
+    rank: Int64Array  # This is the block's rank in the order that the module's docstring calls L.
+    # True if the updates, regardless of any guarantee, have an order that respects real time.
+    respects_real_time: bool
+
+
+class _OpMetadata(NamedTuple):
+    """The recorded attributes of each operation that `ProblemArrays` lacks. Missing entries are UNKNOWN."""
+
+    process: Int64Array
+    invoke_index: Int64Array
+    invoke_time: Int64Array
+    return_time: Int64Array
+
+
+class _RegisterHistory(NamedTuple):
+    """The operations of a register as arrays. `operations_at` turns entries of `ops.rows` back into `Op` objects."""
+
+    model: Model
+    ops: ProblemArrays
+    metadata: _OpMetadata
+    operations_at: Callable[[Int64Array], Sequence[Op]]
+
+    def describe_access(self, index: int, *, is_write: bool) -> tuple[Op, str]:
+        """Returns an operation, and a description of the value that it wrote or that it observed."""
+        op = self.operations_at(self.ops.rows[[index]])[0]
+        effect = self.model.effect(op)
+        assert effect is not None
+        if is_write:
+            return op, self.model.describe(effect.produces)
+        return op, self.model.describe(effect.requires)
+
+
+def check_register_session_guarantees(
+    model: Model, operations: Sequence[Op], until: int = NEVER
+) -> tuple[dict[str, GuaranteeResult], StaleReads | None]:
+    """Returns the result for each guarantee, and the stale reads among those invoked before the position `until`.
+
+    The stale reads are None if they cannot be determined.
+    """
+    register = _encode_register(model, operations)
+    if register is None:
+        return make_all_guarantees_undecided("an operation does more than to ask for one value and to bring one"), None
+    ops = register.ops
+    # Moving every invocation to position 0 removes all real-time contradictions, since old values are allowed here.
+    resolved = resolve_info_ops.resolve_indeterminate_operations(
+        ops._replace(rows=np.arange(len(ops.rows)), invoked=np.zeros_like(ops.invoked))
+    )
+    assert not isinstance(resolved, Refuted)
+    ambiguity = _describe_ambiguous_value(register, resolved)
+    if ambiguity is not None:
+        return make_all_guarantees_undecided(ambiguity), None
+    blocks = register_zones.build_cas_chain_blocks(resolved)
+    if not isinstance(blocks, register_zones.Blocks):
+        return make_all_guarantees_undecided("the updates have no order: cas in a ring"), None
+    versions = _build_versions(ops, resolved, blocks)
+    stale_reads = None
+    if versions.respects_real_time:
+        stale_reads = _find_stale_reads(register, versions, until)
+    return _SessionAccesses(register, versions).check_guarantees(), stale_reads
+
+
+def _encode_register(model: Model, operations: Sequence[Op]) -> _RegisterHistory | None:
+    """Converts the operations to arrays. Returns None if any does more than observe one value and write one value."""
+    if isinstance(operations, SelectedOperations):
+        columns = operations.columns
+        ops = array_encoding.encode_columns_by_state_effects(model, columns)
+        if ops is not None:
+            metadata = _OpMetadata(*(getattr(columns, name)[ops.rows] for name in _OpMetadata._fields))
+            return _RegisterHistory(model, ops, metadata, operations.operations_at)
+    problem = Problem(model, operations)
+    if None in problem.effects:
+        return None
+    process_numbers: dict[int | str, int] = {}
+    processes = [process_numbers.setdefault(op.process, len(process_numbers)) for op in problem.operations]
+    metadata = _OpMetadata(
+        process=np.array(processes, np.int64),
+        invoke_index=_to_column([op.invoke_index for op in problem.operations]),
+        invoke_time=_to_column([op.invoke_time for op in problem.operations]),
+        return_time=_to_column([op.return_time for op in problem.operations]),
+    )
+    ops = array_encoding.encode_problem_from_lists(problem)
+    return _RegisterHistory(model, ops, metadata, lambda rows: problem.operations_at(rows.tolist()))
+
+
+def _to_column(numbers: Sequence[int | None]) -> Int64Array:
+    """Converts recorded numbers to an array, with UNKNOWN for those that are missing or out of range."""
+    return np.array(
+        [int(number) if number is not None and abs(number) < NEVER else UNKNOWN for number in numbers], np.int64
+    )
+
+
+def _describe_ambiguous_value(register: _RegisterHistory, resolved: ProblemArrays) -> str | None:
+    """Describes an observed value that lacks a unique writer or was replaced by two cas operations, if there is one."""
+    writer_counts = np.bincount(resolved.produces[resolved.produces != NONE], minlength=resolved.state_count)
+    writer_counts[resolved.initial_state] += 1
+    observers = np.flatnonzero(resolved.requires != NONE)
+    ambiguous = observers[writer_counts[resolved.requires[observers]] != 1]
+    if len(ambiguous):
+        is_indeterminate = register.ops.returned[resolved.rows[ambiguous]] == NEVER
+        example = ambiguous[np.argmin(is_indeterminate)]  # A completed operation is the better example.
+        _, value = register.describe_access(int(resolved.rows[example]), is_write=False)
+        if writer_counts[resolved.requires[example]]:
+            return f"{value} was read, and several operations brought it"
+        return f"{value} was read, and no operation brought it"
+    cas_ops = observers[resolved.produces[observers] != NONE]
+    _, first_occurrences = np.unique(resolved.requires[cas_ops], return_index=True)
+    duplicates = np.delete(cas_ops, first_occurrences)
+    if len(duplicates):
+        _, value = register.describe_access(int(resolved.rows[duplicates[0]]), is_write=False)
+        return f"{value} was replaced by two cas"
+    return None
+
+
+def _build_versions(ops: ProblemArrays, resolved: ProblemArrays, blocks: register_zones.Blocks) -> _Versions:
+    initial = len(ops.rows)  # The initial value gets the version number after those of all operations.
+    updates = resolved.rows[resolved.produces != NONE]
+    is_version = np.zeros(initial + 1, np.bool_)
+    is_version[updates] = is_version[initial] = True
+
+    block = np.zeros(initial + 1, np.int64)
+    index_in_block = np.zeros(initial + 1, np.int64)
+    roots = resolved.rows[blocks.roots]  # the writes that start a block
+    block[roots] = np.arange(1, len(roots) + 1)
+    cas_ops = updates[ops.requires[updates] != NONE]
+    block[cas_ops] = blocks.block[ops.requires[cas_ops]]
+    index_in_block[cas_ops] = blocks.link[ops.requires[cas_ops]] + 1
+
+    by_state = np.full(ops.state_count, initial, np.int64)
+    by_state[ops.produces[updates]] = updates
+    by_state[ops.initial_state] = initial
+
+    # A version had taken effect by the time its update returned, or the first operation that observed it returned.
+    observers = np.flatnonzero((ops.requires != NONE) & (ops.returned != NEVER))
+    first_observed = np.full(ops.state_count, NEVER, np.int64)
+    np.minimum.at(first_observed, ops.requires[observers], ops.returned[observers])
+    end = np.full(initial + 1, BEFORE_ALL, np.int64)
+    end[updates] = np.minimum(ops.returned[updates], first_observed[ops.produces[updates]])
+    in_block_order = updates[np.lexsort((index_in_block[updates], block[updates]))]
+    end[in_block_order], are_blocks_consistent = _tighten_effect_deadlines(ops, in_block_order, block, end)
+
+    spans = _BlockSpans(*np.full((2, len(roots) + 1), BEFORE_ALL, np.int64))
+    spans.ends[block[roots]] = end[roots]
+    np.maximum.at(spans.starts, block[updates], ops.invoked[updates])
+    starts_with_reads = spans.starts.copy()
+    np.maximum.at(starts_with_reads, block[by_state[ops.requires[observers]]], ops.invoked[observers])
+    sort_keys = 2 * np.minimum(spans.ends, starts_with_reads) + (spans.ends < starts_with_reads)
+    rank = np.empty(len(spans.ends), np.int64)
+    rank[np.argsort(sort_keys, kind="stable")] = np.arange(len(spans.ends))
+
+    respects_real_time = are_blocks_consistent and _can_order_blocks(spans, rank, np.zeros((0, 2), np.int64))
+    return _Versions(is_version, block, index_in_block, end, by_state, spans, rank, respects_real_time)
+
+
+def _tighten_effect_deadlines(
+    ops: ProblemArrays, updates: Int64Array, block: Int64Array, end: Int64Array
+) -> tuple[Int64Array, bool]:
+    """Lowers each update's deadline `end` to the earliest deadline of itself and the later updates in its cas chain.
+
+    A version must have taken effect before its successors did. `updates` must be sorted by block, and by position in
+    the block. Returns their new ends, and whether each block respects real time internally, which it does unless an
+    update had taken effect before it or one of its predecessors was invoked.
+    """
+    # Adding a large offset for each block keeps running minima and maxima from crossing between blocks.
+    limit = 2 + int(max(ops.invoked.max(initial=0), ops.returned[ops.returned != NEVER].max(initial=0)))
+    offset = block[updates] * limit
+    latest_invocation = np.maximum.accumulate(ops.invoked[updates] + offset) - offset
+    is_consistent = not (end[updates] < latest_invocation).any()
+    stand_in_for_never = limit - 1  # Using NEVER itself would overflow into the number ranges of other blocks.
+    shifted_ends = np.minimum(end[updates], stand_in_for_never) + offset
+    tightened = np.minimum.accumulate(shifted_ends[::-1])[::-1] - offset
+    return np.where(tightened == stand_in_for_never, NEVER, tightened), is_consistent
+
+
+def _can_order_blocks(spans: _BlockSpans, rank: Int64Array, edges: Int64Array) -> bool:
+    """Checks whether all blocks can be ordered. Only blocks that an edge against the order `rank` spans need the full
+    test.
+
+    `edges` has the shape (n, 2). The module's docstring explains why the other blocks cannot be on a cycle.
+    """
+    backward_edges = edges[rank[edges[:, 0]] > rank[edges[:, 1]]]
+    # Real-time order adds edges too. For each block, find the highest rank among the blocks that ended before it
+    # started.
+    by_end = np.argsort(spans.ends, kind="stable")
+    running_max_rank = np.concatenate([[-1], np.maximum.accumulate(rank[by_end])])
+    max_predecessor_rank = running_max_rank[np.searchsorted(spans.ends[by_end], spans.starts)]
+    has_backward_time_edge = max_predecessor_rank > rank
+    if not len(backward_edges) and not has_backward_time_edge.any():
+        return True
+
+    range_starts = np.concatenate([rank[backward_edges[:, 1]], rank[has_backward_time_edge]])
+    range_ends = np.concatenate([rank[backward_edges[:, 0]], max_predecessor_rank[has_backward_time_edge]])
+    coverage_changes = np.zeros(len(rank) + 1, np.int64)
+    np.add.at(coverage_changes, range_starts, 1)
+    np.subtract.at(coverage_changes, range_ends + 1, 1)
+    is_covered = np.cumsum(coverage_changes)[rank] > 0
+    new_indices = np.cumsum(is_covered) - 1
+    covered_edges = new_indices[edges[is_covered[edges].all(axis=1)]]
+    return can_order_version_blocks(
+        spans.ends[is_covered].tolist(), spans.starts[is_covered].tolist(), list(map(tuple, covered_edges.tolist()))
+    )
+
+
+class _SessionAccesses:
+    """Lists the reads and writes of versions, session by session. A cas is a read followed by a write."""
+
+    def __init__(self, register: _RegisterHistory, versions: _Versions) -> None:
+        self._register = register
+        self._versions = versions
+        ops = register.ops
+        session_ids = _assign_sessions(register.metadata.process, ops.returned == NEVER)
+        _, first_op_of_session, session = np.unique(session_ids, return_index=True, return_inverse=True)
+        reads = np.flatnonzero((ops.requires != NONE) & (ops.returned != NEVER))
+        writes = np.flatnonzero(versions.is_version[: len(ops.rows)])
+        op_index = np.concatenate([reads, writes])
+        is_write = np.repeat([False, True], [len(reads), len(writes)])
+        version = np.concatenate([versions.by_state[ops.requires[reads]], writes])
+        order = np.lexsort((is_write, op_index, first_op_of_session[session[op_index]]))
+        # The next four arrays have one entry per read or write access.
+        self._op_index = op_index[order]
+        self._is_write = is_write[order]
+        self._version = version[order]
+        self._session = session[self._op_index]
+
+    def check_guarantees(self) -> dict[str, GuaranteeResult]:
+        """Returns the result for each guarantee.
+
+        Comparing each access with its nearest relevant neighbor is enough, since the order of versions is transitive.
+        """
+        reads = np.flatnonzero(~self._is_write)
+        writes = np.flatnonzero(self._is_write)
+        previous_write = np.maximum.accumulate(np.where(self._is_write, np.arange(len(self._op_index)), -1))[reads]
+        next_write = np.append(writes, -1)[np.searchsorted(writes, reads)]
+        spans = self._versions.spans
+        # Monotonic writes is checked without real time, except that the initial block still precedes all others.
+        is_initial = np.arange(len(spans.ends)) == 0
+        timeless_spans = _BlockSpans(
+            ends=np.where(is_initial, BEFORE_ALL - 1, NEVER), starts=np.where(is_initial, BEFORE_ALL - 1, BEFORE_ALL)
+        )
+        results = {MONOTONIC_WRITES: self._check_access_pair_order(writes[:-1], writes[1:], timeless_spans)}
+        if not self._versions.respects_real_time:
+            reason = "the updates alone, whatever was read, have no order that respects real time"
+            return make_all_guarantees_undecided(reason) | results
+        return results | {
+            READ_YOUR_WRITES: self._check_access_pair_order(previous_write, reads, spans),
+            MONOTONIC_READS: self._check_access_pair_order(reads[:-1], reads[1:], spans),
+            WRITES_FOLLOW_READS: self._check_access_pair_order(reads, next_write, spans),
+        }
+
+    def _check_access_pair_order(self, earlier: Int64Array, later: Int64Array, spans: _BlockSpans) -> GuaranteeResult:
+        """Checks that the version of each access `earlier[i]` can precede or equal the version of `later[i]`.
+
+        A pair is skipped if one of its accesses is missing (-1), or if they belong to different sessions.
+        """
+        is_relevant = (earlier >= 0) & (later >= 0)
+        is_relevant &= self._session[earlier] == self._session[later]
+        earlier, later = earlier[is_relevant], later[is_relevant]
+        if not len(earlier):
+            return HOLDS
+        versions = self._versions
+        earlier_version, later_version = self._version[earlier], self._version[later]
+        earlier_block, later_block = versions.block[earlier_version], versions.block[later_version]
+        is_reversed = np.where(
+            earlier_block == later_block,
+            versions.index_in_block[later_version] < versions.index_in_block[earlier_version],
+            spans.ends[later_block] < spans.starts[earlier_block],
+        )
+        if is_reversed.any():
+            pair = int(np.argmax(is_reversed))
+            first_op, first_value, first_action = self._describe_access(int(earlier[pair]))
+            second_op, _, second_action = self._describe_access(int(later[pair]))
+            return make_violated_guarantee_result(
+                f"process {first_op.process} {first_action} and then {second_action}, which came before {first_value}",
+                first_op,
+                second_op,
+            )
+        if _can_order_blocks(spans, versions.rank, np.stack((earlier_block, later_block), axis=1)):
+            return HOLDS
+        return make_violated_guarantee_result("no order of the updates gives it to all clients at once")
+
+    def _describe_access(self, access: int) -> tuple[Op, str, str]:
+        """Returns the operation of an access, the value that it read or wrote, and a phrase that describes it."""
+        is_write = bool(self._is_write[access])
+        op, value = self._register.describe_access(int(self._op_index[access]), is_write=is_write)
+        if is_write:
+            return op, value, f"wrote {value} (invoked {text_formatting.format_invocation_time(op)})"
+        if op.f == "read":
+            return op, value, f"read {value} ({text_formatting.format_completion_time(op)})"
+        return op, value, f"met {value} ({text_formatting.format_completion_time(op)})"
+
+
+def _assign_sessions(process: Int64Array, is_indeterminate: BoolArray) -> Int64Array:
+    """Returns a session id for each operation. This is `split_into_sessions` on arrays."""
+    by_process = np.argsort(process, kind="stable")
+    # This count is constant within a session, and grows after each indeterminate operation.
+    earlier_indeterminate = np.zeros(len(process), np.int64)
+    earlier_indeterminate[by_process] = np.cumsum(is_indeterminate[by_process]) - is_indeterminate[by_process]
+    return np.unique(process, return_inverse=True)[1] * (len(process) + 1) + earlier_indeterminate
+
+
+def _find_stale_reads(register: _RegisterHistory, versions: _Versions, until: int) -> StaleReads:
+    """Finds the stale reads that were invoked before the position `until`, and measures the stalest of them."""
+    ops, metadata = register.ops, register.metadata
+    updates = np.flatnonzero(versions.is_version[: len(ops.rows)])
+    # For each i, the index of the update that was the first to have certainly taken effect among `updates[i:]`.
+    earliest_from = len(updates) - 1 - _running_argmin(versions.end[updates][::-1])[::-1]
+
+    # A version is certainly replaced by the updates that were invoked after it had taken effect. A read is stale if
+    # one of these had itself taken effect before the read was invoked.
+    reads = np.flatnonzero((ops.requires != NONE) & (ops.produces == NONE) & (ops.returned != NEVER))
+    reads = reads[ops.invoked[reads] < until]
+    read_versions = versions.by_state[ops.requires[reads]]
+    first_later_update = np.searchsorted(ops.invoked[updates], versions.end[read_versions], "right")
+    has_later_update = first_later_update < len(updates)
+    reads = reads[has_later_update]
+    replaced_at = versions.end[updates[earliest_from[first_later_update[has_later_update]]]]
+    is_stale = replaced_at < ops.invoked[reads]
+    reads, replaced_at = reads[is_stale], replaced_at[is_stale]
+
+    # `replaced_at` is the position of some operation's return, whose timestamp gives the age of the read.
+    completed = np.flatnonzero(ops.returned != NEVER)
+    completed = completed[np.argsort(ops.returned[completed])]
+    replaced_ns = metadata.return_time[completed[np.searchsorted(ops.returned[completed], replaced_at)]]
+    invoked_ns = metadata.invoke_time[reads]
+    has_times = (replaced_ns != UNKNOWN) & (invoked_ns != UNKNOWN)
+    age = np.where(has_times, invoked_ns - replaced_ns, ops.invoked[reads] - replaced_at)
+
+    worst = np.argsort(-age, kind="stable")[:MAX_WORST_READS]
+    measured = _measure_stale_reads(register, versions, reads[worst], replaced_ns[worst])
+    events = metadata.invoke_index[reads[:MAX_LISTED_EVENTS]]
+    return StaleReads(len(reads), sorted(measured, key=stalest_first_sort_key), events[events != UNKNOWN].tolist())
+
+
+def _measure_stale_reads(
+    register: _RegisterHistory, versions: _Versions, reads: Int64Array, replaced_ns: Int64Array
+) -> list[StaleRead]:
+    """Computes bounds for the staleness of each read, whose value had certainly been replaced by `replaced_ns`."""
+    ops = register.ops
+    initial = len(ops.rows)
+    updates = np.flatnonzero(versions.is_version[:initial])
+    update_starts, update_ends = ops.invoked[updates], versions.end[updates]
+    # The upper bounds also count indeterminate updates that no operation observed.
+    candidates = np.flatnonzero(ops.produces != NONE)
+    candidate_starts = ops.invoked[candidates]
+    candidate_ends = np.where(versions.is_version[candidates], versions.end[candidates], NEVER)
+
+    measured = []
+    for read, op, replaced_by in zip(reads, register.operations_at(ops.rows[reads]), replaced_ns, strict=True):
+        version = int(versions.by_state[ops.requires[read]])
+        written_at = BEFORE_ALL
+        if version != initial:
+            written_at = int(ops.invoked[version])
+        is_certainly_missed = (update_starts > versions.end[version]) & (update_ends < op.invoked)
+        is_possibly_missed = (
+            (candidate_starts < (op.returned or 0)) & (candidate_ends >= written_at) & (candidate_starts != written_at)
+        )
+        # The value cannot have been replaced before the first possible successor began, nor before its own write did.
+        earliest = int(candidates[is_possibly_missed][0])
+        if version != initial:
+            earliest = max(earliest, version)
+        measured.append(
+            make_stale_read(
+                op,
+                replaced_by_ns=none_if_unknown(int(replaced_by)),
+                replaced_after_ns=none_if_unknown(int(register.metadata.invoke_time[earliest])),
+                min_versions=int(is_certainly_missed.sum()),
+                max_versions=int(is_possibly_missed.sum()),
+            )
+        )
+    return measured
+
+
+def _running_argmin(values: Int64Array) -> Int64Array:
+    """Returns, for each index i, the last index at which the minimum of `values[: i + 1]` occurs."""
+    running_min = np.minimum.accumulate(values)
+    return np.maximum.accumulate(np.where(values == running_min, np.arange(len(values)), -1))

@@ -1,0 +1,49 @@
+"""Decides whether groups of register versions (blocks) have an order that respects real time and given constraints."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from heapq import heapify, heappop, heappush
+
+
+def can_order_version_blocks(ends: Sequence[int], starts: Sequence[int], edges: Sequence[tuple[int, int]]) -> bool:
+    """Checks for an order in which block a precedes block b whenever `ends[a] < starts[b]` or (a, b) is an edge.
+
+    This is a topological sort that never builds the real-time edges. It repeatedly removes a block that no remaining
+    block must precede: one that has no incoming edge and starts no later than the earliest end of all other blocks. So
+    there are only two candidates in each round: the block with the earliest start among those without incoming edges,
+    and the block with the earliest end.
+    """
+    in_degree = [0] * len(ends)
+    successors: dict[int, list[int]] = {}
+    for source, target in edges:
+        if source != target:
+            in_degree[target] += 1
+            successors.setdefault(source, []).append(target)
+    # Blocks that are already ordered are deleted lazily from the stack and the heap below.
+    by_end = sorted(range(len(ends)), key=ends.__getitem__, reverse=True)  # a stack, with the earliest end on top
+    # This is a heap of the blocks that have no incoming edges.
+    ready = [(starts[block], block) for block in by_end if not in_degree[block]]
+    heapify(ready)
+    is_removed = [False] * len(ends)
+    while by_end:
+        first_to_end = by_end.pop()
+        if is_removed[first_to_end]:
+            continue
+        while by_end and is_removed[by_end[-1]]:
+            by_end.pop()
+        while ready and is_removed[ready[0][1]]:
+            heappop(ready)
+        if ready and ready[0][1] != first_to_end and ready[0][0] <= ends[first_to_end]:
+            chosen = ready[0][1]
+            by_end.append(first_to_end)
+        elif not in_degree[first_to_end] and (not by_end or starts[first_to_end] <= ends[by_end[-1]]):
+            chosen = first_to_end
+        else:
+            return False
+        is_removed[chosen] = True
+        for target in successors.get(chosen, ()):
+            in_degree[target] -= 1
+            if not in_degree[target]:
+                heappush(ready, (starts[target], target))
+    return True

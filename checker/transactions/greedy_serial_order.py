@@ -1,0 +1,166 @@
+"""Searches for a serial order of transactions greedily, without backtracking, in roughly linear time.
+
+The scheduler runs the nodes of an `OrderConstraints` one at a time. A version must stay current until all its readers
+have run. So a node waits for its predecessors, including the writers of the versions that it reads. Before it writes a
+key, it also waits for the readers of the current version.
+
+A node is safe if running it cannot block others: it only reads, or the readers of its versions can run right after it.
+Safe nodes run immediately. When none is left, the earliest risky node runs, unless a reader of its versions still
+waits for another writer of the same key, in which case that writer must go first. This choice is sometimes a guess, so
+getting stuck does not prove that no order exists.
+"""
+
+from __future__ import annotations
+
+from heapq import heappop, heappush
+
+from ..budget import BudgetMeter
+from .version_order_constraints import OrderConstraints
+
+_NODES_PER_BUDGET_STEP = 64
+_MAX_LOOKAHEAD_NODES = 32
+"""Limits the search for writers that must go first. Missing such a writer may leave the scheduler stuck."""
+
+
+class GreedyScheduler:
+    """Builds a serial order greedily. Tracks which graph nodes are scheduled and what the others are waiting for."""
+
+    def __init__(self, constraints: OrderConstraints, meter: BudgetMeter) -> None:
+        node_count = len(constraints.time_hints)
+        self._meter = meter
+        self._time_hints = constraints.time_hints
+        self._readers = constraints.readers
+        self._predecessors: list[list[int]] = [[] for _ in range(node_count)]
+        self._successors: list[list[int]] = [[] for _ in range(node_count)]
+        self._keys_written: list[list[int]] = [[] for _ in range(node_count)]
+        self._keys_read: list[list[int]] = [[] for _ in range(node_count)]
+        for source, target in constraints.edges:
+            self._add_edge(source, target)
+        for key, (writers, readers_by_writer) in enumerate(zip(constraints.writers, constraints.readers, strict=True)):
+            for writer in writers:
+                self._keys_written[writer].append(key)
+            for writer, readers in readers_by_writer.items():
+                for reader in readers:
+                    self._keys_read[reader].append(key)
+                    self._add_edge(writer, reader)
+
+        # The following lists have one entry per node.
+        self._pending_predecessors = [len(nodes) for nodes in self._predecessors]
+        self._has_run = [False] * node_count
+        self._is_risky = [False] * node_count
+        # The following lists have one entry per key.
+        self._current_writer = [-1] * len(constraints.writers)
+        self._pending_readers = [0] * len(constraints.writers)
+        self._blocked_writers: list[list[int]] = [[] for _ in constraints.writers]
+        # Heaps of (time hint, node). They may contain outdated entries.
+        self._ready_heap: list[tuple[int, int]] = []
+        self._risky_heap: list[tuple[int, int]] = []
+
+    def _add_edge(self, source: int, target: int) -> None:
+        self._predecessors[target].append(source)
+        self._successors[source].append(target)
+
+    def run_until_stuck(self) -> list[int]:
+        """Runs as many nodes as possible and returns the rest, earliest first. An empty list means success.
+
+        Raises `OutOfBudgetError` if the budget runs out.
+        """
+        remaining = len(self._time_hints)
+        self._mark_ready([node for node, count in enumerate(self._pending_predecessors) if not count])
+        while self._ready_heap or self._risky_heap:
+            must_guess = not self._ready_heap
+            _, node = heappop(self._ready_heap or self._risky_heap)
+            if self._has_run[node] or self._pending_predecessors[node] or (must_guess and not self._is_risky[node]):
+                continue
+            self._is_risky[node] = False
+            if self._block_on_pending_readers(node):
+                continue
+            if must_guess:
+                if self._defer_to_other_writers(node):
+                    continue
+            elif self._find_delayed_readers(node):
+                self._is_risky[node] = True
+                heappush(self._risky_heap, (self._time_hints[node], node))
+                continue
+            self._run_node(node)
+            remaining -= 1
+            if remaining % _NODES_PER_BUDGET_STEP == 0:
+                self._meter.spend(1)
+        stuck_nodes = [node for node, has_run in enumerate(self._has_run) if not has_run]
+        return sorted(stuck_nodes, key=self._time_hints.__getitem__)
+
+    def _block_on_pending_readers(self, node: int) -> bool:
+        """Blocks the node if it would overwrite a version that other nodes still have to read. Returns True if it is
+        blocked.
+        """
+        for key in self._keys_written[node]:
+            if self._pending_readers[key] > self._keys_read[node].count(key):
+                self._blocked_writers[key].append(node)
+                return True
+        return False
+
+    def _find_delayed_readers(self, node: int) -> list[tuple[int, int]]:
+        """Returns (key, reader) for each reader of the node's writes that may be unable to run directly after the node.
+
+        Such a reader either waits for another node too, or writes.
+        """
+        return [
+            (key, reader)
+            for key in self._keys_written[node]
+            for reader in self._readers[key].get(node, ())
+            if self._pending_predecessors[reader] > 1 or self._keys_written[reader]
+        ]
+
+    def _defer_to_other_writers(self, node: int) -> bool:
+        """Makes the node wait for other writers of its keys that must precede its readers. Returns True if any exist.
+
+        Such a writer cannot run between the node and the reader, so it has to run before the node.
+        """
+        writers = set()
+        for key, reader in self._find_delayed_readers(node):
+            visited = {node, reader}
+            stack = [reader]
+            while stack and len(visited) < _MAX_LOOKAHEAD_NODES:
+                for blocker in self._find_blockers(stack.pop()):
+                    if blocker not in visited:
+                        visited.add(blocker)
+                        stack.append(blocker)
+                        if key in self._keys_written[blocker]:
+                            writers.add(blocker)
+            self._meter.spend(1 + len(visited) // _NODES_PER_BUDGET_STEP)
+        for writer in writers:
+            self._add_edge(writer, node)
+        self._pending_predecessors[node] += len(writers)
+        return bool(writers)
+
+    def _find_blockers(self, node: int) -> list[int]:
+        """Returns the node's pending predecessors, and the pending readers of the versions that it would overwrite."""
+        blockers = [predecessor for predecessor in self._predecessors[node] if not self._has_run[predecessor]]
+        for key in self._keys_written[node]:
+            if self._pending_readers[key]:
+                readers = self._readers[key][self._current_writer[key]]
+                blockers += [reader for reader in readers if not self._has_run[reader]]
+        return blockers
+
+    def _run_node(self, node: int) -> None:
+        self._has_run[node] = True
+        for key in self._keys_read[node]:
+            self._pending_readers[key] -= 1
+            if self._pending_readers[key] <= 1:  # The last reader may itself be one of the blocked writers.
+                self._mark_ready(self._blocked_writers[key])
+                self._blocked_writers[key] = []
+        for key in self._keys_written[node]:
+            self._current_writer[key] = node
+            self._pending_readers[key] = len(self._readers[key].get(node, ()))
+        for successor in self._successors[node]:
+            self._pending_predecessors[successor] -= 1
+            if not self._pending_predecessors[successor]:
+                heappush(self._ready_heap, (self._time_hints[successor], successor))
+            elif self._pending_predecessors[successor] == 1:
+                # If only one predecessor is still pending and it is a postponed (risky) writer, it may now be safe to
+                # run.
+                self._mark_ready([other for other in self._predecessors[successor] if self._is_risky[other]])
+
+    def _mark_ready(self, nodes: list[int]) -> None:
+        for node in nodes:
+            heappush(self._ready_heap, (self._time_hints[node], node))

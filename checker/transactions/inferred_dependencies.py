@@ -1,0 +1,97 @@
+"""Holds the results of dependency inference: the edges of the graph, and the anomalies that involve no cycle."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+
+import msgspec
+
+from .graph import EdgeList
+from .transaction_table import COMMITTED, Ints, TransactionTable
+from .version_order_constraints import OrderFacts
+
+MAX_EXAMPLES = 8
+"""All anomalies are counted, but only this many of each kind are described."""
+
+
+class AnomalyExample(msgspec.Struct, frozen=True):
+    """One occurrence of an anomaly: the transactions involved, and a description."""
+
+    txns: tuple[int, ...]
+    message: str
+
+
+class Anomaly(msgspec.Struct):
+    """A kind of anomaly, with the number of occurrences and the first few examples."""
+
+    kind: str
+    count: int = 0
+    examples: list[AnomalyExample] = []
+
+
+def make_anomalous_read_example(table: TransactionTable, read: int, problem: str, *other_txns: int) -> AnomalyExample:
+    """Describes an anomalous read. `problem` completes the sentence, and `other_txns` are also involved."""
+    txn = int(table.txn[read])
+    message = (
+        f"a transaction of process {table.operations[txn].process} read key {table.format_key_of(read)} "
+        f"as {table.format_read_result(read)}, {problem}"
+    )
+    return AnomalyExample((txn, *other_txns), message)
+
+
+def make_lost_update_example(
+    table: TransactionTable, writes: Sequence[int], read_result: str, action: str
+) -> AnomalyExample:
+    """Describes two writes whose transactions had both read the same version of the key."""
+    txns = tuple(int(table.txn[write]) for write in writes)
+    processes = " and ".join(str(table.operations[txn].process) for txn in txns)
+    key = table.format_key_of(writes[0])
+    message = f"transactions of processes {processes} both read key {key} as {read_result}, and both {action}"
+    return AnomalyExample(txns, message)
+
+
+class Findings:
+    """Holds the dependency edges and the anomalies that were inferred from a transaction history."""
+
+    def __init__(self, table: TransactionTable) -> None:
+        self.table = table
+        self.edges = EdgeList(len(table.operations))
+        self.anomalies: dict[str, Anomaly] = {}
+        # Inference also marks each indeterminate transaction as committed if one of its writes was read.
+        self.committed: Ints = table.status == COMMITTED
+        # For list-append histories only: the index of each append in the version order, or -1 if it was never read.
+        self.append_position: Ints | None = None
+        # Set if the history is unsuitable for inferring dependencies.
+        self.malformed_reason: str | None = None
+        # Set if the history leaves part of the version order open, and the choice may affect the verdict.
+        self.build_order_facts: Callable[[], OrderFacts] | None = None
+
+    @property
+    def is_list_append(self) -> bool:
+        return self.append_position is not None
+
+    def report_duplicate_write(self, first_write: int, second_write: int, participle: str, noun: str) -> None:
+        """Marks the history as malformed because two writes stored the same value in the same key."""
+        table = self.table
+        first_process = table.operations[int(table.txn[first_write])].process
+        second_process = table.operations[int(table.txn[second_write])].process
+        self.malformed_reason = (
+            f"malformed workload: {table.format_written_value(first_write)} was {participle} "
+            f"to key {table.format_key_of(first_write)} twice, "
+            f"by process {first_process} and by process {second_process}, so reads do not show which {noun} they saw"
+        )
+
+    def add_anomalies(self, kind: str, count: int, examples: Iterable[AnomalyExample]) -> None:
+        """Records `count` anomalies of one kind. `examples` may be lazy, and is consumed only as far as needed."""
+        if not count:
+            return
+        anomaly = self.anomalies.setdefault(kind, Anomaly(kind))
+        anomaly.count += count
+        for example in examples:
+            if len(anomaly.examples) >= MAX_EXAMPLES:
+                break
+            anomaly.examples.append(example)
+
+    def add_bad_read(self, kind: str, read: int, problem: str, *other_txns: int) -> None:
+        """Records one anomalous read; see `make_anomalous_read_example`."""
+        self.add_anomalies(kind, 1, [make_anomalous_read_example(self.table, read, problem, *other_txns)])

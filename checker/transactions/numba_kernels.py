@@ -1,0 +1,385 @@
+"""The inner loops of dependency inference and cycle search, written so that numba can compile them.
+
+`jit.run_kernel` runs each kernel as plain Python on small histories and compiles it for large ones, so the same source
+serves both. A kernel takes columns (on their own or grouped in named tuples), fills its output columns in place, and
+returns an integer.
+"""
+
+from __future__ import annotations
+
+from typing import Any, NamedTuple, TypeAlias
+
+from .transaction_table import ABORTED, NEVER, READ, WRITE
+
+Column: TypeAlias = Any
+"""A list of integers in plain Python, and a numpy array in compiled code. No static type covers both."""
+
+# These are the kinds of edges. Each is one bit, so that a set of kinds is a bit mask.
+WW = 1
+WR = 2
+RW = 4
+PROCESS = 8
+# This kind of edge leaves an auxiliary node and continues the edge that entered it. See `EdgeList.add_all_pairs`.
+AUXILIARY = 16
+REALTIME = 32
+
+# Modes of a path search. A search tracks one bit of state along each path, whose meaning depends on the mode.
+BASE_ONLY = 0  # Takes only the base edges. The state never changes.
+SINGLE_RW = 1  # Also takes at most one rw edge. State 1 means that the rw edge has been taken.
+NONADJACENT_RW = 2  # Also takes rw edges, but not two in a row. State 1 means that the last edge was rw.
+LEADING_RW = 3  # Takes an rw edge first, and any edges afterwards. State 1 means that the first edge has been taken.
+
+# These constants are indices into `SearchBuffers.counters`.
+EDGES_LEFT = 0  # How many more edges the search may examine.
+VISIT_STAMP = 1  # Marks the entries of `visited` that belong to the current start, so that they never need clearing.
+BEST_START = 2  # Output: the index of the start with the shortest path.
+BEST_LENGTH = 3  # Output: the length of that path, not counting auxiliary edges.
+
+_VALUE_MULTIPLIER = 0x1E3779B97F4A7C15
+_KEY_MULTIPLIER = 0x2545F4914F6CDD1D
+
+
+class MopColumns(NamedTuple):
+    """The columns of a `TransactionTable` that describe its micro-operations."""
+
+    txn: Column
+    kind: Column
+    key: Column
+    value: Column
+    start: Column
+    length: Column
+    elements: Column
+
+
+class InternalCheckColumns(NamedTuple):
+    """The output of `check_internal_consistency`, with one entry per micro-operation.
+
+    - `is_inconsistent`: 1 for a read that disagrees with an earlier read or append of the same transaction.
+    - `is_premature`: 1 for a read that contains an element which its transaction appends later, and for an append that
+      comes before an earlier append of its transaction in the version order.
+    - `is_final`: 0 for an append that is followed by another append to the same key in the same transaction.
+    - `prior_read`: for a transaction's first append to a key, its last read of that key before the append; else -1.
+    """
+
+    is_inconsistent: Column
+    is_premature: Column
+    is_final: Column
+    prior_read: Column
+
+
+class GraphColumns(NamedTuple):
+    """A graph in compressed sparse row form, with the component and the completion index of each node.
+
+    For `find_shortest_path`, `returned` has entries only for the transactions, and none for the auxiliary nodes.
+    """
+
+    first_edge: Column
+    target: Column
+    kind: Column
+    component: Column
+    returned: Column
+
+
+class PathRule(NamedTuple):
+    """Defines which paths a search accepts.
+
+    `base_edges` is a mask of the kinds of edges that may always be taken. Bit s of `accepting_states` is set if a path
+    may end in state s.
+    """
+
+    mode: int
+    base_edges: int
+    initial_state: int
+    accepting_states: int
+
+
+class SearchBuffers(NamedTuple):
+    """The working memory of `find_shortest_path`. All columns but `counters` have one entry per (node, state)."""
+
+    visited: Column
+    parent: Column
+    parent_edge: Column
+    queue: Column
+    next_queue: Column
+    path: Column
+    counters: Column
+
+
+def find_longest_reads(kind: Column, key: Column, length: Column, longest: Column) -> int:
+    """Fills `longest` with the first of the longest reads of each key. It must be initialized to -1."""
+    for mop in range(len(kind)):
+        if kind[mop] == READ:
+            best = longest[key[mop]]
+            if best < 0 or length[mop] > length[best]:
+                longest[key[mop]] = mop
+    return 0
+
+
+def find_prefix_mismatches(
+    kind: Column, key: Column, start: Column, length: Column, elements: Column, longest: Column, mismatch: Column
+) -> int:
+    """Fills `mismatch` with the first offset at which each read differs from the longest read of its key, or -1."""
+    for mop in range(len(kind)):
+        mismatch[mop] = -1
+        if kind[mop] != READ:
+            continue
+        read_start = start[mop]
+        longest_start = start[longest[key[mop]]]
+        for offset in range(length[mop]):
+            if elements[read_start + offset] != elements[longest_start + offset]:
+                mismatch[mop] = offset
+                break
+    return 0
+
+
+def build_write_hash_table(
+    kind: Column, key: Column, value: Column, txn: Column, status: Column, slots: Column, duplicates: Column
+) -> int:
+    """Fills `slots`, an open-addressing hash table from (key, value) to the write of that value.
+
+    If two writes that did not abort have the same key and value, `duplicates` receives the first such pair.
+
+    Aborted writes are inserted in a second pass and never replace an entry. If a client retried a value after an abort,
+    the value therefore belongs to the attempt that may have committed.
+    """
+    slot_mask = len(slots) - 1
+    for pass_number in range(2):
+        for mop in range(len(kind)):
+            if kind[mop] != WRITE or (status[txn[mop]] == ABORTED) != (pass_number == 1):
+                continue
+            hashed = value[mop] * _VALUE_MULTIPLIER + key[mop] * _KEY_MULTIPLIER
+            slot = (hashed ^ (hashed >> 31)) & slot_mask
+            while slots[slot] >= 0 and (value[slots[slot]] != value[mop] or key[slots[slot]] != key[mop]):
+                slot = (slot + 1) & slot_mask
+            if slots[slot] < 0:
+                slots[slot] = mop
+            elif pass_number == 0 and duplicates[0] < 0:
+                duplicates[0] = slots[slot]
+                duplicates[1] = mop
+    return 0
+
+
+def look_up_writes(
+    key: Column, value: Column, slots: Column, query_key: Column, query_value: Column, writes: Column
+) -> int:
+    """Fills `writes` with the write of each queried key and value, or -1 if none. See `build_write_hash_table`."""
+    slot_mask = len(slots) - 1
+    for query in range(len(query_key)):
+        hashed = query_value[query] * _VALUE_MULTIPLIER + query_key[query] * _KEY_MULTIPLIER
+        slot = (hashed ^ (hashed >> 31)) & slot_mask
+        while slots[slot] >= 0 and (value[slots[slot]] != query_value[query] or key[slots[slot]] != query_key[query]):
+            slot = (slot + 1) & slot_mask
+        writes[query] = slots[slot]
+    return 0
+
+
+def check_internal_consistency(mops: MopColumns, position: Column, output: InternalCheckColumns) -> int:
+    """Compares each micro-operation on a list with the earlier ones on the same key in its transaction.
+
+    `position` is the offset of each append in the version order of its key, or -1 if that is unknown.
+    """
+    for mop in range(len(mops.txn)):
+        output.is_inconsistent[mop] = 0
+        output.is_premature[mop] = 0
+        output.is_final[mop] = 1
+        kind = mops.kind[mop]
+        start = mops.start[mop]
+        append_count = 0
+        last_read = -1
+        is_consistent = True
+        earlier = mop - 1
+        while earlier >= 0 and mops.txn[earlier] == mops.txn[mop]:
+            if mops.key[earlier] == mops.key[mop]:
+                if mops.kind[earlier] == WRITE:
+                    append_count += 1
+                    if kind == WRITE:
+                        output.is_final[earlier] = 0
+                        # An append that was never read comes after all appends that were read.
+                        if position[mop] >= 0 and (position[earlier] < 0 or position[mop] < position[earlier]):
+                            output.is_premature[mop] = 1
+                    elif is_consistent and last_read < 0:
+                        # A read must end with the elements that its transaction appended since the previous read.
+                        offset = mops.length[mop] - append_count
+                        is_consistent = offset >= 0 and mops.elements[start + offset] == mops.value[earlier]
+                else:
+                    if last_read < 0 and kind == READ and is_consistent:
+                        # The rest of the read must equal the previous read.
+                        is_consistent = mops.length[mop] == mops.length[earlier] + append_count
+                        offset = 0
+                        while is_consistent and offset < mops.length[earlier]:
+                            is_consistent = mops.elements[start + offset] == mops.elements[mops.start[earlier] + offset]
+                            offset += 1
+                    if kind == WRITE and 0 <= position[mop] < mops.length[earlier]:
+                        output.is_premature[earlier] = 1
+                    if last_read < 0:
+                        last_read = earlier
+            earlier -= 1
+        if kind == READ and not is_consistent:
+            output.is_inconsistent[mop] = 1
+        if kind == WRITE and append_count == 0:
+            output.prior_read[mop] = last_read
+        else:
+            output.prior_read[mop] = -1
+    return 0
+
+
+def find_strongly_connected_components(
+    graph: GraphColumns, mask: int, index: Column, lowlink: Column, stack: Column, path: Column, next_edge: Column
+) -> int:
+    """Fills `graph.component` with the strongly connected components over the edges in `mask`, and returns their count.
+
+    Components are numbered in reverse topological order, sinks first. This is Tarjan's algorithm (1972). `path` and
+    `next_edge` replace the call stack, so that a long chain of dependencies cannot cause a recursion error.
+    `graph.component` and `index` must be initialized to -1.
+    """
+    next_index = 0
+    component_count = 0
+    stack_size = 0
+    for root in range(len(graph.first_edge) - 1):
+        if index[root] >= 0:
+            continue
+        depth = 0
+        path[0] = root
+        while depth >= 0:
+            node = path[depth]
+            if index[node] < 0:
+                index[node] = next_index
+                lowlink[node] = next_index
+                next_edge[node] = graph.first_edge[node]
+                next_index += 1
+                stack[stack_size] = node
+                stack_size += 1
+            if next_edge[node] < graph.first_edge[node + 1]:
+                edge = next_edge[node]
+                successor = graph.target[edge]
+                next_edge[node] = edge + 1
+                if graph.kind[edge] & mask == 0:
+                    continue
+                if index[successor] < 0:
+                    depth += 1
+                    path[depth] = successor
+                elif graph.component[successor] < 0 and index[successor] < lowlink[node]:
+                    lowlink[node] = index[successor]
+                continue
+            if lowlink[node] == index[node]:
+                stack_size -= 1
+                while stack[stack_size] != node:
+                    graph.component[stack[stack_size]] = component_count
+                    stack_size -= 1
+                graph.component[node] = component_count
+                component_count += 1
+            depth -= 1
+            if depth >= 0 and lowlink[node] < lowlink[path[depth]]:
+                lowlink[path[depth]] = lowlink[node]
+    return component_count
+
+
+def find_earliest_reachable_completions(
+    graph: GraphColumns, order: Column, base_edges: int, earliest: Column, earliest_via_rw: Column
+) -> int:
+    """Fills `earliest` with the earliest completion among the nodes that each node reaches along `base_edges`.
+
+    Those edges must form no cycle, and `order` must list the nodes in reverse topological order.
+
+    `earliest_via_rw` receives the same minimum for paths that also contain exactly one rw edge. The target of an rw
+    edge may come later in `order`, so this column is correct only if `earliest` was already filled. Callers that need
+    it run this kernel twice.
+    """
+    for node in order:
+        best = NEVER
+        best_via_rw = NEVER
+        for edge in range(graph.first_edge[node], graph.first_edge[node + 1]):
+            successor = graph.target[edge]
+            candidate = min(graph.returned[successor], earliest[successor])
+            if graph.kind[edge] == AUXILIARY or graph.kind[edge] & base_edges != 0:
+                best = min(best, candidate)
+                best_via_rw = min(best_via_rw, earliest_via_rw[successor])
+            elif graph.kind[edge] == RW:
+                best_via_rw = min(best_via_rw, candidate)
+        earliest[node] = best
+        earliest_via_rw[node] = best_via_rw
+    return 0
+
+
+def path_state_after_edge(kind: int, state: int, mode: int, base_edges: int) -> int:
+    """Returns the state of a path after an edge of this kind, or -1 if the path may not take the edge."""
+    if kind == AUXILIARY:
+        return state
+    if kind == RW and mode != BASE_ONLY:
+        if mode == LEADING_RW or state == 0:
+            return 1
+        return -1
+    if kind & base_edges == 0 or (mode == LEADING_RW and state == 0):
+        return -1
+    if mode == NONADJACENT_RW:
+        return 0
+    return state
+
+
+def find_shortest_path(
+    starts: Column, goals: Column, limits: Column, graph: GraphColumns, rule: PathRule, buffers: SearchBuffers
+) -> int:
+    """Fills `buffers.path` with the edges of a shortest path, last edge first. Returns their count, or 0 if none.
+
+    Searches breadth first from each `starts[i]`, within its component, for `goals[i]` or for any transaction that
+    returned before `limits[i]`. A search stops when it can no longer beat the best path so far. The queues hold
+    entries of the form `2 * node + state`.
+    """
+    visited, parent, parent_edge, queue, next_queue, path, counters = buffers
+    txn_count = len(graph.returned)
+    best_length = NEVER
+    edge_count = 0
+    for start in range(len(starts)):
+        if counters[EDGES_LEFT] <= 0:
+            break
+        counters[VISIT_STAMP] += 1
+        stamp = counters[VISIT_STAMP]
+        queue[0] = starts[start] * 2 + rule.initial_state
+        visited[queue[0]] = stamp
+        parent[queue[0]] = -1
+        queue_size = 1
+        depth = 0
+        end = -1
+        while queue_size > 0 and end < 0 and depth + 1 < best_length:
+            next_queue_size = 0
+            head = 0
+            while head < queue_size and end < 0:
+                entry = queue[head]
+                node = entry >> 1
+                head += 1
+                counters[EDGES_LEFT] -= graph.first_edge[node + 1] - graph.first_edge[node]
+                for edge in range(graph.first_edge[node], graph.first_edge[node + 1]):
+                    target = graph.target[edge]
+                    state = path_state_after_edge(graph.kind[edge], entry & 1, rule.mode, rule.base_edges)
+                    successor = target * 2 + state
+                    if state < 0 or graph.component[target] != graph.component[node] or visited[successor] == stamp:
+                        continue
+                    visited[successor] = stamp
+                    parent[successor] = entry
+                    parent_edge[successor] = edge
+                    is_end = target < txn_count and (target == goals[start] or graph.returned[target] < limits[start])
+                    if is_end and rule.accepting_states >> state & 1:
+                        end = successor
+                        break
+                    if node >= txn_count:  # Leaving an auxiliary node does not lengthen the path.
+                        queue[queue_size] = successor
+                        queue_size += 1
+                    else:
+                        next_queue[next_queue_size] = successor
+                        next_queue_size += 1
+            if end >= 0:
+                best_length = depth
+                if queue[head - 1] >> 1 < txn_count:
+                    best_length += 1
+                counters[BEST_START] = start
+                counters[BEST_LENGTH] = best_length
+                edge_count = 0
+                while parent[end] >= 0:
+                    path[edge_count] = parent_edge[end]
+                    edge_count += 1
+                    end = parent[end]
+                break
+            queue, next_queue = next_queue, queue
+            queue_size = next_queue_size
+            depth += 1
+    return edge_count

@@ -1,0 +1,225 @@
+"""Expresses what is known about a history's version order as ordering constraints for one consistency model.
+
+A history does not always reveal the order in which the versions of a key were installed. A consistency model holds if
+*some* version order produces no cycle that the model forbids. `OrderFacts` holds the facts that every version order
+must respect. `OrderConstraints` states the problem for one kind of cycle. Two searches solve it:
+`greedy_serial_order.py` is fast but incomplete, and `version_order_search.py` is exact but limited to few transactions.
+
+*Snapshot isolation reduces to the serializability of half transactions.* Each transaction is split into a begin node,
+which does its reads, and a commit node, which does its writes. The begin node also writes a lock for each key that the
+transaction will write, and the commit node reads that lock, so that no other writer of the key can begin in between.
+The halves have a serial order if and only if every cycle of transactions has two adjacent rw edges. This is because ww,
+wr, process and real-time edges lead from a commit to a begin, while rw edges lead from a begin to a commit.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Collection, Iterable
+from typing import NamedTuple
+
+from .transaction_table import NEVER, TransactionTable
+
+INITIAL = -1
+"""The fictitious transaction that wrote the initial version of every key."""
+
+# These kinds of cycles depend on the version order. A model that forbids one also forbids those listed before it.
+G_SINGLE = "G-single"
+G_NONADJACENT = "G-nonadjacent"
+G2_ITEM = "G2-item"
+
+PROCESS_SUFFIX = "-process"
+REALTIME_SUFFIX = "-realtime"
+
+
+class ExternalRead(NamedTuple):
+    """Transaction `reader` read the version of `key` that another transaction, or `INITIAL`, installed."""
+
+    reader: int
+    key: int
+    writer: int
+
+
+class WriteOrder(NamedTuple):
+    """Transaction `earlier` installed its version of `key` before transaction `later` did."""
+
+    key: int
+    earlier: int
+    later: int
+
+
+class OrderFacts(NamedTuple):
+    """The facts that hold under every version order. `writes` has a (key, txn) pair for each installed version."""
+
+    table: TransactionTable
+    reads: list[ExternalRead]
+    writes: list[tuple[int, int]]
+    write_orders: list[WriteOrder]
+
+    def restrict_to(self, txns: Collection[int]) -> OrderFacts:
+        """Returns the facts that involve only these transactions.
+
+        A version order that satisfies all facts also satisfies the result. So if the result has no valid order, neither
+        does the whole history.
+        """
+        subset = set(txns)
+        return OrderFacts(
+            self.table,
+            [
+                read
+                for read in self.reads
+                if read.reader in subset and (read.writer in subset or read.writer == INITIAL)
+            ],
+            [(key, txn) for key, txn in self.writes if txn in subset],
+            [order for order in self.write_orders if order.earlier in subset and order.later in subset],
+        )
+
+    def with_write_order(self, order: WriteOrder) -> OrderFacts:
+        return self._replace(write_orders=[*self.write_orders, order])
+
+    def transactions(self) -> list[int]:
+        """Returns the transactions that read or write, in invocation order."""
+        return sorted({read.reader for read in self.reads} | {txn for _, txn in self.writes})
+
+
+class OrderConstraints:
+    """Holds graph nodes for transactions, and the constraints that a serial order of these nodes must satisfy.
+
+    The nodes are transactions (or their halves), one node for `INITIAL`, and auxiliary nodes that encode real time.
+
+    - `edges` has a pair (a, b) for each node a that must precede node b.
+    - `writers[key]` lists the nodes that install a version of the key.
+    - `readers[key][writer]` lists the nodes that read that writer's version. No other writer of the key may run between
+      the writer and such a reader.
+    - `needs_serial_order` is False if only G-single is forbidden. Readers then need not agree on one order, and another
+      writer is in the way only if it precedes the reader through dependencies.
+    - `time_hints[node]` is the event index at which the node probably ran.
+    """
+
+    def __init__(self, facts: OrderFacts, cycle_kind: str, suffix: str) -> None:
+        table = facts.table
+        txns = facts.transactions()
+        is_split = cycle_kind == G_NONADJACENT
+        self.needs_serial_order = cycle_kind != G_SINGLE
+        self._txns = txns
+        self._nodes_per_txn = 2 if is_split else 1
+        self._initial_node = self._nodes_per_txn * len(txns)
+        self._begin_node = {txn: self._nodes_per_txn * index for index, txn in enumerate(txns)}
+        self._commit_node = {txn: node + self._nodes_per_txn - 1 for txn, node in self._begin_node.items()}
+        self._begin_node[INITIAL] = self._commit_node[INITIAL] = self._initial_node
+
+        self.time_hints = [int(table.invoked[txn]) for txn in txns for _ in range(self._nodes_per_txn)]
+        for txn in txns:
+            if table.returned[txn] < NEVER:
+                self.time_hints[self._commit_node[txn]] = int(table.returned[txn])
+        self.time_hints.append(-1)
+
+        self.edges = [(self._initial_node, self._begin_node[txn]) for txn in txns]
+        self.edges += [
+            (self._commit_node[order.earlier], self._begin_node[order.later]) for order in facts.write_orders
+        ]
+        if is_split:
+            self.edges += [(self._begin_node[txn], self._commit_node[txn]) for txn in txns]
+        if suffix == PROCESS_SUFFIX:
+            self._add_process_edges(table)
+        elif suffix == REALTIME_SUFFIX:
+            self._add_realtime_edges(table)
+            self._add_realtime_version_edges(facts)
+
+        self.writers: list[list[int]] = []
+        self.readers: list[dict[int, list[int]]] = []
+        self._add_writers_and_readers(facts)
+        if is_split:
+            self._add_write_locks()
+
+    def transactions_of(self, nodes: Iterable[int]) -> list[int]:
+        """Returns the distinct transactions that these nodes belong to, in the order of the nodes."""
+        indices = dict.fromkeys(node // self._nodes_per_txn for node in nodes)
+        return [self._txns[index] for index in indices if index < len(self._txns)]
+
+    def _add_writers_and_readers(self, facts: OrderFacts) -> None:
+        key_indices: dict[int, int] = {}
+        for key, txn in facts.writes:
+            index = key_indices.setdefault(key, len(key_indices))
+            if index == len(self.writers):
+                self.writers.append([self._initial_node])
+                self.readers.append({})
+            self.writers[index].append(self._commit_node[txn])
+        for read in facts.reads:
+            if read.key in key_indices:
+                readers = self.readers[key_indices[read.key]]
+                readers.setdefault(self._commit_node[read.writer], []).append(self._begin_node[read.reader])
+
+    def _add_write_locks(self) -> None:
+        """Adds a lock key for each key. A writer's begin node writes the lock, and its commit node reads it."""
+        for writers in self.writers.copy():
+            commit_nodes = writers[1:]  # The first writer is the initial node.
+            self.writers.append([node - 1 for node in commit_nodes])
+            self.readers.append({node - 1: [node] for node in commit_nodes})
+
+    def _add_process_edges(self, table: TransactionTable) -> None:
+        """Orders each transaction after the previous one of its process."""
+        previous_txn: dict[int, int] = {}
+        for txn in self._txns:
+            process = int(table.process[txn])
+            if process in previous_txn:
+                self.edges.append((self._commit_node[previous_txn[process]], self._begin_node[txn]))
+            previous_txn[process] = txn
+
+    def _add_realtime_edges(self, table: TransactionTable) -> None:
+        """Orders each transaction after all transactions that returned before it began.
+
+        A chain with one auxiliary node per completion gives the same reachability as an edge for every such pair.
+        """
+        completions = sorted((int(table.returned[txn]), txn) for txn in self._txns if table.returned[txn] < NEVER)
+        chain_end = len(self.time_hints) - 1
+        chain_length = 0
+        for txn in self._txns:
+            while chain_length < len(completions) and completions[chain_length][0] < table.invoked[txn]:
+                chain_end += 1
+                self.time_hints.append(-1)
+                self.edges.append((self._commit_node[completions[chain_length][1]], chain_end))
+                if chain_length:
+                    self.edges.append((chain_end - 1, chain_end))
+                chain_length += 1
+            if chain_length:
+                self.edges.append((chain_end, self._begin_node[txn]))
+
+    def _add_realtime_version_edges(self, facts: OrderFacts) -> None:
+        """Orders version A before version B if an access to A returned before an access to B began.
+
+        The other constraints imply these edges, but a search would have to examine all transactions in between to
+        derive them. One chain of auxiliary nodes per key covers most pairs. The remaining pairs are versions that were
+        in use at the same time, and get direct edges: either there are few, or they contradict each other immediately.
+        """
+        for spans in _compute_access_spans(facts).values():
+            versions = sorted(
+                (first_return, writer) for writer, (first_return, _) in spans.items() if writer != INITIAL
+            )
+            chain_base = len(self.time_hints) - 1  # Node `chain_base + i` is ordered after the first i versions.
+            for index, (first_return, writer) in enumerate(versions):
+                last_invocation = spans[writer][1]
+                earlier_count = bisect_left(versions, (last_invocation, INITIAL))
+                if index and earlier_count:
+                    self.edges.append((chain_base + min(earlier_count, index), self._begin_node[writer]))
+                for _, other_writer in versions[index + 1 : earlier_count]:
+                    self.edges.append((self._commit_node[other_writer], self._begin_node[writer]))
+                    if spans[other_writer][1] > first_return:
+                        break  # Each of the two versions must precede the other, so more edges are pointless.
+                self.time_hints.append(-1)
+                self.edges.append((self._commit_node[writer], chain_base + index + 1))
+                if index:
+                    self.edges.append((chain_base + index, chain_base + index + 1))
+
+
+def _compute_access_spans(facts: OrderFacts) -> dict[int, dict[int, tuple[int, int]]]:
+    """Returns, by key and writer, the first completion and the last invocation among the accesses to that version."""
+    table = facts.table
+    accesses = [(key, txn, txn) for key, txn in facts.writes]
+    accesses += [(read.key, read.writer, read.reader) for read in facts.reads]
+    spans_by_key: dict[int, dict[int, tuple[int, int]]] = {}
+    for key, writer, txn in accesses:
+        spans = spans_by_key.setdefault(key, {})
+        first_return, last_invocation = spans.get(writer, (NEVER, -1))
+        spans[writer] = min(first_return, int(table.returned[txn])), max(last_invocation, int(table.invoked[txn]))
+    return spans_by_key

@@ -1,0 +1,238 @@
+"""Decides whether the unknown part of a version order can be chosen so that a consistency model holds.
+
+The greedy scheduler runs first. It takes roughly linear time and almost always finds an order if one exists. If it gets
+stuck, an exact search examines the transactions around that point, which exposes most violations. Finally, the exact
+search examines the whole history if it is small enough.
+
+The exact search combines propagation with backtracking. Take two writers A and B of one key. If B precedes a reader of
+A's version, then B cannot write after A, so B must write first. That adds edges, which may decide further pairs. When
+nothing more follows, the search tries both orders of an undecided pair.
+"""
+
+from __future__ import annotations
+
+from ..budget import BudgetMeter, OutOfBudgetError
+from .greedy_serial_order import GreedyScheduler
+from .version_order_constraints import G2_ITEM, G_NONADJACENT, INITIAL, REALTIME_SUFFIX, OrderConstraints, OrderFacts
+
+_MAX_TXNS_FOR_EXACT_SEARCH = 1_000
+_MAX_STUCK_TXNS = 100
+"""The first exact search covers this many of the transactions that the scheduler could not run, and their neighbors."""
+
+_WriterPair = tuple[int, int, int]
+"""A key and two nodes that write it."""
+
+
+class UndecidedError(Exception):
+    """Raised when the greedy scheduler found no order and the history is too large for the exact search."""
+
+
+def find_transactions_without_valid_order(
+    facts: OrderFacts, cycle_kind: str, suffix: str, meter: BudgetMeter
+) -> OrderFacts | None:
+    """Returns transactions for which every version order has a cycle of this kind or of a more severe one.
+
+    Returns None if the whole history has an order without such a cycle. Raises `UndecidedError` if neither could be
+    shown, and `OutOfBudgetError` if the budget runs out.
+    """
+    stuck_txns = _schedule_greedily(facts, cycle_kind, suffix, meter)
+    if not stuck_txns:
+        return None
+    neighborhood = facts.restrict_to(_add_reads_from_neighbors(facts, set(stuck_txns[:_MAX_STUCK_TXNS])))
+    if not has_valid_version_order(OrderConstraints(neighborhood, cycle_kind, suffix), meter):
+        return neighborhood
+    if len(facts.transactions()) > _MAX_TXNS_FOR_EXACT_SEARCH:
+        raise UndecidedError("the search got stuck, and there are too many transactions to try every order")
+    if has_valid_version_order(OrderConstraints(facts, cycle_kind, suffix), meter):
+        return None
+    return facts
+
+
+def _schedule_greedily(facts: OrderFacts, cycle_kind: str, suffix: str, meter: BudgetMeter) -> list[int]:
+    """Returns the transactions that the last attempt could not schedule, or an empty list if an attempt succeeded.
+
+    An order that satisfies a stricter model, or that also respects real time, is a valid solution too and may be easier
+    to find. So the stricter problems are tried first.
+    """
+    cycle_kinds = [G2_ITEM]
+    if cycle_kind != G2_ITEM:
+        cycle_kinds.append(G_NONADJACENT)
+    stuck_txns: list[int] = []
+    for attempt_kind in cycle_kinds:
+        for attempt_suffix in dict.fromkeys((REALTIME_SUFFIX, suffix)):
+            constraints = OrderConstraints(facts, attempt_kind, attempt_suffix)
+            stuck_txns = constraints.transactions_of(GreedyScheduler(constraints, meter).run_until_stuck())
+            if not stuck_txns:
+                return []
+    return stuck_txns
+
+
+def _add_reads_from_neighbors(facts: OrderFacts, txns: set[int]) -> set[int]:
+    """Returns the transactions together with those that read from them and those that they read from."""
+    readers = {read.reader for read in facts.reads if read.writer in txns}
+    writers = {read.writer for read in facts.reads if read.reader in txns and read.writer != INITIAL}
+    return txns | readers | writers
+
+
+def minimize_transactions_without_valid_order(
+    facts: OrderFacts, cycle_kind: str, suffix: str, meter: BudgetMeter
+) -> OrderFacts:
+    """Removes transactions, in shrinking chunks, for as long as the rest still has no valid version order.
+
+    If the budget runs out, returns the smallest subset found so far.
+    """
+    chunk_size = max(1, len(facts.transactions()) // 2)
+    while True:
+        txns = facts.transactions()
+        has_shrunk = False
+        for start in range(0, len(txns), chunk_size):
+            candidate = facts.restrict_to(set(facts.transactions()) - set(txns[start : start + chunk_size]))
+            try:
+                if not has_valid_version_order(OrderConstraints(candidate, cycle_kind, suffix), meter):
+                    facts = candidate
+                    has_shrunk = True
+            except OutOfBudgetError:
+                return facts
+        if chunk_size == 1 and not has_shrunk:
+            return facts
+        chunk_size = max(1, chunk_size // 2)
+
+
+def has_valid_version_order(constraints: OrderConstraints, meter: BudgetMeter) -> bool:
+    """Decides exactly whether some version order satisfies the constraints. May raise `OutOfBudgetError`."""
+    initial_order = _PartialOrder(constraints)
+    if not initial_order.is_acyclic:
+        return False
+    all_pairs = [
+        (key, first, second)
+        for key, writers in enumerate(constraints.writers)
+        for index, first in enumerate(writers)
+        for second in writers[index + 1 :]
+    ]
+    stack = [(initial_order, all_pairs)]
+    while stack:
+        order, pairs = stack.pop()
+        undecided = order.propagate(pairs, meter)
+        if undecided is None:
+            continue
+        if not undecided:
+            return True
+        if constraints.needs_serial_order:
+            # Without the need for a serial order, decided pairs must be checked again; see `_PartialOrder.propagate`.
+            pairs = undecided
+        key, first, second = undecided[0]
+        for earlier, later in ((second, first), (first, second)):  # The branch pushed last is tried first.
+            branch = order.copy()
+            branch.order_writes(key, earlier, later)
+            stack.append((branch, pairs))
+    return False
+
+
+class _PartialOrder:
+    """The transitive closure of the edges chosen so far, stored as one bit set per node and direction."""
+
+    def __init__(self, constraints: OrderConstraints) -> None:
+        node_count = len(constraints.time_hints)
+        self._needs_serial_order = constraints.needs_serial_order
+        self._readers = constraints.readers
+        self._reader_bits: list[dict[int, int]] = []
+        edges = list(constraints.edges)
+        for readers_by_writer in constraints.readers:
+            bits_by_writer = {}
+            for writer, readers in readers_by_writer.items():
+                bits_by_writer[writer] = sum(1 << reader for reader in set(readers))
+                edges += [(writer, reader) for reader in readers]
+            self._reader_bits.append(bits_by_writer)
+        successors: list[list[int]] = [[] for _ in range(node_count)]
+        predecessors: list[list[int]] = [[] for _ in range(node_count)]
+        for source, target in edges:
+            successors[source].append(target)
+            predecessors[target].append(source)
+        self._descendants, self.is_acyclic = _transitive_closure(successors, predecessors)
+        self._ancestors, _ = _transitive_closure(predecessors, successors)
+
+    def copy(self) -> _PartialOrder:
+        clone = object.__new__(_PartialOrder)
+        clone.__dict__.update(self.__dict__)
+        clone._descendants = self._descendants.copy()
+        clone._ancestors = self._ancestors.copy()
+        return clone
+
+    def propagate(self, pairs: list[_WriterPair], meter: BudgetMeter) -> list[_WriterPair] | None:
+        """Orders each pair that has only one possible order, until nothing changes. Returns the undecided pairs.
+
+        Returns None if some pair has no possible order. If readers need not agree on a serial order, a new edge can
+        contradict a pair that was already ordered, so every round checks all pairs again.
+        """
+        node_count = len(self._descendants)
+        while True:
+            undecided = []
+            has_changed = False
+            for pair in pairs:
+                key, first, second = pair
+                first_can_precede = self._can_precede(key, first, second)
+                second_can_precede = self._can_precede(key, second, first)
+                if first_can_precede and second_can_precede:
+                    undecided.append(pair)
+                elif first_can_precede:
+                    has_changed |= self.order_writes(key, first, second)
+                elif second_can_precede:
+                    has_changed |= self.order_writes(key, second, first)
+                else:
+                    return None
+            meter.spend(1 + len(pairs) // 8, 16 * node_count * (node_count // 8 + 32))
+            if not has_changed:
+                return undecided
+            if self._needs_serial_order:
+                pairs = undecided
+
+    def _can_precede(self, key: int, earlier: int, later: int) -> bool:
+        """Checks that `later` precedes neither `earlier` nor any reader of the version that `earlier` wrote."""
+        return not self._descendants[later] & (1 << earlier | self._reader_bits[key].get(earlier, 0))
+
+    def order_writes(self, key: int, earlier: int, later: int) -> bool:
+        """Records that one version of a key precedes another. Returns True if that changed the order."""
+        has_changed = self._add_edge(earlier, later)
+        if self._needs_serial_order:
+            for reader in self._readers[key].get(earlier, ()):
+                has_changed |= self._add_edge(reader, later)
+        return has_changed
+
+    def _add_edge(self, source: int, target: int) -> bool:
+        """Adds an edge and updates the closure. Returns False if the edge was already implied."""
+        if source == target or self._descendants[source] >> target & 1:
+            return False
+        descendants = self._descendants[target] | 1 << target
+        ancestors = self._ancestors[source] | 1 << source
+        for node in _bit_indices(ancestors):
+            self._descendants[node] |= descendants
+        for node in _bit_indices(descendants):
+            self._ancestors[node] |= ancestors
+        return True
+
+
+def _transitive_closure(successors: list[list[int]], predecessors: list[list[int]]) -> tuple[list[int], bool]:
+    """Returns the bit set of the nodes that each node reaches, and whether the graph is acyclic.
+
+    The bit sets are complete only if the graph is acyclic.
+    """
+    reachable = [0] * len(successors)
+    pending_successors = [len(nodes) for nodes in successors]
+    queue = [node for node, count in enumerate(pending_successors) if not count]
+    for node in queue:  # The queue grows during the loop.
+        for successor in successors[node]:
+            reachable[node] |= reachable[successor] | 1 << successor
+        for predecessor in predecessors[node]:
+            pending_successors[predecessor] -= 1
+            if not pending_successors[predecessor]:
+                queue.append(predecessor)
+    return reachable, len(queue) == len(successors)
+
+
+def _bit_indices(bits: int) -> list[int]:
+    indices = []
+    while bits:
+        lowest_bit = bits & -bits
+        indices.append(lowest_bit.bit_length() - 1)
+        bits ^= lowest_bit
+    return indices

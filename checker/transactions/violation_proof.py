@@ -1,0 +1,202 @@
+"""Builds a readable proof that every possible version order of a few transactions produces a forbidden cycle.
+
+The transactions are first reduced to a minimal subset. The proof then tries both orders of each pair of writes to the
+same key. If only one order produces a cycle, the opposite order is a fact from then on. The proof ends with a pair of
+writes for which both orders produce a cycle.
+"""
+
+from __future__ import annotations
+
+import itertools
+from typing import NamedTuple
+
+from ..budget import Budget, BudgetMeter
+from . import consistency, explain
+from .cycles import Cycle, CycleReport, find_cycles
+from .graph import DependencyGraph, EdgeList
+from .inferred_dependencies import Findings
+from .numba_kernels import RW, WR, WW
+from .transaction_table import NIL, READ, WRITE, TransactionTable
+from .version_order_constraints import INITIAL, ExternalRead, OrderFacts, WriteOrder
+from .version_order_search import minimize_transactions_without_valid_order
+
+_MAX_TRANSACTIONS = 24
+"""Limits the transactions in a proof. More remain only if the budget ran out while the subset was being minimized."""
+
+
+class ProofStep(NamedTuple):
+    """One step of a proof: the assumed order of two writes produces `cycle`. Without an assumption, the cycle always
+    exists.
+    """
+
+    assumption: WriteOrder | None
+    cycle: Cycle
+
+
+class Refutation:
+    """Proves that a consistency model is violated under every version order, although the known edges form no forbidden
+    cycle.
+
+    `kind` is the mildest anomaly that the proof needs: every version order has a cycle that is at least that severe.
+    `proof` is empty if the contradiction appears only when the orders of several pairs are assumed at once.
+    """
+
+    def __init__(self, findings: Findings, facts: OrderFacts, consistency_model: str, meter: BudgetMeter) -> None:
+        query = consistency.get_version_order_requirements(consistency_model)
+        # A version order is searched for only if the consistency model forbids some kind of cycle.
+        assert query.cycle_kind is not None
+        core = minimize_transactions_without_valid_order(facts, query.cycle_kind, query.suffix, meter)
+        self._findings = findings
+        self.txns = core.transactions()
+        self.proof: list[ProofStep] = []
+        if len(self.txns) <= _MAX_TRANSACTIONS:
+            self.proof = _build_proof(findings, core, consistency_model)
+        anomalies = [step.cycle.kind for step in self.proof] or [query.cycle_kind + query.suffix]
+        kinds, suffixes = zip(*map(consistency.split_anomaly_name_suffix, anomalies), strict=True)
+        self.kind = max(kinds, key=consistency.CYCLE_KINDS.index) + max(suffixes, key=consistency.SUFFIXES.index)
+
+    def summarize(self) -> str:
+        keys = sorted({step.assumption.key for step in self.proof if step.assumption})
+        key_names = " and ".join(self._findings.table.format_key(key) for key in keys) or "their keys"
+        return f"no order in which {len(self.txns)} transactions can have written {key_names} is without such a cycle"
+
+    def describe_proof(self) -> str:
+        """Lists the transactions, and the cycle that each assumed order produces."""
+        names = {txn: f"T{number}" for number, txn in enumerate(self.txns[:_MAX_TRANSACTIONS], 1)}
+        lines = ["Let:"]
+        lines += [
+            f"  {name} = {explain.describe_transaction(self._findings.table, txn)}" for txn, name in names.items()
+        ]
+        lines.append("Then:")
+        for assumption, cycle in self.proof:
+            steps = explain.rotate_cycle_for_display(cycle)
+            clauses = [explain.describe_dependency_edge(step, self._findings, names) for step in steps]
+            clauses[-1] = f"however, {clauses[-1]}: a contradiction!"
+            lines.append(f"  - {self._describe_assumption(assumption)}{'; '.join(clauses)}")
+        if not self.proof:
+            lines.append("  - Each order in which the versions of their keys can be written closes a cycle.")
+        return "\n".join(lines)
+
+    def _describe_assumption(self, order: WriteOrder | None) -> str:
+        if order is None:
+            return ""
+        table = self._findings.table
+        earlier_value = table.format_written_value(_find_final_write(table, order.earlier, order.key))
+        later_value = table.format_written_value(_find_final_write(table, order.later, order.key))
+        return f"If {earlier_value} was written to key {table.format_key(order.key)} before {later_value}: "
+
+
+def _build_proof(findings: Findings, facts: OrderFacts, consistency_model: str) -> list[ProofStep]:
+    """Returns proof steps that each rule out one order of two writes. The last two steps rule out both orders of one
+    pair.
+    """
+    cycle = _find_forbidden_cycle(findings, facts, consistency_model)
+    if cycle:
+        return [ProofStep(None, cycle)]
+    lemmas: dict[WriteOrder, ProofStep] = {}  # For each derived order, the step that rules out its opposite.
+    pairs = _find_unordered_pairs(facts)
+    while pairs:
+        undecided = []
+        for pair in pairs:
+            steps = []
+            for order in (pair, _reverse_order(pair)):
+                cycle = _find_forbidden_cycle(findings, facts.with_write_order(order), consistency_model)
+                if cycle:
+                    steps.append(ProofStep(order, cycle))
+            if len(steps) == 2:
+                return _drop_unused_lemmas(facts, lemmas, steps)
+            if not steps:
+                undecided.append(pair)
+                continue
+            derived_order = pair
+            if steps[0].assumption == pair:
+                derived_order = _reverse_order(pair)
+            lemmas[derived_order] = steps[0]
+            facts = facts.with_write_order(derived_order)
+        if len(undecided) == len(pairs):
+            return []
+        pairs = undecided
+    return []
+
+
+def _reverse_order(order: WriteOrder) -> WriteOrder:
+    return WriteOrder(order.key, earlier=order.later, later=order.earlier)
+
+
+def _find_unordered_pairs(facts: OrderFacts) -> list[WriteOrder]:
+    """Returns one of the two possible orders for each pair of writes to a key that the facts do not order directly."""
+    known_orders = set(facts.write_orders)
+    pairs = []
+    for (key, first), (other_key, second) in itertools.combinations(facts.writes, 2):
+        order = WriteOrder(key, first, second)
+        if key == other_key and order not in known_orders and _reverse_order(order) not in known_orders:
+            pairs.append(order)
+    return pairs
+
+
+def _drop_unused_lemmas(
+    facts: OrderFacts, lemmas: dict[WriteOrder, ProofStep], final_steps: list[ProofStep]
+) -> list[ProofStep]:
+    """Returns the final steps, preceded by the lemmas that they depend on directly or indirectly.
+
+    `_orders_used_by` may name too many orders. A step depends only on lemmas proved before it, so the rest are ignored.
+    """
+    steps = [*lemmas.values(), *final_steps]
+    index_of_lemma = {order: index for index, order in enumerate(lemmas)}
+    needed = set(range(len(lemmas), len(steps)))
+    for index in reversed(range(len(steps))):
+        if index not in needed:
+            continue
+        for order in _orders_used_by(facts, steps[index].cycle):
+            if order in index_of_lemma and index_of_lemma[order] < index:
+                needed.add(index_of_lemma[order])
+    return [steps[index] for index in sorted(needed)]
+
+
+def _orders_used_by(facts: OrderFacts, cycle: Cycle) -> set[WriteOrder]:
+    """Returns the write orders that the ww and rw edges of a cycle may have been derived from."""
+    orders = set()
+    for step in cycle.steps:
+        if step.kind in {WW, RW}:
+            key = int(facts.table.key[step.last_mop])
+            writers_read = [read.writer for read in facts.reads if read.reader == step.source and read.key == key]
+            orders |= {WriteOrder(key, writer, step.target) for writer in [*writers_read, step.source]}
+    return orders
+
+
+def _find_forbidden_cycle(findings: Findings, facts: OrderFacts, consistency_model: str) -> Cycle | None:
+    """Returns the shortest cycle that the model forbids, using only the edges that follow directly from the facts."""
+    table = findings.table
+    edges = EdgeList(len(table.operations))
+    later_writers: dict[tuple[int, int], list[int]] = {}
+    for order in facts.write_orders:
+        later_writers.setdefault((order.key, order.earlier), []).append(order.later)
+        edges.add(order.earlier, order.later, WW, _find_final_write(table, order.later, order.key))
+    for key, txn in facts.writes:
+        later_writers.setdefault((key, INITIAL), []).append(txn)
+    for read in facts.reads:
+        mop = _find_read_mop(table, read)
+        if read.writer != INITIAL:
+            edges.add(read.writer, read.reader, WR, mop)
+        for later_writer in later_writers.get((read.key, read.writer), ()):
+            edges.add(read.reader, later_writer, RW, mop)
+    committed = findings.committed & False
+    committed[facts.transactions()] = True
+    report = CycleReport()
+    find_cycles(DependencyGraph(table, edges), committed, report, BudgetMeter(Budget(seconds=None, bytes=None)))
+    cycles = [
+        cycle for kind, cycle in report.shortest.items() if consistency.model_forbids_anomaly(consistency_model, kind)
+    ]
+    return min(cycles, key=lambda cycle: len(cycle.steps), default=None)
+
+
+def _find_final_write(table: TransactionTable, txn: int, key: int) -> int:
+    return table.find_mops(txn, WRITE, key)[-1]
+
+
+def _find_read_mop(table: TransactionTable, read: ExternalRead) -> int:
+    version = NIL
+    if read.writer != INITIAL:
+        version = int(table.value[_find_final_write(table, read.writer, read.key)])
+    versions = table.versions()
+    return next(mop for mop in table.find_mops(read.reader, READ, read.key) if versions[mop] == version)

@@ -1,0 +1,263 @@
+"""Finds the anomalies that define the consistency models between read committed and snapshot isolation.
+
+These models allow some cycles of a kind and forbid others, so the kinds of cycles do not decide them. Each of them says
+which transactions a read has to see once its transaction has seen others:
+
+| anomaly | a read misses a write of a transaction that ... | forbidden from |
+|---|---|---|
+| observed-transaction-vanishes | an earlier read of its transaction saw | monotonic atomic view |
+| fractured-read | any read of its transaction saw | read atomic |
+| G-monotonic | an earlier read saw, or that such a transaction had seen, and so on | monotonic view |
+| causality-violation | any read saw, or that such a transaction had seen, and so on | causal consistency |
+
+Prefix consistency also forbids a long fork: snapshots that are not prefixes of one order of the commits. Update
+serializability forbids G-update, a cycle with at most one read-only transaction. `consistency.py` names the sources.
+
+Only dependencies that hold in every order of the versions are used, so each finding is certain.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
+from graphlib import CycleError, TopologicalSorter
+from itertools import pairwise
+from typing import Any, NamedTuple
+
+from ..budget import BudgetMeter
+from . import consistency
+from .cycles import CycleReport
+from .inferred_dependencies import Anomaly, AnomalyExample, Findings, make_anomalous_read_example
+from .transaction_table import COMMITTED, NIL, READ, WRITE, TransactionTable
+
+_MAX_TRANSACTIONS_FOR_CLOSURE = 20_000
+"""The transitive closure takes one bit for each pair of transactions."""
+
+
+class _VisibilityRule(NamedTuple):
+    anomaly: str
+    is_transitive: bool
+    counts_later_reads: bool
+
+
+_RULES = (
+    _VisibilityRule(consistency.OBSERVED_TXN_VANISHES, is_transitive=False, counts_later_reads=False),
+    _VisibilityRule(consistency.FRACTURED_READ, is_transitive=False, counts_later_reads=True),
+    _VisibilityRule(consistency.G_MONOTONIC, is_transitive=True, counts_later_reads=False),
+    _VisibilityRule(consistency.CAUSALITY_VIOLATION, is_transitive=True, counts_later_reads=True),
+)
+
+
+class _ObservedRead(NamedTuple):
+    """A read of another transaction's version. `source` wrote it, and is None for the initial version."""
+
+    mop: int
+    key: int
+    source: int | None
+
+
+def find_visibility_anomaly(
+    findings: Findings, cycles: CycleReport, consistency_model: str, meter: BudgetMeter
+) -> Anomaly | None:
+    """Returns one anomaly that the consistency model forbids, if it finds any. May raise `OutOfBudgetError`."""
+    if consistency.model_forbids_anomaly(consistency_model, consistency.G_UPDATE):
+        example = _find_update_cycle(findings.table, cycles)
+        if example:
+            return Anomaly(consistency.G_UPDATE, 1, [example])
+    graph = _ReadsFromGraph(findings, meter)
+    for rule in _RULES:
+        if consistency.model_forbids_anomaly(consistency_model, rule.anomaly):
+            example = graph.find_missed_write(rule)
+            if example:
+                return Anomaly(rule.anomaly, 1, [example])
+    if consistency.model_forbids_anomaly(consistency_model, consistency.LONG_FORK):
+        example = graph.find_long_fork()
+        if example:
+            return Anomaly(consistency.LONG_FORK, 1, [example])
+    return None
+
+
+def _find_update_cycle(table: TransactionTable, cycles: CycleReport) -> AnomalyExample | None:
+    for kind, cycle in cycles.shortest.items():
+        txns = [step.source for step in cycle.steps]
+        read_only = [txn for txn in txns if _is_read_only(table, txn)]
+        if kind in consistency.CYCLE_KINDS and len(read_only) <= 1:
+            message = f"{_describe_transactions(table, txns)} form a {kind} cycle, and at most one of them only reads"
+            return AnomalyExample(tuple(txns), message)
+    return None
+
+
+def _is_read_only(table: TransactionTable, txn: int) -> bool:
+    return WRITE not in table.kind[table.first_mop[txn] : table.first_mop[txn + 1]]
+
+
+def _describe_transactions(table: TransactionTable, txns: Sequence[int]) -> str:
+    return f"transactions of processes {', '.join(str(table.operations[txn].process) for txn in txns)}"
+
+
+class _ReadsFromGraph:
+    """Records which committed transaction wrote each version, and which versions each transaction read."""
+
+    def __init__(self, findings: Findings, meter: BudgetMeter) -> None:
+        self._table = table = findings.table
+        self._meter = meter
+        self._is_list_append = findings.is_list_append
+        self._writer_by_version: dict[tuple[int, int], int] = {}
+        self._writers_by_key: dict[int, set[int]] = {}
+        self._reads_by_txn: dict[int, list[_ObservedRead]] = {}
+        columns = (table.txn, table.kind, table.key, table.value)
+        mops = list(zip(*(column.tolist() for column in columns), strict=True))
+        for txn, kind, key, value in meter.iter_with_budget(mops):
+            if kind == WRITE and findings.committed[txn]:
+                self._writer_by_version[key, value] = txn
+                self._writers_by_key.setdefault(key, set()).add(txn)
+        versions = table.versions().tolist()
+        written: set[tuple[int, int]] = set()
+        for mop, (txn, kind, key, _) in meter.iter_with_budget(enumerate(mops)):
+            if kind == WRITE:
+                written.add((txn, key))
+            elif kind == READ and table.status[txn] == COMMITTED and (txn, key) not in written:
+                source = self._writer_by_version.get((key, versions[mop]))
+                if versions[mop] == NIL or source not in {None, txn}:
+                    self._reads_by_txn.setdefault(txn, []).append(_ObservedRead(mop, key, source))
+
+    def _direct_sources(self, txn: int) -> set[int]:
+        return {read.source for read in self._reads_by_txn.get(txn, ()) if read.source is not None}
+
+    def _find_appenders(self, read: _ObservedRead) -> list[int]:
+        """Returns the transactions whose elements a read of a list returned, in the order of the list."""
+        txns = (
+            self._writer_by_version.get((read.key, element)) for element in self._table.elements_of(read.mop).tolist()
+        )
+        return [txn for txn in txns if txn is not None]
+
+    def find_missed_write(self, rule: _VisibilityRule) -> AnomalyExample | None:
+        """Looks for a read that misses a write of a transaction which the rule requires the reader to see."""
+        if rule.is_transitive and len(self._table.operations) > _MAX_TRANSACTIONS_FOR_CLOSURE:
+            return None
+        predecessors = {txn: self._direct_sources(txn) for txn in self._reads_by_txn}
+        reasons: dict[tuple[int, int], _ObservedRead] = {}
+        for read, writer in self._iter_required_writes(rule):
+            if read.source is None or self._is_list_append:
+                return self._missed_write_example(read, writer, rule)
+            # The version order of a register is unknown, but the version that was read must be later than the required
+            # write.
+            predecessors.setdefault(read.source, set()).add(writer)
+            reasons.setdefault((writer, read.source), read)
+        for writer, source in pairwise(_find_cycle(predecessors)):
+            if (writer, source) in reasons:
+                return self._missed_write_example(reasons[writer, source], writer, rule)
+        return None
+
+    def _iter_required_writes(self, rule: _VisibilityRule) -> Iterator[tuple[_ObservedRead, int]]:
+        """Yields (read, writer) if the read is required to see that writer's write of its key, and nothing shows that
+        it does.
+        """
+        ancestors = self._compute_ancestors() if rule.is_transitive else {}
+        for txn, reads in self._meter.iter_with_budget(self._reads_by_txn.items()):
+            for index, read in enumerate(reads):
+                counted = reads
+                if not rule.counts_later_reads:
+                    counted = reads[:index]
+                observed = {other.source for other in counted if other.source is not None}
+                writers = self._writers_by_key.get(read.key, set())
+                required = observed & writers
+                if rule.is_transitive:
+                    self._meter.spend(1 + len(writers) // 64)
+                    past = 0
+                    for source in observed:
+                        past |= ancestors.get(source, 0)
+                    if read.source is not None:
+                        past &= ~ancestors.get(read.source, 0)
+                    required |= {writer for writer in writers if past >> writer & 1}
+                required -= {txn, read.source}
+                if required and self._is_list_append:
+                    required.difference_update(self._find_appenders(read))
+                for writer in sorted(required):
+                    yield read, writer
+
+    def _compute_ancestors(self) -> dict[int, int]:
+        """Returns, for each transaction, a bit set of the transactions that it read from, directly or not."""
+        ancestors: dict[int, int] = {}
+        # The reads-from graph has no cycle here. A cycle would be G1c, which these models all forbid and which is
+        # checked first.
+        for txn in TopologicalSorter({txn: self._direct_sources(txn) for txn in self._reads_by_txn}).static_order():
+            ancestors[txn] = 0
+            for source in self._direct_sources(txn):
+                ancestors[txn] |= ancestors[source] | 1 << source
+        return ancestors
+
+    def _missed_write_example(self, read: _ObservedRead, writer: int, rule: _VisibilityRule) -> AnomalyExample:
+        process = self._table.operations[writer].process
+        evidence = "seen one of its writes"
+        if rule.is_transitive:
+            evidence = "seen its effects"
+        if not rule.counts_later_reads:
+            evidence = f"already {evidence}"
+        problem = f"which misses the write of a transaction of process {process}, although it had {evidence}"
+        return make_anomalous_read_example(self._table, read.mop, problem, writer)
+
+    def find_long_fork(self) -> AnomalyExample | None:
+        """Looks for a cycle among commits and snapshots. A snapshot follows what it sees and precedes what it misses.
+
+        The graph has three kinds of nodes: a transaction's commit (its index), ("snapshot", txn), and
+        ("replaced", key, writer) for the moment at which that writer's version of the key is overwritten.
+        """
+        # The values are lists, not sets, so that the reported cycle does not depend on hash order.
+        predecessors: dict[Hashable, list[Hashable]] = {}
+
+        def add_edge(earlier: Hashable, later: Hashable) -> None:
+            predecessors.setdefault(later, []).append(earlier)
+
+        longest: dict[int, _ObservedRead] = {}
+        for txn, reads in self._meter.iter_with_budget(self._reads_by_txn.items()):
+            add_edge(("snapshot", txn), txn)
+            for read in reads:
+                if read.source is not None:
+                    add_edge(read.source, ("snapshot", txn))
+                replaced = ("replaced", read.key, read.source)
+                add_edge(("snapshot", txn), replaced)
+                if txn in self._writers_by_key.get(read.key, ()):
+                    add_edge(replaced, txn)
+                if self._is_list_append:
+                    candidates = (longest.get(read.key, read), read)
+                    longest[read.key] = max(candidates, key=lambda other: int(self._table.length[other.mop]))
+        for key, writers in self._writers_by_key.items():
+            order = []
+            if key in longest:
+                order = list(dict.fromkeys(self._find_appenders(longest[key])))
+            for writer in writers:
+                add_edge(("replaced", key, None), writer)
+            overwrites = list(pairwise(order))
+            if order:
+                overwrites += [(order[-1], unread_writer) for unread_writer in writers.difference(order)]
+            for earlier, later in overwrites:
+                add_edge(earlier, ("replaced", key, earlier))
+                add_edge(("replaced", key, earlier), later)
+        nodes = _find_cycle(predecessors)
+        if not nodes:
+            return None
+        txns = _transactions_of_nodes(nodes)
+        message = (
+            f"no order of the commits has the snapshots of {_describe_transactions(self._table, txns)} as prefixes"
+        )
+        return AnomalyExample(tuple(txns), message)
+
+
+def _transactions_of_nodes(nodes: list[Any]) -> list[int]:
+    """Returns the distinct transactions whose commit or snapshot is among these nodes of the long-fork graph."""
+    txns = []
+    for node in nodes:
+        if isinstance(node, int):
+            txns.append(node)
+        elif node[0] == "snapshot":
+            txns.append(node[1])
+    return list(dict.fromkeys(txns))
+
+
+def _find_cycle(predecessors: Mapping[Any, Iterable[Any]]) -> list[Any]:
+    """Returns a cycle in which each node precedes the next and the last equals the first, or an empty list."""
+    try:
+        TopologicalSorter(predecessors).prepare()
+    except CycleError as error:
+        return list(error.args[1])
+    return []
