@@ -135,7 +135,8 @@ def _key_type_warnings(history: History) -> list[str]:
             if other != key:
                 return [
                     (
-                        f"keys {format_frozen_value(other)} and {format_frozen_value(key)} are different keys: types are "
+                        f"keys {format_frozen_value(other)} and {format_frozen_value(key)} are different keys: types "
+                        "are "
                         "never converted"
                     )
                 ]
