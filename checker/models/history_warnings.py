@@ -136,8 +136,7 @@ def _key_type_warnings(history: History) -> list[str]:
                 return [
                     (
                         f"keys {format_frozen_value(other)} and {format_frozen_value(key)} are different keys: types "
-                        "are "
-                        "never converted"
+                        "are never converted"
                     )
                 ]
     return []
