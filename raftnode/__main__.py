@@ -1,4 +1,4 @@
-"""The command line of `python -m raftnode`, which runs one node."""
+"""Parses the command line of `python -m raftnode`, and runs one node."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from .bugs import BUGS
 from .build import CURRENT, Build
 from .messages import Limits
 from .routes import HTTP_VERSION
-from .server import EXIT_USAGE, Settings, log_line, serve
+from .server import EXIT_USAGE, Settings, log_line, recover_and_run_node
 
 CLI_VERSION = 2
 FORMATS = {
@@ -48,7 +48,7 @@ def parse_address(text: str) -> tuple[str, int]:
     return address
 
 
-def parse_map(text: str, parse_value: Callable[[str], T]) -> dict[str, T]:
+def parse_name_value_pairs(text: str, parse_value: Callable[[str], T]) -> dict[str, T]:
     """Parses NAME=VALUE,NAME=VALUE,... and converts each value with `parse_value`."""
     result: dict[str, T] = {}
     for part in filter(None, text.split(",")):
@@ -59,7 +59,7 @@ def parse_map(text: str, parse_value: Callable[[str], T]) -> dict[str, T]:
     return result
 
 
-def suggest_similar(name: str, known: list[str]) -> str:
+def suggest_similar_names(name: str, known: list[str]) -> str:
     """Returns a hint for a misspelled name: the most similar known names, or all of them if none is similar."""
     similar = difflib.get_close_matches(name, known, n=3, cutoff=0.3)
     if similar:
@@ -71,9 +71,9 @@ def parse_limits(text: str, limits: Limits) -> Limits:
     """Parses NAME=NUMBER,... and returns `limits` with those values replaced."""
     known = list(Limits.__struct_fields__)
     values: dict[str, Any] = msgspec.structs.asdict(limits)
-    for name, value in parse_map(text, str).items():
+    for name, value in parse_name_value_pairs(text, str).items():
         if name not in values:
-            raise CommandLineError(f"--limits: there is no limit {name!r}: {suggest_similar(name, known)}")
+            raise CommandLineError(f"--limits: there is no limit {name!r}: {suggest_similar_names(name, known)}")
         values[name] = value
     try:
         result = msgspec.convert(values, Limits, strict=False)
@@ -94,7 +94,7 @@ def find_build(name: str) -> Build:
     builds = {"current": CURRENT, **{bug.build.name: bug.build for bug in BUGS.values()}}
     if name in builds:
         return builds[name]
-    raise CommandLineError(f"--build: there is no build {name!r}: {suggest_similar(name, list(builds))}")
+    raise CommandLineError(f"--build: there is no build {name!r}: {suggest_similar_names(name, list(builds))}")
 
 
 def _validate_tls_files(certificate: str, key: str, authority: str) -> TlsFiles | None:
@@ -159,7 +159,7 @@ def parse_arguments(arguments: list[str]) -> tuple[Settings, Build]:
     """Parses the command line into settings and a build. Raises CommandLineError."""
     options = _make_parser().parse_args(arguments)
     members = tuple(filter(None, options.members.split(",")))
-    peers = parse_map(options.peers, parse_address)
+    peers = parse_name_value_pairs(options.peers, parse_address)
     for name in (options.id, *members, *peers):
         if not re.fullmatch(NODE_NAME, name):
             raise CommandLineError(
@@ -179,7 +179,7 @@ def parse_arguments(arguments: list[str]) -> tuple[Settings, Build]:
         peer=parse_address(options.peer),
         members=members,
         peers=peers,
-        clients=parse_map(options.clients, str),
+        clients=parse_name_value_pairs(options.clients, str),
         cluster=options.cluster,
         seed=options.seed,
         tls_files=_validate_tls_files(options.tls_certificate, options.tls_key, options.tls_authority),
@@ -200,7 +200,7 @@ def main(arguments: list[str]) -> int:
     except CommandLineError as error:
         log_line(f"raftnode: {error}")
         return EXIT_USAGE
-    return serve(settings, build)
+    return recover_and_run_node(settings, build)
 
 
 if __name__ == "__main__":

@@ -15,7 +15,7 @@ from typing import Any
 
 from .answers import HttpAnswer, error_response
 
-PUBLIC_PATHS = frozenset({b"/health"})  # these need no token
+PUBLIC_PATHS = frozenset({b"/health"})  # Requests for these paths need no bearer token.
 HANDSHAKE_TIMEOUT_SECONDS = 5.0
 
 
@@ -30,7 +30,7 @@ class TlsFiles:
 
 @dataclass(frozen=True, slots=True)
 class TlsContexts:
-    """The TLS settings for each kind of connection."""
+    """Holds one TLS context for each kind of connection: clients, inbound peers and outbound peers."""
 
     clients: ssl.SSLContext
     inbound_peers: ssl.SSLContext
@@ -51,7 +51,7 @@ def load_tls_contexts(files: TlsFiles) -> TlsContexts:
     return TlsContexts(clients, inbound_peers, outbound_peers)
 
 
-def get_dns_names(certificate: dict[str, Any] | None) -> frozenset[str]:
+def get_certificate_dns_names(certificate: dict[str, Any] | None) -> frozenset[str]:
     """Returns the DNS names in a verified peer certificate. They are the node ids that the peer may use."""
     return frozenset(value for kind, value in (certificate or {}).get("subjectAltName", ()) if kind == "DNS")
 

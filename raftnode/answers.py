@@ -40,7 +40,7 @@ from .messages import (
     Value,
 )
 
-_RETRY_AFTER = ("retry-after", "1")  # the header supports only whole seconds
+_RETRY_AFTER = ("retry-after", "1")  # The Retry-After header supports only whole seconds.
 _encode = msgspec.json.Encoder(enc_hook=list).encode
 
 
@@ -94,7 +94,7 @@ def error_response(
 
 
 ERRORS = {
-    # Results of the state machine.
+    # The following errors come from the state machine.
     "key-not-found": (404, "there is no such key"),
     "cas-mismatch": (409, "the value is not the expected one"),
     "wrong-type": (409, "the value at this key is no list"),
@@ -106,7 +106,8 @@ ERRORS = {
         409,
         "this Idempotency-Key was used for another request: give each new request a higher number",
     ),
-    # These two are indefinite, because an earlier attempt of the same request may have been applied.
+    # "unknown-session" and "sequence-passed" leave the outcome unknown, because an earlier attempt of the same request
+    # may have been applied.
     "unknown-session": (
         409,
         "the session does not exist or has expired; if this is a repeated request, it may have been applied before",
@@ -115,12 +116,12 @@ ERRORS = {
         409,
         "a later request of this session was already applied, so the outcome of this one is unknown",
     ),
-    # Failures of replication.
+    # The following errors mean that a request could not be replicated or confirmed.
     "no-leader": (503, "no leader is known"),
     "busy": (503, "too many writes are waiting to be committed"),
     "overwritten": (503, "another leader's entry replaced this one in the log"),
     "unconfirmed": (503, "the read could not be confirmed before the leadership changed"),
-    # Reasons to reject a membership change.
+    # The following errors reject or abort a membership change.
     "term-not-committed": (503, "this leader has not committed an entry of its term yet"),
     "change-under-way": (409, "another change of the members is still in progress"),
     "transfer-under-way": (503, "the leader is transferring its leadership"),
@@ -142,7 +143,7 @@ def _standard_error(code: str, *, definite: bool = True, **fields: Any) -> HttpA
 # --- Responses to operations ------------------------------------------------------------------------------------------
 
 
-def applied_response(asked: Asked, answer: Answer) -> HttpAnswer:
+def build_applied_command_response(asked: Asked, answer: Answer) -> HttpAnswer:
     """Builds the response to a command that the state machine applied, or to a read."""
     payload = asked.ask
     code, value, index = answer.code, answer.value, answer.index
@@ -163,11 +164,11 @@ def applied_response(asked: Asked, answer: Answer) -> HttpAnswer:
                 next_key = items[-1].key
             return success_response(bodies.Page(items, next_key, index))
         case "ok" if type(payload) is Batch:
-            return success_response(bodies.BatchDone(_build_results(payload.operations, value), index))
+            return success_response(bodies.BatchDone(_build_operation_results(payload.operations, value), index))
         case "ok" if type(payload) is Txn:
             succeeded, outcomes = value
             branch = payload.then if succeeded else payload.otherwise
-            return success_response(bodies.TxnDone(succeeded, _build_results(branch, outcomes), index))
+            return success_response(bodies.TxnDone(succeeded, _build_operation_results(branch, outcomes), index))
         case "ok":
             return success_response(bodies.Written(index))
         case "cas-mismatch":
@@ -187,7 +188,9 @@ _RESULT_FIELD_BY_OPERATION = {Get: "value", Delete: "existed", Append: "length"}
 """The field of `bodies.Result` that holds the value of a successful operation in a batch or transaction."""
 
 
-def _build_results(operations: Sequence[Operation], outcomes: Sequence[tuple[Any, Value]]) -> tuple[bodies.Result, ...]:
+def _build_operation_results(
+    operations: Sequence[Operation], outcomes: Sequence[tuple[Any, Value]]
+) -> tuple[bodies.Result, ...]:
     """Builds the result of each operation in a batch or transaction from its code and value."""
     results = []
     for operation, (code, value) in zip(operations, outcomes, strict=True):
@@ -214,7 +217,10 @@ def not_leader_response(asked: Asked, leader: str, clients: Mapping[str, str]) -
 
 
 def timeout_response(asked: Asked) -> HttpAnswer:
-    """Builds a 504. It is definite for a read, which has no effect, but a write may still be committed later."""
+    """Builds the 504 response to a request that timed out.
+
+    A read has no effect, so its failure is definite. A write may still be committed later, so its outcome is unknown.
+    """
     if isinstance(asked.ask, Read | Scan):
         return error_response(504, "timeout", "the read was not confirmed in time", definite=True)
     return error_response(504, "timeout", "not committed in time: it may still take effect", definite=False)
@@ -227,7 +233,7 @@ def timeout_response(asked: Asked) -> HttpAnswer:
 class Answers:
     """The functions that build the response to an applied request and to a request that timed out."""
 
-    applied: Callable[[Asked, Answer], HttpAnswer] = applied_response
+    applied: Callable[[Asked, Answer], HttpAnswer] = build_applied_command_response
     timed_out: Callable[[Asked], HttpAnswer] = timeout_response
 
 

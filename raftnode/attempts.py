@@ -12,7 +12,7 @@ from typing import Any, TypeAlias, TypeVar
 
 import msgspec
 
-# The pause after a failed attempt doubles from the first of these values up to the second.
+# The pause after a failed attempt starts at INITIAL_BACKOFF_NS and doubles up to MAX_BACKOFF_NS.
 INITIAL_BACKOFF_NS = 40_000_000
 MAX_BACKOFF_NS = 200_000_000
 MAX_REDIRECTS = 3  # more redirects in a row mean that the nodes disagree about the leader, so the client pauses
@@ -24,7 +24,7 @@ class HttpRequest(msgspec.Struct, frozen=True):
     """A request that can be sent to any node."""
 
     method: str
-    path: str  # includes the query
+    path: str  # The path includes the query string.
     content: bytes | None = None
     key: str = ""  # the Idempotency-Key; all attempts share it, so that a write happens at most once (thesis 6.3)
 
@@ -70,7 +70,9 @@ class Got(msgspec.Struct, frozen=True):
         return str(self.body.get("leader", ""))
 
     def is_final(self, method: str) -> bool:
-        """Checks whether a retry is pointless: after a result from the store, an internal error or an invalid request.
+        """Checks whether the client should stop retrying after this result.
+
+        It stops after a result from the state machine, after an internal error, and if the request was invalid.
 
         A definite timeout of a write is also final. A correct node never sends one, because the write could still be
         committed. But a retry could end without a response, which would hide the node's false claim from the checker.
@@ -133,7 +135,7 @@ class Asker:
     """The base class of clients that retry a request across the nodes of a cluster."""
 
     def __init__(self, nodes: KnownNodes, clock: Callable[[], int]) -> None:
-        """`clock` returns the time in nanoseconds."""
+        """Creates a client for `nodes`. `clock` returns the current time in nanoseconds."""
         self.nodes = nodes
         self.clock = clock
 

@@ -22,7 +22,7 @@ MAX_PAGE_ITEMS = 1000
 MAX_OPERATIONS = 128
 """The limit on the total number of conditions and operations in one transaction or batch."""
 
-# Parts of regular expressions. Addresses end up in HTTP headers, so they must not contain spaces or newlines.
+# These patterns validate node addresses. Addresses end up in HTTP headers, so they must not contain spaces or newlines.
 VISIBLE_ASCII = "[!-~]+"
 END_OF_TEXT = r"$(?!\n)"  # in some regex engines, a plain `$` also matches before a trailing newline
 
@@ -250,9 +250,10 @@ class Refusal(Traced, frozen=True):
     code: str
     message: str
     definite: bool
-    leader: str | msgspec.UnsetType = msgspec.UNSET  # for not-leader: the leader's id
-    actual: Any = msgspec.UNSET  # for cas-mismatch: the current value
-    position: int | msgspec.UnsetType = msgspec.UNSET  # for a batch or transaction: the failing operation, from 0
+    leader: str | msgspec.UnsetType = msgspec.UNSET  # A "not-leader" error names the leader.
+    actual: Any = msgspec.UNSET  # A "cas-mismatch" error includes the key's current value.
+    # If an operation of a batch or transaction fails, this is its position, counted from 0.
+    position: int | msgspec.UnsetType = msgspec.UNSET
     index: int | msgspec.UnsetType = msgspec.UNSET  # the failed write's log index, or a read's applied index
 
 
@@ -260,10 +261,10 @@ class Result(msgspec.Struct, frozen=True):
     """The result of one operation. `code` is "ok", or the error code if the operation changed nothing."""
 
     code: Literal["ok", "key-not-found", "cas-mismatch", "wrong-type"]
-    value: Any = msgspec.UNSET  # for a get
-    existed: bool | msgspec.UnsetType = msgspec.UNSET  # for a delete
-    length: int | msgspec.UnsetType = msgspec.UNSET  # for an append
-    actual: Any = msgspec.UNSET  # for a cas-mismatch: the current value
+    value: Any = msgspec.UNSET  # A get returns the value that it read.
+    existed: bool | msgspec.UnsetType = msgspec.UNSET  # A delete reports whether the key existed.
+    length: int | msgspec.UnsetType = msgspec.UNSET  # An append returns the new length of the list.
+    actual: Any = msgspec.UNSET  # A failed compare-and-set returns the key's current value.
 
 
 class TxnDone(Traced, frozen=True):
@@ -332,15 +333,16 @@ class Status(msgspec.Struct, frozen=True):
     leader: str  # the leader as far as this node knows, or "" if it knows none
     commit: int
     applied: int
-    last: int  # the last index of its log
-    persisted: int  # the number of Persist effects that this process has made durable
+    last: int  # the index of the last entry in the node's log
+    persisted: int  # the number of writes to stable storage that this process has completed
     members: tuple[str, ...]
     build: str
     pid: int
     leader_since_ms: int | None
-    last_quorum_ms: int | None  # the time since both a majority and the leader's disk last responded
-    snapshot: int  # the last index that its newest durable snapshot includes, 0 if there is none
-    first: int  # the first index of its log; a snapshot covers the earlier entries
+    # This is the longer of two times: since a majority last responded, and since the leader's disk last responded.
+    last_quorum_ms: int | None
+    snapshot: int  # the last log index in the node's newest durable snapshot, or 0 without a snapshot
+    first: int  # the first index in the node's log; a snapshot covers the earlier entries
     disk: str  # ok, slow (an fsync is taking long) or failed (the node is about to stop)
     disk_error: str  # the error, if the disk has failed
     incarnation: str  # identifies the node's data directory

@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 from . import store_bugs
-from .bug import SECOND, SLOW_STEP_DOWN, Bug, breaks, caught_by, planted, seen_in
+from .bug_decorators import SECOND, SLOW_STEP_DOWN, Bug, breaks, caught_by, planted, similar_public_bugs
 from .configuration import IndexedConfiguration, all_voters
 from .messages import Configuration, Entry, HardState, Limits
 from .rules import RAFT, REFUSAL, VOTE, Quorum, VoterSets, required_persist
@@ -26,9 +26,9 @@ __all__ = ["BUGS", "Bug"]
 # Elections as in the paper (9.3: 150-300 ms), without the additions of the thesis. An isolated node keeps raising its
 # term, and requests votes as soon as it is reconnected.
 PLAIN_ELECTIONS = Limits(pre_vote=False, sticky=False, election_min=SECOND * 3 // 20, election_max=SECOND * 3 // 10)
-# Leases with short election timeouts, and clocks of which one may run at half the speed of another.
+# Leases with short election timeouts, where one node's clock may run at half the speed of another's.
 LEASES_WITH_HIGH_DRIFT = Limits(lease_drift=600_000, election_min=SECOND * 3 // 20, election_max=SECOND * 4 // 20)
-# The same, but all clocks run at nearly the same speed.
+# Leases with short election timeouts, and clocks that all run at nearly the same speed.
 LEASES_WITH_LOW_DRIFT = Limits(lease_drift=110_000, election_min=SECOND * 3 // 20, election_max=SECOND * 4 // 20)
 
 # --- elections --------------------------------------------------------------------------------------------------------
@@ -36,7 +36,7 @@ LEASES_WITH_LOW_DRIFT = Limits(lease_drift=110_000, election_min=SECOND * 3 // 2
 
 @breaks("at most one candidate gets a node's vote in a term (paper 5.2)")
 @caught_by("one-vote-a-term: two candidates of the same term ask the same voter")
-@seen_in("camunda/camunda#5356")
+@similar_public_bugs("camunda/camunda#5356")
 @planted(1, RAFT.may_vote)
 def vote_twice(_vote: str, _candidate: str) -> bool:
     """Votes for every candidate, even for a second one in the same term."""
@@ -45,7 +45,7 @@ def vote_twice(_vote: str, _candidate: str) -> bool:
 
 @breaks("the vote (votedFor) survives restarts (paper figure 2, persistent state)")
 @caught_by("promise-kept: a voter restarts, and votes again in the same term")
-@seen_in("bakwc/PySyncObj#84, datatechnology/cornerstone#65")
+@similar_public_bugs("bakwc/PySyncObj#84, datatechnology/cornerstone#65")
 @planted(2, DURABLE.recover_hard_state)
 def vote_not_persisted(last: HardState) -> HardState:
     """Restores the term after a restart, but not the vote."""
@@ -54,7 +54,7 @@ def vote_not_persisted(last: HardState) -> HardState:
 
 @breaks("the term and the vote (currentTerm, votedFor) survive restarts (paper figure 2, persistent state)")
 @caught_by("append: all nodes are killed, terms start from 0 again, and a node with an old log is elected")
-@seen_in("bakwc/PySyncObj#201, #202, wenweihu86/raft-java#57")
+@similar_public_bugs("bakwc/PySyncObj#201, #202, wenweihu86/raft-java#57")
 @planted(3, DURABLE.recover_hard_state, PLAIN_ELECTIONS, bare=True)
 def term_not_persisted(_last: HardState) -> HardState:
     """Restores the log after a restart, but neither the term nor the vote."""
@@ -63,7 +63,7 @@ def term_not_persisted(_last: HardState) -> HardState:
 
 @breaks("a vote is given only to a log that is at least as up to date as the voter's (paper 5.4.1)")
 @caught_by("leader-completeness: a node that lacks committed entries is elected, and overwrites them")
-@seen_in("purecpp-org/raftcpp#209")
+@similar_public_bugs("purecpp-org/raftcpp#209")
 @planted(4, RAFT.is_log_up_to_date)
 def vote_for_stale_log(_last_term: int, _last_index: int, _local_term: int, _local_index: int) -> bool:
     """Ignores the candidate's log."""
@@ -82,7 +82,7 @@ def vote_compares_length_only(_last_term: int, last_index: int, _local_term: int
 
 @breaks("a candidate needs the votes of a majority of nodes, not a majority of messages (paper 5.2)")
 @caught_by("vote-quorum: the network duplicates a vote")
-@seen_in("ktoso/akka-raft#45, xnnyygn/xraft#27, PySyncObj")
+@similar_public_bugs("ktoso/akka-raft#45, xnnyygn/xraft#27, PySyncObj")
 @planted(6, RAFT.has_vote_quorum)
 def votes_counted_by_message(quorum: Quorum, voter_sets: VoterSets, grants: Mapping[str, int]) -> bool:
     """Counts a duplicated vote twice."""
@@ -91,8 +91,8 @@ def votes_counted_by_message(quorum: Quorum, voter_sets: VoterSets, grants: Mapp
 
 @breaks("a node remembers its vote for the whole term, even when it becomes a follower again (paper 5.2)")
 @caught_by("one-vote-a-term: there are two candidates, and the winner sends AppendEntries")
-@seen_in("eliben/raft#27")
-@planted(7, RAFT.vote_for_term, PLAIN_ELECTIONS)
+@similar_public_bugs("eliben/raft#27")
+@planted(7, RAFT.vote_after_term_change, PLAIN_ELECTIONS)
 def vote_cleared_by_step_down(_vote: str, _local_term: int, _term: int) -> str:
     """Clears the vote whenever the node becomes a follower, even within the same term."""
     return ""
@@ -100,7 +100,7 @@ def vote_cleared_by_step_down(_vote: str, _local_term: int, _term: int) -> str:
 
 @breaks("a node that still gets messages from a leader refuses pre-votes (thesis 9.6)")
 @caught_by("liveness: a follower that was cut off comes back, and deposes a working leader")
-@seen_in("canonical/raft#279 (similar)")
+@similar_public_bugs("canonical/raft#279 (similar)")
 @planted(8, RAFT.hears_leader)
 def prevote_ignores_live_leader(heard_at: int, now: int, election_min: int, pre: bool) -> bool:
     """Withholds votes while a leader is alive, but grants pre-votes."""
@@ -109,7 +109,7 @@ def prevote_ignores_live_leader(heard_at: int, now: int, election_min: int, pre:
 
 @breaks("a pre-vote counts only for the attempt that asked for it (thesis 9.6)")
 @caught_by("prevote-quorum: a pre-vote arrives so late that its voter follows a leader again")
-@seen_in("tikv/raft-rs#83, #84")
+@similar_public_bugs("tikv/raft-rs#83, #84")
 @planted(9, RAFT.same_attempt)
 def prevote_old_round(_reply_round: int, _current_round: int) -> bool:
     """Counts a pre-vote from an earlier attempt in the current one."""
@@ -118,7 +118,7 @@ def prevote_old_round(_reply_round: int, _current_round: int) -> bool:
 
 @breaks("a reply with a higher term makes a leader step down (paper 5.1)")
 @caught_by("register and append: a deposed leader counts refusals as acknowledgements, and answers reads")
-@seen_in("PySyncObj")
+@similar_public_bugs("PySyncObj")
 @planted(10, RAFT.reply_forces_step_down, SLOW_STEP_DOWN, bare=True)
 def ignores_higher_term(_reply_term: int, _local_term: int) -> bool:
     """Handles a reply with a higher term like any other reply."""
@@ -127,7 +127,7 @@ def ignores_higher_term(_reply_term: int, _local_term: int) -> bool:
 
 @breaks("a leader that cannot commit steps down (thesis 6.2)")
 @caught_by("office-kept: the leader's own disk hangs, while its heartbeats keep the others from starting an election")
-@seen_in("hashicorp/raft#503, tarantool/tarantool#9399")
+@similar_public_bugs("hashicorp/raft#503, tarantool/tarantool#9399")
 @planted(25, RAFT.last_contact)
 def heartbeats_with_dead_disk(heard_at: int, _disk_at: int) -> int:
     """Remains the leader as long as heartbeats are acknowledged, even if the local disk hangs."""
@@ -152,7 +152,7 @@ def timeout_now_of_the_past(_leader_term: int, _local_term: int, _is_from_leader
 
 @breaks("a vote is on stable storage before it is sent (paper figure 2, persistent state)")
 @caught_by("promise-kept: a voter crashes before its vote is on disk, and votes again")
-@seen_in("robustmq/robustmq#2039, NodeDB-Lab/nodedb#161")
+@similar_public_bugs("robustmq/robustmq#2039, NodeDB-Lab/nodedb#161")
 @planted(0, RAFT.required_persist)
 def vote_before_durable(kind: str, issued: int, dirty: bool) -> int:
     """Sends a vote before it is on disk."""
@@ -163,10 +163,10 @@ def vote_before_durable(kind: str, issued: int, dirty: bool) -> int:
 
 @breaks("a term is on stable storage before any message contains it (paper figure 2, persistent state)")
 @caught_by("promise-kept: a refusal contains a term that its sender forgets in a crash")
-@seen_in("a bug in an early version of the built-in Raft store")
+@similar_public_bugs("a bug in an early version of the built-in Raft store")
 @planted(0, RAFT.required_persist)
 def term_before_durable(kind: str, issued: int, dirty: bool) -> int:
-    """Sends a rejection at once. It seems to promise nothing, but it may be the first message with a new term."""
+    """Sends a rejection without waiting for the disk, although it may reveal a new term that is not durable yet."""
     if kind == REFUSAL:
         return 0
     return required_persist(kind, issued, dirty)
@@ -177,7 +177,7 @@ def term_before_durable(kind: str, issued: int, dirty: bool) -> int:
 
 @breaks("AppendEntries with an older term is refused (paper figure 2, AppendEntries, receiver 1)")
 @caught_by("append: two leaders share a follower, and each overwrites what the other has committed there")
-@seen_in("butaneprotocol/oracles#32")
+@similar_public_bugs("butaneprotocol/oracles#32")
 @planted(11, RAFT.accepts_leader_term, SLOW_STEP_DOWN, bare=True)
 def obeys_older_term(_leader_term: int, _local_term: int) -> bool:
     """Accepts AppendEntries with a stale term."""
@@ -186,8 +186,8 @@ def obeys_older_term(_leader_term: int, _local_term: int) -> bool:
 
 @breaks("an acknowledgement counts only in the term in which it was given (paper 5.1)")
 @caught_by("terms-rule, match-is-true: a node leads twice, and a reply from its first term arrives in its second")
-@seen_in("PySyncObj, microsoft/CCF#5927")
-@planted(12, RAFT.reply_counts)
+@similar_public_bugs("PySyncObj, microsoft/CCF#5927")
+@planted(12, RAFT.is_reply_term_current)
 def reply_of_old_term(_reply_term: int, _local_term: int) -> bool:
     """Counts an acknowledgement from an earlier term in the current one."""
     return True
@@ -195,7 +195,7 @@ def reply_of_old_term(_reply_term: int, _local_term: int) -> bool:
 
 @breaks("only entries of the leader's own term are committed by counting replicas (paper 5.4.2, figure 8)")
 @caught_by("commit-on-quorum: a new leader replicates an entry of an older term before one of its own")
-@seen_in("logcabin/logcabin#44, bakwc/PySyncObj#169, async-raft/async-raft#108, canonical/raft#220")
+@similar_public_bugs("logcabin/logcabin#44, bakwc/PySyncObj#169, async-raft/async-raft#108, canonical/raft#220")
 @planted(13, RAFT.may_commit)
 def commits_older_term(entry_term: int | None, _local_term: int) -> bool:
     """Commits by counting replicas, regardless of the entry's term (figure 8)."""
@@ -224,8 +224,8 @@ def leader_counts_itself_twice(quorum: Quorum, voter_sets: VoterSets, matches: M
 
 @breaks("a leader's own copy counts only once it is durable (thesis 10.2.1)")
 @caught_by("commit-on-quorum: a leader commits before the entry is on its own disk")
-@seen_in("etcd-io/etcd#14370")
-@planted(16, RAFT.leader_match)
+@similar_public_bugs("etcd-io/etcd#14370")
+@planted(16, RAFT.leader_match_index)
 def leader_counts_unsynced_self(_durable: int, last_index: int) -> int:
     """Counts the leader's copy before it is on disk."""
     return last_index
@@ -233,7 +233,7 @@ def leader_counts_unsynced_self(_durable: int, last_index: int) -> int:
 
 @breaks("a follower commits up to the last entry that the message covers (paper figure 2, AppendEntries, receiver 5)")
 @caught_by("state-machine-safety: a heartbeat arrives before the entries that would replace wrong ones")
-@seen_in("atomix/copycat#265, scylladb/scylladb#9965")
+@similar_public_bugs("atomix/copycat#265, scylladb/scylladb#9965")
 @planted(17, RAFT.follower_commit)
 def commit_past_match(leader_commit: int, _verified_index: int, last_index: int) -> int:
     """Commits entries in the follower's log that have not been verified against the leader's."""
@@ -242,7 +242,7 @@ def commit_past_match(leader_commit: int, _verified_index: int, last_index: int)
 
 @breaks("a follower acknowledges only the entries that the message let it check, not its whole log (paper 5.3)")
 @caught_by("match-is-true: a follower with entries that the leader lacks answers a heartbeat")
-@seen_in("microsoft/CCF#6016")
+@similar_public_bugs("microsoft/CCF#6016")
 @planted(18, RAFT.acknowledged_index)
 def ack_past_check(_prev_index: int, _entries: int, last_index: int) -> int:
     """Acknowledges the whole log, including entries that the message did not cover."""
@@ -251,7 +251,7 @@ def ack_past_check(_prev_index: int, _entries: int, last_index: int) -> int:
 
 @breaks("entries are appended only after an entry that leader and follower share (paper 5.3)")
 @caught_by("append: a follower that missed entries appends later ones, and answers or leads without the missing ones")
-@planted(19, RAFT.prev_matches, bare=True)
+@planted(19, RAFT.previous_entry_matches, bare=True)
 def no_prev_check(_local_prev_term: int | None, _prev_term: int) -> bool:
     """Appends entries without checking the previous entry."""
     return True
@@ -262,8 +262,8 @@ def no_prev_check(_local_prev_term: int | None, _prev_term: int) -> bool:
     "receiver 3)"
 )
 @caught_by("promise-kept: a delayed message removes entries that were acknowledged since")
-@seen_in("ktoso/akka-raft#66, PySyncObj")
-@planted(20, RAFT.is_conflict)
+@similar_public_bugs("ktoso/akka-raft#66, PySyncObj")
+@planted(20, RAFT.has_term_conflict)
 def truncates_on_reorder(_local_term: int, _entry_term: int) -> bool:
     """Truncates the log at the first entry of every message, even without a conflict."""
     return True
@@ -273,7 +273,7 @@ def truncates_on_reorder(_local_term: int, _entry_term: int) -> bool:
     "a follower removes an entry that conflicts, and all entries after it (paper figure 2, AppendEntries, receiver 3)"
 )
 @caught_by("form, log-matching: a deposed leader with many uncommitted entries follows the next leader")
-@seen_in("mofa-org/mofa#1150")
+@similar_public_bugs("mofa-org/mofa#1150")
 @planted(21, RAFT.entries_after_conflict)
 def keeps_tail_after_conflict(entries: tuple[Entry, ...], tail: tuple[Entry, ...]) -> tuple[Entry, ...]:
     """Overwrites the conflicting entries, but keeps the entries after them."""
@@ -284,8 +284,8 @@ def keeps_tail_after_conflict(entries: tuple[Entry, ...], tail: tuple[Entry, ...
     "the next entry to send comes after all that the follower has acknowledged: next > match (paper figure 2, leaders)"
 )
 @caught_by("match-is-true: a refusal arrives after a later acknowledgement")
-@seen_in("etcd-io/raft#148, #149")
-@planted(22, RAFT.next_after_rejection)
+@similar_public_bugs("etcd-io/raft#148, #149")
+@planted(22, RAFT.next_index_after_rejection)
 def next_below_match(_match: int, rejected: int, hint: int) -> int:
     """Lets a delayed rejection move the next index below entries that the follower has acknowledged."""
     return max(1, min(hint, rejected))
@@ -293,19 +293,19 @@ def next_below_match(_match: int, rejected: int, hint: int) -> int:
 
 @breaks("entries are appended only if the log has the entry right before them (paper 5.3)")
 @caught_by("log-matching: one of several messages is lost, and the entries of the next one take its place")
-@seen_in("RedisLabs/redisraft#43 (similar)")
-@planted(23, RAFT.prev_matches)
+@similar_public_bugs("RedisLabs/redisraft#43 (similar)")
+@planted(23, RAFT.previous_entry_matches)
 def append_over_gap(local_prev_term: int | None, prev_term: int) -> bool:
-    """Rejects only a differing term, so entries that start beyond the end of the log are appended to it."""
+    """Accepts entries even if the previous entry is missing, so it appends them at the wrong indexes."""
     return local_prev_term is None or local_prev_term == prev_term
 
 
 @breaks("after a refusal, a leader tries an earlier entry, until the logs match (paper 5.3)")
 @caught_by("liveness: a follower that missed entries refuses the same message forever")
-@seen_in("cubefs/cubefs#2376, ClickHouse/NuRaft#105")
+@similar_public_bugs("cubefs/cubefs#2376, ClickHouse/NuRaft#105")
 @planted(24, RAFT.conflict_hint)
 def bad_conflict_hint(local_term: int | None, first_of_term: int, _last_index: int) -> tuple[int, int]:
-    """Gives no hint if the log is too short, so the leader retries the same index forever."""
+    """Omits the backtracking hint if the follower's log is too short, so the leader retries one index forever."""
     if local_term:
         return first_of_term, local_term
     return 0, 0
@@ -313,10 +313,10 @@ def bad_conflict_hint(local_term: int | None, first_of_term: int, _last_index: i
 
 @breaks("entries are on stable storage before they are acknowledged (paper figure 2)")
 @caught_by("promise-kept: a duplicate of a message arrives before the entries of the first copy are on disk")
-@seen_in("a bug in an early version of the built-in Raft store")
+@similar_public_bugs("a bug in an early version of the built-in Raft store")
 @planted(0, RAFT.required_persist)
 def duplicate_ack_early(_kind: str, issued: int, dirty: bool) -> int:
-    """Replies at once if the step changed nothing, although it may acknowledge entries that are still being written."""
+    """Acknowledges a duplicate AppendEntries at once, although its entries may still be on their way to the disk."""
     if dirty:
         return issued + 1
     return 0
@@ -329,8 +329,10 @@ def duplicate_ack_early(_kind: str, issued: int, dirty: bool) -> int:
     "commit-on-quorum: a node replaces entries, is elected, and counts the new ones as durable because the old ones "
     "were"
 )
-@seen_in("similar: databendlabs/openraft identifies the log's last write by leader and index for this reason")
-@planted(0, RAFT.durable_after_truncation)
+@similar_public_bugs(
+    "similar: databendlabs/openraft identifies the log's last write by leader and index for this reason"
+)
+@planted(0, RAFT.durable_index_after_truncation)
 def stale_persist_counts(last: int, _truncated_from: int) -> int:
     """Treats an index as durable once it was written, even after its entry was truncated and replaced."""
     return last
@@ -341,7 +343,7 @@ def stale_persist_counts(last: int, _truncated_from: int) -> int:
 
 @breaks("during a change of members, a majority of the old and a majority of the new voters must agree (thesis 4.3)")
 @caught_by("commit-on-quorum, vote-quorum: a partition separates old and new voters during a change of members")
-@seen_in("camunda/camunda#60086, async-raft/async-raft#62")
+@similar_public_bugs("camunda/camunda#60086, async-raft/async-raft#62")
 @planted(56, RAFT.voter_sets)
 def joint_one_majority(configuration: Configuration) -> VoterSets:
     """Requires only one majority of all voters of a joint configuration together."""
@@ -353,7 +355,7 @@ def joint_one_majority(configuration: Configuration) -> VoterSets:
 
 @breaks("a node uses the last configuration in its log, committed or not (thesis 4.1)")
 @caught_by("configuration-in-force: any change of members")
-@seen_in("etcd-io/etcd#7625, etcd-io/raft#372")
+@similar_public_bugs("etcd-io/etcd#7625, etcd-io/raft#372")
 @planted(57, RAFT.active_configuration)
 def config_at_commit(configurations: Sequence[IndexedConfiguration], commit: int) -> IndexedConfiguration:
     """Activates a configuration only when it is committed."""
@@ -364,8 +366,8 @@ def config_at_commit(configurations: Sequence[IndexedConfiguration], commit: int
 
 @breaks("no change begins before an entry of the leader's term is committed (raft-dev 2015, thesis 4.1)")
 @caught_by("one-change-at-a-time: a newly elected leader is asked for a change of members")
-@seen_in("atomix/copycat#23, AxonIQ/axon-server-se#120")
-@planted(58, RAFT.change_rejection)
+@similar_public_bugs("atomix/copycat#23, AxonIQ/axon-server-se#120")
+@planted(58, RAFT.membership_change_error)
 def change_before_noop(commit: int, _first_of_term: int, configured_at: int, in_progress: bool) -> str | None:
     """Starts a membership change before any entry of the current term is committed."""
     if in_progress or configured_at > commit:
@@ -375,8 +377,8 @@ def change_before_noop(commit: int, _first_of_term: int, configured_at: int, in_
 
 @breaks("only one change of members is in progress at a time (thesis 4.1, 4.3)")
 @caught_by("one-change-at-a-time, joint-consensus: a second change is requested right after the first")
-@seen_in("RedisLabs/raft da936a9, RedisLabs/redisraft#17")
-@planted(59, RAFT.change_rejection)
+@similar_public_bugs("RedisLabs/raft da936a9, RedisLabs/redisraft#17")
+@planted(59, RAFT.membership_change_error)
 def two_changes(commit: int, first_of_term: int, _configured_at: int, _in_progress: bool) -> str | None:
     """Starts a membership change while another one is in progress."""
     if commit < first_of_term:
@@ -386,7 +388,7 @@ def two_changes(commit: int, first_of_term: int, _configured_at: int, _in_progre
 
 @breaks("a leader that is not a member of the new configuration does not count itself (thesis 4.2.2)")
 @caught_by("commit-on-quorum: the leader is removed while another node does not answer")
-@seen_in("canonical/raft#233, RedisLabs/raft#13")
+@similar_public_bugs("canonical/raft#233, RedisLabs/raft#13")
 @planted(60, RAFT.quorum_index)
 def removed_leader_counts_itself(quorum: Quorum, voter_sets: VoterSets, matches: Mapping[str, int], leader: str) -> int:
     """Counts the leader's copy even in a voter set that does not contain the leader."""
@@ -399,7 +401,7 @@ def removed_leader_counts_itself(quorum: Quorum, voter_sets: VoterSets, matches:
 
 @breaks("learners do not count towards a majority (thesis 4.2.1)")
 @caught_by("commit-on-quorum: a leader is cut off with its learners")
-@seen_in("hashicorp/raft CHANGELOG 1.2.0 (#398)")
+@similar_public_bugs("hashicorp/raft CHANGELOG 1.2.0 (#398)")
 @planted(61, RAFT.quorum_index)
 def learner_counted(quorum: Quorum, voter_sets: VoterSets, matches: Mapping[str, int], _leader: str) -> int:
     """Counts the acknowledgements of learners like those of voters."""
@@ -413,7 +415,7 @@ def learner_counted(quorum: Quorum, voter_sets: VoterSets, matches: Mapping[str,
 @caught_by(
     "configuration-in-force: a leader that is cut off starts a change of members, and later follows another leader"
 )
-@seen_in("canonical/raft#250, databendlabs/openraft#1808")
+@similar_public_bugs("canonical/raft#250, databendlabs/openraft#1808")
 @planted(62, RAFT.configurations_after_truncation)
 def config_not_rolled_back(
     configurations: list[IndexedConfiguration], _truncated_from: int
@@ -429,7 +431,7 @@ def config_not_rolled_back(
     "prevote-quorum: a node loses its disk, comes back with the same id, and helps to elect a leader that lacks "
     "committed entries"
 )
-@seen_in("rethinkdb/rethinkdb#5289, etcd-io/raft: an id is used only once")
+@similar_public_bugs("rethinkdb/rethinkdb#5289, etcd-io/raft: an id is used only once")
 @planted(63, RAFT.is_same_incarnation, needs_scenario=True)
 def wiped_node_votes(_known: int, _reported: int) -> bool:
     """Identifies a node by its name alone, even after it has lost its disk."""
@@ -440,10 +442,10 @@ def wiped_node_votes(_known: int, _reported: int) -> bool:
     "nodes do not follow a leader that they know to have lost its disk: it may lack committed entries (paper figure 2)"
 )
 @caught_by("copy-kept: most nodes lose their disks, and elect a leader that removes the last copy from the others")
-@seen_in("a former bug of the built-in Raft store")
-@planted(0, RAFT.may_follow)
+@similar_public_bugs("a former bug of the built-in Raft store")
+@planted(0, RAFT.may_follow_leader)
 def follows_wiped_leader(_known: int, _reported: int, _local_origin: int, _origin: int) -> bool:
-    """Checks the incarnation only of voters, and follows a leader that has lost its disk."""
+    """Follows a leader that has lost its disk, because only voters are checked for a lost disk."""
     return True
 
 
@@ -454,7 +456,7 @@ def follows_wiped_leader(_known: int, _reported: int, _local_origin: int, _origi
 @caught_by(
     "lease-kept, read-safety: a leader with a slow clock is cut off and replaced, but still answers reads by its lease"
 )
-@seen_in("the option ReadOnlyLeaseBased of etcd-io/raft")
+@similar_public_bugs("the option ReadOnlyLeaseBased of etcd-io/raft")
 @planted(30, RAFT.lease_end, LEASES_WITH_HIGH_DRIFT)
 def lease_ignores_drift(start: int, election_min: int, _drift: int) -> int:
     """Holds a lease for the whole minimum election timeout, as if clocks did not drift."""
@@ -463,11 +465,11 @@ def lease_ignores_drift(start: int, election_min: int, _drift: int) -> int:
 
 @breaks("a lease ends before any of its voters votes again, each after its own election timeout (thesis 6.4.1)")
 @caught_by("lease-kept, read-safety: a leader is cut off from voters whose election timeout is shorter than its own")
-@seen_in("a former bug of the built-in Raft store")
-@planted(0, RAFT.voter_hold, Limits(lease_drift=110_000))
-def lease_by_own_timeout(_reported: int, leader_hold: int) -> int:
+@similar_public_bugs("a former bug of the built-in Raft store")
+@planted(0, RAFT.voter_no_vote_period, Limits(lease_drift=110_000))
+def lease_by_own_timeout(_reported: int, leader_period: int) -> int:
     """Assumes that all voters have the leader's election timeout."""
-    return leader_hold
+    return leader_period
 
 
 @breaks("a lease starts when its heartbeats were sent, not when they were answered (thesis 6.4.1)")
@@ -476,13 +478,13 @@ def lease_by_own_timeout(_reported: int, leader_hold: int) -> int:
 )
 @planted(31, RAFT.lease_start, LEASES_WITH_LOW_DRIFT)
 def lease_from_ack(_sent_at: int, acknowledged_at: int) -> int:
-    """Starts a lease when its round is acknowledged, although the voters' timers may have run since it was sent."""
+    """Starts a lease when the heartbeats are acknowledged, although the voters' timers started earlier."""
     return acknowledged_at
 
 
 @breaks("a leader that transfers its leadership has no lease, because the voters vote at once (thesis 6.4.1, 3.10)")
 @caught_by("lease-kept, read-safety: a leader is cut off during the transfer, and still answers reads by its lease")
-@seen_in("databendlabs/openraft#1749")
+@similar_public_bugs("databendlabs/openraft#1749")
 @planted(32, RAFT.may_read_by_lease, LEASES_WITH_LOW_DRIFT)
 def lease_survives_transfer(now: int, end: int, _is_transferring: bool) -> bool:
     """Keeps serving lease reads after sending TimeoutNow."""
@@ -491,8 +493,8 @@ def lease_survives_transfer(now: int, end: int, _is_transferring: bool) -> bool:
 
 @breaks("a voter does not vote while a lease may run, even after a restart (thesis 6.4.1)")
 @caught_by("lease-kept, read-safety: a voter restarts, and votes while the leader still has a lease")
-@seen_in("databendlabs/openraft#1749 (similar)")
-@planted(0, RAFT.startup_vote_hold, LEASES_WITH_LOW_DRIFT)
+@similar_public_bugs("databendlabs/openraft#1749 (similar)")
+@planted(0, RAFT.no_vote_period_after_restart, LEASES_WITH_LOW_DRIFT)
 def restart_forgets_lease(_promised: int) -> int:
     """Votes immediately after a restart, even if the node had just heard from a leader."""
     return 0

@@ -1,4 +1,4 @@
-"""Defines a node's build: four records of replaceable functions, and the limits that go with them.
+"""Defines `Build`, a variant of the node: its replaceable protocol and storage functions, and its limits.
 
 `CURRENT` is the correct build. A planted bug is another `Build` in which one function is replaced.
 """

@@ -73,7 +73,7 @@ Watcher = Callable[[Attempt], None]
 def _make_blocking_method(
     operation: Callable[Concatenate[Operations, P], Plan[T]],
 ) -> Callable[Concatenate[Client, P], T]:
-    """Turns an operation's plan into a blocking method of `Client`."""
+    """Wraps a generator method of `Operations` as a blocking method of `Client`."""
 
     @wraps(operation)
     def method(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> T:
@@ -85,7 +85,7 @@ def _make_blocking_method(
 def _make_async_method(
     operation: Callable[Concatenate[Operations, P], Plan[T]],
 ) -> Callable[Concatenate[AsyncClient, P], Coroutine[Any, Any, T]]:
-    """Turns an operation's plan into a coroutine method of `AsyncClient`."""
+    """Wraps a generator method of `Operations` as a coroutine method of `AsyncClient`."""
 
     @wraps(operation)
     async def method(self: AsyncClient, /, *args: P.args, **kwargs: P.kwargs) -> T:
@@ -185,7 +185,7 @@ class AsyncClient:
         token: str = "",
         authority: str = "",
     ) -> None:
-        """See `Client`."""
+        """Creates a client. The arguments are the same as for `Client`."""
         self._operations = Operations(endpoints, deadline_seconds, time.monotonic_ns, on_attempt)
         self._http = httpx.AsyncClient(**_make_httpx_options(token, authority), transport=transport)
 
@@ -217,7 +217,7 @@ class AsyncClient:
     log = _make_async_method(Operations.log)
 
     async def items(self, prefix: str = "") -> AsyncIterator[Item]:
-        """See `Client.items`."""
+        """Yields all items whose key has this prefix, like `Client.items`."""
         page = await self.scan(prefix, limit=MAX_PAGE_ITEMS)
         for item in page.items:
             yield item
@@ -240,7 +240,7 @@ class AsyncClient:
             result: T = stop.value
             return result
         finally:
-            plan.close()  # releases the session if the task is cancelled
+            plan.close()  # If the task is cancelled, closing the generator releases its session.
 
     async def _send(self, instruction: Try) -> Got:
         timeout_seconds = instruction.time / 1e9

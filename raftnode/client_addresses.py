@@ -18,7 +18,7 @@ class ClientAddresses(KnownNodes):
     """The nodes that a client knows, with their base URLs."""
 
     def __init__(self, endpoints: Mapping[str, str]) -> None:
-        """`endpoints` maps node ids to base URLs, and must not be empty."""
+        """Starts with the nodes in `endpoints`, which maps at least one node id to its base URL."""
         super().__init__(endpoints)
         self.urls = {node: url.rstrip("/") for node, url in endpoints.items()}
         self._configured_urls = dict(self.urls)
@@ -27,7 +27,7 @@ class ClientAddresses(KnownNodes):
         self._unreachable_node: str | None = None  # the node of the most recent failure to connect
 
     def record_attempt(self, result: Got) -> None:
-        """Learns from the result of a request which node is unreachable, and where a redirect leads."""
+        """Updates the addresses after a request: records an unreachable node, and the target URL of a redirect."""
         if not result.sent:
             self._unreachable_node = result.node
         elif result.node == self._unreachable_node:

@@ -38,8 +38,8 @@ def all_voters(configuration: Configuration) -> tuple[str, ...]:
     return tuple(dict.fromkeys((*configuration.voters, *configuration.old)))
 
 
-def incarnations(configuration: Configuration) -> dict[str, int]:
-    """Returns the incarnations that a configuration records, together with the cluster's settings."""
+def recorded_incarnations(configuration: Configuration) -> dict[str, int]:
+    """Returns the incarnation (data directory id) of each member that has one, and the cluster's settings."""
     return {member.id: member.incarnation for member in configuration.members if member.incarnation}
 
 
@@ -49,7 +49,7 @@ def cluster_settings(known: Mapping[str, int], configurations: Iterable[IndexedC
     The fallback is needed because a leader of release 9a751d1 drops the settings when it changes the voters. The next
     leader that remembers the settings records the same values again.
     """
-    sources = [known, *(incarnations(configuration) for _, configuration in configurations)]
+    sources = [known, *(recorded_incarnations(configuration) for _, configuration in configurations)]
     settings = {}
     for source in sources:
         for name in SETTINGS:
@@ -92,7 +92,10 @@ def target_configuration(configuration: Configuration, change: Change) -> Config
 
 
 def _merge_member(existing: Member | None, update: Member) -> Member:
-    """Applies the addresses of `update`. A change never sets an incarnation: only the node itself reports that."""
+    """Returns the member with the addresses of `update`.
+
+    The member's incarnation (data directory id) stays unchanged, because only the node itself reports that.
+    """
     if existing is None:
         return Member(update.id, update.peer, update.client)
     return Member(update.id, update.peer or existing.peer, update.client or existing.client, existing.incarnation)
@@ -111,7 +114,7 @@ def enter_joint(configuration: Configuration, target: Configuration) -> Configur
     return Configuration(target.voters, configuration.voters, target.learners, members)
 
 
-def leave_joint(configuration: Configuration) -> Configuration:
+def build_final_configuration(configuration: Configuration) -> Configuration:
     """Returns C_new, which replaces the joint configuration once that is committed (thesis 4.3)."""
     remaining_ids = {*configuration.voters, *configuration.learners, *SETTINGS}
     members = tuple(member for member in configuration.members if member.id in remaining_ids)
@@ -119,7 +122,7 @@ def leave_joint(configuration: Configuration) -> Configuration:
 
 
 def add_incarnations(configuration: Configuration, reported: dict[str, int]) -> Configuration:
-    """Fills in missing incarnations and settings from `reported`. Values that are already recorded do not change."""
+    """Adds the data directory ids and cluster settings in `reported` that the configuration does not have yet."""
     members = {member.id: member for member in configuration.members}
     for node_id, incarnation in reported.items():
         member = members.get(node_id, Member(node_id))
@@ -129,7 +132,7 @@ def add_incarnations(configuration: Configuration, reported: dict[str, int]) -> 
 
 
 def _collect_members(sources: Iterable[Configuration], node_ids: Iterable[str]) -> tuple[Member, ...]:
-    """Returns the records of these nodes and of the settings, each from the first source that has one."""
+    """Returns the `Member` for each node id and cluster setting, from the first configuration that contains it."""
     members: dict[str, Member] = {}
     for source in sources:
         for member in source.members:

@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, assert_never
 
 from . import elections, membership, reads, replication, snapshots, transfers
-from .configuration import ORIGIN, incarnations
+from .configuration import ORIGIN, recorded_incarnations
 from .log import Log
 from .machine import Machine, State
 from .messages import (
@@ -59,20 +59,20 @@ from .replica import (
     LIFE,
     Core,
     activate_configuration,
-    emit_configuration_note,
-    emit_durable_note,
-    emit_note,
-    finish_step,
-    log_end_fields,
-    persist_to_await,
+    append_step_persist_and_events,
+    describe_last_log_entry,
+    emit_configuration_event,
+    emit_durable_state_event,
+    emit_protocol_event,
+    persist_number_required_to_send,
     randomize_election_timeout,
+    replace_log_with_snapshot,
     reset_election_timer,
-    reset_log,
-    send,
+    send_to_peer,
 )
 from .rules import REFUSAL, Rules
 
-# The reasons that an "ignored" note gives.
+# These are the reasons that the node logs when it ignores a peer's messages.
 _LOST_DISK = "it has lost its disk: it must come back under another name"
 _FOREIGN_CLUSTER = "it leads another cluster of the same name"
 
@@ -111,9 +111,9 @@ def recover(
     - `promised` is the longest time, in nanoseconds, for which the node may have promised not to vote before it
       restarted.
     """
-    vote_hold_ns = rules.patience(limits.election_min, limits.sticky, limits.lease_drift)
-    core = Core(id, limits, rules, machine, draw_timeout, incarnation, vote_hold_ns)
-    core.startup_vote_hold_ns = max(promised, vote_hold_ns)
+    no_vote_period_ns = rules.patience(limits.election_min, limits.sticky, limits.lease_drift)
+    core = Core(id, limits, rules, machine, draw_timeout, incarnation, no_vote_period_ns)
+    core.startup_no_vote_period_ns = max(promised, no_vote_period_ns)
     core.term = hard_state.term
     core.vote = hard_state.vote
     core.log = Log(entries, base)
@@ -136,13 +136,13 @@ def _restore_snapshot(core: Core, loaded: Loaded) -> None:
     last = loaded.snapshot.last
     core.snapshot = loaded.snapshot
     core.newest_snapshot_index = last.index
-    if not core.rules.keeps_log_suffix(core.log.term_at(last.index), last.term):
+    if not core.rules.should_keep_log_after_snapshot(core.log.term_at(last.index), last.term):
         # The node crashed after it had stored a snapshot from a leader, but before it had discarded its old log.
-        reset_log(core, last)
+        replace_log_with_snapshot(core, last)
         core.configurations = [loaded.snapshot.configured]
     core.state = core.machine.restore_state(State(), loaded.data, loaded.sessions)
-    core.commit = core.noted_commit = last.index
-    core.applied = core.rules.applied_after_restore(last.index)
+    core.commit = core.last_logged_commit = last.index
+    core.applied = core.rules.applied_index_after_restore(last.index)
 
 
 def step(core: Core, event: Event, now: int) -> list[Effect]:
@@ -150,31 +150,32 @@ def step(core: Core, event: Event, now: int) -> list[Effect]:
     if not core.started:
         _start_node(core, now)
     if core.role == LEADER and now >= core.quorum_check_at:
-        # Check before serving anything: a leader that was paused for a long time may have been replaced.
+        # Check the quorum before serving any request, because a leader that was paused for a long time may have been
+        # replaced.
         elections.check_quorum(core, now)
     _dispatch_event(core, event, now)
 
     # Work through the consequences of the event: commit, apply, reply to clients, and send to peers.
     if core.handover is not None:
-        transfers.finish_if_over(core, core.handover, now)
+        transfers.end_transfer_if_done_or_expired(core, core.handover, now)
     if core.match_changed and core.role == LEADER:
-        replication.advance_commit(core)
+        replication.advance_commit_index(core)
     if core.role == LEADER and (core.configuration.old or core.changing is not None or core.has_unrecorded_ids):
-        membership.advance_change(core, now)
+        membership.advance_membership_change(core, now)
         if core.match_changed:
-            replication.advance_commit(core)  # The quorum may have changed.
+            replication.advance_commit_index(core)  # A new configuration may have a different quorum.
     if core.applied != core.commit or core.dirty or core.behind:
         replication.apply_entries(core)
         snapshots.maybe_take_snapshot(core)
     if core.read_waits or core.ready_reads:
         reads.serve_reads(core)
     if core.role == LEADER:
-        replication.broadcast(core, now)
+        replication.replicate_to_followers(core, now)
     _set_deadline(core)
     if len(core.configurations) > 1 and core.configurations[1][0] <= core.commit:
         _on_configuration_committed(core, now)
-    if core.dirty or core.commit != core.noted_commit:
-        finish_step(core, now)
+    if core.dirty or core.commit != core.last_logged_commit:
+        append_step_persist_and_events(core, now)
     effects = core.effects
     core.effects = []
     return effects
@@ -188,24 +189,24 @@ def _dispatch_event(core: Core, event: Event, now: int) -> None:
             _dispatch_requests(core, event.requests, now)
     elif type(event) is Persisted:
         core.persisted = event.number
-        replication.advance_durable(core)
+        replication.advance_durable_index(core)
         if core.role == CANDIDATE:
-            elections.count_self_vote(core, now)
-        if core.hard_state_persist or now >= core.durable_note_at:
-            emit_durable_note(core, now)
+            elections.count_own_vote_if_durable(core, now)
+        if core.hard_state_persist or now >= core.durable_event_at:
+            emit_durable_state_event(core, now)
     elif type(event) is Ticked:
         if core.role != LEADER and now >= core.election_at:
-            elections.campaign(core, now)
+            elections.on_election_timeout(core, now)
     elif type(event) is ConnectionLost:
         replication.on_connection_lost(core, event.peer)
         if event.peer == core.leader:
             reads.on_leader_lost(core)
             elections.on_leader_disconnected(core, now)
     elif type(event) is Forgotten:
-        replication.forget_clients(core, event.tokens)
-        membership.forget_clients(core, event.tokens)
-        reads.forget_clients(core, event.tokens)
-        transfers.forget_clients(core, event.tokens)
+        replication.drop_cancelled_requests(core, event.tokens)
+        membership.drop_cancelled_requests(core, event.tokens)
+        reads.drop_cancelled_requests(core, event.tokens)
+        transfers.drop_cancelled_requests(core, event.tokens)
     elif type(event) is SnapshotReady:
         snapshots.on_snapshot_ready(core, event)
     elif type(event) is SnapshotWanted:
@@ -234,25 +235,25 @@ def _set_deadline(core: Core) -> None:
 def _start_node(core: Core, now: int) -> None:
     core.started = True
     randomize_election_timeout(core)
-    core.bound_until = now + core.rules.startup_vote_hold(core.startup_vote_hold_ns)
+    core.bound_until = now + core.rules.no_vote_period_after_restart(core.startup_no_vote_period_ns)
     reset_election_timer(core, now)
     snapshot_index = 0
     if core.snapshot is not None:
         snapshot_index = core.snapshot.last.index
-    emit_note(
+    emit_protocol_event(
         core,
         "started",
         term=core.term,
         vote=core.vote,
         commit=core.commit,
         snapshot=snapshot_index,
-        **log_end_fields(core),
+        **describe_last_log_entry(core),
     )
-    emit_configuration_note(core)
+    emit_configuration_event(core)
 
 
 def _on_configuration_committed(core: Core, now: int) -> None:
-    membership.prune_configurations(core)
+    membership.drop_superseded_configurations(core)
     if core.role == LEADER and core.rules.must_step_down(core.id, core.configuration, core.configured_at, core.commit):
         elections.become_follower(core, now, core.term, "", "it has no vote any more")
         _set_deadline(core)
@@ -265,23 +266,23 @@ def _dispatch_requests(core: Core, requests: tuple[Request, ...], now: int) -> N
         if type(payload) is Read or type(payload) is Scan:
             read_requests.append(request)
         elif type(payload) is Change:
-            membership.propose_change(core, request, payload, now)
+            membership.propose_membership_change(core, request, payload, now)
         elif type(payload) is Transfer:
             transfers.request_transfer(core, request.token, payload, now)
         else:
             proposal = request
             if type(payload) is Register:
-                proposal = membership.attach_session_limit(core, request)
+                proposal = membership.add_session_limit_to_request(core, request)
             if core.handover is not None:
-                transfers.defer_command(core, core.handover, proposal, payload)
+                transfers.defer_command_during_transfer(core, core.handover, proposal, payload)
             else:
-                replication.propose(core, proposal, payload)
+                replication.propose_command(core, proposal, payload)
     if read_requests:
-        reads.request_reads(core, read_requests, now)
+        reads.accept_read_requests(core, read_requests, now)
 
 
 def _accept_peer(core: Core, peer: str, incarnation: int) -> bool:
-    """Checks that a message comes from the node that is known by this name, and not from one with another disk.
+    """Rejects messages from a peer whose data directory is not the one that the configuration records.
 
     A message that claims to come from this node itself is never accepted.
     """
@@ -289,7 +290,7 @@ def _accept_peer(core: Core, peer: str, incarnation: int) -> bool:
         return False
     if core.rules.is_same_incarnation(core.known.get(peer, 0), incarnation):
         return True
-    _note_ignored_peer(core, peer, incarnation, _LOST_DISK)
+    _report_ignored_peer(core, peer, incarnation, _LOST_DISK)
     return False
 
 
@@ -302,21 +303,21 @@ def _accept_leader(core: Core, message: AppendEntries | InstallSnapshot | Timeou
         settings = core.known
         reason = _LOST_DISK
     else:
-        # Only a committed origin justifies rejecting an unknown leader: another leader may have replaced an uncommitted
-        # one.
-        settings = incarnations(core.configurations[0][1])
+        # An unknown leader is rejected only if its cluster id (origin) differs from the one in this node's committed
+        # configuration. An uncommitted cluster id proves nothing, because another leader may have replaced it.
+        settings = recorded_incarnations(core.configurations[0][1])
         reason = _FOREIGN_CLUSTER
-    if core.rules.may_follow(known_incarnation, message.incarnation, settings.get(ORIGIN, 0), message.origin):
+    if core.rules.may_follow_leader(known_incarnation, message.incarnation, settings.get(ORIGIN, 0), message.origin):
         return True
-    _note_ignored_peer(core, message.leader, message.incarnation, reason)
+    _report_ignored_peer(core, message.leader, message.incarnation, reason)
     return False
 
 
-def _note_ignored_peer(core: Core, peer: str, incarnation: int, reason: str) -> None:
-    """Logs that the messages of a peer are ignored, once per incarnation."""
+def _report_ignored_peer(core: Core, peer: str, incarnation: int, reason: str) -> None:
+    """Logs that a peer's messages are ignored. Logs only once for each data directory of that peer."""
     if core.ignored_peers.get(peer) != incarnation:
         core.ignored_peers[peer] = incarnation
-        emit_note(core, "ignored", term=core.term, peer=peer, why=reason)
+        emit_protocol_event(core, "ignored", term=core.term, peer=peer, why=reason)
 
 
 def _adopt_higher_term(core: Core, now: int, term: int) -> None:
@@ -326,12 +327,12 @@ def _adopt_higher_term(core: Core, now: int, term: int) -> None:
 
 
 def _on_append_entries(core: Core, message: AppendEntries, now: int) -> None:
-    """Handles both heartbeats and replication. The sender is the leader unless its term is stale."""
+    """Handles entries and heartbeats from a leader. This node follows the sender unless its term is stale."""
     if not _accept_leader(core, message):
         return
     if not core.rules.accepts_leader_term(message.term, core.term):
         rejection = AppendReply(core.term, core.id, False, 0, 0, 0, message.round, core.incarnation)
-        send(core, message.leader, rejection, persist_to_await(core, REFUSAL))
+        send_to_peer(core, message.leader, rejection, persist_number_required_to_send(core, REFUSAL))
         return
     _on_leader_contact(core, message.term, message.leader, now)
     if message.prev_index <= core.commit and message.term == core.term:
@@ -344,7 +345,7 @@ def _check_committed_entries(core: Core, message: AppendEntries) -> None:
     first = message.prev_index
     terms = (message.prev_term, *(entry.term for entry in message.entries[: core.commit - first]))
     for index, term in enumerate(terms, first):
-        if not core.rules.matches_committed(core.log.term_at(index), term):
+        if not core.rules.leader_has_committed_entry(core.log.term_at(index), term):
             raise OverruledError(
                 f"{message.leader}, which leads term {message.term}, has an entry of term {term} at index {index}, "
                 f"and this node one of term {core.log.term_at(index)} that is committed: nodes that elected "
@@ -366,7 +367,7 @@ def _on_install_snapshot(core: Core, message: InstallSnapshot, now: int) -> None
         return
     if not core.rules.accepts_leader_term(message.term, core.term):
         rejection = InstallReply(core.term, core.id, message.snapshot.id, 0, False, 0, core.incarnation)
-        send(core, message.leader, rejection, persist_to_await(core, REFUSAL))
+        send_to_peer(core, message.leader, rejection, persist_number_required_to_send(core, REFUSAL))
         return
     _on_leader_contact(core, message.term, message.leader, now)
     snapshots.on_install_snapshot(core, message)
@@ -379,7 +380,7 @@ def _accept_follower_reply(core: Core, message: AppendReply | InstallReply, now:
     if core.rules.reply_forces_step_down(message.term, core.term):
         elections.become_follower(core, now, message.term, "", "a follower has a higher term")
         return False
-    return core.role == LEADER and core.rules.reply_counts(message.term, core.term)
+    return core.role == LEADER and core.rules.is_reply_term_current(message.term, core.term)
 
 
 def _on_install_reply(core: Core, message: InstallReply, now: int) -> None:

@@ -14,12 +14,12 @@ from .replica import (
     Core,
     FollowerProgress,
     append_to_log,
-    emit_note,
-    log_end_fields,
-    persist_to_await,
+    describe_last_log_entry,
+    emit_protocol_event,
+    persist_number_required_to_send,
     randomize_election_timeout,
     reset_election_timer,
-    send,
+    send_to_peer,
     set_hard_state,
 )
 from .rules import QUESTION, REFUSAL, VOTE, quorum_value
@@ -34,19 +34,20 @@ def become_follower(core: Core, now: int, term: int, leader: str, reason: str) -
         return
     previous_role = core.role
     if previous_role == LEADER:
-        emit_note(core, "resigned", term=core.term, why=reason)
+        emit_protocol_event(core, "resigned", term=core.term, why=reason)
     is_new_term = term > core.term
-    vote = core.rules.vote_for_term(core.vote, core.term, term)
+    vote = core.rules.vote_after_term_change(core.vote, core.term, term)
     if is_new_term or vote != core.vote:
         set_hard_state(core, max(term, core.term), vote)
     if is_new_term:
-        # Otherwise a node that drew a long timeout would keep it for as long as other nodes campaign first.
+        # Draw a new election timeout in each term. Otherwise a node with a long timeout would keep it for as long as
+        # other nodes start their elections first.
         randomize_election_timeout(core)
     core.role = FOLLOWER
     if previous_role != FOLLOWER:
-        emit_note(core, "role", role=FOLLOWER, term=core.term, leader=leader)
+        emit_protocol_event(core, "role", role=FOLLOWER, term=core.term, leader=leader)
     if leader and leader != core.leader:
-        emit_note(core, "leader-known", term=core.term, leader=leader)
+        emit_protocol_event(core, "leader-known", term=core.term, leader=leader)
     if previous_role == LEADER:
         replication.on_step_down(core)
         reads.on_step_down(core)
@@ -77,7 +78,7 @@ def on_leader_disconnected(core: Core, now: int) -> None:
         core.election_at = max(min(core.election_at, early_at), core.bound_until)
 
 
-def campaign(core: Core, now: int) -> None:
+def on_election_timeout(core: Core, now: int) -> None:
     """Handles an election timeout: starts a pre-vote (thesis 9.6), or an election if pre-votes are disabled."""
     _set_leader(core, "")
     randomize_election_timeout(core)
@@ -86,7 +87,8 @@ def campaign(core: Core, now: int) -> None:
         return
     core.round += 1
     if not core.rules.may_campaign(core.id, core.configurations, core.commit):
-        # The replies are not counted as votes. They tell this node if it was removed by an entry that it lacks.
+        # This node may not become leader. It still requests pre-votes, because the replies show whether a log entry
+        # that it lacks has removed it from the cluster.
         _request_votes(core, core.term + 1, pre=True)
     elif core.limits.pre_vote:
         _become_pre_candidate(core, now)
@@ -111,7 +113,7 @@ def on_timeout_now(core: Core, now: int, message: TimeoutNow) -> None:
 def _become_pre_candidate(core: Core, now: int) -> None:
     core.role = PRE_CANDIDATE
     core.votes = {core.id: 1}
-    emit_note(core, "role", role=PRE_CANDIDATE, term=core.term, leader="")
+    emit_protocol_event(core, "role", role=PRE_CANDIDATE, term=core.term, leader="")
     _request_votes(core, core.term + 1, pre=True)
     _tally_votes(core, now)
 
@@ -123,7 +125,7 @@ def _become_candidate(core: Core, now: int, *, transfer: bool = False) -> None:
     set_hard_state(core, core.term + 1, core.id)
     core.candidacy_persist = core.issued + 1
     reset_election_timer(core, now)
-    emit_note(core, "role", role=CANDIDATE, term=core.term, leader="")
+    emit_protocol_event(core, "role", role=CANDIDATE, term=core.term, leader="")
     _request_votes(core, core.term, pre=False, transfer=transfer)
 
 
@@ -132,10 +134,10 @@ def _request_votes(core: Core, term: int, *, pre: bool, transfer: bool = False) 
     message = RequestVote(term, core.id, log.last_index, log.last_term, pre, core.round, transfer, core.incarnation)
     for voter in core.voters:
         if voter != core.id:
-            send(core, voter, message, persist_to_await(core, QUESTION))
+            send_to_peer(core, voter, message, persist_number_required_to_send(core, QUESTION))
 
 
-def count_self_vote(core: Core, now: int) -> None:
+def count_own_vote_if_durable(core: Core, now: int) -> None:
     """Counts the candidate's vote for itself if that vote has become durable."""
     if core.persisted >= core.candidacy_persist and core.id not in core.votes:
         core.votes[core.id] = 1
@@ -150,7 +152,8 @@ def on_request_vote(core: Core, now: int, message: RequestVote) -> None:
         _send_vote_reply(core, message, granted=False)
         return
     if not message.transfer and _must_withhold_vote(core, now, pre=message.pre):
-        _send_vote_reply(core, message, granted=False)  # Neither the term nor the vote changes (thesis 4.2.3).
+        # A node with a live leader denies the vote without adopting the candidate's term (thesis 4.2.3).
+        _send_vote_reply(core, message, granted=False)
         return
     if message.term > core.term and not message.pre:
         become_follower(core, now, message.term, "", "a candidate has a higher term")
@@ -163,16 +166,16 @@ def on_request_vote(core: Core, now: int, message: RequestVote) -> None:
     if granted:
         if core.vote != message.candidate:
             set_hard_state(core, core.term, message.candidate)
-            _emit_vote_note(core, message)
-        # A pre-candidate abandons its own attempt.
+            _emit_vote_granted_event(core, message)
+        # If this node is a pre-candidate, voting for another node ends its own attempt.
         become_follower(core, now, core.term, core.leader, "voted for another")
         reset_election_timer(core, now)
     _send_vote_reply(core, message, granted=granted)
 
 
-def _emit_vote_note(core: Core, message: RequestVote) -> None:
-    """Logs a granted vote, with the ends of the two logs that were compared."""
-    emit_note(
+def _emit_vote_granted_event(core: Core, message: RequestVote) -> None:
+    """Logs a granted vote, with the last index and term of the candidate's log and of the voter's log."""
+    emit_protocol_event(
         core,
         "vote-granted",
         term=core.term,
@@ -190,8 +193,8 @@ def _must_withhold_vote(core: Core, now: int, *, pre: bool) -> bool:
         return True
     heard_at = core.heard_at
     if core.role == LEADER:
-        heard_at, _ = last_quorum_contact(core, now)
-    # A lease is still running even if this voter no longer knows which node holds it.
+        heard_at, _ = last_quorum_and_disk_contact(core, now)
+    # With leases, a leader may still hold a lease even if this voter no longer knows who the leader is.
     may_have_leader = core.leader != "" or core.limits.lease_drift > 0
     if not core.limits.sticky or not may_have_leader:
         return False
@@ -200,7 +203,7 @@ def _must_withhold_vote(core: Core, now: int, *, pre: bool) -> bool:
 
 def _send_vote_reply(core: Core, message: RequestVote, *, granted: bool) -> None:
     if granted:
-        term = message.term  # For a pre-vote this is the candidate's next term, and not the voter's term.
+        term = message.term  # A granted pre-vote carries the candidate's next term instead of the voter's term.
         kind = VOTE
     else:
         term = core.term
@@ -209,14 +212,14 @@ def _send_vote_reply(core: Core, message: RequestVote, *, granted: bool) -> None
     if core.configured_at <= core.commit and message.candidate not in everyone(core.configuration):
         excluded = core.configured_at
     reply = VoteReply(term, core.id, granted, message.pre, message.round, core.incarnation, excluded)
-    send(core, message.candidate, reply, persist_to_await(core, kind))
+    send_to_peer(core, message.candidate, reply, persist_number_required_to_send(core, kind))
 
 
 def on_vote_reply(core: Core, now: int, message: VoteReply) -> None:
-    """Counts a vote for the current attempt. Each voter counts once, however many replies it sends."""
+    """Counts a vote for the current election. Each voter counts once, however many replies it sends."""
     if message.excluded >= max(core.configured_at, core.removed_at + 1):
         core.removed_at = message.excluded
-        problems.report_removal(core, message.excluded)
+        problems.report_removal_from_cluster(core, message.excluded)
     # A granted pre-vote carries a future term that no node has reached, so it is no reason to step down.
     is_granted_pre_vote = message.pre and message.granted
     if core.rules.reply_forces_step_down(message.term, core.term) and not is_granted_pre_vote:
@@ -254,9 +257,11 @@ def _become_leader(core: Core, now: int) -> None:
     core.unacked_rounds.clear()
     core.lease_end = -NEVER
     core.told_to_stand = False
-    emit_note(core, "role", role=LEADER, term=core.term, leader=core.id)
+    emit_protocol_event(core, "role", role=LEADER, term=core.term, leader=core.id)
     votes = tuple(sorted(core.votes))
-    emit_note(core, "leader-elected", term=core.term, index=core.first_of_term, votes=votes, **log_end_fields(core))
+    emit_protocol_event(
+        core, "leader-elected", term=core.term, index=core.first_of_term, votes=votes, **describe_last_log_entry(core)
+    )
     append_to_log(core, (Entry(core.term, Noop()),))
 
 
@@ -265,7 +270,7 @@ def check_quorum(core: Core, now: int) -> None:
 
     Such a leader may have been replaced. If not, its heartbeats would prevent an election although it cannot commit.
     """
-    core.quorum_contact_at, reason = last_quorum_contact(core, now)
+    core.quorum_contact_at, reason = last_quorum_and_disk_contact(core, now)
     limit_ns = core.limits.check_quorum
     if limit_ns:
         core.quorum_check_at = core.quorum_contact_at + limit_ns
@@ -275,8 +280,8 @@ def check_quorum(core: Core, now: int) -> None:
         become_follower(core, now, core.term, "", reason)
 
 
-def last_quorum_contact(core: Core, now: int) -> tuple[int, str]:
-    """Returns when both a quorum and the local disk had last responded, and a message that names the slower one.
+def last_quorum_and_disk_contact(core: Core, now: int) -> tuple[int, str]:
+    """Returns the older of the last quorum response and the last disk response, and a message that says which it is.
 
     The time is in nanoseconds and never decreases.
     """

@@ -56,10 +56,10 @@ def _host_monotonic_ns() -> int:
 
 
 class EventFile:
-    """Buffers events and writes them together, once per turn of the event loop. With an empty path it does nothing."""
+    """Buffers events and writes them once per iteration of the event loop. With an empty path it does nothing."""
 
     def __init__(self, node: str, path: str) -> None:
-        """Raises OSError if the path cannot be opened, for example if it is a named pipe without a reader."""
+        """Opens the file. Raises OSError if that fails, for example for a named pipe without a reader."""
         self.lost = 0  # the number of dropped lines
         self._log = EventLog(node)
         self._file: int | None = None
@@ -70,7 +70,8 @@ class EventFile:
         self._is_late = False  # whether the reader must assume that lines are missing
         if not path:
             return
-        # Even standard output is opened again, so that it stays blocking for the other processes that share it.
+        # Open the path even if it is standard output. Setting O_NONBLOCK on the inherited descriptor would affect the
+        # other processes that share it.
         self._file = os.open(path, _OPEN_FLAGS, 0o644)
         if stat.S_ISFIFO(os.fstat(self._file).st_mode):
             self._pipe = self._file
@@ -103,7 +104,7 @@ class EventFile:
             self._is_late = self._is_late or bool(self._pending)
 
     def _update_late_state(self, new_bytes: int, now_ns: int) -> bytes:
-        """Returns the marker line to write if the reader has just fallen behind or caught up, and b"" otherwise."""
+        """Returns an `events-late` or `events-whole` line if the reader just fell behind or caught up, else b""."""
         unread_bytes = 0
         if self._pipe is not None:
             unread_bytes = _count_unread_bytes(self._pipe)

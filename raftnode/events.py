@@ -1,9 +1,9 @@
 """Encodes a node's protocol events, such as elections, votes, appends, truncations and commits, as JSON lines.
 
 Each line is an object {"v", "t", "node", "kind", ...}, where `t` is the host's monotonic clock in nanoseconds. All
-lines from one turn of the event loop are written in one call, so lines from processes that share a file never
-interleave. They are written before anything from that turn reaches the disk or a peer. `kill -9` therefore never loses
-an event whose effects others can observe, unless the reader of a pipe has fallen behind.
+lines from one iteration of the event loop are written in one call, so lines from processes that share a file never
+interleave. They are written before any other output of that iteration reaches the disk or a peer. `kill -9` therefore
+never loses an event whose effects others can observe, unless the reader of a pipe has fallen behind.
 
 Most kinds come from the core's Note effects. The server adds `ready`, `torn-tail` and `stopping`, and `event_file.py`
 adds markers for missing lines.

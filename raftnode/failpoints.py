@@ -51,7 +51,7 @@ class Failpoints:
         """Reports that execution has reached `point`. If the failpoint fires, stalls, raises OSError or crashes."""
         if not self._armed:
             return
-        failpoint = self._count_hit(point)
+        failpoint = self._count_failpoint_hit(point)
         if failpoint is None:
             return
         if failpoint.act == "stall":
@@ -62,8 +62,8 @@ class Failpoints:
             time.sleep(CRASH_DELAY_SECONDS)
             os.kill(os.getpid(), signal.SIGKILL)
 
-    def _count_hit(self, point: str) -> PointBody | None:
-        """Counts down an armed failpoint. Returns the failpoint if it fires now."""
+    def _count_failpoint_hit(self, point: str) -> PointBody | None:
+        """Decrements the remaining hits of an armed failpoint. Returns the failpoint if this hit triggers it."""
         with self._lock:
             failpoint = self._armed.pop(point, None)
             if failpoint is None:

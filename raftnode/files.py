@@ -47,7 +47,7 @@ class Files(Protocol):
         """Truncates a file to `size` bytes. The change is durable only after `sync`."""
 
     def close(self, handle: int) -> None:
-        """Releases a handle."""
+        """Closes a file that `open` returned."""
 
     def rename(self, old: str, new: str) -> None:
         """Renames a file, replacing any file at `new`. The change is durable only after `sync_directory`."""
@@ -56,7 +56,7 @@ class Files(Protocol):
         """Deletes a file. The change is durable only after `sync_directory`."""
 
     def sync_directory(self, path: str) -> None:
-        """Makes the names in a directory durable."""
+        """Syncs a directory, so that files created, renamed or deleted in it stay that way after a power failure."""
 
 
 class LocalFiles:

@@ -113,7 +113,8 @@ def read_call(call: Call) -> Asked | LocalRequest | HttpAnswer:
         if route.is_local:
             return _parse_local_request(call, route, parameters)
         payload = _parse_payload(call, route, key, parameters)
-        # The other routes ignore the header: reads need no deduplication, and POST /sessions has no session yet.
+        # Only writes use the Idempotency-Key header. Reads need no deduplication, and POST /sessions has no session
+        # yet.
         identity = None
         if route.accepts_idempotency_key:
             identity = _parse_idempotency_key(call.idempotency_key)
@@ -283,14 +284,14 @@ def _parse_query(raw: bytes, route: Route) -> dict[str, str]:
 
 
 def _is_stale_read(parameters: Mapping[str, str]) -> bool:
-    return bool(parameters) and _parse_switch(parameters, "consistency", "linearizable", "stale")
+    return bool(parameters) and _parse_two_valued_parameter(parameters, "consistency", "linearizable", "stale")
 
 
 def _is_trace_requested(parameters: Mapping[str, str]) -> bool:
-    return bool(parameters) and _parse_switch(parameters, "trace", "false", "true")
+    return bool(parameters) and _parse_two_valued_parameter(parameters, "trace", "false", "true")
 
 
-def _parse_switch(parameters: Mapping[str, str], name: str, default: str, other: str) -> bool:
+def _parse_two_valued_parameter(parameters: Mapping[str, str], name: str, default: str, other: str) -> bool:
     """Parses a parameter with two allowed values. Returns False for `default` and True for `other`."""
     text = parameters.get(name, default)
     if text not in {default, other}:

@@ -24,11 +24,13 @@ from .answers import Asked, HttpAnswer, error_response
 from .bodies import BODY_LIMIT
 from .http_api import HEADER_LIMIT, Call, LocalRequest, read_call
 
-SLOW_CLIENT_TIMEOUT_SECONDS = 10.0  # for a request to arrive after its first byte, and for a response to be read
+# A client has this long to finish sending a request after its first byte, and this long to read a response.
+SLOW_CLIENT_TIMEOUT_SECONDS = 10.0
 IDLE_TIMEOUT_SECONDS = 75.0
 LINGER_SECONDS = 2.0  # after the last response on a connection, further input is read and discarded for this long
 MAX_PIPELINED_REQUESTS = 32  # reading pauses while a connection has more requests than this queued
-MAX_BUFFERED_BYTES = 256 * 1024 * 1024  # for the complete and partial request bodies on all connections together
+# This limits the total size of the complete and partial request bodies on all connections.
+MAX_BUFFERED_BYTES = 256 * 1024 * 1024
 MAX_CONTENT_LENGTH_DIGITS = 18
 BACKLOG = 1024
 # The number of connections that one loop iteration can accept (see `listen_for_clients`). A higher number costs more
@@ -42,8 +44,9 @@ _STATUS_LINES = {
 }
 _RELEVANT_HEADERS = frozenset((b"idempotency-key", b"authorization", b"content-length", b"expect", b"host"))
 _CONTINUE_RESPONSE = b"HTTP/1.1 100 Continue\r\n\r\n"
-_SCHEME_AND_AUTHORITY = re.compile(rb"\Ahttps?://[^/?]*", re.IGNORECASE)  # starts an absolute target (RFC 9112, 3.2.2)
-_VALID_HOST = re.compile(rb"[\w.~%!$&'()*+,;=:\[\]-]*")  # RFC 3986, 3.2.2
+# This matches the "http://host" prefix of a request target in absolute form (RFC 9112, 3.2.2).
+_SCHEME_AND_AUTHORITY = re.compile(rb"\Ahttps?://[^/?]*", re.IGNORECASE)
+_VALID_HOST = re.compile(rb"[\w.~%!$&'()*+,;=:\[\]-]*")  # the characters allowed in a Host header (RFC 3986, 3.2.2)
 
 
 def select_relevant_headers(fields: Iterable[tuple[bytes, bytes]]) -> dict[bytes, bytes]:
@@ -101,7 +104,7 @@ class RequestReader:
         self.on_message_begin()  # initializes the per-request state
         self.in_request = False  # a request has started and is not complete
         self._in_headers = False
-        self._in_fields = False  # in the headers or the trailers
+        self._in_fields = False  # True while the parser is in the headers or the trailers.
 
     def feed(self, data: bytes) -> None:
         if self.is_finished:
@@ -177,13 +180,15 @@ class RequestReader:
 
     def on_message_begin(self) -> None:
         self.in_request = self._in_headers = self._in_fields = True
-        self._fields_span_feed = False  # the unfinished headers or trailers started before the current `feed`
+        # This is true if the unfinished headers or trailers started in an earlier call of `feed`.
+        self._fields_span_feed = False
         self._target = b""
         self._fields: list[tuple[bytes, bytes]] = []
         self._body_parts: list[bytes] = []
         self._body_bytes = 0
         self._parsed_header_bytes = 0  # the size of the target and the headers that were passed to callbacks
-        self._fed_header_bytes = 0  # the size of the inputs that lay entirely within unfinished headers
+        # This counts the bytes of the `feed` calls that contained nothing but unfinished headers.
+        self._fed_header_bytes = 0
 
     def on_url(self, part: bytes) -> None:
         self._target += part
@@ -216,7 +221,7 @@ class RequestReader:
         )
 
     def on_chunk_header(self) -> None:
-        self._in_fields = True  # trailers follow if this is the last chunk; otherwise `on_body` resets the flag
+        self._in_fields = True  # If this is the last chunk, trailers follow. Otherwise `on_body` resets the flag.
 
     def on_body(self, part: bytes) -> None:
         self._in_fields = self._fields_span_feed = False
@@ -253,7 +258,9 @@ class NodeHandlers:
     cancel_request: Callable[[int], None]  # takes the token of a request whose client has disconnected
     serve_local_request: Callable[[LocalRequest], HttpAnswer]
     auth_token: bytes  # the token that clients must send; empty if there is none
-    record_response: Callable[[str, int, float], None]  # takes the route, the status, and the latency in seconds
+    record_response_metrics: Callable[
+        [str, int, float], None
+    ]  # takes the route, the status, and the latency in seconds
 
 
 class ConnectionTable:
@@ -263,14 +270,17 @@ class ConnectionTable:
         self.max_connections = max_connections
         self.evicted = 0  # the number of connections that were closed to make room
         self.buffered_bytes = 0  # the size of the request bodies on all open connections
-        self.common_headers = b""  # see `encode_common_headers`
+        self.common_headers = b""  # the encoded headers that every response includes
         self._open: dict[ClientConnection, None] = {}
 
     def __len__(self) -> int:
         return len(self._open)
 
     def add(self, connection: ClientConnection) -> None:
-        """Adds a connection. If the table is full, evicts the oldest one without a pending request, or the new one."""
+        """Adds a connection, and closes one if the table is full.
+
+        The oldest connection without a pending request is closed. If there is none, the new connection is closed.
+        """
         self._open[connection] = None
         if len(self._open) > self.max_connections:
             self._evict(next((candidate for candidate in self._open if candidate.can_be_evicted()), connection))
@@ -281,7 +291,7 @@ class ConnectionTable:
             self.buffered_bytes -= connection.buffered_bytes
 
     def add_buffered_bytes(self, connection: ClientConnection, delta: int) -> None:
-        """Records a change in a connection's buffered bytes. If the total is too high, evicts the largest user."""
+        """Updates the total of buffered bytes. If it is too high, closes the connection that buffers the most."""
         if connection not in self._open:
             return
         self.buffered_bytes += delta
@@ -391,7 +401,7 @@ class ClientConnection(asyncio.Protocol):
         if self._is_write_blocked:
             return waited_seconds > SLOW_CLIENT_TIMEOUT_SECONDS
         if self._pending_token:
-            return False  # the node's request timeout applies
+            return False  # The node enforces its own timeout on a pending request.
         if self._reader.in_request:
             return waited_seconds > SLOW_CLIENT_TIMEOUT_SECONDS
         return waited_seconds > IDLE_TIMEOUT_SECONDS
@@ -411,7 +421,7 @@ class ClientConnection(asyncio.Protocol):
     def _is_queue_full(self) -> bool:
         return len(self._reader.queue) > MAX_PIPELINED_REQUESTS or self._reader.buffered_bytes > BODY_LIMIT
 
-    def _handle_call(self, call: Call) -> None:
+    def _handle_http_request(self, call: Call) -> None:
         """Submits a request to the core, or responds at once if the core is not needed."""
         self._with_body = call.method != "HEAD"
         result = check_authorization(call.target, call.authorization, self._handlers.auth_token) or read_call(call)
@@ -429,7 +439,7 @@ class ClientConnection(asyncio.Protocol):
         while queue and not self._pending_token and not self._is_write_blocked and self._transport is not None:
             call_or_error, self._keep_alive = self._reader.pop_request()
             if isinstance(call_or_error, Call):
-                self._handle_call(call_or_error)
+                self._handle_http_request(call_or_error)
             else:
                 self._with_body = True
                 self._write_response("refused", call_or_error)
@@ -449,7 +459,7 @@ class ClientConnection(asyncio.Protocol):
     def _write_response(self, route: str, response: HttpAnswer) -> None:
         """Writes a response and records its latency, counted from the request's arrival or the previous response."""
         now = self._loop.time()
-        self._handlers.record_response(route, response.status, now - self._waiting_since)
+        self._handlers.record_response_metrics(route, response.status, now - self._waiting_since)
         self._waiting_since = now
         if self._transport is None:
             return

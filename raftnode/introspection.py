@@ -14,9 +14,9 @@ import msgspec
 from . import bodies
 from .bodies import BODY_TYPE_BY_COMMAND
 from .configuration import everyone
-from .elections import last_quorum_contact
+from .elections import last_quorum_and_disk_contact
 from .messages import Batch, Command, Configuration, Entry, Member, Operation, Txn
-from .metrics import MetricSample, samples_by_label
+from .metrics import MetricSample, build_samples_per_label_value
 from .replica import CANDIDATE, FOLLOWER, LEADER, PRE_CANDIDATE, Core
 
 DiskState: TypeAlias = Literal["ok", "slow", "failed"]
@@ -45,7 +45,7 @@ def get_status(view: NodeStateView) -> bodies.Status:
     leader_since_ms = None
     last_quorum_ms = None
     if core.role == LEADER:
-        quorum_contact_ns = last_quorum_contact(core, view.now_ns)[0]
+        quorum_contact_ns = last_quorum_and_disk_contact(core, view.now_ns)[0]
         leader_since_ms = (view.now_ns - core.leader_since) // NS_PER_MS
         last_quorum_ms = (view.now_ns - quorum_contact_ns) // NS_PER_MS
     snapshot_index, _ = _get_snapshot_index_and_size(core)
@@ -80,7 +80,7 @@ def _get_snapshot_index_and_size(core: Core) -> tuple[int, int]:
 
 
 def _find_ignored_members(core: Core) -> tuple[str, ...]:
-    """Returns the members that contacted this node with an unexpected incarnation, because they lost their disk."""
+    """Returns the members whose messages are ignored because they lost their disk and came back with the same id."""
     ignored = []
     for peer, incarnation in core.ignored_peers.items():
         if peer in core.known and core.known[peer] != incarnation:
@@ -154,7 +154,7 @@ def get_log_page(core: Core, first: int, limit: int) -> bodies.LogPage:
     entries = []
     if first <= log.last_index:
         for index, entry in enumerate(log.entries_from(first, limit, MAX_LOG_PAGE_BYTES), first):
-            entries.append(_describe_entry(core, index, entry))
+            entries.append(_to_api_log_entry(core, index, entry))
     next_index = None
     if first + len(entries) <= log.last_index:
         next_index = first + len(entries)
@@ -169,7 +169,7 @@ def get_log_page(core: Core, first: int, limit: int) -> bodies.LogPage:
     )
 
 
-def _describe_entry(core: Core, index: int, entry: Entry) -> bodies.LogEntry:
+def _to_api_log_entry(core: Core, index: int, entry: Entry) -> bodies.LogEntry:
     session = None
     sequence = None
     if entry.identity is not None:
@@ -222,7 +222,7 @@ def collect_core_metrics(core: Core) -> list[MetricSample]:
     in_flight = {peer: len(progress.in_flight) for peer, progress in core.progress.items()}
     return [
         MetricSample("term", "The node's current term.", core.term),
-        *samples_by_label("role", "1 for the role the node has.", "role", roles),
+        *build_samples_per_label_value("role", "1 for the role the node has.", "role", roles),
         MetricSample("leader_known", "Whether the node knows who leads.", int(core.leader != "")),
         MetricSample("commit_index", "The highest index known to be committed.", core.commit),
         MetricSample("applied_index", "The highest index applied to the state machine.", core.applied),
@@ -253,7 +253,7 @@ def collect_core_metrics(core: Core) -> list[MetricSample]:
             state.cached_answer_bytes,
         ),
         MetricSample("problems", "Problems that need an operator; /status describes them.", len(core.problems)),
-        *samples_by_label("members", "Members of the current configuration.", "vote", member_counts),
+        *build_samples_per_label_value("members", "Members of the current configuration.", "vote", member_counts),
         MetricSample("configuration_index", "The index of its entry in the log.", core.configured_at),
         MetricSample(
             "ignored_nodes",
@@ -261,8 +261,10 @@ def collect_core_metrics(core: Core) -> list[MetricSample]:
             len(_find_ignored_members(core)),
         ),
         MetricSample("reads_waiting", "Reads that wait for heartbeats, entries, or the leader.", waiting_reads),
-        *samples_by_label("peer_match_index", "The last index on the follower's disk.", "peer", match_indexes),
-        *samples_by_label(
+        *build_samples_per_label_value(
+            "peer_match_index", "The last index on the follower's disk.", "peer", match_indexes
+        ),
+        *build_samples_per_label_value(
             "peer_in_flight", "Messages with entries that the follower has not acknowledged.", "peer", in_flight
         ),
     ]

@@ -30,7 +30,7 @@ class Grown:
     def __init__(
         self, head: list[Any], full_chunks: tuple[list[Any], ...] = (), tail: list[Any] | None = None, size: int = 0
     ) -> None:
-        self._head = head  # The list that a client stored. The request size limit bounds its length.
+        self._head = head  # `head` is the list before any appends. The request size limit bounds its length.
         self._full_chunks = full_chunks
         self._tail = tail or []
         self._length = len(head) + len(full_chunks) * CHUNK_LENGTH + len(self._tail)
@@ -64,7 +64,7 @@ class Grown:
 
     @property
     def chunks(self) -> Iterator[list[Any]]:
-        """Returns all elements in order, in lists that are no longer than one request could make them."""
+        """Returns the list's elements as consecutive chunks. No chunk is larger than a single request could make it."""
         return iter((self._head, *self._full_chunks, self._tail))
 
     def __iter__(self) -> Iterator[Any]:

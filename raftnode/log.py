@@ -35,7 +35,7 @@ class Log:
         # them to skip whole terms.
         self._run_starts: list[int] = []
         self._run_terms: list[int] = []
-        self.base = self.last_index = self.last_term = 0  # Callers must not modify these.
+        self.base = self.last_index = self.last_term = 0  # Callers may read these fields but must not change them.
         self.reset(base)
         self.append(entries)
 
@@ -84,7 +84,7 @@ class Log:
     def entries_from(
         self, first: int, max_entries: int | None = None, max_bytes: int | None = None
     ) -> tuple[Entry, ...]:
-        """Returns the entries from index `first` on, within both limits. The first one is always included."""
+        """Returns entries from index `first` on, up to `max_entries` and `max_bytes`, but always at least one."""
         start = first - self.base - 1
         if max_entries is None and max_bytes is None:
             return tuple(self._entries[start:])
@@ -163,7 +163,7 @@ class Log:
             self.last_term = 0
 
     def first_of_term_at(self, index: int) -> int:
-        """Returns the first index of the run of equal terms that contains `index`."""
+        """Returns the index of the first entry in the log that has the same term as the entry at `index`."""
         return self._run_starts[bisect_right(self._run_starts, index) - 1]
 
     def last_of_term(self, term: int) -> int | None:

@@ -1,4 +1,4 @@
-"""Implements the key-value state machine and its client sessions. It applies one entry at a time and knows no Raft.
+"""Implements the key-value state machine and its client sessions. It applies entries and contains no Raft logic.
 
 The state machine is deterministic: the same entries in the same order produce the same state and the same answers on
 every replica. It must therefore never use a clock, randomness or the iteration order of a set.
@@ -73,8 +73,8 @@ class Session(msgspec.Struct, frozen=True, gc=False):
 
     sequence: int = 0
     answer: Answer | None = None
-    size: int = 0  # The `json_size` of the answer's value.
-    request: int = 0  # The `fingerprint` of the request's command.
+    size: int = 0  # The size of the cached answer's value in bytes, as JSON.
+    request: int = 0  # The checksum of the last request's command, to detect a reused sequence number.
 
 
 @dataclass(slots=True)
@@ -99,7 +99,7 @@ def json_equal(left: Value, right: Value) -> bool:
     return bool(left == right)
 
 
-def peek_session(sessions: dict[str, Session], name: str) -> Session | None:
+def get_session_without_touching(sessions: dict[str, Session], name: str) -> Session | None:
     """Returns the session of a request that is not in the log yet, without marking the session as used.
 
     The other replicas never see this lookup, so it must not affect which session expires next (thesis 6.3).
@@ -121,7 +121,7 @@ def cached_answer(session: Session, sequence: int, proposed: bool) -> Answer | N
     return Answer("sequence-passed")
 
 
-def fingerprint(command: Operation | Batch | Txn) -> int:
+def command_checksum(command: Operation | Batch | Txn) -> int:
     """Returns a checksum that distinguishes a retry from another command that wrongly reuses its sequence number."""
     return crc32c(_encode_in_order(command))
 
@@ -168,7 +168,10 @@ def _execute_txn(data: SortedStore, txn: Txn, index: int) -> Answer:
 
 
 def _execute_in_order(data: SortedStore, operations: Sequence[Operation], index: int, *, atomic: bool) -> Answer:
-    """Executes operations in order. Rolls all back if their results are too large or, if `atomic`, on a type error."""
+    """Executes operations in order, and rolls all of them back on an error.
+
+    Results that are too large are always an error. A type error counts only if `atomic` is true.
+    """
     undo_log: list[tuple[str, bool, Value]] = []
     results: list[Value] = []
     size = 0
@@ -246,13 +249,13 @@ def session_limit(entry_limit: int, local_limit: int) -> int:
     return entry_limit or local_limit
 
 
-def recreate_session() -> Session | None:
+def recreate_expired_session() -> Session | None:
     """Refuses to recreate an expired session, because its request may have been applied long ago (thesis 6.3)."""
     return None
 
 
 class SavedSessions(Mapping[str, SavedSession]):
-    """The session table in snapshot format. Sessions are converted lazily, when they are written outside of a step."""
+    """Presents the session table in snapshot format. Sessions are converted only when the snapshot is written."""
 
     def __init__(self, sessions: dict[str, Session]) -> None:
         self._sessions = dict.copy(sessions)
@@ -270,7 +273,7 @@ class SavedSessions(Mapping[str, SavedSession]):
 
 
 def save_sessions(sessions: dict[str, Session]) -> Mapping[str, SavedSession]:
-    """Returns the sessions for a snapshot. Without them, a retry would be applied again (thesis 6.3, 5.1)."""
+    """Returns the sessions to store in a snapshot. Without them, a retry would be applied again (thesis 6.3, 5.1)."""
     return SavedSessions(sessions)
 
 
@@ -281,7 +284,10 @@ def restore_state(_current: State, data: dict[str, Value], sessions: dict[str, S
 
 
 def _to_sorted_store(data: dict[str, Value]) -> SortedStore:
-    """Avoids sorting in a step if possible: the code that reads a large snapshot has already sorted its keys."""
+    """Converts the data to a `SortedStore` unless it is one.
+
+    The code that reads a large snapshot has already sorted its keys, so that sorting does not block the Raft core.
+    """
     if isinstance(data, SortedStore):
         return data
     return SortedStore(data)
@@ -300,10 +306,10 @@ class Machine:
     """The replaceable functions of the state machine, called with positional arguments. A planted bug replaces one."""
 
     execute_command: Callable[[SortedStore, Operation | Batch | Txn, int], Answer] = execute_command
-    peek_session: Callable[[dict[str, Session], str], Session | None] = peek_session
+    get_session_without_touching: Callable[[dict[str, Session], str], Session | None] = get_session_without_touching
     cached_answer: Callable[[Session, int, bool], Answer | None] = cached_answer
     session_limit: Callable[[int, int], int] = session_limit
-    recreate_session: Callable[[], Session | None] = recreate_session
+    recreate_expired_session: Callable[[], Session | None] = recreate_expired_session
     save_sessions: Callable[[dict[str, Session]], Mapping[str, SavedSession]] = save_sessions
     restore_state: Callable[[State, dict[str, Value], dict[str, SavedSession]], State] = restore_state
 
@@ -323,25 +329,25 @@ def apply(machine: Machine, state: State, entry: Entry, index: int, local_limit:
     if type(command) is Register:
         entry_limit = 0
         if identity is not None:
-            entry_limit = identity.sequence  # See `membership.attach_session_limit`.
+            entry_limit = identity.sequence  # `membership.add_session_limit_to_request` stores the limit in this field.
         return _open_session(state, index, machine.session_limit(entry_limit, local_limit))
     if identity is None:
         answer = machine.execute_command(state.data, command, index)
         _count_response_bytes(state.data, answer.value)
         return answer
-    session = state.sessions.pop(identity.session, None) or machine.recreate_session()
+    session = state.sessions.pop(identity.session, None) or machine.recreate_expired_session()
     if session is None:
         return Answer("unknown-session", None, index)
     state.sessions[identity.session] = session  # Reinserting marks the session as most recently used.
     cached = machine.cached_answer(session, identity.sequence, False)
     if cached is not None:
         state.data.response_bytes += session.size
-        if cached is session.answer and fingerprint(command) != session.request:
+        if cached is session.answer and command_checksum(command) != session.request:
             return Answer("sequence-reused", None, index)
         return cached
     answer = machine.execute_command(state.data, command, index)
     size = _count_response_bytes(state.data, answer.value)
-    state.sessions[identity.session] = Session(identity.sequence, answer, size, fingerprint(command))
+    state.sessions[identity.session] = Session(identity.sequence, answer, size, command_checksum(command))
     if answer.value is not None or session.size:
         state.cached_answer_bytes += size - session.size
         if size > MAX_CACHED_ANSWER_BYTES:

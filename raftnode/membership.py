@@ -20,7 +20,16 @@ from __future__ import annotations
 
 from . import configuration as config
 from .messages import Change, Configuration, Entry, Identity, NotLeader, Request, Unchanged
-from .replica import LEADER, CatchUp, Core, MembershipChange, activate_configuration, append_to_log, emit_note, reply
+from .replica import (
+    LEADER,
+    CatchUp,
+    Core,
+    MembershipChange,
+    activate_configuration,
+    append_to_log,
+    emit_protocol_event,
+    reply_to_request,
+)
 
 MAX_CATCH_UP_ROUNDS = 10
 """A node that needs more rounds to catch up is too slow, and would hold up the cluster as a voter (thesis 4.2.1)."""
@@ -29,17 +38,17 @@ MAX_CATCH_UP_ROUNDS = 10
 # --- client requests --------------------------------------------------------------------------------------------------
 
 
-def propose_change(core: Core, request: Request, change: Change, now: int) -> None:
+def propose_membership_change(core: Core, request: Request, change: Change, now: int) -> None:
     """Starts a membership change, or rejects it immediately."""
     if core.role != LEADER:
-        reply(core, request.token, NotLeader(core.leader))
+        reply_to_request(core, request.token, NotLeader(core.leader))
         return
     if core.handover is not None:
         _reject_change(core, request.token, "transfer-under-way")
         return
     current = core.configuration
     in_progress = core.changing is not None or bool(current.old)
-    rejection = core.rules.change_rejection(core.commit, core.first_of_term, core.configured_at, in_progress)
+    rejection = core.rules.membership_change_error(core.commit, core.first_of_term, core.configured_at, in_progress)
     if rejection is not None:
         _reject_change(core, request.token, rejection)
         return
@@ -48,7 +57,7 @@ def propose_change(core: Core, request: Request, change: Change, now: int) -> No
         _reject_change(core, request.token, target)
         return
     if set(target.voters) == set(current.voters):
-        _append_configuration(core, target)  # The quorums do not change, so one step is enough.
+        _append_configuration(core, target)  # The voters stay the same, so no joint configuration is needed.
         _reply_when_applied(core, request.token)
         return
     new_voters = {
@@ -65,26 +74,29 @@ def propose_change(core: Core, request: Request, change: Change, now: int) -> No
 
 def _reject_change(core: Core, token: int, code: str, *, definite: bool = True) -> None:
     """Logs that a change was rejected or aborted, and replies to the client if it still waits."""
-    emit_note(core, "change-refused", term=core.term, why=code)
+    emit_protocol_event(core, "change-refused", term=core.term, why=code)
     if token:
-        reply(core, token, Unchanged(code, definite))
+        reply_to_request(core, token, Unchanged(code, definite))
 
 
-def forget_clients(core: Core, tokens: tuple[int, ...]) -> None:
-    """Drops the client of the current change if it no longer waits. The change itself continues."""
+def drop_cancelled_requests(core: Core, tokens: tuple[int, ...]) -> None:
+    """Cancels the reply to a membership change whose client no longer waits. The change itself continues."""
     if core.changing is not None and core.changing.token in tokens:
         core.changing.token = 0
 
 
 def on_step_down(core: Core) -> None:
-    """Abandons the current change. If C_old,new is in a log, the outcome is unknown: the next leader may finish it."""
+    """Abandons the membership change in progress when the leader steps down.
+
+    If the joint configuration is already in a log, the outcome is unknown, because the next leader may finish it.
+    """
     change = core.changing
     if change is not None:
         core.changing = None
         _reject_change(core, change.token, "leader-changed", definite=not change.entered_joint)
 
 
-def attach_session_limit(core: Core, request: Request) -> Request:
+def add_session_limit_to_request(core: Core, request: Request) -> Request:
     """Adds the cluster's session limit to a `Register` request, so that all replicas expire the same sessions.
 
     The limit is stored as the sequence number of the request's identity. A `Register` request has no other use for that
@@ -99,7 +111,7 @@ def attach_session_limit(core: Core, request: Request) -> Request:
 # --- the steps of a change --------------------------------------------------------------------------------------------
 
 
-def advance_change(core: Core, now: int) -> None:
+def advance_membership_change(core: Core, now: int) -> None:
     """Takes the next step of a membership change if one is due. Only a leader may call this."""
     if core.configured_at > core.commit:
         return
@@ -110,7 +122,8 @@ def advance_change(core: Core, now: int) -> None:
     elif core.commit < core.first_of_term:
         return  # A new leader does not know yet how much of its log is committed.
     elif core.configuration.old:
-        _append_configuration(core, config.leave_joint(core.configuration))  # C_old,new is committed (thesis 4.3).
+        # The joint configuration C_old,new is committed, so C_new can follow (thesis 4.3).
+        _append_configuration(core, config.build_final_configuration(core.configuration))
         if core.changing is not None:
             _reply_when_applied(core, core.changing.token)
             core.changing = None
@@ -119,7 +132,10 @@ def advance_change(core: Core, now: int) -> None:
 
 
 def _advance_catch_up(core: Core, change: MembershipChange, now: int) -> None:
-    """Tracks rounds of replication to the new voters, and enters C_old,new once each had a short one (thesis 4.2.1)."""
+    """Tracks how the new voters catch up, and appends the joint configuration once all have (thesis 4.2.1).
+
+    A voter has caught up when a round of replication to it took less than an election timeout.
+    """
     for voter, catch_up in change.new_voters.items():
         progress = core.progress.get(voter)
         if progress is None or catch_up.is_caught_up:
@@ -142,7 +158,10 @@ def _advance_catch_up(core: Core, change: MembershipChange, now: int) -> None:
 
 
 def _enter_joint(core: Core, change: MembershipChange) -> None:
-    """Appends C_old,new with the incarnations of the new voters, so that no other node can vote under their names."""
+    """Appends the joint configuration C_old,new to the log.
+
+    It records each new voter's data directory id, so that no other node can vote under that voter's name.
+    """
     change.entered_joint = True
     reported = {}
     for voter in change.new_voters:
@@ -154,7 +173,7 @@ def _enter_joint(core: Core, change: MembershipChange) -> None:
 
 
 def _record_incarnations(core: Core) -> None:
-    """Appends a configuration with the incarnations that voters have reported, so that no other node can pass for them.
+    """Appends a configuration that records each voter's data directory id, so that no node can impersonate a voter.
 
     The first such entry also fixes the cluster's settings, which come from the options of the first leader.
     """
@@ -163,11 +182,12 @@ def _record_incarnations(core: Core) -> None:
         reported[core.id] = core.incarnation
         reported[config.ORIGIN] = core.incarnation
         reported[config.SESSIONS] = core.limits.sessions
-        reported |= config.cluster_settings(core.known, ())  # Existing settings take precedence.
-    recorded = config.incarnations(core.configuration)
+        # Settings that the cluster already has override the options.
+        reported |= config.cluster_settings(core.known, ())
+    recorded = config.recorded_incarnations(core.configuration)
     names = (*core.configuration.voters, *config.SETTINGS)
     unrecorded = {name: reported[name] for name in names if name in reported and name not in recorded}
-    core.has_unrecorded_ids = False  # The next follower that reports an incarnation sets this again.
+    core.has_unrecorded_ids = False  # The flag is set again when another follower reports its incarnation.
     if unrecorded:
         _append_configuration(core, config.add_incarnations(core.configuration, unrecorded))
 
@@ -177,18 +197,18 @@ def _append_configuration(core: Core, configuration: Configuration) -> None:
 
 
 def _reply_when_applied(core: Core, token: int) -> None:
-    """Lets the client, if there is one, wait until the last log entry is applied."""
+    """Registers the client, if any, to get its reply when the entry that was just appended is applied."""
     if token:
         index = core.log.last_index
         core.waiters.setdefault(index, []).append((token, core.term))
         core.waiting_at[token] = index
 
 
-def prune_configurations(core: Core) -> None:
+def drop_superseded_configurations(core: Core) -> None:
     """Drops the configurations that a committed and applied configuration has superseded."""
     configurations = core.configurations
-    # Both bounds are needed. A snapshot records the configuration at the applied index, and a node with a planted bug
-    # may apply entries that are not committed.
+    # A configuration must be both applied and committed before it supersedes older ones. A snapshot records the
+    # configuration at the applied index, and a node with a planted bug may apply entries that are not committed.
     bound = min(core.applied, core.commit)
     while len(configurations) > 1 and configurations[1][0] <= bound:
         del configurations[0]

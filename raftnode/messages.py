@@ -123,7 +123,7 @@ class Configuration(msgspec.Struct, frozen=True, gc=False, tag="configuration", 
     voters: tuple[str, ...] = ()
     old: tuple[str, ...] = ()
     learners: tuple[str, ...] = ()
-    members: tuple[Member, ...] = ()  # Details of the nodes above, as far as any are known.
+    members: tuple[Member, ...] = ()  # The addresses and incarnations of the nodes, where they are known.
 
 
 Command = Noop | Register | Put | Delete | Cas | Append | Batch | Txn | Configuration
@@ -151,7 +151,7 @@ DIGEST_BYTES = 8
 
 @final
 class Base(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """The entry just before the start of a log: its index, its term, and the chained digest of the log up to it."""
+    """Describes the entry that precedes a log's first entry: its index, its term, and the log's digest up to it."""
 
     index: Count
     term: Count
@@ -165,7 +165,7 @@ NO_LOG = Base(0, 0, bytes(DIGEST_BYTES))
 class Snapshot(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """The metadata of a snapshot (figure 13)."""
 
-    last: Base  # The last included entry.
+    last: Base  # The last log entry that the snapshot includes.
     configured: tuple[Count, Configuration]  # The configuration at `last`, with its index (thesis 4.1).
     frames: Count  # The number of parts of the content.
     size: Count  # The total size of the parts in bytes.
@@ -184,9 +184,10 @@ class RequestVote(msgspec.Struct, frozen=True, gc=False, tag="vote", array_like=
     last_index: Count
     last_term: Count
     pre: bool  # A pre-vote changes no state on either side (thesis 9.6).
-    round: Count  # The candidate's attempt. A grant for another attempt does not count.
+    round: Count  # Numbers the candidate's elections. A vote granted in another election does not count.
     transfer: bool = False  # Part of a leadership transfer, so voters do not withhold their votes (thesis 4.2.3).
-    incarnation: Count = 0  # The candidate's. A node that returns with an empty disk counts as a different node.
+    # This identifies the candidate's data directory. A node that returns with an empty disk counts as a different node.
+    incarnation: Count = 0
 
 
 @final
@@ -196,7 +197,7 @@ class VoteReply(msgspec.Struct, frozen=True, gc=False, tag="voted", array_like=T
     granted: bool
     pre: bool
     round: Count
-    incarnation: Count = 0  # The voter's.
+    incarnation: Count = 0  # Identifies the voter's data directory.
     excluded: Count = 0  # The index of a committed configuration that lacks the candidate, or 0.
 
 
@@ -208,8 +209,10 @@ class AppendEntries(msgspec.Struct, frozen=True, gc=False, tag="append", array_l
     prev_term: Count
     entries: tuple[Entry, ...]
     commit: Count
-    round: Count  # With 0, the message only announces a commit index, and the follower replies only to reject it.
-    incarnation: Count = 0  # The leader's. Release 9a751d1 sends 0.
+    # This numbers the leader's heartbeat rounds. With round 0, the message only announces a commit index, and the
+    # follower replies only if it rejects the message.
+    round: Count
+    incarnation: Count = 0  # Identifies the leader's data directory. Nodes of release 9a751d1 send 0.
     origin: Count = 0  # Identifies the leader's cluster (see `configuration.py`), or 0 if it is not recorded yet.
     lost: Count = 0  # If not 0, the follower had acknowledged the log up to this index but has lost some of it.
 
@@ -225,8 +228,10 @@ class AppendReply(msgspec.Struct, frozen=True, gc=False, tag="appended", array_l
     hint_index: Count
     hint_term: Count  # On rejection, the conflicting term, or 0 if the log was too short.
     round: Count
-    incarnation: Count = 0  # The follower's.
-    patience: Count = 0  # The follower will not vote for this many nanoseconds after the round, whatever happens.
+    incarnation: Count = 0  # Identifies the follower's data directory.
+    # The follower promises not to vote for this many nanoseconds after it received the AppendEntries. Leases rely on
+    # this.
+    patience: Count = 0
 
 
 @final
@@ -251,7 +256,7 @@ class TimeoutNow(msgspec.Struct, frozen=True, gc=False, tag="timeout-now", array
 
     term: Count
     leader: str
-    incarnation: Count = 0  # This field and the next are as in AppendEntries.
+    incarnation: Count = 0  # `incarnation` and `origin` identify the leader's data directory and its cluster.
     origin: Count = 0
 
 
@@ -262,9 +267,11 @@ class InstallSnapshot(msgspec.Struct, frozen=True, gc=False, tag="install", arra
     term: Count
     leader: str
     snapshot: Snapshot
-    offset: Count  # The part number, from 0. `snapshot.frames` queries which part the follower expects next.
+    # This is the part number, counted from 0. The value `snapshot.frames` carries no part, and asks the follower which
+    # part it expects next.
+    offset: Count
     data: bytes  # The driver fills this in, because the core has no access to the disk.
-    incarnation: Count = 0  # This field and the next are as in AppendEntries.
+    incarnation: Count = 0  # `incarnation` and `origin` identify the leader's data directory and its cluster.
     origin: Count = 0
 
 
@@ -275,8 +282,8 @@ class InstallReply(msgspec.Struct, frozen=True, gc=False, tag="installed", array
     id: str  # The snapshot's id.
     offset: Count  # The part that the follower expects next, which lets an interrupted transfer resume.
     done: bool  # All entries that the snapshot includes are durable on the follower.
-    match: Count  # With `done`, the snapshot's last included index.
-    incarnation: Count = 0  # The follower's.
+    match: Count  # If `done` is true, this is the snapshot's last included index.
+    incarnation: Count = 0  # Identifies the follower's data directory.
 
 
 Message = (
@@ -433,7 +440,7 @@ Outcome = Answer | NotLeader | Busy | Overwritten | Unconfirmed | Transferred | 
 
 @final
 class Arrived(msgspec.Struct, frozen=True, gc=False):
-    """Everything that arrived in one iteration of the driver's loop, in order (batching: thesis 10.2.1)."""
+    """Holds the messages and requests from one iteration of the event loop, in order (batching: thesis 10.2.1)."""
 
     messages: tuple[Message, ...] = ()
     requests: tuple[Request, ...] = ()
@@ -441,12 +448,12 @@ class Arrived(msgspec.Struct, frozen=True, gc=False):
 
 @final
 class Ticked(msgspec.Struct, frozen=True, gc=False):
-    """The time `core.deadline` has been reached."""
+    """Tells the core that its timer has expired: the time in `core.deadline` has been reached."""
 
 
 @final
 class Persisted(msgspec.Struct, frozen=True, gc=False):
-    """All Persist effects up to `number` are durable."""
+    """Tells the core that all of its disk writes (`Persist` effects) up to `number` are durable."""
 
     number: int
 
@@ -460,7 +467,7 @@ class ConnectionLost(msgspec.Struct, frozen=True, gc=False):
 
 @final
 class Forgotten(msgspec.Struct, frozen=True, gc=False):
-    """The clients with these tokens have timed out or disconnected, and no longer wait for their replies."""
+    """Tells the core that these requests are cancelled, because their clients have timed out or disconnected."""
 
     tokens: tuple[int, ...]
 
@@ -490,7 +497,7 @@ class Loaded(msgspec.Struct, frozen=True, gc=False):
 
 @final
 class SnapshotSpoilt(msgspec.Struct, frozen=True, gc=False):
-    """The parts received from the leader do not form the announced snapshot."""
+    """Tells the core that the snapshot received from the leader is corrupt."""
 
     id: str
 
@@ -522,14 +529,14 @@ class Persist(msgspec.Struct, frozen=True, gc=False):
     hard_state: HardState
     first: int = 0
     entries: tuple[Entry, ...] = ()
-    before: Base = NO_LOG  # The entry before `first`, unless `first` is 0.
+    before: Base = NO_LOG  # The log entry at index `first - 1`. It is unused if `first` is 0.
     anew: bool = False
     compacted: int = 0  # A durable snapshot includes the entries up to this index, so they may be deleted.
 
 
 @final
 class Send(msgspec.Struct, frozen=True, gc=False):
-    """Sends a message to a peer once all persists up to `after` are durable. With 0, it is sent immediately."""
+    """Sends a message to a peer once disk write number `after` is durable, or at once if `after` is 0."""
 
     to: str
     message: Message
@@ -538,7 +545,7 @@ class Send(msgspec.Struct, frozen=True, gc=False):
 
 @final
 class Reply(msgspec.Struct, frozen=True, gc=False):
-    """Sends an outcome to the client with `token` once all persists up to `after` are durable, or at once with 0."""
+    """Replies to the client request `token` once disk write number `after` is durable, or at once if `after` is 0."""
 
     token: int
     outcome: Outcome
@@ -590,31 +597,33 @@ class Limits(msgspec.Struct, frozen=True, gc=False, forbid_unknown_fields=True):
     heartbeat: int = 60_000_000
     # A leader steps down if a majority or its disk has not responded for this long. 0 disables the check.
     check_quorum: int = 600_000_000
-    pre_vote: bool = True  # Thesis 9.6.
+    pre_vote: bool = True  # Run a pre-vote before each election (thesis 9.6).
     sticky: bool = True  # Withhold votes while a leader is alive (thesis 4.2.3).
     # Enables lease reads (thesis 6.4.1) if not 0: the most by which one node's clock may run slower than another's, in
     # parts per million. If clocks drift more, or stop while a machine is suspended, a deposed leader can serve stale
     # reads.
     lease_drift: int = 0
-    # A follower starts a pre-vote one to three times this long after its connection to the leader breaks. 0 disables
-    # this.
+    # When its connection to the leader breaks, a follower starts a pre-vote after a delay between `hint` and `3 *
+    # hint`. The value 0 disables these early pre-votes.
     hint: int = 0
     entries_per_message: int = 256
-    # A message always holds at least one entry. This is well below the frame size limit.
+    # This limits the entries in one AppendEntries, which still holds at least one. It is well below the frame size
+    # limit.
     bytes_per_message: int = 1024 * 1024
     window: int = 64  # The most AppendEntries in flight to a follower that is not being probed.
-    uncommitted_bytes: int = 16 * 1024 * 1024  # Above this, the leader replies `Busy`.
+    uncommitted_bytes: int = 16 * 1024 * 1024  # With more uncommitted bytes, the leader rejects writes as `Busy`.
     # The leader stops waiting for a node that is catching up after this long without a reply.
     catch_up: int = 5_000_000_000
-    sessions: int = 100_000  # Above this, every replica evicts the least recently used session.
+    sessions: int = 100_000  # With more sessions, every replica evicts the least recently used one.
     # A snapshot is taken after this many applied entries. With 0, snapshots are taken only on request.
     snapshot_entries: int = 100_000
-    snapshot_bytes: int = 64 * 1024 * 1024  # The same, measured by the size of the entries.
+    snapshot_bytes: int = 64 * 1024 * 1024  # A snapshot is also taken after this many bytes of applied entries.
     kept_entries: int = 10_000  # Compaction keeps this many entries, so that a slow follower needs no snapshot.
-    kept_bytes: int = 16 * 1024 * 1024  # The same, measured by size. The stricter limit applies.
+    # Compaction keeps at most this many bytes of entries, even if that is fewer than `kept_entries`.
+    kept_bytes: int = 16 * 1024 * 1024
     # A step applies at most this many entries, so a leader that replays its log after a restart misses no heartbeat.
     apply_entries: int = 10_000
-    # The same by size, for large entries such as batches. A step always applies at least one entry.
+    # A step applies at most this many bytes of entries, but always at least one entry. Batches can make entries large.
     apply_bytes: int = 2 * 1024 * 1024
     snapshot_part: int = 256 * 1024  # The approximate size of a snapshot part, on disk and on the wire.
     snapshot_window: int = 16  # The most snapshot parts in flight to one follower.

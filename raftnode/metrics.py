@@ -30,7 +30,9 @@ class MetricSample:
     family: str = ""
 
 
-def samples_by_label(name: str, description: str, label: str, values: Mapping[str, float]) -> list[MetricSample]:
+def build_samples_per_label_value(
+    name: str, description: str, label: str, values: Mapping[str, float]
+) -> list[MetricSample]:
     """Returns one sample for each key of `values`, with that key as the value of `label`."""
     return [MetricSample(name, description, value, ((label, key),)) for key, value in values.items()]
 
@@ -66,15 +68,16 @@ class Histogram:
 class Metrics:
     """The counters that the server increments while it runs."""
 
-    requests: Counter[tuple[str, int]] = field(default_factory=Counter)  # by (route, status)
-    request_seconds: defaultdict[str, Histogram] = field(default_factory=lambda: defaultdict(Histogram))  # by route
+    requests: Counter[tuple[str, int]] = field(default_factory=Counter)  # counts by (route, HTTP status)
+    # This holds one latency histogram for each route.
+    request_seconds: defaultdict[str, Histogram] = field(default_factory=lambda: defaultdict(Histogram))
     events: Counter[str] = field(default_factory=Counter)  # protocol events, by kind
-    # By reason: any `FrameError.reason`, "not-connected", "buffer-full" or "no-address".
+    # This counts dropped frames by reason: any `FrameError.reason`, "not-connected", "buffer-full" or "no-address".
     frames_dropped: Counter[str] = field(default_factory=Counter)
     frames_sent: int = 0
     frames_received: int = 0
-    steps: int = 0  # steps of the Raft core
-    turns: int = 0  # turns of the server
+    steps: int = 0  # events that the Raft core has handled
+    turns: int = 0  # batches of input that the server has processed
     internal_errors: int = 0
 
 
@@ -89,8 +92,10 @@ def _collect_counter_samples(metrics: Metrics) -> list[MetricSample]:
     dropped = dict(sorted(metrics.frames_dropped.items()))
     return [
         *samples,
-        *samples_by_label("events_total", "Events of the protocol.", "kind", events),
-        *samples_by_label("frames_dropped_total", "Frames between peers that were dropped.", "reason", dropped),
+        *build_samples_per_label_value("events_total", "Events of the protocol.", "kind", events),
+        *build_samples_per_label_value(
+            "frames_dropped_total", "Frames between peers that were dropped.", "reason", dropped
+        ),
         MetricSample("frames_sent_total", "Frames sent to peers.", metrics.frames_sent),
         MetricSample("frames_received_total", "Messages received from peers.", metrics.frames_received),
         MetricSample("steps_total", "Steps of the Raft core.", metrics.steps),
@@ -104,8 +109,8 @@ def render_metrics(metrics: Metrics, other_samples: list[MetricSample]) -> bytes
     lines: list[str] = []
     described_families: set[str] = set()
     for sample in (*other_samples, *_collect_counter_samples(metrics)):
-        name = _add_prefix(sample.name)
-        family = _add_prefix(sample.family or sample.name)
+        name = _add_metric_prefix(sample.name)
+        family = _add_metric_prefix(sample.family or sample.name)
         if family not in described_families:
             described_families.add(family)
             lines.append(f"# HELP {family} {sample.help}")
@@ -114,7 +119,7 @@ def render_metrics(metrics: Metrics, other_samples: list[MetricSample]) -> bytes
     return ("\n".join(lines) + "\n").encode()
 
 
-def _add_prefix(name: str) -> str:
+def _add_metric_prefix(name: str) -> str:
     if name.startswith(PROCESS_PREFIX):
         return name
     return NODE_PREFIX + name

@@ -43,9 +43,9 @@ from .bodies import (
 )
 from .client_addresses import ClientAddresses
 
-ATTEMPT_TIMEOUT_NS = 2_500_000_000  # Slightly longer than a node takes to report an unknown outcome.
+ATTEMPT_TIMEOUT_NS = 2_500_000_000  # This is slightly longer than a node's own request timeout.
 MIN_DEADLINE_NS = 50_000_000
-# These errors come from the state machine, so they hold for all attempts with the same idempotency key.
+# These errors come from the state machine, so every attempt with the same idempotency key gets the same error.
 _STATE_MACHINE_ERRORS = frozenset({"cas-mismatch", "wrong-type", "key-not-found", "answer-too-large"})
 _encode = msgspec.json.Encoder().encode
 
@@ -101,7 +101,7 @@ class _ClientSession:
 
 
 class Operations(Asker):
-    """The operations of one client."""
+    """Implements each operation of the key-value client as a generator of HTTP requests."""
 
     def __init__(
         self,
@@ -110,7 +110,7 @@ class Operations(Asker):
         clock: Callable[[], int],
         on_attempt: Callable[[Attempt], None] | None,
     ) -> None:
-        """See `client.Client` for the arguments. `clock` returns nanoseconds."""
+        """Takes the same arguments as `client.Client`, and a `clock` that returns the time in nanoseconds."""
         if not endpoints:
             raise ValueError("a client needs the address of at least one node")
         self.addresses = ClientAddresses(endpoints)
@@ -179,10 +179,11 @@ class Operations(Asker):
         try:
             yield from self._request(Written, "POST", "/members", body)
         except KvError as error:
-            if error.code == "nothing-changes":  # Perhaps an attempt whose response was lost made the change.
+            # An earlier attempt, whose response was lost, may have made the change.
+            if error.code == "nothing-changes":
                 return
-            # Such an attempt may also have removed the members that are now unknown. A change is atomic, so the current
-            # members show whether it did.
+            # An earlier attempt whose response was lost may have removed the members that are now reported as unknown.
+            # A change is atomic, so the current members show whether it was applied.
             may_have_applied = error.code == "unknown-member" and not error.definite
             if not may_have_applied or not (yield from self._has_change_applied(body)):
                 raise
@@ -312,7 +313,7 @@ class Operations(Asker):
         raise KvError(code, message, definite=definite)
 
     def _has_change_applied(self, body: ChangeBody) -> Plan[bool]:
-        """Checks whether the last contacted node has the members that `body` requests. False if it does not respond."""
+        """Checks whether the last contacted node has applied a membership change. False if it does not respond."""
         try:
             current = yield from self.members(self.nodes.leader)
         except KvError:

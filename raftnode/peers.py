@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import cast
 
-from .access import get_dns_names
+from .access import get_certificate_dns_names
 from .messages import Configuration, Message
 from .metrics import Metrics
 from .wire import (
@@ -33,9 +33,9 @@ from .wire import (
     parse_address,
 )
 
-CONNECT_TIMEOUT_SECONDS = 1.0  # for connecting and receiving the Welcome
+CONNECT_TIMEOUT_SECONDS = 1.0  # the time limit for connecting to a peer and completing the handshake
 BACKOFF_SECONDS = (0.02, 0.2)  # the initial and the maximum delay before dialling again
-MAX_SEND_BUFFER_BYTES = 32 * 1024 * 1024  # per peer; further messages are dropped
+MAX_SEND_BUFFER_BYTES = 32 * 1024 * 1024  # Messages to a peer are dropped while its buffer is larger.
 TCP_USER_TIMEOUT_MS = 1_000
 """A connection is closed when sent data stays unacknowledged for this long; see tcp(7).
 
@@ -61,7 +61,8 @@ class PeerContext:
     port: int  # the port on which this node listens for peers
     metrics: Metrics
     on_message: Callable[[Message], None]
-    on_disconnect: Callable[[str], None]  # messages sent to this peer since its last reply may be lost
+    # This is called with a peer's id when its connection breaks, so that messages sent to it may have been lost.
+    on_disconnect: Callable[[str], None]
     log_line: Callable[[str], None]
     get_configuration: Callable[[], Configuration]
     tls: ssl.SSLContext | None = None  # for outbound connections; None disables TLS
@@ -128,7 +129,7 @@ class _OutboundPeerConnection(asyncio.Protocol):
 
 
 class Peer:
-    """Sends messages to one peer. It buffers the frames of the current turn, and reconnects when necessary."""
+    """Sends messages to one peer. It buffers frames until `flush` is called, and reconnects when necessary."""
 
     __slots__ = ("_connection", "_context", "_frame_bytes", "_frames", "_task", "address", "id")
 
@@ -284,7 +285,7 @@ class InboundPeerConnection(asyncio.Protocol):
         context = self._context
         hello = decode_hello(payload, context.cluster, context.id)
         if context.tls is not None and self._transport is not None:
-            certified_ids = get_dns_names(self._transport.get_extra_info("peercert"))
+            certified_ids = get_certificate_dns_names(self._transport.get_extra_info("peercert"))
             if hello.sender not in certified_ids:
                 raise FrameError("wrong-certificate", f"the certificate of {hello.sender!r} does not name it")
         self._peer_id = hello.sender
@@ -314,11 +315,12 @@ class Peers:
 
     def __init__(self, context: PeerContext, static_addresses: Mapping[str, Address]) -> None:
         self.anonymous: dict[InboundPeerConnection, None] = {}  # inbound connections without a Hello, oldest first
-        self.inbound: dict[str, InboundPeerConnection] = {}  # by peer id
-        self.member_ids: tuple[str, ...] | None = None  # the last argument of `set_members`
+        self.inbound: dict[str, InboundPeerConnection] = {}  # the accepted connection of each peer, by id
+        self.member_ids: tuple[str, ...] | None = None  # the peers that this node currently dials
         self._context = context
         self._static_addresses = static_addresses
-        self._announced_addresses: dict[str, Address] = {}  # learned from inbound connections
+        # This holds the address that each peer announced when it connected to this node.
+        self._announced_addresses: dict[str, Address] = {}
         self._outbound: dict[str, Peer] = {}
 
     def __iter__(self) -> Iterator[Peer]:
@@ -331,10 +333,10 @@ class Peers:
             if peer.id not in member_ids or peer.address != self._find_address(peer.id):
                 self._outbound.pop(peer.id).close()
         for peer_id in member_ids:
-            self._get_or_dial(peer_id)
+            self._get_or_dial_peer(peer_id)
 
     def send(self, to: str, message: Message) -> None:
-        peer = self._outbound.get(to) or self._get_or_dial(to)
+        peer = self._outbound.get(to) or self._get_or_dial_peer(to)
         if peer is None:
             self._context.metrics.frames_dropped["no-address"] += 1
         else:
@@ -344,7 +346,7 @@ class Peers:
         for peer in self._outbound.values():
             peer.flush()
 
-    def _get_or_dial(self, peer_id: str) -> Peer | None:
+    def _get_or_dial_peer(self, peer_id: str) -> Peer | None:
         """Returns the peer, and starts dialling it if it is new. Returns None if its address is unknown."""
         address = self._find_address(peer_id)
         if peer_id not in self._outbound and address is not None:

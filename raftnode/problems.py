@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from .replica import Core, emit_note
+from .replica import Core, emit_protocol_event
 
 
 def report_lost_entries(core: Core, peer: str, last: int, acknowledged: int) -> None:
@@ -23,7 +23,7 @@ def report_lost_entries(core: Core, peer: str, last: int, acknowledged: int) -> 
     _report_problem(core, peer, "entries-lost", advice, first=last + 1, last=acknowledged)
 
 
-def report_removal(core: Core, index: int) -> None:
+def report_removal_from_cluster(core: Core, index: int) -> None:
     """Reports that the committed entry at `index` removed this node. The node's own log may not have that entry."""
     advice = (
         f"this node was removed from the cluster by log entry {index}, and takes part in nothing any more: "
@@ -36,4 +36,4 @@ def _report_problem(core: Core, peer: str, kind: str, advice: str, **fields: Any
     """Records a problem with `peer` and emits an event, unless the same problem is already recorded."""
     if core.problems.get(peer) != advice:
         core.problems[peer] = advice
-        emit_note(core, kind, term=core.term, peer=peer, advice=advice, **fields)
+        emit_protocol_event(core, kind, term=core.term, peer=peer, advice=advice, **fields)

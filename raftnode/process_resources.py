@@ -12,7 +12,9 @@ from .metrics import MetricSample
 START_TIME_SECONDS = time.time()
 MAX_CONNECTIONS = 4096
 MIN_CONNECTIONS = 16
-RESERVED_FILES = 400  # for the log, peers, anonymous connections to the peer port, and a safety margin
+# These file descriptors are reserved for the log, for peers, for unidentified connections to the peer port, and as a
+# safety margin.
+RESERVED_FILES = 400
 
 
 def collect_process_metrics() -> list[MetricSample]:
@@ -31,7 +33,7 @@ def collect_process_metrics() -> list[MetricSample]:
     return samples
 
 
-def raise_connection_limit() -> int:
+def raise_open_file_limit_for_connections() -> int:
     """Raises RLIMIT_NOFILE as far as needed and allowed. Returns the number of client connections that then fit."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft == resource.RLIM_INFINITY:

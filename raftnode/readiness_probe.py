@@ -1,4 +1,4 @@
-"""An internal client that reads periodically, because a node that knows a leader may still be unable to serve."""
+"""Tests readiness with periodic linearizable reads, because a node that knows a leader may still fail to serve."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from collections.abc import Callable
 from .answers import Asked, HttpAnswer
 from .messages import Read
 
-PROBE_INTERVAL_SECONDS = 1.0  # after a confirmed read
-RETRY_INTERVAL_SECONDS = 0.1  # after a failed read
+PROBE_INTERVAL_SECONDS = 1.0  # the delay before the next probe after a successful read
+RETRY_INTERVAL_SECONDS = 0.1  # the delay before the next probe after a failed read
 # Clients cannot write the empty key, so a confirmed read of it always returns 404.
 PROBE_REQUEST = Asked("pulse", Read(""), None, "")
 

@@ -25,7 +25,7 @@ from __future__ import annotations
 
 from .machine import PAGE_BYTES, execute_query, json_size
 from .messages import NotLeader, Query, Read, ReadIndex, ReadIndexReply, Request, Scan, Unconfirmed
-from .replica import LEADER, Core, PendingRead, persist_to_await, reply, send
+from .replica import LEADER, Core, UnconfirmedRead, persist_number_required_to_send, reply_to_request, send_to_peer
 from .rules import QUESTION, REFUSAL, quorum_value
 
 REJECTED_INDEX = -1
@@ -41,8 +41,8 @@ One page can take several milliseconds. The remaining reads wait for the next st
 # --- accepting reads --------------------------------------------------------------------------------------------------
 
 
-def request_reads(core: Core, requests: list[Request], now: int) -> None:
-    """Accepts all reads of one step. They share one heartbeat round, or one ReadIndex request to the leader."""
+def accept_read_requests(core: Core, requests: list[Request], now: int) -> None:
+    """Queues a batch of client reads. They share one heartbeat round, or one ReadIndex request to the leader."""
     linearizable = []
     for request in requests:
         query = request.ask
@@ -53,7 +53,7 @@ def request_reads(core: Core, requests: list[Request], now: int) -> None:
                 min_index = query.since
             core.ready_reads.append((min_index, request.token, query))
         elif not core.leader:
-            reply(core, request.token, NotLeader(""))
+            reply_to_request(core, request.token, NotLeader(""))
         else:
             linearizable.append((request.token, query))
     if not linearizable:
@@ -61,13 +61,18 @@ def request_reads(core: Core, requests: list[Request], now: int) -> None:
     if core.role != LEADER:
         core.last_ticket += 1
         core.tickets[core.last_ticket] = linearizable
-        send(core, core.leader, ReadIndex(core.term, core.id, core.last_ticket), persist_to_await(core, QUESTION))
+        send_to_peer(
+            core,
+            core.leader,
+            ReadIndex(core.term, core.id, core.last_ticket),
+            persist_number_required_to_send(core, QUESTION),
+        )
     elif _has_lease(core, now):
         core.ready_reads += [(_read_index(core), token, query) for token, query in linearizable]
     else:
-        _start_round(core)
+        _start_heartbeat_round(core)
         index = _read_index(core)
-        core.read_waits += [PendingRead(index, core.round, token, query) for token, query in linearizable]
+        core.read_waits += [UnconfirmedRead(index, core.round, token, query) for token, query in linearizable]
 
 
 def on_read_index(core: Core, message: ReadIndex, now: int) -> None:
@@ -77,14 +82,16 @@ def on_read_index(core: Core, message: ReadIndex, now: int) -> None:
         return
     if _has_lease(core, now):
         response = ReadIndexReply(core.term, message.ticket, _read_index(core))
-        send(core, message.follower, response, core.candidacy_persist)
+        send_to_peer(core, message.follower, response, core.candidacy_persist)
         return
-    _start_round(core)
-    core.read_waits.append(PendingRead(_read_index(core), core.round, follower=message.follower, ticket=message.ticket))
+    _start_heartbeat_round(core)
+    core.read_waits.append(
+        UnconfirmedRead(_read_index(core), core.round, follower=message.follower, ticket=message.ticket)
+    )
 
 
 def on_read_index_reply(core: Core, message: ReadIndexReply) -> None:
-    """Handles the leader's reply: the reads of that ticket can be served once this node has applied up to the index."""
+    """Handles a ReadIndexReply. The waiting reads are served once this node has applied the log up to its index."""
     reads = core.tickets.pop(message.ticket, [])
     if message.index == REJECTED_INDEX:
         _fail_reads(core, reads)
@@ -92,8 +99,8 @@ def on_read_index_reply(core: Core, message: ReadIndexReply) -> None:
         core.ready_reads += [(message.index, token, query) for token, query in reads]
 
 
-def _start_round(core: Core) -> None:
-    """Ensures that the current round has not been sent to any follower yet, so that it can confirm new reads."""
+def _start_heartbeat_round(core: Core) -> None:
+    """Starts a new heartbeat round if the current one was already sent. Only later heartbeats confirm a read."""
     if any(progress.round_sent == core.round for progress in core.progress.values()):
         core.round += 1
     core.needs_broadcast = True
@@ -105,22 +112,22 @@ def _has_lease(core: Core, now: int) -> bool:
 
 
 def renew_lease(core: Core, now: int) -> None:
-    """Extends the lease for each round that a quorum has acknowledged with a promise not to vote (thesis 6.4.1)."""
+    """Extends the leader's lease for each heartbeat round after which a quorum promised not to vote (thesis 6.4.1)."""
     rules = core.rules
-    leader_hold_ns = core.limits.election_min
+    leader_period_ns = core.limits.election_min
     while core.unacked_rounds:
         round_, sent_at = core.unacked_rounds[0]
-        holds_ns = {
-            peer: rules.voter_hold(progress.vote_hold_ns, leader_hold_ns)
+        periods_ns = {
+            peer: rules.voter_no_vote_period(progress.no_vote_period_ns, leader_period_ns)
             for peer, progress in core.progress.items()
             if progress.round_acked >= round_
         }
-        holds_ns[core.id] = leader_hold_ns
-        quorum_hold_ns = quorum_value(rules.quorum, core.voter_sets, holds_ns)
-        if not quorum_hold_ns:
+        periods_ns[core.id] = leader_period_ns
+        quorum_period_ns = quorum_value(rules.quorum, core.voter_sets, periods_ns)
+        if not quorum_period_ns:
             return
         core.unacked_rounds.popleft()
-        lease_end = rules.lease_end(rules.lease_start(sent_at, now), quorum_hold_ns, core.limits.lease_drift)
+        lease_end = rules.lease_end(rules.lease_start(sent_at, now), quorum_period_ns, core.limits.lease_drift)
         core.lease_end = max(core.lease_end, lease_end)
 
 
@@ -132,11 +139,11 @@ def _read_index(core: Core) -> int:
 
 
 def serve_reads(core: Core) -> None:
-    """Replies to the confirmed reads whose index is applied, up to the limit for one step."""
+    """Replies to confirmed reads once the log is applied up to their index. Limits the bytes returned per call."""
     if core.read_waits:
         acked_rounds = {peer: progress.round_acked for peer, progress in core.progress.items()}
         acked_rounds[core.id] = core.round
-        core.read_waits = [read for read in core.read_waits if not _try_confirm(core, read, acked_rounds)]
+        core.read_waits = [read for read in core.read_waits if not _release_read_if_confirmed(core, read, acked_rounds)]
     if core.ready_reads:
         postponed = []
         budget_bytes = SCANS_PER_STEP * PAGE_BYTES
@@ -145,7 +152,7 @@ def serve_reads(core: Core) -> None:
                 postponed.append((index, token, query))
                 continue
             answer = execute_query(core.state.data, query, core.applied)
-            reply(core, token, answer)
+            reply_to_request(core, token, answer)
             if type(query) is Scan:
                 budget_bytes -= PAGE_BYTES
             else:
@@ -155,15 +162,15 @@ def serve_reads(core: Core) -> None:
             core.behind = True
 
 
-def _try_confirm(core: Core, read: PendingRead, acked_rounds: dict[str, int]) -> bool:
-    """Releases a read if a quorum has acknowledged its round, and returns whether it did.
+def _release_read_if_confirmed(core: Core, read: UnconfirmedRead, acked_rounds: dict[str, int]) -> bool:
+    """Marks a read as confirmed if a quorum has acknowledged its heartbeat round. Returns True if so.
 
     A released read only waits for its index to be applied, either here or on the follower that requested it.
     """
     if not core.rules.is_read_confirmed(core.rules.quorum, core.voter_sets, acked_rounds, read.round):
         return False
     if read.query is None:
-        send(core, read.follower, ReadIndexReply(core.term, read.ticket, read.index), core.candidacy_persist)
+        send_to_peer(core, read.follower, ReadIndexReply(core.term, read.ticket, read.index), core.candidacy_persist)
     else:
         core.ready_reads.append((read.index, read.token, read.query))
     return True
@@ -172,7 +179,7 @@ def _try_confirm(core: Core, read: PendingRead, acked_rounds: dict[str, int]) ->
 # --- cancelling reads -------------------------------------------------------------------------------------------------
 
 
-def forget_clients(core: Core, tokens: tuple[int, ...]) -> None:
+def drop_cancelled_requests(core: Core, tokens: tuple[int, ...]) -> None:
     """Drops the reads of clients that no longer wait."""
     forgotten = set(tokens)
     core.read_waits = [read for read in core.read_waits if read.token not in forgotten or read.follower]
@@ -191,7 +198,7 @@ def on_step_down(core: Core) -> None:
         if read.follower:
             _reject_read_index(core, read.follower, read.ticket)
         else:
-            reply(core, read.token, Unconfirmed())
+            reply_to_request(core, read.token, Unconfirmed())
     core.read_waits = []
 
 
@@ -203,9 +210,14 @@ def on_leader_lost(core: Core) -> None:
 
 
 def _reject_read_index(core: Core, follower: str, ticket: int) -> None:
-    send(core, follower, ReadIndexReply(core.term, ticket, REJECTED_INDEX), persist_to_await(core, REFUSAL))
+    send_to_peer(
+        core,
+        follower,
+        ReadIndexReply(core.term, ticket, REJECTED_INDEX),
+        persist_number_required_to_send(core, REFUSAL),
+    )
 
 
 def _fail_reads(core: Core, reads: list[tuple[int, Query]]) -> None:
     for token, _ in reads:
-        reply(core, token, Unconfirmed())
+        reply_to_request(core, token, Unconfirmed())

@@ -6,11 +6,11 @@ This module makes no decisions. Safety decisions are in `rules.py`; the protocol
 The core uses a few terms of its own:
 
 - A *persist* is one numbered `Persist` effect: an order to the driver to write to stable storage.
-- A *note* is an event for the node's event log.
+- A *protocol event* is a `Note` effect: one line for the node's event log.
 - A *token* identifies a client request that waits for its reply.
-- A *round* is a counter that requests carry and replies echo, so that a reply can be matched to its request.
+- A *round* is a counter that requests carry and replies repeat, so that a reply can be matched to its request.
 - An *incarnation* is a number that identifies a data directory. It changes when a node loses its disk.
-- A *vote hold* is the time for which a node promises not to vote after it has heard from a leader. Leases rely on it.
+- A *no-vote period* is how long a node promises not to vote after it has heard from a leader. Leases rely on it.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from .configuration import (
     all_voters,
     cluster_settings,
     everyone,
-    incarnations,
+    recorded_incarnations,
 )
 from .log import Log
 from .machine import Machine, State
@@ -61,7 +61,7 @@ LEADER = "leader"
 NEVER = 1 << 62
 """A deadline, in nanoseconds, that is never reached."""
 
-DURABLE_NOTE_INTERVAL_NS = 100_000_000
+DURABLE_EVENT_INTERVAL_NS = 100_000_000
 
 LIFE = 1 << 32
 """After its n-th start, a node counts rounds and read tickets from `n * LIFE`, so a restart never reuses a number."""
@@ -74,32 +74,35 @@ class FollowerProgress:
     match: int = 0  # Invariant: the follower has stored the leader's log durably up to this index.
     next: int = 1  # The index of the next entry to send. Invariant: next > match.
     probing: bool = True  # Send one message at a time until the follower accepts one (thesis 10.2.1).
-    probe_sent: bool = False  # A probe is in flight. Only the reply to the probe moves `next`.
+    # While probing, this is true if a message awaits its reply. Only that reply changes `next`.
+    probe_sent: bool = False
     in_flight: deque[int] = field(default_factory=deque)  # The last index of each unacknowledged message.
     commit_sent: int = 0
     round_sent: int = 0
     round_acked: int = 0  # The latest round that the follower has acknowledged in this term.
-    vote_hold_ns: int = 0  # The vote hold that the follower promised with `round_acked`.
+    no_vote_period_ns: int = 0  # How long the follower promised not to vote when it acknowledged `round_acked`.
     contact_at: int = 0  # The time of the follower's last reply, in nanoseconds.
-    incarnation: int = 0  # The data directory that this record describes, or 0 if the follower has not reported one.
+    incarnation: int = 0  # The id of the follower's data directory, or 0 if it has not reported one.
 
     # The snapshot that is being sent, because the entries that the follower needs have been compacted.
     snapshot: Snapshot | None = None
     offset: int = 0  # The snapshot part that the follower expects next, or `snapshot.frames` if that is unknown.
-    # The parts in `range(offset, next_part)` are in flight. `snapshot.frames + 1` means that a query for the follower's
-    # offset is in flight.
+    # The snapshot parts in `range(offset, next_part)` are in flight. If `next_part` is `snapshot.frames + 1`, the
+    # leader is waiting for the follower to report which part it expects.
     next_part: int = 0
-    part_round: int = 0  # Once the follower acknowledges this round, the parts in flight have arrived or are lost.
+    # When the follower acknowledges this heartbeat round, the snapshot parts sent before it have either arrived or been
+    # lost.
+    part_round: int = 0
     retain_log_from: int = 0  # If not 0, the entries after this index are not compacted until the follower has them.
 
-    # If the follower rejects an entry that it has acknowledged, the leader asks again in this round. Otherwise 0.
+    # The heartbeat round in which the leader rechecks a follower that rejected an entry it had acknowledged, or 0.
     recheck_round: int = 0
     # If the follower has lost acknowledged entries, the last index that it had acknowledged; 0 once it has them again.
     lost_index: int = 0
 
 
 @dataclass(slots=True)
-class PendingRead:
+class UnconfirmedRead:
     """A read that waits at the leader until a quorum has acknowledged its heartbeat round.
 
     A read from a client has `token` and `query`. A ReadIndex request from a follower has `follower` and `ticket`.
@@ -129,7 +132,7 @@ class LeadershipTransfer:
 class CatchUp:
     """Tracks the rounds of replication in which a future voter catches up (thesis 4.2.1). Times are nanoseconds."""
 
-    end_index: int  # The current round ends when the node has the log up to this index.
+    end_index: int  # The current catch-up round ends when the node has the log up to this index.
     round_started_at: int
     contact_at: int
     completed_rounds: int = 0
@@ -167,12 +170,13 @@ class Core:
     limits: Limits
     rules: Rules
     machine: Machine
-    draw_timeout: Callable[[int, int], int]  # Maps (term, attempt) to an election timeout. The only source of chance.
+    # This maps (term, attempt) to an election timeout. It is the core's only source of randomness.
+    draw_timeout: Callable[[int, int], int]
     incarnation: int = 0  # Identifies this node's data directory, or 0 if the node reports none.
-    vote_hold_ns: int = 0  # The vote hold that this node promises to leaders, or 0 if it promises none.
+    no_vote_period_ns: int = 0  # How long this node promises not to vote after hearing from a leader, or 0.
 
-    # Membership. `configurations` holds the base configuration, followed by the later ones in the log.
-    # `activate_configuration` derives the fields below from it.
+    # Membership: `configurations` holds the oldest configuration that is still needed, followed by the later ones in
+    # the log. `activate_configuration` derives the other membership fields from it.
     configurations: list[IndexedConfiguration] = field(default_factory=lambda: [(0, Configuration())])
     configuration: Configuration = field(default_factory=Configuration)  # The active configuration.
     configured_at: int = 0  # The log index of the active configuration.
@@ -181,7 +185,8 @@ class Core:
     peers: tuple[str, ...] = ()  # All other nodes in the last committed configuration and in later ones.
     known: dict[str, int] = field(default_factory=dict)  # The incarnation of each node, and the cluster's settings.
     has_unrecorded_ids: bool = False  # The configuration may lack a voter's incarnation or a cluster setting.
-    # The wrong incarnation that each ignored peer has presented, so that it is logged only once.
+    # This maps each ignored peer to the unexpected data directory id that it sent, so that the peer is logged only
+    # once.
     ignored_peers: dict[str, int] = field(default_factory=dict)
 
     # Persistent state (figure 2), which `Persist` effects write to disk.
@@ -195,38 +200,45 @@ class Core:
     commit: int = 0  # Invariant: never decreases.
     applied: int = 0  # Invariant: never decreases, and never exceeds `commit`.
     state: State = field(default_factory=State)  # The result of applying the entries 1..applied.
-    behind: bool = False  # The last step left entries or reads for later, so the driver must step again at once.
+    behind: bool = False  # True if entries or reads are left over, so the driver must call `step` again at once.
     started: bool = False
-    deadline: int = 0  # When the driver must send `Ticked`. It is 0 before the first step and while `behind`.
+    # This is the time at which the driver must send a `Ticked` event. It is 0 before the first step, and while work is
+    # left over.
+    deadline: int = 0
     election_attempt: int = 0  # The number of election timeouts drawn since this node started.
     election_timeout_ns: int = 0
     election_at: int = 0
     heard_at: int = -NEVER  # When this node last heard from a leader of this term.
-    startup_vote_hold_ns: int = 0  # The longest vote hold that this node may have promised before it restarted.
-    bound_until: int = -NEVER  # When that vote hold ends. The node neither votes nor campaigns before.
+    # The longest time for which this node may have promised not to vote before it restarted.
+    startup_no_vote_period_ns: int = 0
+    bound_until: int = -NEVER  # After a restart, the node neither votes nor campaigns until this time.
     round: int = 0  # The candidate's election attempt, or the leader's heartbeat round. Never decreases.
-    votes: dict[str, int] = field(default_factory=dict)  # How many grants each voter has sent in this attempt.
+    votes: dict[str, int] = field(default_factory=dict)  # How often each voter granted its vote in this election.
 
-    # Persists are numbered from 1. Invariant: persisted <= issued.
+    # Disk writes (`Persist` effects) are numbered from 1. `issued` is the last one requested, and `persisted` is the
+    # last one that is durable, so persisted <= issued.
     issued: int = 0
     persisted: int = 0
-    dirty: bool = False  # The current step has changed persistent state, and will end with persist `issued + 1`.
+    dirty: bool = False  # True if this step changed persistent state, so it must end with disk write `issued + 1`.
     dirty_from: int = 0  # The first log index that the current step has changed, or 0.
-    # The persists in progress, as (number, last log index, time of issue).
+    # The disk writes that are not durable yet, as (write number, last log index, time of the request).
     unsynced: deque[tuple[int, int, int]] = field(default_factory=deque)
     durable: int = 0  # The local log is durable up to this index. Invariant: durable <= log.last_index.
-    hard_state_persist: int = 0  # The persist of a new term or vote that no "durable" note has reported yet, or 0.
-    durable_note_at: int = 0  # When the next periodic "durable" note is due.
-    candidacy_persist: int = 0  # The persist that holds this node's vote for itself in this term.
+    # This is the number of the disk write that holds a new term or vote. It is reset to 0 once a "durable" event has
+    # been logged for it.
+    hard_state_persist: int = 0
+    durable_event_at: int = 0  # When the next periodic "durable" event must be logged.
+    candidacy_persist: int = 0  # The number of the disk write that holds this node's vote for itself in this term.
     log_was_reset: bool = False  # The current step has discarded the whole log in favor of a snapshot.
-    compacted_to: int = 0  # The current step's persist may delete entries up to this index from the disk.
+    compacted_to: int = 0  # The next disk write may delete the log entries up to this index.
 
     # Snapshots.
     snapshot: Snapshot | None = None  # The newest durable snapshot.
     newest_snapshot_index: int = 0  # The last index of the newest snapshot, durable or not.
     saving_index: int = 0  # The last index of the local snapshot that is being written, or 0.
     snapshot_requested: bool = False
-    incoming: IncomingSnapshot | None = None  # Invariant: it includes entries beyond `commit`.
+    # This is the snapshot that is being received from the leader. Invariant: it includes entries beyond `commit`.
+    incoming: IncomingSnapshot | None = None
     storing_snapshot_id: str = ""  # The id of the received snapshot that is being written, or "".
 
     # Volatile state on leaders.
@@ -234,21 +246,25 @@ class Core:
     first_of_term: int = 0  # The index of this term's no-op entry.
     heartbeat_at: int = 0
     leader_since: int = 0
-    quorum_contact_at: int = 0  # When both a quorum and the local disk had last responded, as of the last check.
+    quorum_contact_at: int = 0  # The last time that both a quorum and the local disk responded, as of the last check.
     quorum_check_at: int = 0  # When `check_quorum` must run again. The leader cannot time out earlier.
-    match_changed: bool = False  # A match index has changed since `advance_commit` last ran.
-    needs_broadcast: bool = False  # There may be something new to send since `broadcast` last ran.
-    read_waits: list[PendingRead] = field(default_factory=list)
+    match_changed: bool = False  # A match index has changed since `advance_commit_index` last ran.
+    needs_broadcast: bool = False  # True if the leader may have something new to send to its followers.
+    read_waits: list[UnconfirmedRead] = field(default_factory=list)
     # The heartbeat rounds that no quorum has acknowledged yet, as (round, time sent). Used only for leases.
     unacked_rounds: deque[tuple[int, int]] = field(default_factory=deque)
-    lease_end: int = -NEVER  # Until then, reads need no heartbeat round. Used only with `Limits.lease_drift`.
+    lease_end: int = -NEVER  # Until this time, the leader may serve reads without contacting a quorum.
     told_to_stand: bool = False  # This leader has sent TimeoutNow in this term, which voids all of its leases.
-    handover: LeadershipTransfer | None = None  # Stays set after stepping down, until the next leader is known.
+    # This is the leadership transfer in progress. It stays set after the leader steps down, until the next leader is
+    # known.
+    handover: LeadershipTransfer | None = None
     changing: MembershipChange | None = None
 
-    # Client requests that wait at this node, whatever its role is by now.
-    waiters: dict[int, list[tuple[int, int]]] = field(default_factory=dict)  # log index -> [(token, term)]
-    waiting_at: dict[int, int] = field(default_factory=dict)  # token -> log index
+    # These are the client requests that wait for a reply. They keep waiting even if this node is no longer the leader.
+    # This maps a log index to the (token, term) of each request that waits for the entry there.
+    waiters: dict[int, list[tuple[int, int]]] = field(default_factory=dict)
+    # This maps each request token to the log index that the request waits for.
+    waiting_at: dict[int, int] = field(default_factory=dict)
     # Reads for which this follower has sent ReadIndex to the leader: ticket -> [(token, query)].
     tickets: dict[int, list[tuple[int, Query]]] = field(default_factory=dict)
     last_ticket: int = 0
@@ -256,55 +272,55 @@ class Core:
     ready_reads: list[tuple[int, int, Query]] = field(default_factory=list)
 
     # Problems that need an operator; see `problems.py`.
-    problems: dict[str, str] = field(default_factory=dict)  # node id -> description
+    problems: dict[str, str] = field(default_factory=dict)  # Maps a node id to a description of its problem.
     removed_at: int = 0  # The index of the entry that removed this node while it was unreachable, or 0.
 
     # The output of the current step so far.
     effects: list[Effect] = field(default_factory=list)
     appended_from: int = 0  # The first index that the current step has appended, or 0.
-    noted_commit: int = 0  # The commit index as of the last "committed" note.
+    last_logged_commit: int = 0  # The commit index in the last "committed" event that was logged.
 
 
-def persist_to_await(core: Core, kind: str) -> int:
-    """Returns the number of the persist that must be durable before a message of this kind may be sent."""
+def persist_number_required_to_send(core: Core, kind: str) -> int:
+    """Returns the number of the disk write that must be durable before a message of this kind may be sent."""
     return core.rules.required_persist(kind, core.issued, core.dirty)
 
 
-def leader_identity(core: Core) -> tuple[int, int]:
+def get_incarnation_and_origin(core: Core) -> tuple[int, int]:
     """Returns the `incarnation` and `origin` fields, which identify a leader's data directory and its cluster."""
     return core.incarnation, core.known.get(ORIGIN, 0)
 
 
-def send(core: Core, to: str, message: Message, after: int) -> None:
+def send_to_peer(core: Core, to: str, message: Message, after: int) -> None:
     core.effects.append(Send(to, message, after))
 
 
-def reply(core: Core, token: int, outcome: Outcome) -> None:
+def reply_to_request(core: Core, token: int, outcome: Outcome) -> None:
     """Replies to a client without waiting for the local disk: committed entries are already durable on a majority."""
     core.effects.append(Reply(token, outcome))
 
 
-def emit_note(core: Core, kind: str, **fields: Any) -> None:
+def emit_protocol_event(core: Core, kind: str, **fields: Any) -> None:
     core.effects.append(Note(kind, fields))
 
 
-def log_end_fields(core: Core) -> dict[str, Any]:
-    """Returns the fields that describe the last log entry in a note."""
+def describe_last_log_entry(core: Core) -> dict[str, Any]:
+    """Returns the index, term and digest of the last log entry, as fields for a protocol event."""
     log = core.log
     return {"last": log.last_index, "last_term": log.last_term, "digest": log.digest_at(log.last_index)}
 
 
-def emit_durable_note(core: Core, now: int) -> None:
+def emit_durable_state_event(core: Core, now: int) -> None:
     """Logs the state that has reached the disk, so that a checker can verify that a restart loses none of it.
 
-    The note is due periodically, and after every new term or vote.
+    This event is logged periodically, and after every new term or vote.
     """
     if core.hard_state_persist > core.persisted:
         return  # The current term or vote is not durable yet.
     core.hard_state_persist = 0
-    core.durable_note_at = now + DURABLE_NOTE_INTERVAL_NS
+    core.durable_event_at = now + DURABLE_EVENT_INTERVAL_NS
     last = min(core.durable, core.log.last_index)
-    emit_note(core, "durable", term=core.term, vote=core.vote, last=last, digest=core.log.digest_at(last))
+    emit_protocol_event(core, "durable", term=core.term, vote=core.vote, last=last, digest=core.log.digest_at(last))
 
 
 def set_hard_state(core: Core, term: int, vote: str) -> None:
@@ -315,7 +331,7 @@ def set_hard_state(core: Core, term: int, vote: str) -> None:
 
 
 def append_to_log(core: Core, entries: tuple[Entry, ...]) -> None:
-    """Appends entries to the log. They become durable with the current step's persist."""
+    """Appends entries to the in-memory log. They are written to disk at the end of the current step."""
     first = core.log.last_index + 1
     core.log.append(entries)
     core.match_changed = True
@@ -331,9 +347,9 @@ def append_to_log(core: Core, entries: tuple[Entry, ...]) -> None:
 
 def truncate_log(core: Core, first: int) -> None:
     """Removes the entries from index `first` on."""
-    emit_note(core, "cut", **{"from": first, "last": core.log.last_index, "term": core.term})
+    emit_protocol_event(core, "cut", **{"from": first, "last": core.log.last_index, "term": core.term})
     core.log.cut(first)
-    core.durable = core.rules.durable_after_truncation(core.durable, first)
+    core.durable = core.rules.durable_index_after_truncation(core.durable, first)
     _truncate_unsynced(core, first)
     if core.appended_from >= first:
         core.appended_from = 0
@@ -343,7 +359,7 @@ def truncate_log(core: Core, first: int) -> None:
         activate_configuration(core)
 
 
-def reset_log(core: Core, last: Base) -> None:
+def replace_log_with_snapshot(core: Core, last: Base) -> None:
     """Discards the whole log in favor of a durable snapshot whose last included entry is `last`."""
     core.log.reset(last)
     core.durable = last.index
@@ -355,8 +371,8 @@ def reset_log(core: Core, last: Base) -> None:
 
 
 def _truncate_unsynced(core: Core, first: int) -> None:
-    """Stops the persists in progress from counting for indexes from `first` on, which will hold other entries."""
-    clamp = core.rules.durable_after_truncation
+    """Prevents pending disk writes from marking indexes from `first` on as durable after a truncation."""
+    clamp = core.rules.durable_index_after_truncation
     core.unsynced = deque((number, clamp(last, first), issued_at) for number, last, issued_at in core.unsynced)
 
 
@@ -385,7 +401,7 @@ def activate_configuration(core: Core) -> None:
 
 def _switch_configuration(core: Core, configuration: Configuration) -> None:
     core.configuration = configuration
-    core.lease_end = -NEVER  # New voters have not promised to withhold their votes.
+    core.lease_end = -NEVER  # End the lease, because new voters have not promised to withhold their votes.
     if core.removed_at and core.configured_at > core.removed_at:
         core.removed_at = 0
         core.problems.pop(core.id, None)
@@ -394,12 +410,12 @@ def _switch_configuration(core: Core, configuration: Configuration) -> None:
     core.problems = {node_id: problem for node_id, problem in core.problems.items() if node_id in members}
     core.voter_sets = core.rules.voter_sets(configuration)
     core.voters = all_voters(configuration)
-    recorded = incarnations(configuration)
+    recorded = recorded_incarnations(configuration)
     core.known = cluster_settings(core.known, core.configurations) | recorded
     required = (*configuration.voters, *SETTINGS)
     core.has_unrecorded_ids = core.incarnation > 0 and any(name not in recorded for name in required)
     if core.started:
-        emit_configuration_note(core)
+        emit_configuration_event(core)
 
 
 def _find_peers(core: Core) -> tuple[str, ...]:
@@ -413,10 +429,10 @@ def _find_peers(core: Core) -> tuple[str, ...]:
     return tuple(node_id for node_id in dict.fromkeys(node_ids) if node_id != core.id)
 
 
-def emit_configuration_note(core: Core) -> None:
+def emit_configuration_event(core: Core) -> None:
     """Logs the active configuration and its index, which is 0 for the node's initial configuration."""
     configuration = core.configuration
-    emit_note(
+    emit_protocol_event(
         core,
         "configured",
         index=core.configured_at,
@@ -427,8 +443,8 @@ def emit_configuration_note(core: Core) -> None:
     )
 
 
-def finish_step(core: Core, now: int) -> None:
-    """Ends a step that changed the state: puts its persist before all other effects, and its summary notes last."""
+def append_step_persist_and_events(core: Core, now: int) -> None:
+    """Ends a step: adds its disk write as the first effect, and its "appended" and "committed" events as the last."""
     log = core.log
     effects = core.effects
     last = log.last_index
@@ -436,13 +452,13 @@ def finish_step(core: Core, now: int) -> None:
         fields = {"first": core.appended_from, "last": last, "term": log.last_term, "digest": log.digest_at(last)}
         effects.append(Note("appended", fields))
         core.appended_from = 0
-    if core.commit != core.noted_commit:
+    if core.commit != core.last_logged_commit:
         index = core.commit
         if index > last:
             index = last
         fields = {"index": core.commit, "term": log.term_at(index), "digest": log.digest_at(index), "in": core.term}
         effects.append(Note("committed", fields))
-        core.noted_commit = core.commit
+        core.last_logged_commit = core.commit
     if core.dirty:
         core.issued += 1
         first = core.dirty_from

@@ -34,10 +34,10 @@ from .replica import (
     Core,
     FollowerProgress,
     append_to_log,
-    leader_identity,
-    persist_to_await,
-    reply,
-    send,
+    get_incarnation_and_origin,
+    persist_number_required_to_send,
+    reply_to_request,
+    send_to_peer,
     truncate_log,
 )
 from .rules import ACKNOWLEDGEMENT, REFUSAL
@@ -63,17 +63,17 @@ MessageCache: TypeAlias = dict[tuple[int, int, int], AppendEntries]
 # --- client requests --------------------------------------------------------------------------------------------------
 
 
-def propose(core: Core, request: Request, command: Command) -> None:
+def propose_command(core: Core, request: Request, command: Command) -> None:
     """Appends a client's command to the log, or rejects it immediately."""
     if core.role != LEADER:
-        reply(core, request.token, NotLeader(core.leader))
+        reply_to_request(core, request.token, NotLeader(core.leader))
         return
     if core.log.bytes_after(core.commit) > core.limits.uncommitted_bytes:
-        reply(core, request.token, Busy())
+        reply_to_request(core, request.token, Busy())
         return
     admitted = _find_cached_answer(core, request.identity) or core.rules.admit(command, core.state.data.get)
     if type(admitted) is Answer:
-        reply(core, request.token, admitted)
+        reply_to_request(core, request.token, admitted)
         return
     append_to_log(core, core.rules.entries_for_command(Entry(core.term, admitted, request.identity)))
     index = core.log.last_index
@@ -82,20 +82,20 @@ def propose(core: Core, request: Request, command: Command) -> None:
 
 
 def _find_cached_answer(core: Core, identity: Identity | None) -> Answer | None:
-    """Consults the session table about a request that is not in the log yet.
+    """Looks for a cached answer to a client request before the request is appended to the log.
 
     The correct state machine always returns None here. Planted bugs replace the two functions that this one calls.
     """
     if identity is None:
         return None
-    session = core.machine.peek_session(core.state.sessions, identity.session)
+    session = core.machine.get_session_without_touching(core.state.sessions, identity.session)
     if session is None:
         return None
     return core.machine.cached_answer(session, identity.sequence, True)
 
 
-def forget_clients(core: Core, tokens: tuple[int, ...]) -> None:
-    """Drops the waiters of clients that no longer wait. Their entries stay in the log."""
+def drop_cancelled_requests(core: Core, tokens: tuple[int, ...]) -> None:
+    """Cancels the replies to clients that no longer wait. Their entries stay in the log."""
     for token in tokens:
         index = core.waiting_at.pop(token, None)
         if index is not None:
@@ -109,10 +109,10 @@ def forget_clients(core: Core, tokens: tuple[int, ...]) -> None:
 def on_step_down(core: Core) -> None:
     """Discards the followers' progress. Clients keep waiting, because their entries may still be committed."""
     core.progress = {}
-    outcome = core.rules.outcome_on_step_down()
+    outcome = core.rules.pending_write_outcome_on_step_down()
     if outcome is not None:
         for token in core.waiting_at:
-            reply(core, token, outcome)
+            reply_to_request(core, token, outcome)
         core.waiters = {}
         core.waiting_at = {}
 
@@ -133,7 +133,7 @@ def on_append_entries(core: Core, message: AppendEntries) -> None:
     local_term: int | None = log.last_term
     if prev_index != log.last_index:
         local_term = log.term_at(prev_index)
-    if not rules.prev_matches(local_term, message.prev_term):
+    if not rules.previous_entry_matches(local_term, message.prev_term):
         _reject_entries(core, message)
         return
     if message.entries:
@@ -175,7 +175,7 @@ def _merge_entries(core: Core, first: int, entries: tuple[Entry, ...]) -> None:
         if local_term is None:
             append_to_log(core, entries[offset:])
             return
-        if rules.is_conflict(local_term, entry.term):
+        if rules.has_term_conflict(local_term, entry.term):
             new_suffix = rules.entries_after_conflict(entries[offset:], log.entries_from(index))
             truncate_log(core, index)
             append_to_log(core, new_suffix)
@@ -194,7 +194,7 @@ def _acknowledge_entries(core: Core, message: AppendEntries, match: int) -> None
                 match = max(match, previous.match)
                 round_ = max(round_, previous.round)
     # The reply carries the message's term, so that it counts for the leader whose entries were accepted.
-    response = AppendReply(message.term, core.id, True, match, 0, 0, round_, core.incarnation, core.vote_hold_ns)
+    response = AppendReply(message.term, core.id, True, match, 0, 0, round_, core.incarnation, core.no_vote_period_ns)
     persist = core.rules.required_persist(ACKNOWLEDGEMENT, core.issued, core.dirty)
     core.effects.append(Send(message.leader, response, persist))
 
@@ -209,9 +209,9 @@ def _reject_entries(core: Core, message: AppendEntries) -> None:
         conflict_start = log.first_of_term_at(prev_index)
     hint = core.rules.conflict_hint(conflict_term, conflict_start, log.last_index)
     response = AppendReply(
-        message.term, core.id, False, prev_index, *hint, message.round, core.incarnation, core.vote_hold_ns
+        message.term, core.id, False, prev_index, *hint, message.round, core.incarnation, core.no_vote_period_ns
     )
-    send(core, message.leader, response, persist_to_await(core, REFUSAL))
+    send_to_peer(core, message.leader, response, persist_number_required_to_send(core, REFUSAL))
 
 
 # --- leader -----------------------------------------------------------------------------------------------------------
@@ -227,7 +227,7 @@ def on_append_reply(core: Core, now: int, message: AppendReply) -> None:
     progress.contact_at = now
     if message.round > progress.round_acked:
         progress.round_acked = message.round
-        progress.vote_hold_ns = message.patience
+        progress.no_vote_period_ns = message.patience
         if progress.snapshot is not None and message.round >= progress.part_round:
             # Snapshot parts that have not arrived by now are lost, so send them again.
             progress.next_part = progress.offset
@@ -257,7 +257,7 @@ def on_append_reply(core: Core, now: int, message: AppendReply) -> None:
 
 
 def _on_new_incarnation(core: Core, progress: FollowerProgress, message: AppendReply) -> FollowerProgress:
-    """Records the incarnation from a follower's first reply. If a learner has a new disk, its progress starts over."""
+    """Records the data directory id in a follower's reply. If a learner has a new disk, resets its progress."""
     if progress.incarnation:
         progress = core.progress[message.follower] = FollowerProgress(next=progress.next)
     progress.incarnation = message.incarnation
@@ -283,7 +283,7 @@ def _on_rejection(core: Core, progress: FollowerProgress, message: AppendReply) 
         last_shared = core.log.last_of_term(message.hint_term)
         if last_shared is not None and last_shared < rejected:
             hint = last_shared + 1
-    _start_probing(core, progress, core.rules.next_after_rejection(progress.match, rejected, hint))
+    _start_probing(core, progress, core.rules.next_index_after_rejection(progress.match, rejected, hint))
 
 
 def _check_for_lost_entries(core: Core, progress: FollowerProgress, message: AppendReply) -> None:
@@ -322,8 +322,8 @@ def on_connection_lost(core: Core, peer: str) -> None:
         progress.next_part = progress.offset
 
 
-def advance_durable(core: Core) -> None:
-    """Advances `core.durable` over the completed persists. `truncate_log` has already excluded truncated entries."""
+def advance_durable_index(core: Core) -> None:
+    """Advances the durable log index over the completed disk writes. Truncated entries are already excluded."""
     while core.unsynced and core.unsynced[0][0] <= core.persisted:
         _, last, _ = core.unsynced.popleft()
         if last > core.durable:
@@ -331,12 +331,12 @@ def advance_durable(core: Core) -> None:
             core.match_changed = True
 
 
-def advance_commit(core: Core) -> None:
+def advance_commit_index(core: Core) -> None:
     """Commits the last entry that a quorum has stored durably, if it belongs to the current term (section 5.4.2)."""
     core.match_changed = False
     rules = core.rules
     matches = {peer: progress.match for peer, progress in core.progress.items()}
-    matches[core.id] = rules.leader_match(core.durable, core.log.last_index)
+    matches[core.id] = rules.leader_match_index(core.durable, core.log.last_index)
     index = rules.quorum_index(rules.quorum, core.voter_sets, matches, core.id)
     if index > core.commit and rules.may_commit(core.log.term_at(index), core.term):
         core.commit = index
@@ -346,9 +346,9 @@ def advance_commit(core: Core) -> None:
 def apply_entries(core: Core) -> None:
     """Applies committed entries in order, up to the limits for one step, and replies to the clients that wait."""
     last = core.log.last_index
-    target = core.rules.may_apply_to(core.commit, last)
+    target = core.rules.last_index_to_apply(core.commit, last)
     if target > last:
-        target = last  # Committed entries may not have arrived yet.
+        target = last  # This node may not have received all committed entries yet.
     if core.applied >= target:
         core.behind = False
         return
@@ -366,9 +366,9 @@ def apply_entries(core: Core) -> None:
             for token, term in waiters.pop(index):
                 del core.waiting_at[token]
                 if core.rules.same_entry(term, entry.term):
-                    reply(core, token, answer)
+                    reply_to_request(core, token, answer)
                 else:
-                    reply(core, token, Overwritten())
+                    reply_to_request(core, token, Overwritten())
         if state.data.response_bytes > max_response_bytes:
             end = index
             break
@@ -376,15 +376,15 @@ def apply_entries(core: Core) -> None:
     core.behind = end < target
 
 
-def broadcast(core: Core, now: int) -> None:
-    """Sends each follower what it lacks: entries, the commit index, a round for waiting reads, or a heartbeat."""
+def replicate_to_followers(core: Core, now: int) -> None:
+    """Sends each follower new entries, the new commit index, or a heartbeat, if any of them is due."""
     limits = core.limits
     heartbeat_due = now >= core.heartbeat_at
     if heartbeat_due:
         core.heartbeat_at = now + limits.heartbeat
-        snapshots.abort_stalled_transfers(core, now)
+        snapshots.abort_stalled_snapshot_transfers(core, now)
         if snapshots.is_sending_snapshot(core):
-            core.round += 1  # The reply to a new round reveals which snapshot parts were lost.
+            core.round += 1  # The reply to a new heartbeat round shows which snapshot parts were lost.
     elif not core.needs_broadcast:
         return
     if limits.lease_drift and limits.sticky:
@@ -395,28 +395,28 @@ def broadcast(core: Core, now: int) -> None:
     for peer, progress in core.progress.items():
         has_more = True
         if progress.next <= core.log.base:
-            # Heartbeats continue during a snapshot transfer. The follower rejects them, but its rejections still
-            # acknowledge their rounds.
-            snapshots.send_parts(core, peer, progress, now)
+            # Heartbeats continue during a snapshot transfer. The follower rejects them because its log is too short,
+            # but a rejection still acknowledges the heartbeat round.
+            snapshots.send_snapshot_parts(core, peer, progress, now)
             has_more = heartbeat_due or progress.round_sent < core.round
         while has_more:
             has_more = False
             if progress.next <= core.log.base:
-                message = _build_message(core, cache, core.log.base + 1, 0, core.round)
+                message = _build_append_entries(core, cache, core.log.base + 1, 0, core.round)
             elif progress.probing and not progress.probe_sent:
                 progress.probe_sent = True
-                message = _build_message(core, cache, progress.next, limits.entries_per_message, core.round)
+                message = _build_append_entries(core, cache, progress.next, limits.entries_per_message, core.round)
             elif not progress.probing and progress.next <= last and len(progress.in_flight) < limits.window:
-                message = _build_message(core, cache, progress.next, limits.entries_per_message, core.round)
+                message = _build_append_entries(core, cache, progress.next, limits.entries_per_message, core.round)
                 progress.next += len(message.entries)
                 progress.in_flight.append(progress.next - 1)
                 has_more = progress.next <= last and len(progress.in_flight) < limits.window
             elif heartbeat_due or progress.round_sent < core.round:
-                message = _build_message(core, cache, progress.next, 0, core.round)
+                message = _build_append_entries(core, cache, progress.next, 0, core.round)
             elif (
                 progress.commit_sent < core.commit and progress.commit_sent < progress.next - 1 and not progress.probing
             ):
-                message = _build_message(core, cache, progress.next, 0, NO_ROUND)
+                message = _build_append_entries(core, cache, progress.next, 0, NO_ROUND)
             else:
                 break
             if progress.lost_index:
@@ -429,7 +429,7 @@ def broadcast(core: Core, now: int) -> None:
 
 
 def _record_round_time(core: Core, now: int, *, is_heartbeat: bool) -> None:
-    """Records the earliest time at which the current round can have been sent, which is when its lease starts."""
+    """Records when the current heartbeat round is first sent, because a lease based on that round starts then."""
     if is_heartbeat:
         core.round += 1  # With leases, every heartbeat starts a new round.
     if not core.unacked_rounds or core.unacked_rounds[-1][0] != core.round:
@@ -438,8 +438,8 @@ def _record_round_time(core: Core, now: int, *, is_heartbeat: bool) -> None:
         core.unacked_rounds.append((core.round, now))
 
 
-def _build_message(core: Core, cache: MessageCache, first: int, max_entries: int, round_: int) -> AppendEntries:
-    """Returns AppendEntries with up to `max_entries` from index `first` on. Followers at the same index share it."""
+def _build_append_entries(core: Core, cache: MessageCache, first: int, max_entries: int, round_: int) -> AppendEntries:
+    """Returns AppendEntries with up to `max_entries` from index `first` on. Caches it for the other followers."""
     message = cache.get((first, max_entries, round_))
     if message is not None:
         return message
@@ -451,7 +451,7 @@ def _build_message(core: Core, cache: MessageCache, first: int, max_entries: int
     if first <= log.last_index:
         prev_term = log.term_at(first - 1) or 0
     message = AppendEntries(
-        core.term, core.id, first - 1, prev_term, entries, core.commit, round_, *leader_identity(core)
+        core.term, core.id, first - 1, prev_term, entries, core.commit, round_, *get_incarnation_and_origin(core)
     )
     cache[first, max_entries, round_] = message
     return message

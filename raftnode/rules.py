@@ -31,7 +31,7 @@ LEASE_MARGIN_DIVISOR = 20
 VOTE = "vote"
 ACKNOWLEDGEMENT = "acknowledgement"
 REFUSAL = "refusal"
-QUESTION = "question"  # RequestVote and ReadIndex.
+QUESTION = "question"  # A request that expects a reply: RequestVote or ReadIndex.
 
 # --- quorums and membership -------------------------------------------------------------------------------------------
 
@@ -69,7 +69,7 @@ def configurations_after_truncation(
     return configurations[:1] + later
 
 
-def change_rejection(commit: int, first_of_term: int, configured_at: int, in_progress: bool) -> str | None:
+def membership_change_error(commit: int, first_of_term: int, configured_at: int, in_progress: bool) -> str | None:
     """Returns the error code that rejects a new membership change, or None if the change may start.
 
     Only one change may be in progress at a time (thesis 4.1). The leader must also have committed an entry of its own
@@ -117,8 +117,8 @@ def is_same_incarnation(known: int, reported: int) -> bool:
     return known in {0, reported}
 
 
-def may_follow(known: int, reported: int, local_origin: int, origin: int) -> bool:
-    """Decides whether to follow a leader, given its known and reported incarnations and the origins of both clusters.
+def may_follow_leader(known: int, reported: int, local_origin: int, origin: int) -> bool:
+    """Decides whether to follow a leader, based on its data directory id (incarnation) and its cluster id (origin).
 
     - A leader of release 9a751d1 reports no incarnation (0), and is always followed.
     - A leader with a new incarnation has lost its disk, and so may the nodes that elected it (figure 2). It is followed
@@ -150,7 +150,7 @@ def may_vote(vote: str, candidate: str) -> bool:
     return vote in {"", candidate}
 
 
-def vote_for_term(vote: str, local_term: int, term: int) -> str:
+def vote_after_term_change(vote: str, local_term: int, term: int) -> str:
     """Returns a node's vote after it moves to `term`. Only a higher term clears the vote (figure 2, section 5.2)."""
     if term > local_term:
         return ""
@@ -166,7 +166,10 @@ def hears_leader(heard_at: int, now: int, election_min: int, _pre: bool) -> bool
 
 
 def same_attempt(reply_round: int, current_round: int) -> bool:
-    """Counts a grant only for the attempt that requested it: the voter may have heard a leader since (thesis 9.6)."""
+    """Checks that a vote belongs to the current election attempt.
+
+    An older vote does not count, because the voter may have heard from a leader since (thesis 9.6).
+    """
     return reply_round == current_round
 
 
@@ -176,7 +179,10 @@ def has_vote_quorum(quorum: Quorum, voter_sets: VoterSets, grants: Mapping[str, 
 
 
 def may_remain_leader(last_contact: int, now: int, limit: int) -> bool:
-    """Makes a leader step down after `limit` without a quorum, so that its clients look elsewhere (thesis 6.2)."""
+    """Checks that the leader has heard from a quorum within `limit`, where 0 means no limit.
+
+    Otherwise the leader steps down, so that its clients try another node (thesis 6.2).
+    """
     return limit == 0 or now - last_contact < limit
 
 
@@ -202,7 +208,7 @@ def accepts_timeout_now(leader_term: int, local_term: int, is_from_leader: bool)
 
 
 def reply_forces_step_down(reply_term: int, local_term: int) -> bool:
-    """Makes the receiver of a reply with a higher term a follower (section 5.1)."""
+    """Checks whether a reply has a higher term, which turns its receiver into a follower (section 5.1)."""
     return reply_term > local_term
 
 
@@ -210,7 +216,7 @@ def reply_forces_step_down(reply_term: int, local_term: int) -> bool:
 
 
 def required_persist(_kind: str, issued: int, dirty: bool) -> int:
-    """Returns the persist that must be durable before a message is sent (figure 2).
+    """Returns the number of the disk write that must be durable before a message is sent (figure 2).
 
     That is the current step's persist if the step changed anything, and otherwise the last one issued. Every kind of
     message waits: its term may be new, and it may repeat an acknowledgement whose entries are still being written.
@@ -220,8 +226,8 @@ def required_persist(_kind: str, issued: int, dirty: bool) -> int:
     return issued
 
 
-def durable_after_truncation(last: int, truncated_from: int) -> int:
-    """Returns the last index for which a persist, finished or not, still counts after the log was truncated.
+def durable_index_after_truncation(last: int, truncated_from: int) -> int:
+    """Returns the last log index that a disk write, finished or not, still covers after the log was truncated.
 
     The persist says nothing about the entries that replace the truncated ones.
     """
@@ -236,7 +242,7 @@ def accepts_leader_term(leader_term: int, local_term: int) -> bool:
     return leader_term >= local_term
 
 
-def matches_committed(local_term: int | None, leader_term: int) -> bool:
+def leader_has_committed_entry(local_term: int | None, leader_term: int) -> bool:
     """Checks that the leader has an entry that this node has committed (figure 3, leader completeness).
 
     `local_term` is None if the entry has been compacted, so that it cannot be compared.
@@ -244,18 +250,24 @@ def matches_committed(local_term: int | None, leader_term: int) -> bool:
     return local_term in {None, leader_term}
 
 
-def prev_matches(local_prev_term: int | None, prev_term: int) -> bool:
+def previous_entry_matches(local_prev_term: int | None, prev_term: int) -> bool:
     """Accepts entries only after an entry that both logs share (figure 2, AppendEntries, receiver 2)."""
     return local_prev_term == prev_term
 
 
-def is_conflict(local_term: int, entry_term: int) -> bool:
-    """Truncates the log only at an entry that conflicts with a new one (figure 2, AppendEntries, receiver 3)."""
+def has_term_conflict(local_term: int, entry_term: int) -> bool:
+    """Checks whether a local entry conflicts with the leader's entry at the same index.
+
+    Only such a conflict allows a follower to truncate its log (figure 2, AppendEntries, receiver 3).
+    """
     return local_term != entry_term
 
 
 def entries_after_conflict(entries: tuple[Entry, ...], _tail: tuple[Entry, ...]) -> tuple[Entry, ...]:
-    """Returns the log from a conflict on: only the leader's entries remain (figure 2, AppendEntries, receiver 3)."""
+    """Returns the entries that replace a conflicting log suffix.
+
+    These are the leader's entries and none of the follower's old ones (figure 2, AppendEntries, receiver 3).
+    """
     return entries
 
 
@@ -285,17 +297,17 @@ def conflict_hint(local_term: int | None, first_of_term: int, last_index: int) -
     return last_index + 1, 0
 
 
-def next_after_rejection(match: int, rejected: int, hint: int) -> int:
-    """Returns the next index to send after a rejection: back as far as the hint suggests, but always above `match`."""
+def next_index_after_rejection(match: int, rejected: int, hint: int) -> int:
+    """Returns the next index to send after a rejection. It follows the follower's hint, but stays above `match`."""
     return max(match + 1, min(hint, rejected))
 
 
-def reply_counts(reply_term: int, local_term: int) -> bool:
+def is_reply_term_current(reply_term: int, local_term: int) -> bool:
     """Ignores replies from earlier terms, which say nothing about the follower's current log (section 5.1)."""
     return reply_term >= local_term
 
 
-def leader_match(durable: int, _last_index: int) -> int:
+def leader_match_index(durable: int, _last_index: int) -> int:
     """Counts the leader's own copy of an entry only once it is durable (thesis 10.2.1)."""
     return durable
 
@@ -313,7 +325,7 @@ def may_commit(entry_term: int | None, own_term: int) -> bool:
     return entry_term == own_term
 
 
-def may_apply_to(commit: int, _last_index: int) -> int:
+def last_index_to_apply(commit: int, _last_index: int) -> int:
     """Returns the last index that may be applied, which is the commit index (figure 2, all servers)."""
     return commit
 
@@ -331,23 +343,23 @@ def is_snapshot_due(entries: int, size: int, max_entries: int, max_bytes: int) -
     return max_entries > 0 and (entries >= max_entries or size >= max_bytes)
 
 
-def may_compact_to(durable: int, _newest: int) -> int:
+def last_index_to_compact(durable: int, _newest: int) -> int:
     """Allows compaction only up to a durable snapshot, and not up to one that is still being written (section 7)."""
     return durable
 
 
-def should_install(last_included: int, commit: int) -> bool:
+def should_install_snapshot(last_included: int, commit: int) -> bool:
     """Installs a snapshot only if it is ahead of the commit index. An older one would undo entries (figure 13, 5)."""
     return last_included > commit
 
 
-def keeps_log_suffix(local_term: int | None, snapshot_term: int) -> bool:
+def should_keep_log_after_snapshot(local_term: int | None, snapshot_term: int) -> bool:
     """Keeps the log only if it contains the snapshot's last included entry (figure 13, steps 6 and 7)."""
     return local_term == snapshot_term
 
 
 def is_same_snapshot(one: str, other: str) -> bool:
-    """Compares digests, to check that parts belong to one snapshot and arrived intact (figure 13; thesis 5.1)."""
+    """Compares two snapshot digests, to detect mixed or corrupt snapshot parts (figure 13; thesis 5.1)."""
     return one == other
 
 
@@ -359,7 +371,7 @@ def snapshot_configuration(configurations: Sequence[IndexedConfiguration], last_
     return included[-1]
 
 
-def applied_after_restore(last_included: int) -> int:
+def applied_index_after_restore(last_included: int) -> int:
     """Returns the applied index after loading a snapshot: all included entries count as applied (figure 13, step 8)."""
     return last_included
 
@@ -368,7 +380,7 @@ def applied_after_restore(last_included: int) -> int:
 
 
 def admit(command: Command, _get_value: Callable[[str], Value]) -> Command | Answer:
-    """Lets a command into the log unchanged. It is evaluated against the data when it is applied, and never before."""
+    """Returns the command to append to the log, unchanged. A command must not be evaluated until it is applied."""
     return command
 
 
@@ -377,8 +389,11 @@ def entries_for_command(entry: Entry) -> tuple[Entry, ...]:
     return (entry,)
 
 
-def outcome_on_step_down() -> Outcome | None:
-    """Returns no outcome for the waiting clients of a deposed leader: the next one may commit their entries (5.4.2)."""
+def pending_write_outcome_on_step_down() -> Outcome | None:
+    """Returns None, so that pending writes keep waiting when their leader steps down.
+
+    Their outcome is still open, because the next leader may commit their entries (section 5.4.2).
+    """
     return None
 
 
@@ -397,7 +412,7 @@ def read_index(commit: int, first_of_term: int) -> int:
 
 
 def lease_start(sent_at: int, _acknowledged_at: int) -> int:
-    """Starts a lease when its round was sent, because the voters may have received it immediately (thesis 6.4.1)."""
+    """Starts a lease when its heartbeats were sent, because voters may have received them at once (thesis 6.4.1)."""
     return sent_at
 
 
@@ -411,25 +426,31 @@ def patience(election_min: int, sticky: bool, drift: int) -> int:
     return 0
 
 
-def voter_hold(reported: int, _leader_hold: int) -> int:
-    """Trusts only the vote hold that a voter reports: its timeout may be shorter than the leader's (thesis 6.4.1)."""
+def voter_no_vote_period(reported: int, _leader_period: int) -> int:
+    """Returns how long a voter will refuse to vote, as reported by that voter.
+
+    The leader cannot assume its own election timeout, because the voter's may be shorter (thesis 6.4.1).
+    """
     return reported
 
 
-def lease_end(start: int, vote_hold: int, drift: int) -> int:
+def lease_end(start: int, no_vote_period: int, drift: int) -> int:
     """Returns the time on the leader's clock before which no voter grants a vote (thesis 6.4.1).
 
     The leader's clock may run slower than a voter's by `drift` parts per million.
     """
-    return start + vote_hold * (MILLION - drift) // MILLION - vote_hold // LEASE_MARGIN_DIVISOR
+    return start + no_vote_period * (MILLION - drift) // MILLION - no_vote_period // LEASE_MARGIN_DIVISOR
 
 
 def may_read_by_lease(now: int, end: int, is_transferring: bool) -> bool:
-    """Allows a read during the lease, except after a transfer, for which voters vote at once (thesis 6.4.1, 3.10)."""
+    """Allows a lease read until the lease ends, unless a leadership transfer has started.
+
+    In a transfer, voters vote at once without waiting for the lease to end (thesis 6.4.1, 3.10).
+    """
     return now < end and not is_transferring
 
 
-def startup_vote_hold(promised: int) -> int:
+def no_vote_period_after_restart(promised: int) -> int:
     """Returns how long a restarted node withholds its vote (thesis 6.4.1).
 
     The node has forgotten when it last heard from a leader, which may still hold a lease. It therefore assumes that the
@@ -461,16 +482,16 @@ class Rules:
     configurations_after_truncation: Callable[[list[IndexedConfiguration], int], list[IndexedConfiguration]] = (
         configurations_after_truncation
     )
-    change_rejection: Callable[[int, int, int, bool], str | None] = change_rejection
+    membership_change_error: Callable[[int, int, int, bool], str | None] = membership_change_error
     is_caught_up: Callable[[int, int, int], bool] = is_caught_up
     may_campaign: Callable[[str, Sequence[IndexedConfiguration], int], bool] = may_campaign
     must_step_down: Callable[[str, Configuration, int, int], bool] = must_step_down
     is_same_incarnation: Callable[[int, int], bool] = is_same_incarnation
-    may_follow: Callable[[int, int, int, int], bool] = may_follow
+    may_follow_leader: Callable[[int, int, int, int], bool] = may_follow_leader
 
     is_log_up_to_date: Callable[[int, int, int, int], bool] = is_log_up_to_date
     may_vote: Callable[[str, str], bool] = may_vote
-    vote_for_term: Callable[[str, int, int], str] = vote_for_term
+    vote_after_term_change: Callable[[str, int, int], str] = vote_after_term_change
     hears_leader: Callable[[int, int, int, bool], bool] = hears_leader
     same_attempt: Callable[[int, int], bool] = same_attempt
     has_vote_quorum: Callable[[Quorum, VoterSets, Mapping[str, int]], bool] = has_vote_quorum
@@ -481,45 +502,45 @@ class Rules:
     reply_forces_step_down: Callable[[int, int], bool] = reply_forces_step_down
 
     required_persist: Callable[[str, int, bool], int] = required_persist
-    durable_after_truncation: Callable[[int, int], int] = durable_after_truncation
+    durable_index_after_truncation: Callable[[int, int], int] = durable_index_after_truncation
 
     accepts_leader_term: Callable[[int, int], bool] = accepts_leader_term
-    matches_committed: Callable[[int | None, int], bool] = matches_committed
-    prev_matches: Callable[[int | None, int], bool] = prev_matches
-    is_conflict: Callable[[int, int], bool] = is_conflict
+    leader_has_committed_entry: Callable[[int | None, int], bool] = leader_has_committed_entry
+    previous_entry_matches: Callable[[int | None, int], bool] = previous_entry_matches
+    has_term_conflict: Callable[[int, int], bool] = has_term_conflict
     entries_after_conflict: Callable[[tuple[Entry, ...], tuple[Entry, ...]], tuple[Entry, ...]] = entries_after_conflict
     acknowledged_index: Callable[[int, int, int], int] = acknowledged_index
     follower_commit: Callable[[int, int, int], int] = follower_commit
     conflict_hint: Callable[[int | None, int, int], tuple[int, int]] = conflict_hint
-    next_after_rejection: Callable[[int, int, int], int] = next_after_rejection
-    reply_counts: Callable[[int, int], bool] = reply_counts
-    leader_match: Callable[[int, int], int] = leader_match
+    next_index_after_rejection: Callable[[int, int, int], int] = next_index_after_rejection
+    is_reply_term_current: Callable[[int, int], bool] = is_reply_term_current
+    leader_match_index: Callable[[int, int], int] = leader_match_index
     quorum_index: Callable[[Quorum, VoterSets, Mapping[str, int], str], int] = quorum_index
     may_commit: Callable[[int | None, int], bool] = may_commit
-    may_apply_to: Callable[[int, int], int] = may_apply_to
+    last_index_to_apply: Callable[[int, int], int] = last_index_to_apply
     indexes_to_apply: Callable[[int, int], Sequence[int]] = indexes_to_apply
 
     is_snapshot_due: Callable[[int, int, int, int], bool] = is_snapshot_due
-    may_compact_to: Callable[[int, int], int] = may_compact_to
-    should_install: Callable[[int, int], bool] = should_install
-    keeps_log_suffix: Callable[[int | None, int], bool] = keeps_log_suffix
+    last_index_to_compact: Callable[[int, int], int] = last_index_to_compact
+    should_install_snapshot: Callable[[int, int], bool] = should_install_snapshot
+    should_keep_log_after_snapshot: Callable[[int | None, int], bool] = should_keep_log_after_snapshot
     is_same_snapshot: Callable[[str, str], bool] = is_same_snapshot
     snapshot_configuration: Callable[[Sequence[IndexedConfiguration], int], IndexedConfiguration] = (
         snapshot_configuration
     )
-    applied_after_restore: Callable[[int], int] = applied_after_restore
+    applied_index_after_restore: Callable[[int], int] = applied_index_after_restore
 
     admit: Callable[[Command, Callable[[str], Value]], Command | Answer] = admit
     entries_for_command: Callable[[Entry], tuple[Entry, ...]] = entries_for_command
-    outcome_on_step_down: Callable[[], Outcome | None] = outcome_on_step_down
+    pending_write_outcome_on_step_down: Callable[[], Outcome | None] = pending_write_outcome_on_step_down
     same_entry: Callable[[int, int], bool] = same_entry
     read_index: Callable[[int, int], int] = read_index
     lease_start: Callable[[int, int], int] = lease_start
     patience: Callable[[int, bool, int], int] = patience
-    voter_hold: Callable[[int, int], int] = voter_hold
+    voter_no_vote_period: Callable[[int, int], int] = voter_no_vote_period
     lease_end: Callable[[int, int, int], int] = lease_end
     may_read_by_lease: Callable[[int, int, bool], bool] = may_read_by_lease
-    startup_vote_hold: Callable[[int], int] = startup_vote_hold
+    no_vote_period_after_restart: Callable[[int], int] = no_vote_period_after_restart
     is_read_confirmed: Callable[[Quorum, VoterSets, Mapping[str, int], int], bool] = is_read_confirmed
     is_read_ready: Callable[[int, int], bool] = is_read_ready
 

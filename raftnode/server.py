@@ -1,7 +1,7 @@
 """Runs a real node: feeds events from sockets, disk and timers into the Raft core, and performs the core's effects.
 
-Input that arrives during one iteration of the event loop is queued, and then passed to the core together in one "turn".
-Output follows one rule: a Send or a Reply is dispatched only once all Persist effects up to its `after` are durable.
+Input that arrives during one iteration of the event loop is queued, and then passed to the core as one batch. Output
+follows one rule: a Send or a Reply is dispatched only once all Persist effects up to its `after` are durable.
 
 This module must not make any Raft decisions. Connections are handled in `http_connections.py` and `peers.py`, and disk
 writes in `storage_threads.py`.
@@ -74,16 +74,24 @@ from .messages import (
     Ticked,
     Transfer,
 )
-from .metrics import Metrics, MetricSample, render_metrics, samples_by_label
+from .metrics import Metrics, MetricSample, build_samples_per_label_value, render_metrics
 from .openapi import render_openapi_document
 from .peers import InboundPeerConnection, PeerContext, Peers
-from .process_resources import collect_process_metrics, raise_connection_limit
+from .process_resources import collect_process_metrics, raise_open_file_limit_for_connections
 from .readiness_probe import ReadinessProbe
 from .replica import LEADER, Core
 from .routes import METRICS_MEDIA_TYPE
-from .storage import DamagedError, ForeignError, Recovered, TornTail, WriteAheadLog, mark_overruled, open_log
+from .storage import (
+    DamagedError,
+    ForeignError,
+    Recovered,
+    TornTail,
+    WriteAheadLog,
+    mark_committed_entry_conflict,
+    open_log,
+)
 from .storage_threads import LogWriterThread, SnapshotWriterThread
-from .trace import RequestTrace, add_trace_to_body, record_step
+from .trace import RequestTrace, add_trace_to_body, record_core_step_in_traces
 
 STDERR_FILENO = 2
 EXIT_OK = 0
@@ -93,11 +101,13 @@ EXIT_DISK = 5
 EXIT_ASSERTION = 70
 SLOW_DISK_NS = 1_000_000_000  # the disk counts as slow while a write has been running for this long
 HOUSEKEEPING_INTERVAL_SECONDS = 1.0
-DRAIN_TIMEOUT_SECONDS = 0.2  # lets the new leader commit the entries of waiting clients before the old leader stops
+# A stopping leader waits this long, so that the new leader can commit the entries of waiting clients.
+DRAIN_TIMEOUT_SECONDS = 0.2
 DRAIN_POLL_SECONDS = 0.002
-DISK_STOP_TIMEOUT_SECONDS = 2.0  # lets the log thread write its queue when the node stops
+DISK_STOP_TIMEOUT_SECONDS = 2.0  # A stopping node waits this long for the log thread to write its queue.
 DISK_ERROR_REPORT_SECONDS = 1.0  # after a disk failure, the node stays up this long only to report its status
-TIMER_SLACK_SECONDS = 0.0005  # the loop's clock counts in milliseconds, and a timer must not fire early
+# This delay keeps a timer from firing early, because the event loop's clock has millisecond resolution.
+TIMER_SLACK_SECONDS = 0.0005
 PEER_BACKLOG = 128
 
 SnapshotEvent = SnapshotReady | SnapshotSpoilt | SnapshotWanted
@@ -122,7 +132,7 @@ class Settings:
     failpoints_enabled: bool = False
 
 
-def draw_timeout(settings: Settings, build: Build, starts: int, term: int, attempt: int) -> int:
+def compute_election_timeout_ns(settings: Settings, build: Build, starts: int, term: int, attempt: int) -> int:
     """Returns a pseudo-random election timeout in ns, determined by the seed, node, start count, term and attempt."""
     key = f"{settings.seed}/{settings.id}/{starts}/{term}/{attempt}"
     number = int.from_bytes(hashlib.blake2b(key.encode(), digest_size=8).digest(), "big")
@@ -146,13 +156,13 @@ class RunningNode:
     connections: ConnectionTable
     failpoints: Failpoints
     stopped: asyncio.Future[None]  # completes when the node should shut down
-    peers: Peers = field(init=False)  # set by `open_ports`
-    probe: ReadinessProbe = field(init=False)  # set by `open_ports`
-    client_urls: Mapping[str, str] = field(default_factory=dict)  # by node id, for redirects
-    exit_code: int | None = None  # set once the node is stopping
+    peers: Peers = field(init=False)  # `open_ports` creates the peer connections.
+    probe: ReadinessProbe = field(init=False)  # `open_ports` creates the probe.
+    client_urls: Mapping[str, str] = field(default_factory=dict)  # each node's URL, for redirecting clients
+    exit_code: int | None = None  # None until the node starts to shut down
     disk_error: str | None = None
 
-    # Input since the last turn.
+    # These fields queue the input that has arrived since the last batch was processed.
     messages: list[Message] = field(default_factory=list)
     requests: list[Request] = field(default_factory=list)
     cancelled_tokens: list[int] = field(default_factory=list)
@@ -161,16 +171,17 @@ class RunningNode:
     durable: int = 0  # the highest Persist number that the log thread has reported as durable
 
     # Work in progress. Each client request is identified by a token.
-    persists: list[Persist] = field(default_factory=list)  # this turn's effects for the log thread
+    persists: list[Persist] = field(default_factory=list)  # the disk writes that the current batch has requested
     persisted: int = 0  # the highest Persist number reported to the core. Invariant: persisted <= durable
-    # Effects that wait for the disk, by their `after`. Invariant: every key > persisted
+    # These messages and replies wait for a disk write, keyed by its number. Invariant: every key > persisted.
     deferred: dict[int, list[Send | Reply]] = field(default_factory=dict)
-    waiting_clients: dict[int, ClientConnection | ReadinessProbe] = field(default_factory=dict)  # by token
-    traces: dict[int, RequestTrace] = field(default_factory=dict)  # by token, for requests with `trace=true`
+    # This maps each request token to the connection that waits for the response.
+    waiting_clients: dict[int, ClientConnection | ReadinessProbe] = field(default_factory=dict)
+    traces: dict[int, RequestTrace] = field(default_factory=dict)  # the traces of open requests, by request token
     timeouts: deque[tuple[int, int]] = field(default_factory=deque)  # (deadline in ns, token), earliest first
     last_token: int = 0
     shutdown_transfer_token: int | None = None  # the leadership transfer that a graceful shutdown waits for
-    is_turn_scheduled: bool = False
+    is_batch_scheduled: bool = False
     timer: asyncio.TimerHandle | None = None
     timer_deadline_ns: int = 0
 
@@ -186,11 +197,11 @@ def log_line(text: str) -> None:
 # --- Input ------------------------------------------------------------------------------------------------------------
 
 
-def schedule_turn(node: RunningNode) -> None:
-    """Schedules a turn to run after the other callbacks of this loop iteration, so that their input is batched."""
-    if not node.is_turn_scheduled:
-        node.is_turn_scheduled = True
-        node.loop.call_soon(run_turn, node)
+def schedule_input_batch(node: RunningNode) -> None:
+    """Schedules the queued input to be processed after this loop iteration's other callbacks, which may add more."""
+    if not node.is_batch_scheduled:
+        node.is_batch_scheduled = True
+        node.loop.call_soon(process_input_batch, node)
 
 
 def submit_request(node: RunningNode, asked: Asked, connection: ClientConnection | ReadinessProbe) -> int:
@@ -205,7 +216,7 @@ def submit_request(node: RunningNode, asked: Asked, connection: ClientConnection
     node.requests.append(request)
     if asked.traced:
         node.traces[token] = RequestTrace(node.settings.id, request, time.monotonic_ns())
-    schedule_turn(node)
+    schedule_input_batch(node)
     return token
 
 
@@ -214,27 +225,27 @@ def cancel_request(node: RunningNode, token: int) -> None:
     if node.waiting_clients.pop(token, None) is not None:
         node.traces.pop(token, None)
         node.cancelled_tokens.append(token)
-        schedule_turn(node)
+        schedule_input_batch(node)
 
 
 def on_peer_message(node: RunningNode, message: Message) -> None:
     node.messages.append(message)
-    schedule_turn(node)
+    schedule_input_batch(node)
 
 
 def on_peer_disconnect(node: RunningNode, peer: str) -> None:
     node.disconnected_peers.append(peer)
-    schedule_turn(node)
+    schedule_input_batch(node)
 
 
-def on_durable(node: RunningNode, number: int) -> None:
+def on_log_write_durable(node: RunningNode, number: int) -> None:
     node.durable = number
-    schedule_turn(node)
+    schedule_input_batch(node)
 
 
 def on_snapshot_event(node: RunningNode, event: SnapshotEvent) -> None:
     node.snapshot_events.append(event)
-    schedule_turn(node)
+    schedule_input_batch(node)
 
 
 def on_storage_error(node: RunningNode, error: Exception) -> None:
@@ -246,41 +257,45 @@ def on_storage_error(node: RunningNode, error: Exception) -> None:
         stop_after_internal_error(node, error)
 
 
-# --- One turn ---------------------------------------------------------------------------------------------------------
+# --- Processing a batch of input --------------------------------------------------------------------------------------
 
 
-def run_turn(node: RunningNode) -> None:
+def process_input_batch(node: RunningNode) -> None:
     """Passes all queued input to the core and performs the resulting effects."""
-    node.is_turn_scheduled = False
+    node.is_batch_scheduled = False
     if node.exit_code is not None:
         return
     try:
         now_ns = time.monotonic_ns()
         node.metrics.turns += 1
         expire_requests(node, now_ns)
-        for event in take_events(node):
+        for event in take_queued_core_events(node):
             step_core(node, event, now_ns)
         if now_ns >= node.core.deadline:
             step_core(node, Ticked(), now_ns)
-        # Write the event lines first. Then, even after a kill, they cover everything that reached the disk or a peer.
+        # Write the event log before anything goes to the disk or to a peer. Even if the node is killed, the event log
+        # then explains all of its visible effects.
         node.events.write()
         for persist in node.persists:
             node.log_writer.put(persist)
         node.persists.clear()
         if node.core.peers is not node.peers.member_ids:
-            update_membership(node)
+            sync_peers_with_configuration(node)
         node.peers.flush()
-        set_timer(node, now_ns)
+        set_wakeup_timer(node, now_ns)
     except OverruledError as error:
         with contextlib.suppress(OSError):
-            mark_overruled(node.log.files, node.log.directory, str(error))
+            mark_committed_entry_conflict(node.log.files, node.log.directory, str(error))
         stop_node(node, EXIT_ASSERTION, str(error))
     except Exception as error:  # noqa: BLE001 - any exception can leave the core inconsistent, so the node must stop
         stop_after_internal_error(node, error)
 
 
-def update_membership(node: RunningNode) -> None:
-    """Applies the core's configuration to peer connections and redirects. Its addresses override the command line."""
+def sync_peers_with_configuration(node: RunningNode) -> None:
+    """Updates peer connections and redirect URLs after a membership change.
+
+    Addresses in the cluster configuration override those on the command line.
+    """
     node.peers.set_members(node.core.peers)
     configured_urls = {member.id: member.client for member in node.core.configuration.members if member.client}
     node.client_urls = {**node.settings.clients, **configured_urls}
@@ -291,14 +306,14 @@ def step_core(node: RunningNode, event: Event, now_ns: int) -> None:
     """Passes one event to the core and performs the resulting effects."""
     effects = step(node.core, event, now_ns)
     if node.traces:
-        record_step(node.traces.values(), node.core, event, effects, time.monotonic_ns())
+        record_core_step_in_traces(node.traces.values(), node.core, event, effects, time.monotonic_ns())
     perform_effects(node, effects)
 
 
-def take_events(node: RunningNode) -> list[Event]:
+def take_queued_core_events(node: RunningNode) -> list[Event]:
     """Converts the queued input into events.
 
-    Disk progress comes first. Cancellations come last, because they can refer to requests of this same turn.
+    Completed disk writes come first. Cancellations come last, because they can refer to requests in the same batch.
     """
     events: list[Event] = []
     if node.durable > node.persisted:
@@ -331,7 +346,7 @@ def expire_requests(node: RunningNode, now_ns: int) -> None:
         asked = connection.get_pending_request()
         if asked is not None:
             node.cancelled_tokens.append(token)
-            connection.send_response(attach_trace(node, token, node.build.answers.timed_out(asked)))
+            connection.send_response(attach_trace_to_response(node, token, node.build.answers.timed_out(asked)))
 
 
 def perform_effects(node: RunningNode, effects: list[Effect]) -> None:
@@ -339,7 +354,7 @@ def perform_effects(node: RunningNode, effects: list[Effect]) -> None:
         match effect:
             case Send() | Reply():
                 if effect.after <= node.persisted:
-                    dispatch_effect(node, effect)
+                    send_message_or_reply(node, effect)
                 else:
                     node.deferred.setdefault(effect.after, []).append(effect)
             case Persist():
@@ -359,10 +374,10 @@ def dispatch_deferred_effects(node: RunningNode) -> None:
     """Dispatches the messages and replies that were waiting for writes which are now durable."""
     for number in sorted(number for number in node.deferred if number <= node.persisted):
         for effect in node.deferred.pop(number):
-            dispatch_effect(node, effect)
+            send_message_or_reply(node, effect)
 
 
-def dispatch_effect(node: RunningNode, effect: Send | Reply) -> None:
+def send_message_or_reply(node: RunningNode, effect: Send | Reply) -> None:
     """Sends a message to a peer or a response to a client."""
     if isinstance(effect, Send):
         message = effect.message
@@ -392,11 +407,11 @@ def reply_to_client(node: RunningNode, token: int, outcome: Outcome) -> None:
         return
     response = answer_for(node.build.answers, asked, outcome, node.client_urls)
     if node.traces:
-        response = attach_trace(node, token, response)
+        response = attach_trace_to_response(node, token, response)
     connection.send_response(response)
 
 
-def attach_trace(node: RunningNode, token: int, response: HttpAnswer) -> HttpAnswer:
+def attach_trace_to_response(node: RunningNode, token: int, response: HttpAnswer) -> HttpAnswer:
     """Returns the response with the request's trace added, if the client requested a trace."""
     trace = node.traces.pop(token, None)
     if trace is None:
@@ -405,10 +420,10 @@ def attach_trace(node: RunningNode, token: int, response: HttpAnswer) -> HttpAns
     return msgspec.structs.replace(response, body=add_trace_to_body(response.body, steps))
 
 
-def set_timer(node: RunningNode, now_ns: int) -> None:
+def set_wakeup_timer(node: RunningNode, now_ns: int) -> None:
     """Sets the node's only timer to the core's deadline or the first request timeout, whichever is earlier.
 
-    A timer that is set too early is left alone. It causes one extra turn, which sets the timer again.
+    A timer that is set too early is left alone. It causes one extra wakeup, which sets the timer again.
     """
     deadline_ns = node.core.deadline
     if node.timeouts and node.timeouts[0][0] < deadline_ns:
@@ -418,13 +433,13 @@ def set_timer(node: RunningNode, now_ns: int) -> None:
             return
         node.timer.cancel()
     node.timer_deadline_ns = deadline_ns
-    node.timer = node.loop.call_later(max(deadline_ns - now_ns, 0) / 1e9 + TIMER_SLACK_SECONDS, on_timer, node)
+    node.timer = node.loop.call_later(max(deadline_ns - now_ns, 0) / 1e9 + TIMER_SLACK_SECONDS, on_wakeup_timer, node)
 
 
-def on_timer(node: RunningNode) -> None:
+def on_wakeup_timer(node: RunningNode) -> None:
     node.timer = None
-    if not node.is_turn_scheduled:
-        run_turn(node)
+    if not node.is_batch_scheduled:
+        process_input_batch(node)
 
 
 # --- Status and metrics -----------------------------------------------------------------------------------------------
@@ -483,8 +498,10 @@ def collect_server_metrics(node: RunningNode) -> list[MetricSample]:
     build_labels = (("id", node.settings.id), ("build", node.build.name))
     return [
         MetricSample("build_info", "The node's id and build.", 1, build_labels),
-        *samples_by_label("peer_connected", "Whether the peer is connected.", "peer", connected),
-        *samples_by_label("peer_buffered_bytes", "Bytes that wait to be sent to the peer.", "peer", buffered_bytes),
+        *build_samples_per_label_value("peer_connected", "Whether the peer is connected.", "peer", connected),
+        *build_samples_per_label_value(
+            "peer_buffered_bytes", "Bytes that wait to be sent to the peer.", "peer", buffered_bytes
+        ),
         MetricSample("requests_waiting", "Clients that wait for an answer.", len(node.waiting_clients)),
         MetricSample("connections", "Open connections of clients.", len(connections)),
         MetricSample("bodies_buffered_bytes", "Bodies of waiting and incomplete requests.", connections.buffered_bytes),
@@ -500,7 +517,7 @@ def collect_server_metrics(node: RunningNode) -> list[MetricSample]:
     ]
 
 
-def record_response(node: RunningNode, route: str, status: int, seconds: float) -> None:
+def record_response_metrics(node: RunningNode, route: str, status: int, seconds: float) -> None:
     node.metrics.requests[route, status] += 1
     node.metrics.request_seconds[route].add(seconds)
 
@@ -526,7 +543,7 @@ def stop_gracefully(node: RunningNode, reason: str) -> None:
     node.last_token += 1
     node.shutdown_transfer_token = node.last_token
     node.requests.append(Request(node.shutdown_transfer_token, Transfer()))
-    schedule_turn(node)
+    schedule_input_batch(node)
 
 
 def drain_and_stop(node: RunningNode, deadline_seconds: float) -> None:
@@ -580,11 +597,11 @@ async def shut_down(node: RunningNode, client_servers: list[asyncio.Server], pee
 # --- Starting ---------------------------------------------------------------------------------------------------------
 
 
-def run_housekeeping(node: RunningNode) -> None:
+def run_connection_housekeeping(node: RunningNode) -> None:
     """Periodically closes client connections that have timed out, and refreshes the Date header."""
     node.connections.close_timed_out(node.loop.time())
     node.connections.common_headers = encode_common_headers(node.core.configured_at)
-    node.loop.call_later(HOUSEKEEPING_INTERVAL_SECONDS, run_housekeeping, node)
+    node.loop.call_later(HOUSEKEEPING_INTERVAL_SECONDS, run_connection_housekeeping, node)
 
 
 def make_node(
@@ -598,7 +615,7 @@ def make_node(
         limits=build.limits,
         rules=build.rules,
         machine=build.machine,
-        draw_timeout=partial(draw_timeout, settings, build, recovered.starts),
+        draw_timeout=partial(compute_election_timeout_ns, settings, build, recovered.starts),
         hard_state=recovered.hard_state,
         entries=recovered.entries,
         life=recovered.starts,
@@ -611,7 +628,7 @@ def make_node(
     # These callbacks run in the storage threads, and pass each result to the event loop's thread.
 
     def report_durable(number: int) -> None:
-        loop.call_soon_threadsafe(on_durable, node, number)
+        loop.call_soon_threadsafe(on_log_write_durable, node, number)
 
     def report_snapshot(event: SnapshotReady | SnapshotSpoilt) -> None:
         loop.call_soon_threadsafe(on_snapshot_event, node, event)
@@ -632,7 +649,7 @@ def make_node(
             log.snapshots, build.limits.snapshot_part, report_snapshot, report_error, failpoints.hit
         ),
         log=log,
-        connections=ConnectionTable(raise_connection_limit()),
+        connections=ConnectionTable(raise_open_file_limit_for_connections()),
         failpoints=failpoints,
         stopped=loop.create_future(),
     )
@@ -660,7 +677,7 @@ async def open_ports(node: RunningNode) -> tuple[list[asyncio.Server], asyncio.S
         cancel_request=partial(cancel_request, node),
         serve_local_request=partial(serve_local_request, node),
         auth_token=settings.token,
-        record_response=partial(record_response, node),
+        record_response_metrics=partial(record_response_metrics, node),
     )
     peer_context = PeerContext(
         id=settings.id,
@@ -693,7 +710,7 @@ def _format_listen_address(server: asyncio.Server) -> str:
     return f"{host}:{port}"
 
 
-def announce_start(node: RunningNode, client_address: str, peer_address: str, torn: TornTail | None) -> None:
+def report_node_startup(node: RunningNode, client_address: str, peer_address: str, torn: TornTail | None) -> None:
     """Reports the listen addresses and any torn write, both on standard error and as the first event lines."""
     log_line(f"{node.settings.id}: ready for clients at {client_address} and for peers at {peer_address}")
     node.events.add("ready", {"pid": os.getpid(), "client": client_address, "peer": peer_address})
@@ -718,17 +735,19 @@ async def run_node(
         return EXIT_ADDRESS
     for stop_signal in (signal.SIGTERM, signal.SIGINT):
         node.loop.add_signal_handler(stop_signal, stop_gracefully, node, stop_signal.name)
-    announce_start(node, _format_listen_address(client_servers[0]), _format_listen_address(peer_server), recovered.torn)
+    report_node_startup(
+        node, _format_listen_address(client_servers[0]), _format_listen_address(peer_server), recovered.torn
+    )
     node.log_writer.start()
     node.snapshot_writer.start()
-    update_membership(node)
+    sync_peers_with_configuration(node)
     # The objects created during startup are long-lived, so full collections do not need to scan them again.
     gc.freeze()
     gc.set_threshold(50_000, 20, 50)
     gc.enable()
-    run_housekeeping(node)
+    run_connection_housekeeping(node)
     node.probe.send_probe()
-    run_turn(node)
+    process_input_batch(node)
     await node.stopped
     await shut_down(node, client_servers, peer_server)
     return node.exit_code or EXIT_OK
@@ -743,7 +762,7 @@ def _find_loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
     return uvloop.new_event_loop
 
 
-def serve(settings: Settings, build: Build) -> int:
+def recover_and_run_node(settings: Settings, build: Build) -> int:
     """Runs a node until it receives a signal or fails, and returns its exit status."""
     try:
         events = EventFile(settings.id, settings.events)

@@ -37,7 +37,7 @@ class ContentError(Exception):
     """The bytes are not a valid part of a snapshot."""
 
 
-def encode_parts(
+def encode_snapshot_parts(
     data: Mapping[str, Value], sessions: Mapping[str, SavedSession], target_bytes: int, max_bytes: int = MAX_PART_BYTES
 ) -> Iterator[bytes]:
     """Yields parts of about `target_bytes`. A key-value pair is split only if its part would exceed `max_bytes`."""
@@ -104,10 +104,10 @@ def _append_list(value: Grown, part: bytearray) -> None:
 def _encode_list_header(length: int) -> bytes:
     """Returns the MessagePack header for an array of the given length."""
     if length < 16:
-        return bytes((0x90 | length,))  # fixarray
+        return bytes((0x90 | length,))  # MessagePack's fixarray format
     if length < 1 << 16:
-        return b"\xdc" + length.to_bytes(2, "big")  # array16
-    return b"\xdd" + length.to_bytes(4, "big")  # array32
+        return b"\xdc" + length.to_bytes(2, "big")  # MessagePack's array 16 format
+    return b"\xdd" + length.to_bytes(4, "big")  # MessagePack's array 32 format
 
 
 def _fill_in_header(kind: int, count: int, part: bytearray) -> bytearray:
@@ -122,7 +122,7 @@ def _chunk_lists(pairs: dict[str, Any]) -> None:
             pairs[key] = Grown.from_list(value)
 
 
-def decode_parts(parts: Iterable[bytes | memoryview]) -> tuple[SortedStore, dict[str, SavedSession]]:
+def decode_snapshot_parts(parts: Iterable[bytes | memoryview]) -> tuple[SortedStore, dict[str, SavedSession]]:
     """Returns the data and the sessions that the parts hold. Raises ContentError."""
     data = SortedStore()
     sessions: dict[str, SavedSession] = {}

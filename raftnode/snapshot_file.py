@@ -1,5 +1,4 @@
-"""Snapshot files: written in steps, renamed into place when complete, verified on load, and read in parts for
-followers.
+"""Writes snapshot files atomically, verifies them on load, and reads their parts for followers.
 
     RAFTSNAP | header record: format, cluster, last included entry, configuration | one record per part | footer record
 
@@ -18,6 +17,17 @@ from dataclasses import dataclass
 
 import msgspec
 
+from .checksummed_records import (
+    NO_RECORD,
+    RECORD_HEAD_SIZE,
+    ChecksumTest,
+    DamagedError,
+    ForeignError,
+    checksums_match,
+    encode_record,
+    iterate_records,
+    read_record,
+)
 from .configuration import IndexedConfiguration
 from .files import Files
 from .messages import (
@@ -30,18 +40,7 @@ from .messages import (
     SnapshotReady,
     SnapshotSpoilt,
 )
-from .records import (
-    NO_RECORD,
-    RECORD_HEAD_SIZE,
-    ChecksumTest,
-    DamagedError,
-    ForeignError,
-    checksums_match,
-    encode_record,
-    iterate_records,
-    read_record,
-)
-from .snapshot_content import ContentError, decode_parts, encode_parts, start_snapshot_digest
+from .snapshot_content import ContentError, decode_snapshot_parts, encode_snapshot_parts, start_snapshot_digest
 
 FORMAT = 2  # the format version of the entire data directory (`storage.py`)
 MAGIC = b"RAFTSNAP"
@@ -95,20 +94,20 @@ class SnapshotFiles:
         self._cluster = cluster
         self._newest: _StoredSnapshot | None = None
         self.bytes_written = 0  # the total size of the snapshots completed since this object was created
-        self.count = 0  # the number of those snapshots
+        self.count = 0  # the number of snapshots completed since this object was created
 
     # --- Writing ------------------------------------------------------------------------------------------------------
 
     def save(self, effect: SaveSnapshot, part_bytes: int) -> Iterator[SnapshotReady | None]:
         """Writes a snapshot of this node's state. Yields None after each step, then the result. An OSError is fatal."""
-        parts = encode_parts(effect.data, effect.sessions, part_bytes)
+        parts = encode_snapshot_parts(effect.data, effect.sessions, part_bytes)
         snapshot = yield from self._write(effect.last, effect.configured, parts)
         yield SnapshotReady(snapshot)
 
     def keep(self, effect: KeepSnapshot) -> Iterator[SnapshotReady | SnapshotSpoilt | None]:
-        """Stores a snapshot received from the leader, like `save`. Yields SnapshotSpoilt if its parts are malformed."""
+        """Stores a snapshot from the leader, like `save`. Yields SnapshotSpoilt if the snapshot is corrupt."""
         try:
-            data, sessions = decode_parts(effect.frames)
+            data, sessions = decode_snapshot_parts(effect.frames)
         except ContentError:
             yield SnapshotSpoilt(effect.snapshot.id)
             return
@@ -169,7 +168,7 @@ class SnapshotFiles:
     # --- Reading ------------------------------------------------------------------------------------------------------
 
     def filled(self, message: InstallSnapshot) -> InstallSnapshot | None:
-        """Returns the message with its part read from disk, or None if a newer snapshot has replaced that snapshot.
+        """Fills an InstallSnapshot message with its data from disk. Returns None if that snapshot has been replaced.
 
         A message whose offset is past the last part only polls the follower's progress, and is returned unchanged.
         Raises DamagedError if the part is corrupt, or OSError.
@@ -194,7 +193,7 @@ class SnapshotFiles:
             return None
         record = read_record(checksums_match, memoryview(data), 0)
         if record is None:
-            # If the part were sent, the follower would reject the snapshot and request it again forever.
+            # Sending a corrupt part would make the follower reject the snapshot and request it again forever.
             raise DamagedError(_describe_damage(path, offset, "a part that a follower needs is not as it was written"))
         return bytes(record.payload)
 
@@ -228,7 +227,7 @@ def read_snapshot(
     try:
         header = _header_decoder.decode(header_record.payload)
         footer = _footer_decoder.decode(footer_record.payload)
-        store, sessions = decode_parts(record.payload for record in part_records)
+        store, sessions = decode_snapshot_parts(record.payload for record in part_records)
     except (msgspec.DecodeError, ContentError) as error:
         raise DamagedError(_describe_damage(path, offset, f"its checksums are right, but {error}")) from error
     if header.format != FORMAT:

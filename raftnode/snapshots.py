@@ -24,11 +24,11 @@ from .replica import (
     FollowerProgress,
     IncomingSnapshot,
     activate_configuration,
-    emit_note,
-    leader_identity,
-    persist_to_await,
-    reset_log,
-    send,
+    emit_protocol_event,
+    get_incarnation_and_origin,
+    persist_number_required_to_send,
+    replace_log_with_snapshot,
+    send_to_peer,
 )
 from .rules import ACKNOWLEDGEMENT
 from .snapshot_content import start_snapshot_digest
@@ -43,8 +43,10 @@ TRANSFER_GRACE_FACTOR = 4
 def maybe_take_snapshot(core: Core) -> None:
     """Compacts the log and takes a snapshot if one is due. Runs after entries were applied, and on request."""
     _compact_log(core)
-    if core.incoming is not None and not core.rules.should_install(core.incoming.snapshot.last.index, core.commit):
-        core.incoming = None  # The entries that it includes have arrived through the log in the meantime.
+    if core.incoming is not None and not core.rules.should_install_snapshot(
+        core.incoming.snapshot.last.index, core.commit
+    ):
+        core.incoming = None  # Drop the partly received snapshot, because its entries have arrived through the log.
     new_entries = core.applied - core.newest_snapshot_index
     if new_entries <= 0:
         core.snapshot_requested = False
@@ -65,7 +67,7 @@ def _take_snapshot(core: Core) -> None:
     last = core.log.at(core.applied)
     core.saving_index = core.newest_snapshot_index = last.index
     core.snapshot_requested = False
-    emit_note(core, "snapshot-begun", index=last.index, term=last.term)
+    emit_protocol_event(core, "snapshot-begun", index=last.index, term=last.term)
     sessions = core.machine.save_sessions(core.state.sessions)
     configured = core.rules.snapshot_configuration(core.configurations, last.index)
     # Once a key has been deleted, `dict(data)` inserts the keys one by one, which is ten times slower than `dict.copy`.
@@ -87,11 +89,11 @@ def on_snapshot_ready(core: Core, event: SnapshotReady) -> None:
         for progress in core.progress.values():
             progress.snapshot = None  # The snapshot that was being sent is no longer on the disk.
         core.needs_broadcast = True
-    emit_note(
+    emit_protocol_event(
         core, kind, index=last.index, term=last.term, digest=last.digest.hex(), size=snapshot.size, id=snapshot.id
     )
     if event.data is not None and event.sessions is not None:
-        if core.rules.should_install(last.index, core.commit):
+        if core.rules.should_install_snapshot(last.index, core.commit):
             _install_snapshot(core, event)
         core.incoming = None
         if core.role == FOLLOWER and core.leader:
@@ -105,7 +107,7 @@ def _compact_log(core: Core) -> None:
     if core.snapshot is not None:
         durable_index = core.snapshot.last.index
     # A snapshot from the leader may include entries that this node has committed but still has to apply.
-    index = min(core.rules.may_compact_to(durable_index, core.newest_snapshot_index), core.applied)
+    index = min(core.rules.last_index_to_compact(durable_index, core.newest_snapshot_index), core.applied)
     log = core.log
     limits = core.limits
     if index <= log.base:
@@ -120,16 +122,19 @@ def _compact_log(core: Core) -> None:
         return
     log.compact(base)
     while len(core.configurations) > 1 and core.configurations[1][0] <= base:
-        del core.configurations[0]  # No truncation can reach back far enough to reactivate it.
-    core.durable = max(core.durable, base)  # The snapshot has these entries, even if their persist is unfinished.
+        del core.configurations[0]  # This configuration is superseded, and no log truncation can reactivate it.
+    core.durable = max(core.durable, base)  # Entries in the snapshot are durable even if their log write is pending.
     core.compacted_to = base
     core.dirty = True
     core.needs_broadcast = True
-    emit_note(core, "compacted", index=base, last=log.last_index)
+    emit_protocol_event(core, "compacted", index=base, last=log.last_index)
 
 
 def _release_retained_entries(core: Core, base: int) -> None:
-    """Stops retaining entries for followers that need none up to `base`, or for all if the log has grown too long."""
+    """Allows compaction of the entries that were kept for followers which are receiving a snapshot.
+
+    The entries are released for a follower that needs none up to `base`, and for all if the log has grown too long.
+    """
     max_entries, max_bytes = _limits_during_transfer(core)
     log = core.log
     has_too_many_entries = max_entries > 0 and log.last_index - log.base > max_entries
@@ -140,7 +145,10 @@ def _release_retained_entries(core: Core, base: int) -> None:
 
 
 def _limits_during_transfer(core: Core) -> tuple[int, int]:
-    """Returns how many entries and bytes may accumulate during a transfer: at least as much as the snapshot's size."""
+    """Returns how far the log may grow, in entries and bytes, while a snapshot is being sent to a follower.
+
+    The log may always grow by at least the size of that snapshot.
+    """
     limits = core.limits
     factor = TRANSFER_GRACE_FACTOR
     if core.snapshot is not None:
@@ -154,25 +162,25 @@ def _limits_during_transfer(core: Core) -> tuple[int, int]:
 def on_install_snapshot(core: Core, message: InstallSnapshot) -> None:
     """Handles a snapshot part, or a query for the next expected part (figure 13). The caller has checked the term."""
     snapshot = message.snapshot
-    if not core.rules.should_install(snapshot.last.index, core.commit):
+    if not core.rules.should_install_snapshot(snapshot.last.index, core.commit):
         _send_install_reply(core, message.leader, snapshot, snapshot.frames, done=True)
         return
     incoming = core.incoming
     if incoming is None or not core.rules.is_same_snapshot(incoming.snapshot.id, snapshot.id):
-        incoming = core.incoming = _start_receiving(snapshot)
+        incoming = core.incoming = _start_receiving_snapshot(snapshot)
     if message.offset == len(incoming.parts) < incoming.snapshot.frames:
         incoming.parts.append(message.data)
         incoming.digest.update(message.data)
     if len(incoming.parts) == incoming.snapshot.frames and not core.storing_snapshot_id:
-        _verify_and_store(core, incoming)
+        _verify_and_store_snapshot(core, incoming)
     _send_install_reply(core, message.leader, snapshot, len(incoming.parts), done=False)
 
 
-def _start_receiving(snapshot: Snapshot) -> IncomingSnapshot:
+def _start_receiving_snapshot(snapshot: Snapshot) -> IncomingSnapshot:
     return IncomingSnapshot(snapshot, start_snapshot_digest(snapshot.last, snapshot.configured))
 
 
-def _verify_and_store(core: Core, incoming: IncomingSnapshot) -> None:
+def _verify_and_store_snapshot(core: Core, incoming: IncomingSnapshot) -> None:
     """Asks the driver to store a completely received snapshot if its digest matches its id."""
     if core.rules.is_same_snapshot(incoming.digest.hexdigest(), incoming.snapshot.id):
         core.storing_snapshot_id = incoming.snapshot.id
@@ -186,17 +194,17 @@ def on_snapshot_corrupt(core: Core) -> None:
     core.storing_snapshot_id = ""
     if core.incoming is not None:
         snapshot = core.incoming.snapshot
-        emit_note(core, "snapshot-spoilt", index=snapshot.last.index, id=snapshot.id)
-        core.incoming = _start_receiving(snapshot)
+        emit_protocol_event(core, "snapshot-spoilt", index=snapshot.last.index, id=snapshot.id)
+        core.incoming = _start_receiving_snapshot(snapshot)
 
 
 def _install_snapshot(core: Core, event: SnapshotReady) -> None:
     """Replaces the state, and discards the log unless it contains the snapshot's last entry (figure 13, steps 6-8)."""
     last = event.snapshot.last
     local_term = core.log.term_at(last.index)
-    keeps_log = core.rules.keeps_log_suffix(local_term, last.term)
+    keeps_log = core.rules.should_keep_log_after_snapshot(local_term, last.term)
     has_conflict = local_term not in {None, last.term}
-    emit_note(
+    emit_protocol_event(
         core,
         "snapshot-installed",
         index=last.index,
@@ -209,28 +217,28 @@ def _install_snapshot(core: Core, event: SnapshotReady) -> None:
     if keeps_log:
         configurations += [(index, configuration) for index, configuration in core.configurations if index > last.index]
     else:
-        reset_log(core, last)
+        replace_log_with_snapshot(core, last)
     core.state = core.machine.restore_state(core.state, event.data or {}, event.sessions or {})
-    core.commit = core.applied = core.noted_commit = last.index
+    core.commit = core.applied = core.last_logged_commit = last.index
     core.configurations = configurations
     activate_configuration(core)
     core.newest_snapshot_index = max(core.newest_snapshot_index, last.index)
 
 
 def _send_install_reply(core: Core, leader: str, snapshot: Snapshot, offset: int, *, done: bool) -> None:
-    """Reports the next expected part. With `done`, also acknowledges that the included entries are durable."""
+    """Tells the leader which snapshot part to send next or, with `done`, that the snapshot's entries are durable."""
     match = 0
     if done:
         match = snapshot.last.index
     reply = InstallReply(core.term, core.id, snapshot.id, offset, done, match, core.incarnation)
-    send(core, leader, reply, persist_to_await(core, ACKNOWLEDGEMENT))
+    send_to_peer(core, leader, reply, persist_number_required_to_send(core, ACKNOWLEDGEMENT))
 
 
 # --- leader -----------------------------------------------------------------------------------------------------------
 
 
 def on_install_reply(core: Core, now: int, message: InstallReply) -> None:
-    """Updates the progress of a transfer. The caller has checked that this node is the leader of the reply's term."""
+    """Updates the progress of a snapshot transfer. The caller has checked that this node leads the reply's term."""
     progress = core.progress.get(message.follower)
     if progress is None or progress.incarnation != message.incarnation:
         return  # The follower has left the cluster, or it has a new disk, which its next AppendReply will report.
@@ -242,7 +250,7 @@ def on_install_reply(core: Core, now: int, message: InstallReply) -> None:
         core.needs_broadcast = True
         _finish_transfer(core, progress, min(message.match, core.log.last_index))
     elif message.offset == snapshot.frames:
-        # The follower has all parts and is writing them. Query it again after the next round.
+        # The follower has all parts and is writing them to disk. Poll it again after the next heartbeat round.
         progress.offset = message.offset
         progress.next_part = message.offset + 1
         progress.part_round = core.round + 1
@@ -265,7 +273,7 @@ def _finish_transfer(core: Core, progress: FollowerProgress, match: int) -> None
     progress.next = max(progress.next, match + 1)
 
 
-def abort_stalled_transfers(core: Core, now: int) -> None:
+def abort_stalled_snapshot_transfers(core: Core, now: int) -> None:
     """Stops sending snapshots to unresponsive followers, and stops retaining entries for them."""
     for progress in core.progress.values():
         if now - progress.contact_at > core.limits.catch_up:
@@ -277,7 +285,7 @@ def is_sending_snapshot(core: Core) -> bool:
     return any(progress.snapshot is not None for progress in core.progress.values())
 
 
-def send_parts(core: Core, peer: str, progress: FollowerProgress, now: int) -> None:
+def send_snapshot_parts(core: Core, peer: str, progress: FollowerProgress, now: int) -> None:
     """Sends the next snapshot parts to a follower, as many as the window allows, including parts that were lost.
 
     A transfer starts with a query for the follower's offset, because another leader may have sent it some parts of the
@@ -294,9 +302,9 @@ def send_parts(core: Core, peer: str, progress: FollowerProgress, now: int) -> N
     if progress.offset < frames:
         end = min(progress.offset + core.limits.snapshot_window, frames)
     else:
-        end = frames + 1  # The part with the number `frames` is the query.
+        end = frames + 1  # Part number `frames` carries no data, and asks the follower for its offset.
     for part in range(progress.next_part, end):
-        message = InstallSnapshot(core.term, core.id, progress.snapshot, part, b"", *leader_identity(core))
+        message = InstallSnapshot(core.term, core.id, progress.snapshot, part, b"", *get_incarnation_and_origin(core))
         core.effects.append(Send(peer, message, core.candidacy_persist))
     if progress.next_part < end:
         progress.next_part = end

@@ -34,7 +34,8 @@ class SortedStore(dict[str, Value]):
     def __init__(self, items: Mapping[str, Value] | None = None) -> None:
         super().__init__()
         self.response_bytes = 0  # the total size of all values returned to commands, as a measure of their cost
-        # Invariant: every key of the dict and every tombstone is in exactly one run or in `_unsorted_keys`.
+        # A run is a sorted list of keys. Invariant: every key of the dict and every tombstone is in exactly one run or
+        # in `_unsorted_keys`.
         self._runs: list[list[str]] = []
         self._unsorted_keys: list[str] = []
         self._tombstones: dict[str, None] = {}  # removed keys that are still in the index
@@ -82,12 +83,12 @@ class SortedStore(dict[str, Value]):
             find_position = bisect_right
         tails = []
         for run in (*self._runs, self._unsorted_keys):
-            # Index the run lazily, because slicing would copy the rest of it.
+            # Read the sorted keys by index, because a slice would copy all remaining keys.
             tails.append(map(run.__getitem__, range(find_position(run, start), len(run))))
         return (key for key in merge(*tails) if key not in self._tombstones)
 
     def _add_run(self, run: list[str]) -> None:
-        """Appends a sorted run. Then merges the last two runs for as long as the last is about as long or longer."""
+        """Adds a sorted list of keys to the index, and merges it with earlier lists that are not much longer."""
         runs = self._runs
         runs.append(run)
         max_bits = MAX_MERGED_RUN_KEYS.bit_length()
@@ -97,7 +98,7 @@ class SortedStore(dict[str, Value]):
             runs[-1].sort()  # list.sort detects the two sorted halves and merges them in linear time
 
     def _purge_tombstones(self) -> None:
-        """Drops the removed keys among the next KEYS_PER_PURGE keys of the runs."""
+        """Examines the next KEYS_PER_PURGE keys of the sorted index, and drops those that were deleted."""
         run_number, start = self._purge_cursor
         budget = KEYS_PER_PURGE
         for _ in range(len(self._runs)):

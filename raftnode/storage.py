@@ -1,9 +1,9 @@
 """The data directory: a segmented write-ahead log, the snapshot that it continues from, and recovery after a restart.
 
 The segments, named `log-<number of the first record>.wal`, hold all the persistent state of the Raft paper's figure 2
-as checksummed records (`records.py`). The first record of a segment is a header with the format, the node, the cluster
-and the current hard state. Every other record holds a MessagePack list of the Persist effects that were made durable
-together. This design has the following consequences:
+as checksummed records (`checksummed_records.py`). The first record of a segment is a header with the format, the node,
+the cluster and the current hard state. Every other record holds a MessagePack list of the Persist effects that were
+made durable together. This design has the following consequences:
 
 - The hard state and the entries share a record. There is no write order between two files to get wrong, and a crash
   cannot separate a truncation from the entries that replace the truncated ones.
@@ -31,9 +31,7 @@ from dataclasses import dataclass, field
 import msgspec
 from crc32c import crc32c
 
-from .files import Files
-from .messages import NO_LOG, Base, Entry, HardState, Limits, Loaded, Persist
-from .records import (
+from .checksummed_records import (
     NO_RECORD,
     DamagedError,
     ForeignError,
@@ -44,6 +42,8 @@ from .records import (
     iterate_records,
     read_record,
 )
+from .files import Files
+from .messages import NO_LOG, Base, Entry, HardState, Limits, Loaded, Persist
 from .snapshot_file import FORMAT, SnapshotFiles, is_snapshot
 
 __all__ = ["FORMAT", "DamagedError", "ForeignError", "StorageError", "is_snapshot"]
@@ -51,13 +51,16 @@ __all__ = ["FORMAT", "DamagedError", "ForeignError", "StorageError", "is_snapsho
 MAGIC = b"RAFT-WAL"
 TEMPORARY_SUFFIX = ".new"  # marks a file that is still being written
 STARTS_FILE = "starts"  # holds the number of times that the node was started
-PATIENCE_FILE = "patience"  # holds how long the node promised to withhold its vote; exists only with leases
-OVERRULED_FILE = "overruled"  # exists only if the node must not start on this directory, and holds the reason
-NO_ENTRY = 1 << 62  # an index above all real ones
+# This file exists only with leases. It holds the longest time for which the node has promised not to vote.
+PATIENCE_FILE = "patience"
+# This file is created if a leader contradicts an entry that this node has committed. It holds the error message, and
+# the node refuses to start while it exists.
+OVERRULED_FILE = "overruled"
+NO_ENTRY = 1 << 62  # a sentinel that is greater than every log index
 DATA_LOSS_ADVICE = (
     "what this node has promised is lost; bring it back under another id, with an empty directory and --join"
 )
-_StoredPersist = tuple[int, int, str, int, tuple[Entry, ...], Base, bool]  # see `encode_batch`
+_StoredPersist = tuple[int, int, str, int, tuple[Entry, ...], Base, bool]  # one Persist effect, as written to disk
 # Matches the start of an encoded batch: a MessagePack array whose first element is an array of seven fields.
 BATCH_START_PATTERN = rb"[\x91-\x9f]\x97|\xdc..\x97|\xdd....\x97"
 
@@ -87,7 +90,7 @@ class Recovered(msgspec.Struct, frozen=True):
     hard_state: HardState
     entries: tuple[Entry, ...]
     torn: TornTail | None
-    starts: int  # counts the starts on this directory from 1; it also seeds the election timeouts
+    starts: int  # how often a node has started on this directory; it also seeds the election timeouts
     base: Base = NO_LOG
     loaded: Loaded | None = None  # the snapshot, if there is one
     incarnation: int = 0  # the id that the directory was given when it was created, or 0 if it has none
@@ -104,23 +107,23 @@ class _SegmentHeader(msgspec.Struct, frozen=True):
     term: int = 0  # `term` and `vote` are the hard state at the start of the segment
     vote: str = ""
     incarnation: int = 0  # identifies the directory: a node that lost its persistent state is a different node
-    salt: int = 0  # salts the checksums of all records except headers (`records.py`)
+    salt: int = 0  # salts the checksums of all records except headers (`checksummed_records.py`)
 
 
 # --- Decisions that a planted bug can replace -------------------------------------------------------------------------
 
 
-def keep_hard_state(last: HardState) -> HardState:
+def restore_term_and_vote(last: HardState) -> HardState:
     """Restores both the term and the vote after a restart (figure 2, "persistent state on all servers")."""
     return last
 
 
-def always_sync(_batch: Sequence[Persist]) -> bool:
+def always_require_fsync(_batch: Sequence[Persist]) -> bool:
     """Requires an fsync for every batch, whether it holds a term, a vote, an entry or a truncation."""
     return True
 
 
-def use_one_record(batch: Sequence[Persist], _last: HardState) -> Sequence[Sequence[Persist]]:
+def put_batch_in_one_record(batch: Sequence[Persist], _last: HardState) -> Sequence[Sequence[Persist]]:
     """Puts the entire batch into one record, so that no part of the batch can be durable without the rest."""
     return (batch,)
 
@@ -133,17 +136,17 @@ def raise_sync_error(error: OSError, _retry: Callable[[], None]) -> None:
     raise error
 
 
-def is_torn(next_valid_offset: int | None) -> bool:
-    """Checks whether a bad record is a torn write. A crash can tear only the last record, so none may follow."""
+def is_torn_write(next_valid_offset: int | None) -> bool:
+    """Checks whether a corrupt record is a torn write, which is possible only if no valid record follows it."""
     return next_valid_offset is None
 
 
-def truncate_at_tear(valid_size: int, _file_size: int) -> int:
-    """Returns the new size of a torn file. The bad bytes must go, because recovery never reads past a bad record."""
+def file_size_without_torn_tail(valid_size: int, _file_size: int) -> int:
+    """Returns the file size that removes a torn write. Recovery would never read records appended after one."""
     return valid_size
 
 
-def replace_tail(entries: list[Entry], first: int, new_entries: tuple[Entry, ...]) -> None:
+def replace_log_tail(entries: list[Entry], first: int, new_entries: tuple[Entry, ...]) -> None:
     """Replaces all entries from position `first` (counted from 1) on, so that truncated entries cannot reappear."""
     entries[first - 1 :] = new_entries
 
@@ -160,14 +163,14 @@ def sync_after_recovery(files: Files, handle: int) -> None:
 class Storage:
     """The storage decisions, each defaulting to the correct function above. A planted bug replaces one of them."""
 
-    recover_hard_state: Callable[[HardState], HardState] = keep_hard_state
-    must_sync: Callable[[Sequence[Persist]], bool] = always_sync
-    split_into_records: Callable[[Sequence[Persist], HardState], Sequence[Sequence[Persist]]] = use_one_record
+    recover_hard_state: Callable[[HardState], HardState] = restore_term_and_vote
+    must_sync: Callable[[Sequence[Persist]], bool] = always_require_fsync
+    split_into_records: Callable[[Sequence[Persist], HardState], Sequence[Sequence[Persist]]] = put_batch_in_one_record
     after_failed_sync: Callable[[OSError, Callable[[], None]], None] = raise_sync_error
     is_intact: Callable[[int, int], bool] = checksums_match
-    is_torn: Callable[[int | None], bool] = is_torn
-    size_after_tear: Callable[[int, int], int] = truncate_at_tear
-    replace_entries: Callable[[list[Entry], int, tuple[Entry, ...]], None] = replace_tail
+    is_torn_write: Callable[[int | None], bool] = is_torn_write
+    size_after_tear: Callable[[int, int], int] = file_size_without_torn_tail
+    replace_entries: Callable[[list[Entry], int, tuple[Entry, ...]], None] = replace_log_tail
     after_recovery: Callable[[Files, int], None] = sync_after_recovery
 
 
@@ -202,7 +205,7 @@ def encode_batch(batch: Sequence[Persist]) -> bytes:
     )
 
 
-def encode_header(previous_checksum: int, header: _SegmentHeader) -> tuple[bytes, int]:
+def encode_segment_header(previous_checksum: int, header: _SegmentHeader) -> tuple[bytes, int]:
     """Returns the first bytes of a segment, and the checksum that the next record must chain to."""
     record, checksum = encode_record(previous_checksum, _encoder.encode(header))
     return MAGIC + record, checksum
@@ -227,11 +230,12 @@ class _Replay:
     hard_state: HardState = HardState(0, "")  # noqa: RUF009 - a frozen struct, not shared state
     base: Base | None = None  # the entry before `entries[0]`; None until a record touches the log
     entries: list[Entry] = field(default_factory=list)
-    record_count: int = 0  # includes the records of deleted segments
+    record_count: int = 0  # the number of records so far, including those in deleted segments
     checksum: int = NO_RECORD  # the checksum of the last valid record
     valid_size: int = 0  # the current file is valid up to this offset
     segments: list[Segment] = field(default_factory=list)
-    gap_message: str = ""  # locates the record of `entries[0]`, in case the entries before it turn out to be missing
+    # This names the file and offset of `entries[0]`, for the error message if earlier entries are missing.
+    gap_message: str = ""
 
 
 def _replay_header(storage: Storage, replay: _Replay, data: memoryview, path: str) -> None:
@@ -310,7 +314,7 @@ def _replay_segment(
 
 
 def _require_torn_tail(storage: Storage, replay: _Replay, data: memoryview, path: str, *, is_newest: bool) -> None:
-    """Raises DamagedError unless the bad bytes can be the last write to the log."""
+    """Raises DamagedError unless the corrupt bytes are at the very end of the log, where a crash can tear a write."""
     valid_offset = find_valid_record(
         storage.is_intact, data, replay.valid_size, BATCH_START_PATTERN, replay.header.salt
     )
@@ -318,7 +322,7 @@ def _require_torn_tail(storage: Storage, replay: _Replay, data: memoryview, path
     if valid_offset is None and not is_newest:
         valid_offset = len(data)
         evidence = "another segment follows"
-    if not storage.is_torn(valid_offset):
+    if not storage.is_torn_write(valid_offset):
         raise DamagedError(
             f"{path} is damaged at byte {replay.valid_size}: no record there goes on from the one before, "
             f"but {evidence}, so this is no write that a crash cut short: {DATA_LOSS_ADVICE}",
@@ -339,7 +343,7 @@ def _replay_segments(
         if files.exists(f"{directory}/{STARTS_FILE}"):  # this file is only written after the first segment
             raise DamagedError(f"{directory} was in use before and has no log: {DATA_LOSS_ADVICE}")
         names = [FIRST_SEGMENT_NAME]
-        _write_atomically(files, directory, FIRST_SEGMENT_NAME, encode_header(NO_RECORD, replay.header)[0])
+        _write_atomically(files, directory, FIRST_SEGMENT_NAME, encode_segment_header(NO_RECORD, replay.header)[0])
     for name in names:
         path = f"{directory}/{name}"
         data = memoryview(files.read(path))
@@ -390,10 +394,10 @@ class WriteAheadLog:
     newest_segment_bytes: int
     last_index: int
     segments: list[Segment]  # the segments on disk, oldest first; never empty
-    hard_state: HardState  # the last one written
+    hard_state: HardState  # the term and vote that were written last
     segment_bytes: int = Limits().segment_bytes  # the size at which a new segment starts
     syncs: int = 0
-    bytes_written: int = 0  # since the log was opened
+    bytes_written: int = 0  # the number of bytes appended since the log was opened
 
     def write(self, batch: Sequence[Persist]) -> None:
         """Makes Persist effects durable with one record, one write and one fsync. An OSError is fatal."""
@@ -432,7 +436,7 @@ class WriteAheadLog:
         number = self.last_record + 1
         state = self.hard_state
         self.header = msgspec.structs.replace(self.header, record=number, term=state.term, vote=state.vote)
-        content, checksum = encode_header(self.last_checksum, self.header)
+        content, checksum = encode_segment_header(self.last_checksum, self.header)
         _write_atomically(self.files, self.directory, segment_name(number), content)
         self.files.close(self.handle)
         self.handle = self.files.open(f"{self.directory}/{segment_name(number)}")
@@ -475,7 +479,7 @@ def _write_atomically(files: Files, directory: str, name: str, content: bytes) -
 
 
 def _increment_start_count(files: Files, directory: str, *, is_log_empty: bool) -> int:
-    """Records this start and returns its number.
+    """Increments the node's start counter on disk, and returns the new value.
 
     A number must never be reused, or a reply meant for an earlier process could be accepted by this one. So the file
     may be missing only while the log is empty.
@@ -486,7 +490,7 @@ def _increment_start_count(files: Files, directory: str, *, is_log_empty: bool) 
     return starts
 
 
-def _record_patience(files: Files, directory: str, patience_ns: int) -> int:
+def _record_no_vote_period(files: Files, directory: str, patience_ns: int) -> int:
     """Stores and returns the longest time for which the node has ever promised to withhold its vote.
 
     The previous process may have run with other options and exited only a moment ago. A leader that serves reads under
@@ -499,16 +503,16 @@ def _record_patience(files: Files, directory: str, patience_ns: int) -> int:
     return max(patience_ns, stored_ns)
 
 
-def mark_overruled(files: Files, directory: str, reason: str) -> None:
-    """Prevents further starts on this directory, after a leader has contradicted one of its committed entries.
+def mark_committed_entry_conflict(files: Files, directory: str, reason: str) -> None:
+    """Writes a marker file that keeps the node from starting, after a leader has contradicted a committed entry.
 
     The commit index is not persistent, so a restarted node would let the leader overwrite those entries.
     """
     _write_atomically(files, directory, OVERRULED_FILE, reason.encode())
 
 
-def _require_not_overruled(files: Files, directory: str) -> None:
-    """Raises DamagedError if `mark_overruled` was called for this directory."""
+def _require_no_committed_entry_conflict(files: Files, directory: str) -> None:
+    """Raises DamagedError if a marker file says that a leader contradicted one of this node's committed entries."""
     path = f"{directory}/{OVERRULED_FILE}"
     if files.exists(path):
         reason = files.read(path).decode(errors="replace")
@@ -519,7 +523,10 @@ def _require_not_overruled(files: Files, directory: str) -> None:
 
 
 def _read_number(files: Files, path: str, description: str, *, may_be_missing: bool) -> int:
-    """Reads a file written by `_encode_number`, or returns 0 if it is missing and may be. Raises DamagedError."""
+    """Reads a checksummed number from a file. Returns 0 for a missing file if allowed, else raises DamagedError.
+
+    A corrupt file also raises DamagedError.
+    """
     text = b""
     if files.exists(path):
         text = files.read(path)
@@ -546,7 +553,7 @@ def _prepare_directory(files: Files, directory: str) -> None:
         files.lock(f"{directory}/lock")
     except BlockingIOError as error:
         raise ForeignError(f"{directory} is in use by another process that still runs") from error
-    _require_not_overruled(files, directory)
+    _require_no_committed_entry_conflict(files, directory)
     # A killed process may have renamed a file without syncing the directory, and this process will rely on that name.
     files.sync_directory(directory)
     for name in files.names(directory):
@@ -608,7 +615,7 @@ def open_log(
         segment_bytes=segment_bytes,
     )
     starts = _increment_start_count(files, directory, is_log_empty=replay.record_count == 1)
-    promised_ns = _record_patience(files, directory, patience)
+    promised_ns = _record_no_vote_period(files, directory, patience)
     hard_state = storage.recover_hard_state(replay.hard_state)
     return log, Recovered(
         hard_state, tuple(replay.entries), torn, starts, base, loaded, replay.header.incarnation, promised_ns

@@ -129,7 +129,8 @@ class SnapshotWriterThread(_StorageThread[SaveSnapshot | KeepSnapshot]):
 
     def _process_queue(self) -> None:
         while True:
-            # The effect holds the entire state. Keeping no variable for it frees that memory while the thread waits.
+            # A snapshot task holds the entire store. It is not assigned to a variable, so its memory is freed while the
+            # thread waits for the next task.
             self._write_snapshot(self._queue.get())
 
     def _write_snapshot(self, effect: SaveSnapshot | KeepSnapshot) -> None:

@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping, Sequence
 from msgspec import structs
 
 from .answers import HONEST, Asked, HttpAnswer, error_response
-from .bug import SECOND, SLOW_REPLICATION, SLOW_STEP_DOWN, breaks, caught_by, planted, seen_in
+from .bug_decorators import SECOND, SLOW_REPLICATION, SLOW_STEP_DOWN, breaks, caught_by, planted, similar_public_bugs
 from .configuration import IndexedConfiguration
 from .files import Files
 from .machine import KEY_VALUE, Session, State, cached_answer, evaluate_condition, json_equal, restore_state
@@ -41,8 +41,8 @@ FREQUENT_SNAPSHOTS = Limits(snapshot_entries=20, kept_entries=2)
 
 @breaks("only committed entries are applied (paper 5.3, figure 2)")
 @caught_by("register and append: a leader answers with an entry that no other node has, and is then cut off or killed")
-@seen_in('"aborted reads" in Jepsen\'s analysis of Redis-Raft 1b3fbf6')
-@planted(34, RAFT.may_apply_to, bare=True)
+@similar_public_bugs('"aborted reads" in Jepsen\'s analysis of Redis-Raft 1b3fbf6')
+@planted(34, RAFT.last_index_to_apply, bare=True)
 def applies_on_append(_commit: int, last: int) -> int:
     """Applies entries, and replies to their clients, before they are committed."""
     return last
@@ -50,16 +50,16 @@ def applies_on_append(_commit: int, last: int) -> int:
 
 @breaks("every committed entry is applied, in the order of the log (paper 5.3, figure 3)")
 @caught_by("same-state: several entries are committed at once")
-@seen_in("RedisLabs/raft ef59632 (similar)")
+@similar_public_bugs("RedisLabs/raft ef59632 (similar)")
 @planted(35, RAFT.indexes_to_apply)
 def apply_skips_one(applied: int, end: int) -> Sequence[int]:
-    """Leaves the last entry of a batch for the next batch, which starts after that entry."""
+    """Skips the last entry when several entries are committed at once, so that entry is never applied."""
     return range(applied + 1, max(end, applied + 2))
 
 
 @breaks("all nodes apply the same entries in the same order (paper 5.3, figure 3)")
 @caught_by("same-state: one node commits several entries at once, another one by one")
-@seen_in("rqlite/rqlite#536, etcd-io/etcd#14571")
+@similar_public_bugs("rqlite/rqlite#536, etcd-io/etcd#14571")
 @planted(36, RAFT.indexes_to_apply)
 def nondeterministic_apply(applied: int, end: int) -> Sequence[int]:
     """Applies entries that are committed together in reverse, so the order differs between nodes."""
@@ -68,7 +68,7 @@ def nondeterministic_apply(applied: int, end: int) -> Sequence[int]:
 
 @breaks("a repeated request is applied once, and gets the first answer again (paper 8, thesis 6.3)")
 @caught_by("append: an answer is lost, the client repeats its request, and the element is in the list twice")
-@seen_in("ktoso/akka-raft#64")
+@similar_public_bugs("ktoso/akka-raft#64")
 @planted(37, KEY_VALUE.cached_answer, SLOW_STEP_DOWN, bare=True)
 def no_dedup(_session: Session, _sequence: int, _proposed: bool) -> Answer | None:
     """Applies a retried request again."""
@@ -85,10 +85,10 @@ def dedup_at_propose(session: Session, sequence: int, proposed: bool) -> Answer 
 
 @breaks("which session expires depends only on the log, not on what one node has seen (thesis 6.3)")
 @caught_by("same-state, exactly-once: a client sends a request while another client opens a session")
-@seen_in("atomix/atomix#982: there, each node expired sessions by its own clock; here, by counting uses")
-@planted(40, KEY_VALUE.peek_session, Limits(sessions=4))
+@similar_public_bugs("atomix/atomix#982: there, each node expired sessions by its own clock; here, by counting uses")
+@planted(40, KEY_VALUE.get_session_without_touching, Limits(sessions=4))
 def session_expiry_by_own_use(sessions: dict[str, Session], name: str) -> Session | None:
-    """Treats a lookup as a use in the LRU session table, although only the leader looks sessions up in advance."""
+    """Marks a session as recently used when only the leader looks it up, so replicas expire different sessions."""
     session = sessions.pop(name, None)
     if session is not None:
         sessions[name] = session
@@ -97,7 +97,7 @@ def session_expiry_by_own_use(sessions: dict[str, Session], name: str) -> Sessio
 
 @breaks("which sessions expire depends only on the log, not on the options of one node (thesis 6.3)")
 @caught_by("same-state: one node was started with a lower limit of sessions than the others")
-@seen_in("a former bug of the built-in Raft store")
+@similar_public_bugs("a former bug of the built-in Raft store")
 @planted(0, KEY_VALUE.session_limit)
 def sessions_by_own_limit(_entry_limit: int, local_limit: int) -> int:
     """Takes the session limit from each node's own options."""
@@ -108,8 +108,8 @@ def sessions_by_own_limit(_entry_limit: int, local_limit: int) -> int:
 @caught_by(
     "exactly-once, append: there are more clients than the session table can hold, and one repeats a request late"
 )
-@seen_in("apache/iggy#3934")
-@planted(41, KEY_VALUE.recreate_session, Limits(sessions=4))
+@similar_public_bugs("apache/iggy#3934")
+@planted(41, KEY_VALUE.recreate_expired_session, Limits(sessions=4))
 def evicted_fence() -> Session | None:
     """Treats a client whose session has expired as a new client, so its retry is applied again."""
     return Session()
@@ -122,16 +122,18 @@ def evicted_fence() -> Session | None:
     "before a leader answers a read, a majority must confirm by a round of heartbeats that it still leads (thesis 6.4)"
 )
 @caught_by("register and append: a leader that is cut off returns values that have been overwritten on the other side")
-@seen_in("hashicorp/raft#359, jgroups-extras/jgroups-raft#208")
+@similar_public_bugs("hashicorp/raft#359, jgroups-extras/jgroups-raft#208")
 @planted(26, RAFT.is_read_confirmed, SLOW_STEP_DOWN, bare=True)
-def read_without_quorum(_quorum: Quorum, _halves: VoterSets, _rounds: Mapping[str, int], _required_round: int) -> bool:
+def read_without_quorum(
+    _quorum: Quorum, _voter_sets: VoterSets, _rounds: Mapping[str, int], _required_round: int
+) -> bool:
     """Serves reads from the leader's state without confirming that it is still the leader."""
     return True
 
 
 @breaks("a leader answers reads only after an entry of its own term is committed (thesis 6.4, step 1)")
 @caught_by("read-safety: a client reads right after an election")
-@seen_in("etcd-io/etcd#7331, RedisLabs/redisraft#22, tikv/tikv#9239")
+@similar_public_bugs("etcd-io/etcd#7331, RedisLabs/redisraft#22, tikv/tikv#9239")
 @planted(27, RAFT.read_index, SLOW_REPLICATION)
 def read_before_noop(commit: int, _first_of_term: int) -> int:
     """Reads at a new leader's commit index, which may precede writes that have already completed."""
@@ -140,7 +142,7 @@ def read_before_noop(commit: int, _first_of_term: int) -> int:
 
 @breaks("a read is confirmed only by heartbeats that were sent after it arrived (thesis 6.4, step 3)")
 @caught_by("read-safety: replies to older heartbeats arrive after another leader was elected")
-@seen_in("etcd-io/etcd#20418, #21399, etcd-io/raft#397")
+@similar_public_bugs("etcd-io/etcd#20418, #21399, etcd-io/raft#397")
 @planted(28, RAFT.is_read_confirmed, SLOW_STEP_DOWN)
 def read_round_reused(quorum: Quorum, voter_sets: VoterSets, rounds: Mapping[str, int], required_round: int) -> bool:
     """Confirms a read with replies to heartbeats that were sent before the read arrived."""
@@ -149,7 +151,7 @@ def read_round_reused(quorum: Quorum, voter_sets: VoterSets, rounds: Mapping[str
 
 @breaks("a follower answers only after it has applied the log up to the read's index (thesis 6.4, step 4)")
 @caught_by("register and append: a follower that lags behind returns an old value")
-@seen_in("tikv/tikv#6340 (similar)")
+@similar_public_bugs("tikv/tikv#6340 (similar)")
 @planted(29, RAFT.is_read_ready, SLOW_REPLICATION, bare=True)
 def follower_read_no_wait(_applied: int, _index: int) -> bool:
     """Serves a read on a follower before it has applied the log up to the read's index."""
@@ -161,7 +163,7 @@ def follower_read_no_wait(_applied: int, _index: int) -> bool:
     "append: a deposed leader acknowledges writes when other entries are committed at their indexes, and the writes "
     "are lost"
 )
-@seen_in("redpanda-data/redpanda#3003")
+@similar_public_bugs("redpanda-data/redpanda#3003")
 @planted(42, RAFT.same_entry, SLOW_STEP_DOWN, bare=True)
 def reply_by_index(_waiter_term: int, _entry_term: int) -> bool:
     """Replies to a client with the result of whichever entry was applied at its index."""
@@ -173,7 +175,7 @@ def reply_by_index(_waiter_term: int, _entry_term: int) -> bool:
     "info)"
 )
 @caught_by("register and append: a write that was answered as failed is read later")
-@seen_in("sofastack/sofa-jraft#1071")
+@similar_public_bugs("sofastack/sofa-jraft#1071")
 @planted(64, HONEST.timed_out, Limits(check_quorum=8 * SECOND, request_timeout=SECOND // 5), bare=True)
 def timeout_says_no(asked: Asked) -> HttpAnswer:
     """Reports a request that was not committed in time as a definite failure."""
@@ -183,8 +185,8 @@ def timeout_says_no(asked: Asked) -> HttpAnswer:
 
 @breaks("the next leader may commit what a deposed one has not, so its outcome is unknown, not failed (paper 5.4.2)")
 @caught_by("exactly-once, append: a leader steps down while other nodes already have its uncommitted writes")
-@seen_in("hashicorp/raft: users understand ErrLeadershipLost in this way")
-@planted(65, RAFT.outcome_on_step_down)
+@similar_public_bugs("hashicorp/raft: users understand ErrLeadershipLost in this way")
+@planted(65, RAFT.pending_write_outcome_on_step_down)
 def step_down_says_no() -> Outcome | None:
     """Reports all uncommitted writes of a deposed leader as failed, although the next leader may commit them."""
     return Overwritten()
@@ -205,7 +207,7 @@ def cas_before_log(command: Command, get_value: Callable[[str], Value]) -> Comma
 
 @breaks("a transaction's conditions are checked when it is applied, in the order of the log (paper 5.3)")
 @caught_by("exactly-once: two withdrawals succeed although the account holds enough for only one; no fault is needed")
-@seen_in("the classic bank example: both checks pass, and money comes from nothing")
+@similar_public_bugs("the classic bank example: both checks pass, and money comes from nothing")
 @planted(68, RAFT.admit)
 def bank_check_before_log(command: Command, get_value: Callable[[str], Value]) -> Command | Answer:
     """Evaluates a transaction's conditions on the leader's current state, and logs only its operations."""
@@ -238,16 +240,16 @@ def txn_in_two_entries(entry: Entry) -> tuple[Entry, ...]:
 
 @breaks("entries that a snapshot includes are not applied again (paper figure 13, step 8)")
 @caught_by("same-state: a node restarts with a snapshot; append: an element is in its list twice")
-@seen_in("etcd-io/etcd#13766, #11935")
-@planted(33, RAFT.applied_after_restore, Limits(snapshot_entries=20, kept_entries=20))
+@similar_public_bugs("etcd-io/etcd#13766, #11935")
+@planted(33, RAFT.applied_index_after_restore, Limits(snapshot_entries=20, kept_entries=20))
 def double_apply_after_restart(last_included: int) -> int:
-    """Resumes after a restart with the snapshot's last included entry, and not with the entry after it."""
+    """Applies the snapshot's last entry a second time after a restart."""
     return max(last_included - 1, 0)
 
 
 @breaks("the session table is part of the state that a snapshot holds (thesis 6.3, 5.1)")
 @caught_by("same-state: a node restarts with a snapshot, or gets one")
-@seen_in("rabbitmq/ra#145 (similar)")
+@similar_public_bugs("rabbitmq/ra#145 (similar)")
 @planted(39, KEY_VALUE.save_sessions, FREQUENT_SNAPSHOTS)
 def sessions_not_in_snapshot(_sessions: dict[str, Session]) -> dict[str, SavedSession]:
     """Leaves the session table out of the snapshot."""
@@ -256,7 +258,7 @@ def sessions_not_in_snapshot(_sessions: dict[str, Session]) -> dict[str, SavedSe
 
 @breaks("a snapshot includes the latest configuration up to its last index (paper section 7)")
 @caught_by("configuration-in-force: a node restarts with a snapshot, or gets one")
-@seen_in("moby/swarmkit#238, async-raft/async-raft#133")
+@similar_public_bugs("moby/swarmkit#238, async-raft/async-raft#133")
 @planted(43, RAFT.snapshot_configuration, FREQUENT_SNAPSHOTS)
 def snapshot_without_config(
     _configurations: Sequence[IndexedConfiguration], _last_included: int
@@ -267,7 +269,7 @@ def snapshot_without_config(
 
 @breaks("a snapshot replaces the whole state (paper figure 13, step 8)")
 @caught_by("same-state: a key is deleted or a session expires while a follower lags, which then gets a snapshot")
-@seen_in("jgroups-extras/jgroups-raft#301")
+@similar_public_bugs("jgroups-extras/jgroups-raft#301")
 @planted(44, KEY_VALUE.restore_state, Limits(snapshot_entries=20, kept_entries=2, sessions=2))
 def snapshot_merged(current: State, data: dict[str, Value], sessions: dict[str, SavedSession]) -> State:
     """Merges a snapshot into the current state, so deleted keys and expired sessions survive."""
@@ -277,8 +279,8 @@ def snapshot_merged(current: State, data: dict[str, Value], sessions: dict[str, 
 
 @breaks("a node ignores a snapshot that is older than its own state (paper section 7)")
 @caught_by("monotonic, state-machine-safety: a part of a snapshot arrives late, or twice")
-@seen_in("eBay/NuRaft#407, Alluxio/alluxio#12179")
-@planted(45, RAFT.should_install, FREQUENT_SNAPSHOTS)
+@similar_public_bugs("eBay/NuRaft#407, Alluxio/alluxio#12179")
+@planted(45, RAFT.should_install_snapshot, FREQUENT_SNAPSHOTS)
 def installs_older_snapshot(_last_included: int, _commit: int) -> bool:
     """Installs any snapshot, however old it is."""
     return True
@@ -289,8 +291,8 @@ def installs_older_snapshot(_last_included: int, _commit: int) -> bool:
     "13, steps 6 and 7)"
 )
 @caught_by("state-machine-safety: a deposed leader with many uncommitted entries gets a snapshot")
-@seen_in("scylladb/scylladb#9965")
-@planted(46, RAFT.keeps_log_suffix, FREQUENT_SNAPSHOTS)
+@similar_public_bugs("scylladb/scylladb#9965")
+@planted(46, RAFT.should_keep_log_after_snapshot, FREQUENT_SNAPSHOTS)
 def snapshot_keeps_bad_suffix(local_term: int | None, _snapshot_term: int) -> bool:
     """Keeps the log after the snapshot's last index, even if the entry at that index conflicts."""
     return local_term is not None
@@ -298,7 +300,7 @@ def snapshot_keeps_bad_suffix(local_term: int | None, _snapshot_term: int) -> bo
 
 @breaks("a snapshot is put together only from its own parts (paper figure 13, thesis 5.1)")
 @caught_by("same-state: a transfer breaks off, and a new leader continues it, or a newer snapshot")
-@seen_in("etcd-io/etcd#18055 (similar)")
+@similar_public_bugs("etcd-io/etcd#18055 (similar)")
 @planted(47, RAFT.is_same_snapshot, Limits(snapshot_entries=10, kept_entries=0, snapshot_part=1))
 def snapshot_chunks_mixed(_one: str, _other: str) -> bool:
     """Assembles parts by their offset alone, even if they belong to different snapshots."""
@@ -307,8 +309,8 @@ def snapshot_chunks_mixed(_one: str, _other: str) -> bool:
 
 @breaks("entries are removed from the log only after the snapshot is on stable storage (paper section 7)")
 @caught_by("recovery: the process dies while it writes a snapshot, and its log is gone")
-@seen_in("ClickHouse/ClickHouse#111339, hashicorp/consul#3362")
-@planted(48, RAFT.may_compact_to, Limits(snapshot_entries=10, kept_entries=0, segment_bytes=1))
+@similar_public_bugs("ClickHouse/ClickHouse#111339, hashicorp/consul#3362")
+@planted(48, RAFT.last_index_to_compact, Limits(snapshot_entries=10, kept_entries=0, segment_bytes=1))
 def compacts_before_durable(_durable: int, newest: int) -> int:
     """Compacts the log as soon as a snapshot is taken, while it is still being written."""
     return newest
@@ -321,7 +323,7 @@ def compacts_before_durable(_durable: int, newest: int) -> int:
     "votes and acknowledged entries are on stable storage, not in the page cache (paper figure 2, persistent state)"
 )
 @caught_by("promise-kept: a power cut loses what was acknowledged; killing the process does not show the bug")
-@seen_in("bakwc/PySyncObj#84, lni/dragonboat#201, robustmq/robustmq#2039")
+@similar_public_bugs("bakwc/PySyncObj#84, lni/dragonboat#201, robustmq/robustmq#2039")
 @planted(49, DURABLE.must_sync)
 def ack_before_fsync(_batch: Sequence[Persist]) -> bool:
     """Treats written data as durable while it is only in the page cache."""
@@ -330,7 +332,7 @@ def ack_before_fsync(_batch: Sequence[Persist]) -> bool:
 
 @breaks("an incomplete record that a crash left is ignored (paper figure 2, stable storage)")
 @caught_by("log-matching, or a node that cannot start: a power cut tears the last record")
-@seen_in("valkey-io/valkey#3951")
+@similar_public_bugs("valkey-io/valkey#3951")
 @planted(50, DURABLE.is_intact)
 def torn_tail_accepted(_computed: int, _stored: int) -> bool:
     """Ignores checksums, so a torn record is replayed."""
@@ -341,7 +343,7 @@ def torn_tail_accepted(_computed: int, _stored: int) -> bool:
 @caught_by(
     "a node that cannot start: a power cut tears the last record, and the node restarts, writes and restarts again"
 )
-@seen_in("pmcfadin/cqlite#1390, amelielabs/amelie#17")
+@similar_public_bugs("pmcfadin/cqlite#1390, amelielabs/amelie#17")
 @planted(51, DURABLE.size_after_tear)
 def appends_after_torn_tail(_good: int, size: int) -> int:
     """Skips a torn record but leaves it in the file, so new records are written after it."""
@@ -350,8 +352,8 @@ def appends_after_torn_tail(_good: int, size: int) -> int:
 
 @breaks("a node whose log is damaged must not start: it may have lost votes and acknowledged entries (paper figure 2)")
 @caught_by("promise-kept: a bit flips in an old record")
-@seen_in("samyama-ai/samyama-graph#1335 (the opposite)")
-@planted(52, DURABLE.is_torn)
+@similar_public_bugs("samyama-ai/samyama-graph#1335 (the opposite)")
+@planted(52, DURABLE.is_torn_write)
 def damage_read_as_end(_valid: int | None) -> bool:
     """Ends the log at the first corrupt record, even if valid records follow."""
     return True
@@ -382,7 +384,7 @@ def truncation_in_memory_only(entries: list[Entry], first: int, new: tuple[Entry
 
 @breaks("after a failed sync, the data may be gone, so the node must not try again (Rebello et al., ATC 2020)")
 @caught_by("promise-kept: a sync fails once, and the power is cut later")
-@seen_in('rostamlabs/rostam#94, PostgreSQL\'s "fsyncgate"')
+@similar_public_bugs('rostamlabs/rostam#94, PostgreSQL\'s "fsyncgate"')
 @planted(55, DURABLE.after_failed_sync)
 def fsync_retried(_error: OSError, sync: Callable[[], None]) -> None:
     """Retries a failed fsync. The retry succeeds, but the data that the first call lost is gone."""
@@ -391,7 +393,7 @@ def fsync_retried(_error: OSError, sync: Callable[[], None]) -> None:
 
 @breaks("a restarted node syncs the log that it finds before it relies on it (paper figure 2, stable storage)")
 @caught_by("promise-kept: a node is killed during a sync, restarts, and then loses its power")
-@seen_in("a former bug of the built-in Raft store")
+@similar_public_bugs("a former bug of the built-in Raft store")
 @planted(0, DURABLE.after_recovery)
 def recovered_not_synced(_files: Files, _handle: int) -> None:
     """Treats the recovered log as durable, although a killed process may have left it only in the page cache."""

@@ -1,8 +1,8 @@
 """Records the steps of one request at one node, for a client that sends `trace=true`.
 
 The core has no tracing code. While a traced request is open, the server passes each event, its effects and the core's
-new state to `record_step`, so tracing costs nothing at other times. All times come from the clock of the responding
-node: a follower's step has the time at which its acknowledgement arrived. This module only observes.
+new state to `record_core_step_in_traces`, so tracing costs nothing at other times. All times come from the clock of the
+responding node: a follower's step has the time at which its acknowledgement arrived. This module only observes.
 """
 
 from __future__ import annotations
@@ -47,10 +47,10 @@ class RequestTrace:
     received_at: int
     steps: list[Step] = field(default_factory=list)
     index: int = 0  # The index of a write's log entry, or 0 if it has none yet.
-    term: int = 0  # The term of that entry.
+    term: int = 0  # The term of the write's log entry.
     round: int = 0  # The heartbeat round that must confirm a read on the leader, or 0.
     ticket: int = 0  # The ticket of the ReadIndex request for a read on a follower, or 0.
-    leader: str = ""  # The node to which that request was sent.
+    leader: str = ""  # The leader to which the follower sent its ReadIndex request.
     # The ordered set of steps that `add_once` has added, as (kind of step, receiver or node).
     recorded: dict[tuple[str, str], None] = field(default_factory=dict)
 
@@ -73,8 +73,10 @@ class RequestTrace:
         return (*self.steps, Step("answered", self.node, now - self.received_at, status=status))
 
 
-def record_step(traces: Iterable[RequestTrace], core: Core, event: Event, effects: Sequence[Effect], now: int) -> None:
-    """Adds to each trace whatever the core's latest step did for its request."""
+def record_core_step_in_traces(
+    traces: Iterable[RequestTrace], core: Core, event: Event, effects: Sequence[Effect], now: int
+) -> None:
+    """Updates each open request trace after the Raft core has handled an event."""
     for trace in traces:
         elapsed_ns = now - trace.received_at
         if isinstance(trace.request.ask, Read | Scan):
@@ -190,7 +192,7 @@ def _trace_read(trace: RequestTrace, core: Core, event: Event, effects: Sequence
 
 
 def _locate_read(trace: RequestTrace, core: Core, elapsed_ns: int) -> None:
-    """Finds out whether the read waits for a heartbeat round on the leader, or for a ReadIndexReply on a follower."""
+    """Records in the trace whether the read waits for a heartbeat round (leader) or a ReadIndexReply (follower)."""
     token = trace.request.token
     for read in core.read_waits:
         if read.token == token:

@@ -56,7 +56,7 @@ class Load(Protocol):
         """Returns when to call `next_invocation` again, unless another worker becomes free before then."""
 
     def observe(self, op: Op) -> None:
-        """Receives a completion."""
+        """Receives a completed operation, so that later operations can depend on its result."""
 
     def final_ops(self) -> list[Op]:
         """Returns the reads of all keys that were used. They are invoked after all faults are healed."""

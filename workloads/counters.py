@@ -16,7 +16,7 @@ from splitbrain.workloads.workload import Workload
 READ_PROBABILITY = 0.3
 ACTIVE_KEYS = 3
 USES_PER_KEY = 80
-MAX_AMOUNT = 5  # small, because the checker has to work out which indeterminate additions a sum includes
+MAX_AMOUNT = 5  # Amounts are small, because the checker has to work out which indeterminate additions a sum includes.
 
 
 class AmountGenerator(KeyedGenerator):

@@ -48,4 +48,4 @@ class KeyedGenerator:
         return self._last_value
 
     def observe(self, op: Op) -> None:
-        """Ignores the completion. Subclasses override this if their operations depend on responses."""
+        """Does nothing. Subclasses override this if their operations depend on the results of earlier ones."""

@@ -15,9 +15,10 @@ from splitbrain.workloads.workload import Workload
 
 ACTIVE_KEYS = 5
 USES_PER_KEY = 60
-RELEASE_PROBABILITY = 0.5  # for a lock that is or may be held
-REACQUIRE_PROBABILITY = 0.4  # that an acquire of a held reentrant lock comes from its holder
-FINAL_HOLDER = 0  # The generator never uses this holder, because its values start at 1.
+RELEASE_PROBABILITY = 0.5  # the probability of releasing a lock that is or may be held
+REACQUIRE_PROBABILITY = 0.4  # the probability that the holder of a reentrant lock acquires it again
+# This holder acquires each lock at the end of a run. The generator never uses it, because its values start at 1.
+FINAL_HOLDER = 0
 
 
 class LockGenerator(KeyedGenerator):

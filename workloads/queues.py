@@ -13,14 +13,14 @@ from splitbrain.workloads.generator import DRAIN, Op
 from splitbrain.workloads.keys import KeyedGenerator
 from splitbrain.workloads.workload import Workload
 
-ACTIVE_KEYS = 6  # Concurrent removals from the same queue contend with each other.
+ACTIVE_KEYS = 6  # Several queues are used, because concurrent removals from one queue contend with each other.
 USES_PER_KEY = 60
 PUT_PROBABILITY = 0.55
 FIRST_OFFSET = 0  # A poll with an explicit offset returns everything from that offset on.
 
 
 class PileGenerator(KeyedGenerator):
-    """Generates insertions, whose function is named `puts`, and removals, whose function is named `takes`."""
+    """Generates insertions and removals. `puts` and `takes` name the two operations, such as "push" and "pop"."""
 
     def __init__(self, seed: int, workload: str, prefix: str, puts: str, takes: str) -> None:
         super().__init__(seed, workload, prefix, ACTIVE_KEYS, USES_PER_KEY)

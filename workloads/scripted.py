@@ -58,8 +58,9 @@ class ScriptedLoad:
         self._upcoming = sorted(operations, key=lambda planned: planned.at)[::-1]  # the next operation is last
         self._overdue: list[PlannedOp] = []
         self._timeouts = timeouts
-        self._lock_owners: dict[str, int] = {}  # key -> the process that acquired the lock
-        self._keys_and_values: dict[str, list[tuple[str, Any]]] = {}  # by workload
+        self._lock_owners: dict[str, int] = {}  # Maps each lock's key to the process that acquired the lock.
+        # This holds the key and value of every planned operation, grouped by workload.
+        self._keys_and_values: dict[str, list[tuple[str, Any]]] = {}
         for planned in operations:
             self._keys_and_values.setdefault(planned.workload, []).append((planned.key, planned.value))
 
@@ -69,7 +70,13 @@ class ScriptedLoad:
         for index, planned in enumerate(self._overdue):
             if planned.worker in free:
                 del self._overdue[index]
-                op = Op(planned.workload, planned.f, planned.key, planned.value, process=self._process_for(planned))
+                op = Op(
+                    planned.workload,
+                    planned.f,
+                    planned.key,
+                    planned.value,
+                    process=self._choose_invoking_process(planned),
+                )
                 if planned.deadline_ms and planned.attempt_ms:
                     return Invocation(op, planned.worker, planned.deadline_ms, planned.attempt_ms)
                 return Invocation(op, planned.worker, *self._timeouts.sample(planned.worker))
@@ -80,7 +87,7 @@ class ScriptedLoad:
             return NEVER
         return self._upcoming[-1].at
 
-    def _process_for(self, planned: PlannedOp) -> int:
+    def _choose_invoking_process(self, planned: PlannedOp) -> int:
         """Returns the process that has to invoke the operation.
 
         This matters for locks that only their owner can release. The owner may differ from the one in the recording

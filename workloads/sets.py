@@ -12,10 +12,10 @@ from splitbrain.workloads.generator import Op
 from splitbrain.workloads.keys import KeyedGenerator
 from splitbrain.workloads.workload import Workload
 
-READ_PROBABILITY = 0.5  # the same as in Maelstrom, whose users compare the number of messages per operation
+READ_PROBABILITY = 0.5  # This matches Maelstrom, so that users can compare the number of messages per operation.
 ACTIVE_KEYS = 3
 USES_PER_KEY = 300
-DISTINCT_ELEMENTS = 4  # in the `elements` workload
+DISTINCT_ELEMENTS = 4  # the number of different elements that the `elements` workload uses
 READ_PAUSE_NS_PER_ELEMENT = 15_000
 """A read returns the whole set, so large sets are read less often, regardless of the rate of operations."""
 

@@ -22,7 +22,7 @@ ACTIVE_KEYS = 6
 USES_PER_KEY = 80
 MAX_STEPS = 4
 UPDATE_PROBABILITY = 0.5
-MAX_FINAL_READS = 48  # per transaction
+MAX_FINAL_READS = 48  # the most keys that one transaction reads at the end of a run
 
 KEYS_PER_FORK_GROUP = 3
 READS_PER_FORK_GROUP = 8
@@ -35,32 +35,34 @@ Step = list[Any]
 """A micro-operation [function, key, value]. The value of a read is None until the response arrives."""
 
 
-def read_steps(keys: Iterable[str]) -> list[Step]:
+def build_read_micro_ops(keys: Iterable[str]) -> list[Step]:
     return [["r", key, None] for key in keys]
 
 
-def used_keys(transactions: Iterable[Sequence[Step]]) -> list[str]:
+def keys_used_by(transactions: Iterable[Sequence[Step]]) -> list[str]:
     """Returns the keys that the transactions use, in the order in which generators create them."""
     keys = dict.fromkeys(step[1] for steps in transactions for step in steps)
     return sorted(keys, key=lambda key: (len(key), key))
 
 
-def used_groups(transactions: Iterable[Sequence[Step]]) -> list[str]:
+def used_key_groups(transactions: Iterable[Sequence[Step]]) -> list[str]:
     """Returns the groups of keys that the transactions use. A key in a group is named `<group>-<suffix>`."""
-    return list(dict.fromkeys(key.rpartition("-")[0] for key in used_keys(transactions)))
+    return list(dict.fromkeys(key.rpartition("-")[0] for key in keys_used_by(transactions)))
 
 
-def batch_reads(keys: Sequence[str]) -> list[list[Step]]:
+def split_reads_into_transactions(keys: Sequence[str]) -> list[list[Step]]:
     """Returns the smallest number of transactions that read all the keys."""
-    return [read_steps(keys[start : start + MAX_FINAL_READS]) for start in range(0, len(keys), MAX_FINAL_READS)]
+    return [
+        build_read_micro_ops(keys[start : start + MAX_FINAL_READS]) for start in range(0, len(keys), MAX_FINAL_READS)
+    ]
 
 
-def fork_keys(groups: Iterable[str]) -> list[str]:
+def long_fork_group_keys(groups: Iterable[str]) -> list[str]:
     """Returns the keys of these groups of the `long-fork` workload."""
     return [f"{group}-{number}" for group in groups for number in range(KEYS_PER_FORK_GROUP)]
 
 
-def pair_keys(group: str) -> tuple[str, str]:
+def keys_of_pair(group: str) -> tuple[str, str]:
     """Returns the two keys of a group of the `multi` workload."""
     return f"{group}-a", f"{group}-b"
 
@@ -80,13 +82,13 @@ class TransactionGenerator(KeyedGenerator):
         key = self._next_key()
         if self._draw.random() >= UPDATE_PROBABILITY:
             return ["r", key, None]
-        # The function depends only on the key, so that a key is never used both as a list and as a register.
+        # The kind of update depends only on the key, so that a key is never used both as a list and as a register.
         function = self._update_functions[int(key[-1]) % len(self._update_functions)]
         return [function, key, self._new_value()]
 
 
 class ForkGenerator(KeyedGenerator):
-    """Works through groups of keys. One transaction writes each key, while other transactions read the whole group."""
+    """Generates `long-fork` transactions: each key of a group is written once, while others read the whole group."""
 
     def __init__(self, seed: int) -> None:
         super().__init__(seed, "long-fork", "f", KEYS_PER_FORK_GROUP, READS_PER_FORK_GROUP)
@@ -96,22 +98,22 @@ class ForkGenerator(KeyedGenerator):
     def next_op(self, now: int, free: int) -> Op | None:
         if not self._upcoming:
             self._group += 1
-            keys = fork_keys([f"f{self._group}"])
+            keys = long_fork_group_keys([f"f{self._group}"])
             writes: list[list[Step]] = [[["w", key, 1]] for key in keys]
-            reads = [read_steps(keys) for _ in range(READS_PER_FORK_GROUP)]
+            reads = [build_read_micro_ops(keys) for _ in range(READS_PER_FORK_GROUP)]
             self._upcoming = writes + reads
             self._draw.shuffle(self._upcoming)
         return Op("long-fork", "txn", KEY, self._upcoming.pop())
 
 
 class GroupGenerator(KeyedGenerator):
-    """Confines each transaction to one pair of keys, so that an exact search can check them even if values repeat."""
+    """Generates transactions on one pair of keys each, so that an exact search can check them even if values repeat."""
 
     def __init__(self, seed: int) -> None:
         super().__init__(seed, "multi", "m", ACTIVE_PAIRS, USES_PER_PAIR)
 
     def next_op(self, now: int, free: int) -> Op | None:
-        keys = pair_keys(self._next_key())
+        keys = keys_of_pair(self._next_key())
         step_count = self._draw.randint(1, MAX_STEPS)
         steps: list[Step] = []
         for key in self._draw.choices(keys, k=step_count):
@@ -132,7 +134,7 @@ TXN_LIST_APPEND = Workload(
     value=lambda number: [["append", "healed", number]],
     asked_as={"txn": "transact"},
     final="txn",
-    closing=lambda transactions: batch_reads(used_keys(transactions)),
+    closing=lambda transactions: split_reads_into_transactions(keys_used_by(transactions)),
 )
 
 TXN_RW_REGISTER = replace(
@@ -151,7 +153,7 @@ LONG_FORK = replace(
     says="write keys once and read them together; finds two writes that two readers saw in opposite orders",
     make=ForkGenerator,
     value=lambda number: [["w", f"healed-{number}", 1]],
-    closing=lambda transactions: batch_reads(fork_keys(used_groups(transactions))),
+    closing=lambda transactions: split_reads_into_transactions(long_fork_group_keys(used_key_groups(transactions))),
 )
 
 MULTI = replace(
@@ -162,5 +164,5 @@ MULTI = replace(
         "transactions on two keys, checked by exact search; finds one that takes effect in part, even if values repeat"
     ),
     make=GroupGenerator,
-    closing=lambda transactions: [read_steps(pair_keys(group)) for group in used_groups(transactions)],
+    closing=lambda transactions: [build_read_micro_ops(keys_of_pair(group)) for group in used_key_groups(transactions)],
 )

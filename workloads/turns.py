@@ -1,8 +1,8 @@
 """Alternates the load between the two runs of a comparison, so that one run is idle while the other is measured.
 
-Short turns expose both builds to the same fluctuations in the machine's speed, so the remaining difference is due to
-the builds. The turns depend only on the seed and the time. Two runs that start at the same moment therefore agree on
-them without communicating.
+The runs take turns in short time slices. That exposes both builds to the same fluctuations in the machine's speed, so
+the remaining difference is due to the builds. The schedule depends only on the seed and the time. Two runs that start
+at the same moment therefore agree on it without communicating.
 
 The load has three phases:
 
@@ -28,7 +28,7 @@ MIN_OPS_PER_SECOND = 20.0
 
 
 class AlternatingLoad:
-    """A `Load` that is active in only half of the turns at first, and then switches to the regular load.
+    """Sends load in every other time slice, alternating with a second run, and then switches to the regular load.
 
     Args:
         closed_loop: The load during this run's turns.
@@ -38,7 +38,6 @@ class AlternatingLoad:
         until: The time in nanoseconds at which the turns end.
         clients: The workers that send operations during the turns.
         short: The length of a turn in the latency phase, in nanoseconds.
-
     """
 
     def __init__(
@@ -86,12 +85,12 @@ class AlternatingLoad:
         idle = [number for number in free if number in self._clients]
         if self._now_ns < self._latency_end_ns and len(idle) < len(self._clients):
             return []  # An operation is still in flight.
-        if not self._has_turn(self._now_ns // self._turn_ns):
+        if not self._owns_time_slice(self._now_ns // self._turn_ns):
             return []
         return idle
 
-    def _has_turn(self, turn: int) -> bool:
-        """Checks whether the turn with this number belongs to this run.
+    def _owns_time_slice(self, turn: int) -> bool:
+        """Checks whether this run, and not the other run of the comparison, sends load in time slice number `turn`.
 
         Each run gets one turn of every pair. The order within a pair is random, so that a periodic disturbance cannot
         favor one of the runs.

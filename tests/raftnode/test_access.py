@@ -14,7 +14,7 @@ import pytest
 
 from splitbrain.harness.clusters import dev_cluster_tls
 from splitbrain.raftnode import wire
-from splitbrain.raftnode.access import PUBLIC_PATHS, check_authorization, get_dns_names
+from splitbrain.raftnode.access import PUBLIC_PATHS, check_authorization, get_certificate_dns_names
 from splitbrain.raftnode.client import Client, KvError
 from splitbrain.raftnode.routes import ROUTES
 from tests.support.raftnode.loopback_cluster import TIMEOUT_SECONDS, LoopbackCluster
@@ -173,5 +173,5 @@ def test_check_authorization_requires_the_exact_token_except_for_health() -> Non
 
 
 def test_get_dns_names_ignores_other_kinds_of_names() -> None:
-    assert get_dns_names(None) == frozenset()
-    assert get_dns_names({"subjectAltName": (("DNS", "n1"), ("IP Address", "127.0.0.1"))}) == {"n1"}
+    assert get_certificate_dns_names(None) == frozenset()
+    assert get_certificate_dns_names({"subjectAltName": (("DNS", "n1"), ("IP Address", "127.0.0.1"))}) == {"n1"}

@@ -52,12 +52,12 @@ def test_shortcuts_in_step_skip_no_pending_work(part: int, monkeypatch: pytest.M
         effects = core.step(node, event, now)
         before = node.commit, node.applied
         if node.role == LEADER:
-            replication.advance_commit(node)
+            replication.advance_commit_index(node)
         replication.apply_entries(node)
         reads.serve_reads(node)
         if node.role == LEADER:
             node.needs_broadcast = True
-            replication.broadcast(node, now)
+            replication.replicate_to_followers(node, now)
         assert (node.commit, node.applied, node.effects) == (*before, [])
         return effects
 
@@ -124,6 +124,6 @@ def test_a_planted_bug_is_found(name: str) -> None:
 
 @pytest.mark.parametrize("module", [core, elections, reads, replication])
 def test_message_sent_before_its_persist_is_detected(module: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "persist_to_await", lambda *_: 0)
+    monkeypatch.setattr(module, "persist_number_required_to_send", lambda *_: 0)
     with pytest.raises(InvariantViolation, match="promise-kept"):
         run_seeds()

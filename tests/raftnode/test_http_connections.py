@@ -221,7 +221,7 @@ class FakeNode:
             cancel_request=lambda _: None,
             serve_local_request=self.serve_local_request,
             auth_token=b"",
-            record_response=lambda *_: None,
+            record_response_metrics=lambda *_: None,
         )
 
     def submit_request(self, asked: Asked, connection: ClientConnection) -> int:

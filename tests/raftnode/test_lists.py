@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from splitbrain.raftnode import lists, snapshot_content
 from splitbrain.raftnode.lists import CHUNK_LENGTH, Grown
-from splitbrain.raftnode.snapshot_content import decode_parts, encode_parts
+from splitbrain.raftnode.snapshot_content import decode_snapshot_parts, encode_snapshot_parts
 
 ELEMENTS = st.lists(st.none() | st.integers(0, 300) | st.text(max_size=3) | st.lists(st.booleans()))
 encode = msgspec.json.Encoder(enc_hook=list).encode
@@ -45,7 +45,9 @@ def test_grown_list_equals_a_plain_list_and_appends_do_not_affect_each_other(
 @pytest.mark.parametrize("length", [0, 15, 16, CHUNK_LENGTH, 2 * CHUNK_LENGTH + 1, 1 << 16])
 def test_grown_and_plain_lists_have_the_same_snapshot_encoding(length: int, monkeypatch: pytest.MonkeyPatch) -> None:
     plain = list(range(length))
-    parts = list(encode_parts({"l": Grown.from_list(plain)}, {"s": (1, "ok", [Grown.from_list(plain)], 1, 1)}, 10))
-    assert parts == list(encode_parts({"l": plain}, {"s": (1, "ok", [plain], 1, 1)}, 10))
+    parts = list(
+        encode_snapshot_parts({"l": Grown.from_list(plain)}, {"s": (1, "ok", [Grown.from_list(plain)], 1, 1)}, 10)
+    )
+    assert parts == list(encode_snapshot_parts({"l": plain}, {"s": (1, "ok", [plain], 1, 1)}, 10))
     monkeypatch.setattr(snapshot_content, "MAX_PART_BYTES", 100)
-    assert decode_parts(parts)[0] == {"l": plain}
+    assert decode_snapshot_parts(parts)[0] == {"l": plain}

@@ -24,7 +24,7 @@ from splitbrain.raftnode.messages import (
     Ticked,
 )
 from splitbrain.raftnode.replica import CANDIDATE, LEADER, PRE_CANDIDATE
-from splitbrain.raftnode.server import Settings, draw_timeout
+from splitbrain.raftnode.server import Settings, compute_election_timeout_ns
 from tests.support.raftnode.memory_cluster import MILLISECOND, MemoryCluster
 
 SETTINGS = Settings("n1", "", ("", 0), ("", 0), ("n1",), {}, {}, "c", seed=7)
@@ -40,7 +40,7 @@ def test_election_timeouts_are_spread_over_their_interval() -> None:
     """5.2: "election timeouts are chosen randomly from a fixed interval [...]. This spreads out the servers"."""
     low, high = CURRENT.limits.election_min, CURRENT.limits.election_max
     timeouts = [
-        draw_timeout(replace(SETTINGS, id=node), CURRENT, starts, term, attempt)
+        compute_election_timeout_ns(replace(SETTINGS, id=node), CURRENT, starts, term, attempt)
         for node, starts, term, attempt in itertools.product(("n1", "n2", "n3"), (1, 2), range(20), range(10))
     ]
     assert all(low <= timeout <= high for timeout in timeouts)
@@ -49,7 +49,9 @@ def test_election_timeouts_are_spread_over_their_interval() -> None:
         begin = low + (high - low) * tenth // 10
         share = sum(begin <= timeout < begin + (high - low) / 10 for timeout in timeouts) / len(timeouts)
         assert 0.05 < share < 0.15, f"the tenth from {begin} on is drawn about as often as the others"
-    assert draw_timeout(SETTINGS, CURRENT, 1, 1, 1) == draw_timeout(SETTINGS, CURRENT, 1, 1, 1)
+    assert compute_election_timeout_ns(SETTINGS, CURRENT, 1, 1, 1) == compute_election_timeout_ns(
+        SETTINGS, CURRENT, 1, 1, 1
+    )
 
 
 def test_requests_of_one_step_share_one_persist_and_one_message_per_follower() -> None:

@@ -18,7 +18,7 @@ from splitbrain.raftnode.files import LocalFiles
 from splitbrain.raftnode.introspection import MAX_CONFIRMED_READ_AGE_NS, NodeStateView, get_readiness, get_status
 from splitbrain.raftnode.messages import Answer, Change, Limits, Member, NotLeader, Put
 from splitbrain.raftnode.readiness_probe import ReadinessProbe
-from splitbrain.raftnode.server import EXIT_ASSERTION, RunningNode, Settings, make_node, run_turn
+from splitbrain.raftnode.server import EXIT_ASSERTION, RunningNode, Settings, make_node, process_input_batch
 from splitbrain.raftnode.storage import DURABLE, DamagedError, open_log
 from tests.support.raftnode.memory_cluster import MemoryCluster
 
@@ -144,7 +144,7 @@ def test_overruled_node_refuses_to_restart_until_its_marker_is_removed(
     def raise_overruled(_node: RunningNode) -> NoReturn:
         raise OverruledError("n2 has an entry of term 2 at index 3. This node's copy stays as it is")
 
-    monkeypatch.setattr(server, "take_events", raise_overruled)
+    monkeypatch.setattr(server, "take_queued_core_events", raise_overruled)
     monkeypatch.setattr(
         LocalFiles, "lock", lambda *_: None
     )  # otherwise this process would keep the lock across restarts
@@ -152,7 +152,7 @@ def test_overruled_node_refuses_to_restart_until_its_marker_is_removed(
     async def run() -> int | None:
         log, recovered = open_log(LocalFiles(), str(data), "n1", "c", DURABLE)
         node = make_node(settings, CURRENT, EventFile("n1", ""), log, recovered)
-        run_turn(node)
+        process_input_batch(node)
         await node.stopped
         node.log_writer.stop(1.0)
         return node.exit_code

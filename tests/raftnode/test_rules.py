@@ -46,11 +46,11 @@ TABLES: dict[str, list[tuple[tuple[Any, ...], Any]]] = {
         ((1000, 1000, 0, 100), False),
     ],
     # Section 7: (last index of the durable snapshot, last index of the snapshot that is being written).
-    "may_compact_to": [((0, 20), 0), ((20, 40), 20), ((40, 40), 40)],
+    "last_index_to_compact": [((0, 20), 0), ((20, 40), 20), ((40, 40), 40)],
     # Figure 13, step 5: (last included index, commit index).
-    "should_install": [((20, 19), True), ((20, 20), False), ((20, 21), False)],
+    "should_install_snapshot": [((20, 19), True), ((20, 20), False), ((20, 21), False)],
     # Figure 13, step 6: (local term at the last included index or None, last included term).
-    "keeps_log_suffix": [((3, 3), True), ((2, 3), False), ((4, 3), False), ((None, 3), False)],
+    "should_keep_log_after_snapshot": [((3, 3), True), ((2, 3), False), ((4, 3), False), ((None, 3), False)],
     # Figure 13, offset; thesis 5.1: digests.
     "is_same_snapshot": [(("ab", "ab"), True), (("ab", "ac"), False)],
     # Section 7: (indexed configurations, last included index).
@@ -61,7 +61,7 @@ TABLES: dict[str, list[tuple[tuple[Any, ...], Any]]] = {
         (([(7, ONE_VOTER), (20, TWO_VOTERS)], 30), (20, TWO_VOTERS)),
     ],
     # Figure 13, step 8.
-    "applied_after_restore": [((1,), 1), ((20,), 20)],
+    "applied_index_after_restore": [((1,), 1), ((20,), 20)],
     # Section 5.2: a majority of the full cluster.
     "quorum": [((1,), 1), ((2,), 2), ((3,), 2), ((4,), 3), ((5,), 3), ((6,), 4), ((7,), 4)],
     # Section 5.4.1: (candidate's last term and index, voter's last term and index). The term decides first.
@@ -87,7 +87,7 @@ TABLES: dict[str, list[tuple[tuple[Any, ...], Any]]] = {
         ((-(1 << 62), 0, 300 * MS, False), False),
     ],
     # Figure 2 and section 5.2: (vote, local term, new term).
-    "vote_for_term": [(("n1", 3, 3), "n1"), (("n1", 3, 4), ""), (("", 3, 3), ""), (("", 3, 4), "")],
+    "vote_after_term_change": [(("n1", 3, 3), "n1"), (("n1", 3, 4), ""), (("", 3, 3), ""), (("", 3, 4), "")],
     # Thesis 9.6: (round of the grant, current round).
     "same_attempt": [((4, 4), True), ((3, 4), False)],
     # Section 5.2: (quorum, voter sets, grants per voter). A joint configuration needs both sets (thesis 4.3).
@@ -123,7 +123,7 @@ TABLES: dict[str, list[tuple[tuple[Any, ...], Any]]] = {
         (([(0, ONE_VOTER), (4, TWO_VOTERS)], 1), [(0, ONE_VOTER)]),
     ],
     # Thesis 4.1: (commit index, first index of the term, index of the configuration, a change is in progress).
-    "change_rejection": [
+    "membership_change_error": [
         ((7, 5, 3, False), None),
         ((5, 5, 5, False), None),
         ((4, 5, 3, False), "term-not-committed"),
@@ -153,7 +153,7 @@ TABLES: dict[str, list[tuple[tuple[Any, ...], Any]]] = {
     # Figure 2, persistent state: (recorded incarnation or 0, reported incarnation).
     "is_same_incarnation": [((0, 5), True), ((5, 5), True), ((5, 6), False), ((5, 0), False), ((0, 0), True)],
     # (Known incarnation of the leader, reported incarnation, local origin, leader's origin), with 0 for unknown.
-    "may_follow": [
+    "may_follow_leader": [
         ((5, 5, 1, 2), True),
         ((5, 0, 1, 0), True),
         ((5, 6, 1, 1), True),
@@ -186,18 +186,18 @@ TABLES: dict[str, list[tuple[tuple[Any, ...], Any]]] = {
     # (Now, end of the lease, a leadership transfer has started).
     "may_read_by_lease": [((4, 5, False), True), ((5, 5, False), False), ((4, 5, True), False), ((6, 5, True), False)],
     # The vote hold that the node may have promised before it restarted.
-    "startup_vote_hold": [((0,), 0), ((300 * MS,), 300 * MS)],
+    "no_vote_period_after_restart": [((0,), 0), ((300 * MS,), 300 * MS)],
     # (Minimum election timeout, votes are withheld at all, lease drift or 0 without leases).
     "patience": [((300 * MS, True, 1), 300 * MS), ((300 * MS, True, 0), 0), ((300 * MS, False, 1), 0)],
     # (Vote hold that the voter reports, leader's own vote hold).
-    "voter_hold": [((150 * MS, 300 * MS), 150 * MS), ((0, 300 * MS), 0)],
+    "voter_no_vote_period": [((150 * MS, 300 * MS), 150 * MS), ((0, 300 * MS), 0)],
     # Figure 2: (kind of message, persists issued, the step changed something). A duplicate waits like the original.
     "required_persist": [
         ((kind, issued, dirty), issued + dirty)
         for kind, issued, dirty in product(("vote", "acknowledgement", "refusal", "question"), (0, 4), (False, True))
     ],
     # (Last index of a persist, first truncated index).
-    "durable_after_truncation": [((9, 4), 3), ((3, 4), 3), ((2, 4), 2), ((5, 1), 0)],
+    "durable_index_after_truncation": [((9, 4), 3), ((3, 4), 3), ((2, 4), 2), ((5, 1), 0)],
     # Receiver 3: (new entries, conflicting suffix of the log).
     "entries_after_conflict": [
         (((noop_entry(3),), (noop_entry(2),)), (noop_entry(3),)),
@@ -207,7 +207,7 @@ TABLES: dict[str, list[tuple[tuple[Any, ...], Any]]] = {
     # End of section 5.3: (local term at prev_index or None, first index of that term, last index).
     "conflict_hint": [((2, 4, 9), (4, 2)), ((None, 0, 9), (10, 0)), ((None, 0, 0), (1, 0)), ((1, 1, 1), (1, 1))],
     # Section 5.1: (reply's term, local term). A higher term has already made the leader step down.
-    "reply_counts": [((4, 4), True), ((3, 4), False)],
+    "is_reply_term_current": [((4, 4), True), ((3, 4), False)],
     # Section 5.3, thesis 4.2.2 and 4.3: (quorum, voter sets, match indexes, leader).
     "quorum_index": [
         ((majority, THREE_VOTERS, {"a": 5, "b": 0, "c": 0}, "a"), 0),
@@ -234,9 +234,9 @@ TABLES: dict[str, list[tuple[tuple[Any, ...], Any]]] = {
     # Figure 2, AppendEntries, receiver 1: (leader's term, local term).
     "accepts_leader_term": [((1, 1), True), ((2, 1), True), ((1, 2), False)],
     # Figure 3, leader completeness: (term of a committed entry, or None if it is compacted; the leader's term there).
-    "matches_committed": [((3, 3), True), ((3, 4), False), ((4, 3), False), ((None, 4), True), ((0, 0), True)],
+    "leader_has_committed_entry": [((3, 3), True), ((3, 4), False), ((4, 3), False), ((None, 4), True), ((0, 0), True)],
     # Receiver 2: (local term at prev_index, which is None without an entry and 0 at index 0; prev_term).
-    "prev_matches": [
+    "previous_entry_matches": [
         ((0, 0), True),
         ((3, 3), True),
         ((2, 3), False),
@@ -245,13 +245,13 @@ TABLES: dict[str, list[tuple[tuple[Any, ...], Any]]] = {
         ((None, 3), False),
     ],
     # Receiver 3: (local term at an index, term of the new entry).
-    "is_conflict": [((2, 2), False), ((2, 3), True), ((3, 2), True)],
+    "has_term_conflict": [((2, 2), False), ((2, 3), True), ((3, 2), True)],
     # Section 5.3: (prev_index, number of entries, last index). Later entries are not acknowledged.
     "acknowledged_index": [((0, 0, 0), 0), ((4, 3, 7), 7), ((4, 0, 9), 4), ((4, 3, 9), 7)],
     # Receiver 5: (leader's commit index, last verified index, last index).
     "follower_commit": [((5, 7, 7), 5), ((9, 7, 7), 7), ((9, 4, 9), 4), ((0, 7, 7), 0)],
     # (Match index, rejected prev_index, hint). The result is at most the rejected index, and above the match index.
-    "next_after_rejection": [
+    "next_index_after_rejection": [
         ((0, 10, 7), 7),
         ((0, 10, 11), 10),
         ((0, 10, 1), 1),
@@ -260,11 +260,11 @@ TABLES: dict[str, list[tuple[tuple[Any, ...], Any]]] = {
         ((9, 10, 3), 10),
     ],
     # Thesis 10.2.1: (leader's durable index, leader's last index).
-    "leader_match": [((0, 0), 0), ((3, 5), 3), ((5, 5), 5)],
+    "leader_match_index": [((0, 0), 0), ((3, 5), 3), ((5, 5), 5)],
     # Section 5.4.2: (entry's term or None, leader's term).
     "may_commit": [((4, 4), True), ((2, 4), False), ((None, 4), False), ((0, 4), False)],
     # Figure 2, all servers: (commit index, last index).
-    "may_apply_to": [((0, 5), 0), ((3, 5), 3), ((5, 5), 5)],
+    "last_index_to_apply": [((0, 5), 0), ((3, 5), 3), ((5, 5), 5)],
     # Thesis 6.4, steps 1 and 2: (commit index, first index of the term).
     "read_index": [((3, 4), 4), ((4, 4), 4), ((9, 4), 9)],
     # Step 3: (quorum, voter sets, acknowledged rounds including the leader's, required round).
@@ -293,7 +293,9 @@ def test_rule_matches_its_table(rule: str, arguments: tuple[Any, ...], expected:
 
 
 def test_every_rule_has_a_table() -> None:
-    assert {*TABLES, "admit", "entries_for_command", "outcome_on_step_down"} == {field.name for field in fields(Rules)}
+    assert {*TABLES, "admit", "entries_for_command", "pending_write_outcome_on_step_down"} == {
+        field.name for field in fields(Rules)
+    }
 
 
 @pytest.mark.parametrize("rule", TABLES)
@@ -331,7 +333,7 @@ def test_every_command_is_one_entry(command: Command) -> None:
 
 def test_deposed_leader_gives_waiting_clients_no_outcome() -> None:
     """Section 5.4.2: the next leader decides whether an uncommitted entry is committed."""
-    assert RAFT.outcome_on_step_down() is None
+    assert RAFT.pending_write_outcome_on_step_down() is None
 
 
 @pytest.mark.parametrize("voters", range(1, 8))

@@ -17,6 +17,7 @@ from hypothesis import strategies as st
 
 from splitbrain.harness.sim.env.file_system import PowerCut, SimulatedFiles
 from splitbrain.raftnode import snapshot_file
+from splitbrain.raftnode.checksummed_records import DamagedError, StorageError
 from splitbrain.raftnode.messages import (
     Base,
     Configuration,
@@ -30,8 +31,7 @@ from splitbrain.raftnode.messages import (
     Snapshot,
     SnapshotReady,
 )
-from splitbrain.raftnode.records import DamagedError, StorageError
-from splitbrain.raftnode.snapshot_content import LAST, MORE, ContentError, decode_parts, encode_parts
+from splitbrain.raftnode.snapshot_content import LAST, MORE, ContentError, decode_snapshot_parts, encode_snapshot_parts
 from splitbrain.raftnode.snapshot_file import read_snapshot
 from splitbrain.raftnode.storage import DURABLE, Recovered, WriteAheadLog, open_log
 from splitbrain.raftnode.wire import encode
@@ -140,7 +140,7 @@ def test_a_snapshot_is_synced_while_it_is_written(monkeypatch: pytest.MonkeyPatc
     log, _ = open_test_log(files)
     (taken,) = (event for event in log.snapshots.save(SaveSnapshot(make_base(1), CONFIGURED, data, {}), 100) if event)
     assert isinstance(taken, SnapshotReady)
-    frames = tuple(encode_parts(data, {}, 100))
+    frames = tuple(encode_snapshot_parts(data, {}, 100))
     assert any(log.snapshots.keep(KeepSnapshot(taken.snapshot, frames)))
     assert files.peak_unsynced_bytes < 1500
 
@@ -228,30 +228,32 @@ SESSIONS = st.dictionaries(
 def test_any_state_round_trips_through_its_parts(
     data: dict[str, Any], sessions: dict[str, Any], size: int, max_bytes: int
 ) -> None:
-    parts = list(encode_parts(data, sessions, size, max_bytes))
+    parts = list(encode_snapshot_parts(data, sessions, size, max_bytes))
     assert all(len(part) <= max_bytes + FRAGMENT_HEADER_BYTES for part in parts)
-    assert (dict(decode_parts(parts)[0]), decode_parts(parts)[1]) == (data, sessions)
-    assert list(decode_parts(parts)[1]) == list(sessions), "the eviction order of sessions is part of the state"
+    assert (dict(decode_snapshot_parts(parts)[0]), decode_snapshot_parts(parts)[1]) == (data, sessions)
+    assert list(decode_snapshot_parts(parts)[1]) == list(sessions), (
+        "the eviction order of sessions is part of the state"
+    )
 
 
 def test_large_values_are_split_to_fit_frames_and_missing_fragments_are_detected() -> None:
     """Appends can grow a list, and a batch of reads can produce a cached response, far beyond the request limit."""
     value = ["x" * 1_000_000] * 10
-    parts = list(encode_parts({"a": 1, "large": value, "z": 2}, {"s1": (1, "ok", value, 9, 7)}, 10_000))
+    parts = list(encode_snapshot_parts({"a": 1, "large": value, "z": 2}, {"s1": (1, "ok", value, 9, 7)}, 10_000))
     for part in parts:
         encode(InstallSnapshot(1, "n1", Snapshot(make_base(9), CONFIGURED, len(parts), 0, ""), 0, part))
-    assert dict(decode_parts(parts)[0]) == {"a": 1, "large": value, "z": 2}
+    assert dict(decode_snapshot_parts(parts)[0]) == {"a": 1, "large": value, "z": 2}
     fragment_positions = [position for position, part in enumerate(parts) if part[1] in {MORE, LAST}]
     assert len(fragment_positions) == 20
     for missing in fragment_positions:
         with pytest.raises(ContentError):
-            decode_parts(parts[:missing] + parts[missing + 1 :])
+            decode_snapshot_parts(parts[:missing] + parts[missing + 1 :])
 
 
 @given(st.binary(max_size=80))
 def test_arbitrary_bytes_decode_or_raise_content_error(data: bytes) -> None:
     try:
-        decode_parts([data])
+        decode_snapshot_parts([data])
     except ContentError:
         return
 
@@ -263,7 +265,7 @@ def test_corrupt_part_is_not_sent() -> None:
     (saved,) = filter(None, log.snapshots.save(SaveSnapshot(make_base(3), CONFIGURED, {"a": 1, "b": 2}, {}), 1))
     assert isinstance(saved, SnapshotReady)
     parts_sent = [log.snapshots.read_part(saved.snapshot.id, number) for number in range(saved.snapshot.frames)]
-    assert dict(decode_parts(part for part in parts_sent if part)[0]) == {"a": 1, "b": 2}
+    assert dict(decode_snapshot_parts(part for part in parts_sent if part)[0]) == {"a": 1, "b": 2}
     (name,) = (name for name in files.names("data") if name.endswith(".snap"))
     offset = files.read(f"data/{name}").index(parts_sent[1] or b"")
     files.flip_bit(Random(1), f"data/{name}", offset, offset + 1)

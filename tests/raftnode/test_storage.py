@@ -15,9 +15,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from splitbrain.raftnode.checksummed_records import NO_RECORD, encode_record
 from splitbrain.raftnode.files import LocalFiles
 from splitbrain.raftnode.messages import Append, Entry, HardState, Identity, Noop, Persist, Put
-from splitbrain.raftnode.records import NO_RECORD, encode_record
 from splitbrain.raftnode.storage import (
     DURABLE,
     FIRST_SEGMENT_NAME,

@@ -15,7 +15,7 @@ RECORD_NAMES = ("rules", "machine", "storage", "answers")
 # These rules violate no safety property, so they are not planted bugs.
 SLOW_RULES: dict[str, dict[str, Callable[..., Any]]] = {
     "votes-while-a-leader-is-heard": {"hears_leader": lambda *_: False},
-    "ignores-the-hint": {"next_after_rejection": lambda match, rejected, _hint: max(match + 1, rejected)},
+    "ignores-the-hint": {"next_index_after_rejection": lambda match, rejected, _hint: max(match + 1, rejected)},
 }
 
 

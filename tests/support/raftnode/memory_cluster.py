@@ -49,7 +49,7 @@ from splitbrain.raftnode.messages import (
 )
 from splitbrain.raftnode.replica import LEADER, Core
 from splitbrain.raftnode.rules import RAFT, Rules
-from splitbrain.raftnode.snapshot_content import decode_parts, encode_parts, start_snapshot_digest
+from splitbrain.raftnode.snapshot_content import decode_snapshot_parts, encode_snapshot_parts, start_snapshot_digest
 from splitbrain.raftnode.storage import Recovered
 
 MILLISECOND = 1_000_000
@@ -174,7 +174,7 @@ class MemoryDisks:
     def _write_snapshot(self, node: Node, write: SaveSnapshot | KeepSnapshot) -> SnapshotReady | SnapshotSpoilt:
         """Writes a snapshot, immediately and durably."""
         if isinstance(write, SaveSnapshot):
-            parts = tuple(encode_parts(write.data, write.sessions, self.limits.snapshot_part))
+            parts = tuple(encode_snapshot_parts(write.data, write.sessions, self.limits.snapshot_part))
             digest = start_snapshot_digest(write.last, write.configured)
             for part in parts:
                 digest.update(part)
@@ -183,7 +183,7 @@ class MemoryDisks:
             node.stored_snapshot = snapshot, parts
             return SnapshotReady(snapshot)
         node.stored_snapshot = write.snapshot, write.frames
-        return SnapshotReady(write.snapshot, *decode_parts(write.frames))
+        return SnapshotReady(write.snapshot, *decode_snapshot_parts(write.frames))
 
     def _write(self, node: Node, records: list[Persist]) -> None:
         """Does nothing. A subclass with a real log writes the records here."""
@@ -193,7 +193,7 @@ class MemoryDisks:
         loaded = None
         if node.stored_snapshot is not None:
             snapshot, parts = node.stored_snapshot
-            loaded = Loaded(snapshot, *decode_parts(parts))
+            loaded = Loaded(snapshot, *decode_snapshot_parts(parts))
         return Recovered(
             self.recover_hard_state(node.hard_state), tuple(node.entries), None, node.life + 1, node.base, loaded
         )

@@ -20,7 +20,7 @@ from .storage import DURABLE
 P = ParamSpec("P")
 R = TypeVar("R")
 CORRECT_RECORDS: dict[str, Any] = {"rules": RAFT, "machine": KEY_VALUE, "storage": DURABLE, "answers": HONEST}
-"""The records of correct functions, by field of `Build`. A revision under test may use other ones in `CURRENT`."""
+"""Maps each field of `Build` to its correct functions. A revision under test may use other ones in `CURRENT`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,7 +59,7 @@ def planted(
 
     `correct` must be a field of one of `CORRECT_RECORDS`. `limits` can widen the window in which the bug does harm.
     """
-    record_name, field_name = _find_field(correct)
+    record_name, field_name = _find_record_field_of(correct)
 
     def plant(buggy: Callable[P, R]) -> Bug:
         name = buggy.__name__.replace("_", "-")
@@ -70,8 +70,8 @@ def planted(
     return plant
 
 
-def _find_field(function: object) -> tuple[str, str]:
-    """Returns the names of the record and of the field that hold a correct function."""
+def _find_record_field_of(function: object) -> tuple[str, str]:
+    """Finds a correct function in `CORRECT_RECORDS`, and returns the names of its record and of its field."""
     for record_name, record in CORRECT_RECORDS.items():
         for field in fields(record):
             if getattr(record, field.name) is function:
@@ -87,7 +87,7 @@ def caught_by(description: str) -> Callable[[Bug], Bug]:
     return lambda bug: replace(bug, caught_by=description)
 
 
-def seen_in(source: str) -> Callable[[Bug], Bug]:
+def similar_public_bugs(source: str) -> Callable[[Bug], Bug]:
     return lambda bug: replace(bug, source=source)
 
 

@@ -12,7 +12,7 @@ ECHO_OP = Op("echo", "echo", "echo", "Please echo")
 
 
 class RepeatingGenerator:
-    """Repeats one operation forever. If it has a text, a sequence number is appended to make each text unique."""
+    """Repeats one operation forever. If the operation has a value, appends a sequence number to make it unique."""
 
     def __init__(self, template: Op) -> None:
         self._template = template
@@ -26,7 +26,7 @@ class RepeatingGenerator:
         return replace(self._template, value=value)
 
     def observe(self, op: Op) -> None:
-        """Ignores the completion."""
+        """Does nothing, because the next operation does not depend on earlier results."""
 
 
 UNIQUE_IDS = Workload(
@@ -48,7 +48,7 @@ ECHO = replace(
     kinds=("echo",),
     make=lambda _seed: RepeatingGenerator(ECHO_OP),
     update="echo",
-    value=lambda number: f"{ECHO_OP.value} {number}",  # Bare digits would be parsed as a number.
+    value=lambda number: f"{ECHO_OP.value} {number}",  # The text prefix keeps the value from being parsed as a number.
     final="echo",
     answers=frozenset({"echo"}),
     closing=lambda _: (ECHO_OP.value,),

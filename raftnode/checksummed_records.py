@@ -19,7 +19,7 @@ from dataclasses import dataclass
 
 from crc32c import crc32c
 
-NO_RECORD = 0  # the "previous checksum" of the first record
+NO_RECORD = 0  # The first record has no predecessor, and stores this value as the previous checksum.
 _LENGTH_AND_CHECKSUM = struct.Struct("<II")
 _PREVIOUS_CHECKSUM = struct.Struct("<I")
 _LENGTH_HIGH_BYTE = 3  # the offset of the length's most significant byte within a record
