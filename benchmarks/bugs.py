@@ -77,7 +77,7 @@ def main() -> None:
     write_detections(rows)
 
 
-def plan_of(bug: str, seed: int, strategy: str = "") -> Plan:
+def chaos_plan_for_bug(bug: str, seed: int, strategy: str = "") -> Plan:
     """Returns the plan for one seed of simulated chaos. An empty `bug` selects the correct build."""
     build = f"bug:{bug}" if bug else "current"
     return Plan(cluster="sim", faults=(CHAOS,), seed=seed, build=build, strategy=strategy)
@@ -113,7 +113,7 @@ def search_seeds(bug: str, number: int, seconds: float, strategy: str) -> Search
     simulated = 0.0
     first = number * SEEDS_BETWEEN_SEARCHES + 1
     for seed in count(first):
-        scenario = generate_scenario(plan_of(bug, seed, strategy))
+        scenario = generate_scenario(chaos_plan_for_bug(bug, seed, strategy))
         run = simulate(scenario)
         simulated += run.log.simulated_ns / SECOND
         spent = time.process_time() - started
@@ -149,7 +149,10 @@ def summarize_searches(bug: str, searches: list[SearchResult], limit: float) -> 
 
 def has_reproducible_seed(row: Detection) -> bool:
     """Returns whether the recorded seed still has the same failure. Any change to the random draws can end that."""
-    return row.seed is not None and simulate(generate_scenario(plan_of(row.bug, row.seed))).failure == row.failure
+    return (
+        row.seed is not None
+        and simulate(generate_scenario(chaos_plan_for_bug(row.bug, row.seed))).failure == row.failure
+    )
 
 
 def compare_strategies(names: list[str], strategies: list[str], tries: int, seconds: float) -> None:

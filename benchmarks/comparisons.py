@@ -47,7 +47,7 @@ RECORDINGS_FILE = Path(__file__).with_suffix(".json")
 DRAWS = 200
 MAX_COMPARISON_SECONDS = 240.0
 # The slower build has this much more latency, on a quiet machine and on one with a busy core.
-SLOWER = {"quiet": 0.05, "busy": 0.1}
+SLOWDOWN_BY_MACHINE = {"quiet": 0.05, "busy": 0.1}
 # An operation spends a third of its time outside the node, so the node's own slowdown must be larger by this factor.
 NODE_SLOWDOWN_FACTOR = 1.5
 # This code is appended to raftnode/server.py. Before each response, it spins for a share of the request's duration.
@@ -95,40 +95,48 @@ def main() -> None:
     parser.add_argument("--make", type=int, metavar="COUNT", help="record COUNT real comparisons of each of four kinds")
     if count := parser.parse_args().make:
         record_comparisons(count)
-    record = read_record()
+    record = read_recordings()
     print(record.heading)
     for item in record.comparisons:
         print(f"- {_describe_conditions(item.machine, slower=item.slower)}, {item.seconds:.0f} s: {item.message}")
-    print(f"\n{format_table([item for machine in SLOWER for item in detection_figures(record, machine)])}")
+    print(f"\n{format_table([item for machine in SLOWDOWN_BY_MACHINE for item in detection_figures(record, machine)])}")
 
 
-def read_record() -> ComparisonRecordings:
+def read_recordings() -> ComparisonRecordings:
     return msgspec.json.decode(RECORDINGS_FILE.read_bytes(), type=ComparisonRecordings)
 
 
 def _describe_conditions(machine: str, *, slower: bool) -> str:
-    builds = f"{SLOWER[machine]:.0%} slower" if slower else "equal builds"
+    builds = f"{SLOWDOWN_BY_MACHINE[machine]:.0%} slower" if slower else "equal builds"
     return f"{machine} machine, {builds}"
 
 
 def detection_figures(record: ComparisonRecordings, machine: str) -> Iterator[Figure]:
     """Yields the rates of false alarms and of detected slowdowns for a quiet or a busy machine."""
     for slower in (False, True):
-        name, comparisons = _describe_conditions(machine, slower=slower), of_kind(record, machine, slower=slower)
-        ratio = of_all_pairs(comparisons)
+        name, comparisons = (
+            _describe_conditions(machine, slower=slower),
+            select_comparisons(record, machine, slower=slower),
+        )
+        ratio = estimate_slowdown(comparisons)
         yield Figure(f"{name}: median latency of B over that of A, {ratio.pairs} pairs", ratio.value or math.nan, "")
         yield Figure(f"{name}: a real comparison takes", median(comparison.seconds for comparison in comparisons), "s")
         limit = (POWER * DRAWS, "expected") if slower else (ALPHA * DRAWS, "allowed")
-        yield Figure(f"{name}: {'found' if slower else 'false alarms'}", reported(comparisons), f"of {DRAWS}", *limit)
+        yield Figure(
+            f"{name}: {'found' if slower else 'false alarms'}",
+            count_reported_differences(comparisons),
+            f"of {DRAWS}",
+            *limit,
+        )
 
 
-def of_kind(record: ComparisonRecordings, machine: str, *, slower: bool) -> list[RecordedComparison]:
+def select_comparisons(record: ComparisonRecordings, machine: str, *, slower: bool) -> list[RecordedComparison]:
     return [
         comparison for comparison in record.comparisons if (comparison.machine, comparison.slower) == (machine, slower)
     ]
 
 
-def of_all_pairs(comparisons: list[RecordedComparison]) -> Ratio:
+def estimate_slowdown(comparisons: list[RecordedComparison]) -> Ratio:
     """Estimates the real slowdown of build B from all recorded pairs together."""
     first, second = (
         [pair[side][PRIMARY_METRIC] or math.nan for comparison in comparisons for pair in comparison.pairs]
@@ -137,7 +145,7 @@ def of_all_pairs(comparisons: list[RecordedComparison]) -> Ratio:
     return estimate_paired_ratio(first, second)
 
 
-def reported(comparisons: list[RecordedComparison]) -> int:
+def count_reported_differences(comparisons: list[RecordedComparison]) -> int:
     """Counts the sampled comparisons that report a difference.
 
     For equal builds, a difference in any metric counts. For a slower build, only a higher median latency does.
@@ -174,10 +182,10 @@ def _take_pairs_until_decided(sample: list[tuple[Metrics, Metrics]]) -> PairedRu
 def record_comparisons(count: int) -> None:
     """Records `count` comparisons of each kind. The kinds alternate, so that drift affects them equally."""
     record = ComparisonRecordings(format_heading("comparisons"), [])
-    slow = {machine: commit_slower_node(share) for machine, share in SLOWER.items()}
+    slow = {machine: commit_slower_node(share) for machine, share in SLOWDOWN_BY_MACHINE.items()}
     for number in range(count):
         seeds = range(1 + number * len(DEFAULT_SEEDS), 1 + (number + 1) * len(DEFAULT_SEEDS))
-        for machine in SLOWER:
+        for machine in SLOWDOWN_BY_MACHINE:
             for slower in (True, False):
                 with _background_load(machine), scratch_folder() as out:
                     builds = f"git:{slow[machine]}~1", f"git:{slow[machine]}{'' if slower else '~1'}"

@@ -7,7 +7,7 @@ from pathlib import Path
 from statistics import median
 
 from splitbrain.harness.campaigns.journal import read_campaign_metadata, read_journal
-from splitbrain.harness.config.plan import format_standalone_command
+from splitbrain.harness.config.rerun_command import format_standalone_command
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.counterexample import violating_operation
 from splitbrain.harness.reports.run_loader import read_run

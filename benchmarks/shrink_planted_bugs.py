@@ -15,7 +15,7 @@ from pathlib import Path
 
 import msgspec
 
-from benchmarks.bugs import plan_of, write_detections
+from benchmarks.bugs import chaos_plan_for_bug, write_detections
 from benchmarks.figures import ROOT, describe_revision, scratch_folder
 from splitbrain.harness.analysis.findings import extract_failures
 from splitbrain.harness.campaigns.detection_table import (
@@ -70,7 +70,7 @@ def main() -> None:
             continue
         if not options.cluster:  # The recorded seed is the failing run with the fewest events.
             stats = shrink_and_save(
-                row.bug, generate_scenario(plan_of(row.bug, row.seed)), options.budget, options.keep
+                row.bug, generate_scenario(chaos_plan_for_bug(row.bug, row.seed)), options.budget, options.keep
             )
         elif row.shrunk is None:
             print(f"{row.bug}: not shrunk yet", flush=True)
@@ -135,7 +135,7 @@ def export_reproducible_scenario(bug: str, cluster: str, keep: Path) -> ExportRe
     if exported.is_reproduced:
         return exported
     for seed in range(1, FALLBACK_SEEDS):
-        generated = generate_scenario(plan_of(bug, seed, "storm"))
+        generated = generate_scenario(chaos_plan_for_bug(bug, seed, "storm"))
         scenario = with_real_cluster_conditions(
             generated, cluster, translate_faults(generated.faults, generated.plan.nodes).faults
         )

@@ -19,7 +19,7 @@ from typing import Any
 
 import msgspec
 
-from benchmarks.bugs import plan_of
+from benchmarks.bugs import chaos_plan_for_bug
 from benchmarks.figures import Figure, format_heading, format_table
 from splitbrain.harness.driver.scenario import Scenario, generate_scenario
 from splitbrain.harness.sim.env.host import StepObserver
@@ -63,12 +63,12 @@ def main() -> None:
 
 def steady_load_scenario(seed: int) -> Scenario:
     """Returns a scenario with five nodes under steady load, and all faults at random times."""
-    plan = plan_of("", seed, "uniform")
+    plan = chaos_plan_for_bug("", seed, "uniform")
     return generate_scenario(msgspec.structs.replace(plan, **STEADY_LOAD, explicit_fields=tuple(STEADY_LOAD)))
 
 
 def storm_scenario(seed: int) -> Scenario:
-    return generate_scenario(plan_of("", seed, "storm"))
+    return generate_scenario(chaos_plan_for_bug("", seed, "storm"))
 
 
 def measure_round(number: int) -> SimulatorRound:

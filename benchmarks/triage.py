@@ -83,7 +83,7 @@ def collect_failure_signatures(build: str) -> list[SignatureCounts]:
         scenario = generate_scenario(Plan(cluster="sim", faults=("chaos",), build=build, seed=seed))
         run = simulate(scenario)
         if run.outcome == Outcome.VIOLATION:
-            signature_counts.append(count_variant_signatures(scenario, violation_signatures(run.judgement.findings)[0]))
+            signature_counts.append(count_variant_signatures(scenario, violation_signatures(run.analysis.findings)[0]))
     return signature_counts
 
 

@@ -24,7 +24,8 @@ from splitbrain.harness.adapters.catalog import prepare_adapter
 from splitbrain.harness.cluster import ClusterError, ClusterReport, Completion, Fault, FaultProgress
 from splitbrain.harness.clusters.node_control import NodeControl, ObservedNode
 from splitbrain.harness.clusters.real_cluster import RealCluster
-from splitbrain.harness.config.plan import FAULT_NAMES_BY_KIND, Plan, validate_node_count, with_workloads
+from splitbrain.harness.config.plan import FAULT_NAMES_BY_KIND, Plan, with_workloads
+from splitbrain.harness.config.plan_validation import validate_node_count
 from splitbrain.harness.driver.loop import FIRST_LEADER_TIMEOUT_SECONDS
 from splitbrain.harness.driver.loop_state import RECOVERY_PROBE_KEY
 from splitbrain.harness.driver.worker import Worker, build_request, classify_completion
@@ -209,6 +210,7 @@ class ClusterUnderTest:
             self._idle_workers[client_node].put(worker)
         if result.type == "ok":
             return result.value
+        assert error is not None
         message = escape_for_terminal(f"{f} of {key}: {error[0]}: {error[1]}")
         if result.type == "fail":
             raise NotDone(message)

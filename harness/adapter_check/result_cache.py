@@ -25,7 +25,7 @@ import msgspec
 
 from splitbrain.harness.adapter_check.run_checks import AdapterCheckResult, ClusterOpener, run_adapter_check
 from splitbrain.harness.adapters.catalog import SHIPPED_ADAPTERS, PreparedAdapter
-from splitbrain.harness.process.orphans import cache_folder
+from splitbrain.harness.cache import cache_folder
 from splitbrain.harness.util.files import write_atomically
 
 

@@ -23,9 +23,10 @@ from splitbrain.harness.adapter_check.fixture import CLIENTS_PER_NODE, CheckFixt
 from splitbrain.harness.adapter_check.operation_scripts import check_operation_results, list_supported_scripts
 from splitbrain.harness.adapter_check.update_probes import find_simple_probe
 from splitbrain.harness.adapters.catalog import PreparedAdapter
+from splitbrain.harness.cache import cache_folder
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.clusters.real_cluster import NodeNotServingError, RealCluster
-from splitbrain.harness.process.orphans import cache_folder, temp_folder_prefix
+from splitbrain.harness.process.orphans import temp_folder_prefix
 from splitbrain.harness.util.errors import HostError
 from splitbrain.harness.util.signals import defer_interrupts
 from splitbrain.harness.util.text import format_count

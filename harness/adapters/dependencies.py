@@ -19,7 +19,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from splitbrain.harness.bootstrap import extract_error_line, find_installers
-from splitbrain.harness.process.orphans import cache_folder
+from splitbrain.harness.cache import cache_folder
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.files import rename_folder_unless_exists
 

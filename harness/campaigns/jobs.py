@@ -20,7 +20,8 @@ from splitbrain.harness.analysis.failure_signature import finding_signature, vio
 from splitbrain.harness.analysis.findings import Finding, format_tally
 from splitbrain.harness.campaigns.seed_search import combine_seed_outcomes, is_idle_run, simulate_seeds
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.config.plan import Plan, format_standalone_command
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.config.rerun_command import format_standalone_command
 from splitbrain.harness.driver.scenario import Scenario, generate_scenario
 from splitbrain.harness.failures.replay import load_replay_source
 from splitbrain.harness.outcome import Outcome
@@ -163,7 +164,7 @@ def _simulate_signatures_with_salt(scenario: Scenario, salt: int) -> tuple[str, 
         simulation = simulate(replace(scenario, salt=salt))
     except Exception:  # noqa: BLE001 - a variant that cannot be simulated says nothing about the failure
         return ()
-    return violation_signatures(simulation.judgement.findings)
+    return violation_signatures(simulation.analysis.findings)
 
 
 def format_reasons_by_signature(findings: Sequence[Finding]) -> dict[str, str]:

@@ -21,12 +21,12 @@ from splitbrain.harness.campaigns.config import Campaign, Matrix, read_campaign
 from splitbrain.harness.config.plan import (
     FIELDS_DRAWN_BY_CHAOS,
     Plan,
-    describe_non_default_fields,
     mark_explicit_fields,
     parse_seed_range,
-    validate_plan,
     with_workloads,
 )
+from splitbrain.harness.config.plan_validation import validate_plan
+from splitbrain.harness.config.rerun_command import describe_non_default_fields
 from splitbrain.harness.failures.replay import load_replay_source, rebase_file_paths
 from splitbrain.harness.faults.catalog import qualify_fault_name
 from splitbrain.harness.run_dir import relative_to_cwd

@@ -16,8 +16,10 @@ from splitbrain.harness.campaigns.jobs import Job, JobKey, JobResult, is_interru
 from splitbrain.harness.campaigns.matrix import Cell
 from splitbrain.harness.campaigns.scheduler import make_cell_job, make_rerun_job
 from splitbrain.harness.cluster import Fault, FaultProgress
-from splitbrain.harness.config.plan import Plan, format_standalone_command
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.config.rerun_command import format_standalone_command
 from splitbrain.harness.driver.recorder import read_json_lines
+from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.format_findings import format_reasons
 from splitbrain.harness.reports.run_loader import list_elections, read_run
@@ -141,7 +143,7 @@ def _rebuild_run_log(folder: Path, plan: Plan) -> RunLog:
     log.elections = [(election.start_ns, election.node, election.term) for election in list_elections(run)]
     log.resignations = [(event["t"], event["node"]) for event in run.cluster_events if event.get("kind") == "resigned"]
     log.fault_steps = [
-        FaultProgress(fault.id, step.phase, step.at_ns, fault.resolved, step.evidence)
+        FaultProgress(fault.id, FaultPhase(step.phase), step.at_ns, fault.resolved, step.evidence)
         for fault in (*run.faults, *run.unreached_faults)
         for step in fault.phases
     ]

@@ -23,7 +23,8 @@ import msgspec
 from msgspec.structs import replace
 
 from splitbrain.harness.analysis.findings import INTERRUPTED_MESSAGE, Finding, format_tally, worst_outcome
-from splitbrain.harness.config.plan import Plan, format_run_command
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.config.rerun_command import format_run_command
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.failures.worker_pool import create_worker_pool
 from splitbrain.harness.outcome import Check, Outcome
@@ -131,7 +132,7 @@ def simulate_seed(plan: Plan, coverage: Coverage | None = None) -> RunResult:
     started = time.perf_counter()
     scenario = generate_scenario(plan)
     simulation = simulate(scenario, coverage=coverage)
-    result = result_from_analysis(scenario, simulation.log, simulation.judgement, format_run_command(plan))
+    result = result_from_analysis(scenario, simulation.log, simulation.analysis, format_run_command(plan))
     result.reasons, result.findings = result.reasons[:MAX_REASONS_PER_RUN], result.findings[:MAX_REASONS_PER_RUN]
     result.wall_seconds = round(time.perf_counter() - started, 4)
     return result

@@ -15,13 +15,14 @@ from pathlib import Path
 
 import msgspec
 
+from splitbrain.harness.cache import cache_folder
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.clusters.dev_cluster_tls import create_certificate_authority, issue_node_certificate
 from splitbrain.harness.clusters.process_node import ChildProcessStarter, ProcessNodeRuntime
 from splitbrain.harness.clusters.reap_orphans import reap_all_orphans
 from splitbrain.harness.net.interface import is_port_open
 from splitbrain.harness.nodes.cluster_node import EVENTS_FILE, ClusterNode, NodeProgram
-from splitbrain.harness.process.orphans import ProcessLedger, RecordedProcess, cache_folder, process_start_ticks
+from splitbrain.harness.process.orphans import ProcessLedger, RecordedProcess, process_start_ticks
 from splitbrain.harness.util.signals import defer_interrupts
 
 HOST = "127.0.0.1"

@@ -14,6 +14,7 @@ from typing import IO
 import msgspec
 
 from splitbrain.harness.adapters.catalog import PreparedAdapter
+from splitbrain.harness.cache import cache_folder
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.clusters.cluster_backend import ClusterBackend
 from splitbrain.harness.clusters.first_start_crash import FirstStart
@@ -26,7 +27,7 @@ from splitbrain.harness.faults.catalog import any_needs_sync_tracking
 from splitbrain.harness.net.local_network import LocalNetwork, NamespaceNetwork, ProxyNetwork
 from splitbrain.harness.nodes.cluster_node import NodeProgram, NodeRuntime
 from splitbrain.harness.process import setuid
-from splitbrain.harness.process.orphans import ProcessLedger, cache_folder, temp_folder_prefix
+from splitbrain.harness.process.orphans import ProcessLedger, temp_folder_prefix
 from splitbrain.harness.util.errors import HostError
 from splitbrain.harness.util.files import is_traversable_by_all_users
 

@@ -13,7 +13,7 @@ from splitbrain.harness.adapters.catalog import prepare_adapter
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.commands.output import JsonOption, make_stdout_console, print_json, print_plain
 from splitbrain.harness.commands.run_options import NodesOption, SetOption
-from splitbrain.harness.config.plan import validate_node_count
+from splitbrain.harness.config.plan_validation import validate_node_count
 from splitbrain.harness.runner.cluster_lifecycle import CLUSTER_OPENERS
 from splitbrain.harness.util.errors import require_known_name
 from splitbrain.harness.util.progress import make_progress_reporter

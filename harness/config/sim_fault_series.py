@@ -16,7 +16,7 @@ from splitbrain.harness.faults.fault_type import shuffled_copy
 from splitbrain.harness.util.units import MICROSECOND, MILLISECOND, SECOND
 
 NodeIds = tuple[str, ...]
-FaultSpec = tuple[str, str, tuple[str, ...], dict[str, Any]]
+FaultSpec = tuple[str, str | None, tuple[str, ...], dict[str, Any]]
 """A fault spec holds the type, kind, targets and parameters of a fault. The kind is empty if the type has only one."""
 FaultSampler = Callable[[Random, NodeIds], FaultSpec]
 

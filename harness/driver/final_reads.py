@@ -20,7 +20,7 @@ CONVERGED_AFTER_NS = SECOND  # Nodes count as converged once they have returned 
 REPLICA_POLL_INTERVAL_NS = 500 * MILLISECOND
 
 
-class PendingRead(NamedTuple):
+class PendingFinalRead(NamedTuple):
     """A read that has yet to be sent to a node, or to ANY_NODE."""
 
     op: Op
@@ -72,14 +72,14 @@ def _count_queued_elements(loop: LoopState) -> int:
 
 def _send_to_every_node(loop: LoopState, ops: list[Op], deadline_ns: int) -> None:
     """Sends each operation once to every node, and waits until all of them have completed."""
-    pending = [PendingRead(op, node) for node in loop.nodes_expected_to_serve() for op in ops]
+    pending = [PendingFinalRead(op, node) for node in loop.nodes_expected_to_serve() for op in ops]
     while (pending or loop.has_operations_in_flight()) and loop.can_wait_until(deadline_ns):
         while _invoke_next_read(loop, pending, timeout_factor=1):
             pass
         poll_cluster(loop, deadline_ns)
 
 
-def _invoke_next_read(loop: LoopState, pending: list[PendingRead], timeout_factor: int) -> bool:
+def _invoke_next_read(loop: LoopState, pending: list[PendingFinalRead], timeout_factor: int) -> bool:
     """Removes and invokes the first pending read that has a suitable idle worker. Returns False if there is none."""
     if not loop.idle_workers:
         return False
@@ -109,7 +109,7 @@ def _find_idle_worker_for_node(loop: LoopState, node: str) -> int | None:
 def run_final_reads(loop: LoopState) -> None:
     """Reads every key at every node, and retries the required reads that fail until the recovery timeout expires."""
     reads = loop.load.final_ops()
-    pending = [PendingRead(op, node) for node in loop.nodes_expected_to_serve() for op in reads]
+    pending = [PendingFinalRead(op, node) for node in loop.nodes_expected_to_serve() for op in reads]
     loop.log.final_read_count = len(reads)
     loop.progress.print_message(f"the faults are over; reading {format_count(len(reads), 'key')} from every node")
     started_at_ns = loop.elapsed_ns()
@@ -129,20 +129,20 @@ def run_final_reads(loop: LoopState) -> None:
     _record_missing_reads(loop, _list_missing_reads(loop, reads))
 
 
-def _list_missing_reads(loop: LoopState, reads: list[Op]) -> list[PendingRead]:
+def _list_missing_reads(loop: LoopState, reads: list[Op]) -> list[PendingFinalRead]:
     """Returns the reads that a pass still needs: every key from any node, and one read per workload from each node."""
     served_ids = {read_id for read_id, _ in loop.served_final_reads}
     served_workloads = {(read_id.workload, node) for read_id, node in loop.served_final_reads}
-    missing = [PendingRead(op, ANY_NODE) for op in reads if ReadId.from_op(op) not in served_ids]
+    missing = [PendingFinalRead(op, ANY_NODE) for op in reads if ReadId.from_op(op) not in served_ids]
     one_read_per_workload = {op.workload: op for op in reads}
     for workload, op in one_read_per_workload.items():
         for node in loop.nodes_expected_to_serve():
             if (workload, node) not in served_workloads:
-                missing.append(PendingRead(op, node))
+                missing.append(PendingFinalRead(op, node))
     return missing
 
 
-def _record_missing_reads(loop: LoopState, missing: list[PendingRead]) -> None:
+def _record_missing_reads(loop: LoopState, missing: list[PendingFinalRead]) -> None:
     loop.log.unread_keys = [op.key for op, node in missing if node == ANY_NODE]
     loop.log.unresponsive_nodes = [(op.workload, node) for op, node in missing if node != ANY_NODE]
     # The adapter is blamed only if all reads failed with programming errors. A single read that failed in another way

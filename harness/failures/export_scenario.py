@@ -145,7 +145,7 @@ def _simulate_for_failures(scenario: Scenario) -> list[Failure]:
         run = simulate(scenario)
     except Exception:  # noqa: BLE001 - The cluster may never elect a leader, or a buggy node may raise any exception.
         return []
-    return extract_failures(run.judgement.findings)
+    return extract_failures(run.analysis.findings)
 
 
 def _describe_fault_timings(original_faults: Sequence[Fault], exported_faults: Sequence[Fault]) -> Iterator[str]:

@@ -91,7 +91,7 @@ def summarize_simulation(faults: Sequence[Fault], simulation: TracedSimulation) 
     run = simulation.run
     if run.failure is None:
         return ()
-    violation = format_reason(run.judgement.findings[0]).removeprefix("safety: ").splitlines()[0]
+    violation = format_reason(run.analysis.findings[0]).removeprefix("safety: ").splitlines()[0]
     events = [
         *_summarize_node_events(simulation.events),
         *_summarize_operations(run.history),

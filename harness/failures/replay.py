@@ -343,7 +343,7 @@ def _simulate_in_memory(scenario: Scenario, command: str) -> RunResult:
         run = simulate(scenario)
     except Exception as error:  # noqa: BLE001 - A node of another revision may raise anything. Later runs must go on.
         return make_run_result(scenario.plan, Outcome.INFRASTRUCTURE, [f"{type(error).__name__}: {error}"], command)
-    return result_from_analysis(scenario, run.log, run.judgement, command)
+    return result_from_analysis(scenario, run.log, run.analysis, command)
 
 
 def replay_on_real_cluster(

@@ -215,7 +215,7 @@ def _adjust_link_impairment(link: SimulatedLink, fault: Fault, sign: int) -> Non
 
 def _bandwidth_delay_ns(fault: Fault) -> int:
     """Returns how much longer an average message takes under the fault's bandwidth limit."""
-    bytes_per_second = fault.parameters.get("rate")
+    bytes_per_second: float | None = fault.parameters.get("rate")
     if not bytes_per_second:
         return 0
     return round(MEAN_MESSAGE_BYTES / bytes_per_second * 1000 * MILLISECOND)

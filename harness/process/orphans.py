@@ -17,6 +17,7 @@ from pathlib import Path
 
 import msgspec
 
+from splitbrain.harness.cache import cache_folder
 from splitbrain.harness.cluster import ClusterError
 
 # The following indexes refer to the fields of /proc/PID/stat that follow the command name.
@@ -85,14 +86,6 @@ def remove_orphaned_temp_folders() -> list[str]:
             shutil.rmtree(path, ignore_errors=True)
             removed_paths.append(str(path))
     return removed_paths
-
-
-def cache_folder() -> Path:
-    """Returns Splitbrain's cache folder for the current user. Raises `ClusterError` if the user has no home folder."""
-    try:
-        return Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "splitbrain"
-    except RuntimeError as error:
-        raise ClusterError(f"{error}; set XDG_CACHE_HOME to a folder that can be written") from error
 
 
 def ledger_folder() -> Path:

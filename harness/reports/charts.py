@@ -15,8 +15,8 @@ import altair as alt
 import vl_convert
 from altair.utils.schemapi import debug_mode
 
+from splitbrain.harness.cache import cache_folder
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.process.orphans import cache_folder
 from splitbrain.harness.reports.counterexample import find_impossible_operation
 from splitbrain.harness.reports.format_faults import FAULT_COLOURS, fault_type_colour
 from splitbrain.harness.reports.run_loader import RunFiles

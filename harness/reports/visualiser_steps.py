@@ -92,7 +92,7 @@ class VisualiserStep(msgspec.Struct, frozen=True, rename="camel"):
 
 
 @dataclass(slots=True)
-class TrackedNode:
+class DisplayedNode:
     """The state of one node after the events that have been replayed so far."""
 
     id: str
@@ -130,13 +130,13 @@ class ClusterStateTracker:
     """Applies events to a model of all nodes, and captures that model as steps for the visualiser."""
 
     def __init__(self, node_ids: Sequence[str], entry_labels: EntryLabels) -> None:
-        self.nodes = {node_id: TrackedNode(node_id) for node_id in node_ids}
+        self.nodes = {node_id: DisplayedNode(node_id) for node_id in node_ids}
         self._entry_labels = entry_labels
         # These are the voters of the latest configuration that any node has used.
         self._voters = tuple(node_ids)
         self._votes_by_term_and_candidate: dict[int, dict[str, set[str]]] = {}
         self._blocked_links_by_fault: dict[str, list[tuple[str, str]]] = {}
-        self._handlers: dict[str, Callable[[TrackedNode, EventFields], Narration]] = {
+        self._handlers: dict[str, Callable[[DisplayedNode, EventFields], Narration]] = {
             "appended": self._apply_log_append,
             "cut": _apply_log_truncation,
             "committed": _apply_commit,
@@ -169,7 +169,7 @@ class ClusterStateTracker:
         handler = self._handlers.get(event.kind)
         if handler is None:
             return "", []
-        return handler(self.nodes.get(event.node) or TrackedNode(""), event.fields)
+        return handler(self.nodes.get(event.node) or DisplayedNode(""), event.fields)
 
     def capture_step(self, event: VisualiserEvent, narration: Narration, focus_index: int) -> VisualiserStep:
         """Returns a step with the current state of all nodes.
@@ -198,7 +198,7 @@ class ClusterStateTracker:
     def _look_up_entry_label(self, index: int, term: int) -> str:
         return self._entry_labels.get(index, {}).get(term, "")
 
-    def _snapshot_node(self, node: TrackedNode, first_visible_index: int) -> NodeView:
+    def _snapshot_node(self, node: DisplayedNode, first_visible_index: int) -> NodeView:
         entries = []
         for index in range(first_visible_index, first_visible_index + VISIBLE_LOG_ENTRIES):
             if (term := node.term_by_index.get(index)) is not None:
@@ -229,7 +229,7 @@ class ClusterStateTracker:
         counts = ", ".join(f"{candidate} has {len(votes)}" for candidate, votes in sorted(votes_by_candidate.items()))
         return f"Votes of term {term}: {counts}; {len(self._voters) // 2 + 1} are needed"
 
-    def _apply_log_append(self, node: TrackedNode, fields: EventFields) -> Narration:
+    def _apply_log_append(self, node: DisplayedNode, fields: EventFields) -> Narration:
         first, last, last_term = fields["first"], fields["last"], fields["term"]
         # The event only has the term of the last appended entry. The labels reveal the terms of the earlier entries.
         for index in range(first, last + 1):
@@ -244,7 +244,7 @@ class ClusterStateTracker:
             return f"{node.id} adds {entries} to its log. This is only a proposal until a majority has it.", []
         return f"{node.id} copies {entries} from {node.leader or 'its leader'}.", _arrow_from_leader(node, entry_range)
 
-    def _apply_role_change(self, node: TrackedNode, fields: EventFields) -> Narration:
+    def _apply_role_change(self, node: DisplayedNode, fields: EventFields) -> Narration:
         was_leader = node.role == DisplayedRole.LEADER
         if fields["term"] != node.term:
             node.voted_for = ""
@@ -264,23 +264,23 @@ class ClusterStateTracker:
             return f"{node.id} steps down as leader, because term {node.term} has begun.", []
         return "", []
 
-    def _apply_granted_vote(self, node: TrackedNode, fields: EventFields) -> Narration:
+    def _apply_granted_vote(self, node: DisplayedNode, fields: EventFields) -> Narration:
         node.term = fields["term"]
         self._record_vote(node, fields["candidate"])
         text = f"{node.id} votes for {node.voted_for} in term {node.term}. Each node has one vote per term."
         return text, [MessageArrow(node.id, node.voted_for, "vote")]
 
-    def _record_vote(self, voter: TrackedNode, candidate: str) -> None:
+    def _record_vote(self, voter: DisplayedNode, candidate: str) -> None:
         voter.voted_for = candidate
         self._votes_by_term_and_candidate.setdefault(voter.term, {}).setdefault(candidate, set()).add(voter.id)
 
-    def _apply_election_win(self, node: TrackedNode, fields: EventFields) -> Narration:
+    def _apply_election_win(self, node: DisplayedNode, fields: EventFields) -> Narration:
         node.role, node.term, node.leader = DisplayedRole.LEADER, fields["term"], node.id
         voters = fields.get("votes") or []
         votes = f"{join_with_and(voters)} have voted for it" if len(voters) > 1 else "it has the votes that it needs"
         return f"{node.id} is elected leader of term {node.term}: {votes}, a majority of {len(self._voters)}.", []
 
-    def _apply_configuration(self, node: TrackedNode, fields: EventFields) -> Narration:
+    def _apply_configuration(self, node: DisplayedNode, fields: EventFields) -> Narration:
         voters, old_voters = fields.get("voters", ()), fields.get("old", ())
         self._voters = tuple(voters) or self._voters
         # The initial configuration has no log index, and is not worth a step.
@@ -291,7 +291,7 @@ class ClusterStateTracker:
             return f"{node.id} now needs two majorities for every decision: {majorities}.", []
         return f"{node.id} uses a configuration with the members {join_with_and(voters)}.", []
 
-    def _apply_fault_change(self, _node: TrackedNode, fields: EventFields) -> Narration:
+    def _apply_fault_change(self, _node: DisplayedNode, fields: EventFields) -> Narration:
         """Starts or ends a fault. The fields list the `down` and `paused` nodes, and the `cut` links."""
         self._blocked_links_by_fault[fields["fault"]] = [(source, target) for source, target in fields.get("cut", ())]
         for node in self.nodes.values():
@@ -301,7 +301,7 @@ class ClusterStateTracker:
                 node.is_paused = fields["begins"]
         return fields["says"], []
 
-    def _apply_observed_leadership(self, new_leader: TrackedNode, fields: EventFields) -> Narration:
+    def _apply_observed_leadership(self, new_leader: DisplayedNode, fields: EventFields) -> Narration:
         for node in self.nodes.values():
             if node.role != DisplayedRole.FOLLOWER:
                 node.role = DisplayedRole.DEPOSED
@@ -314,7 +314,7 @@ def make_text_event(at_ns: int, node: str, kind: str, text: str, **other_fields:
     return VisualiserEvent(at_ns, node, kind, {"says": text, **other_fields})
 
 
-def _apply_log_truncation(node: TrackedNode, fields: EventFields) -> Narration:
+def _apply_log_truncation(node: DisplayedNode, fields: EventFields) -> Narration:
     first_removed = fields["from"]
     removed_entries = _format_entry_range(first_removed, max(first_removed, node.last_index))
     node.keep_entries_where(lambda index: index < first_removed)
@@ -322,7 +322,7 @@ def _apply_log_truncation(node: TrackedNode, fields: EventFields) -> Narration:
     return f"{node.id} removes {removed_entries}: its leader has other entries there.", []
 
 
-def _apply_commit(node: TrackedNode, fields: EventFields) -> Narration:
+def _apply_commit(node: DisplayedNode, fields: EventFields) -> Narration:
     first, last = node.commit_index + 1, fields["index"]
     node.commit_index = last
     entries = _format_entry_range(first, last)
@@ -332,17 +332,17 @@ def _apply_commit(node: TrackedNode, fields: EventFields) -> Narration:
     return f"{node.id} learns that {entries} {verb} committed.", _arrow_from_leader(node, f"committed up to {last}")
 
 
-def _narrate_snapshot_taken(node: TrackedNode, fields: EventFields) -> Narration:
+def _narrate_snapshot_taken(node: DisplayedNode, fields: EventFields) -> Narration:
     return f"{node.id} has a snapshot on its disk, which replaces all entries up to {fields.get('index', 0)}.", []
 
 
-def _apply_log_compaction(node: TrackedNode, fields: EventFields) -> Narration:
+def _apply_log_compaction(node: DisplayedNode, fields: EventFields) -> Narration:
     snapshot_index = fields.get("index", 0)
     node.keep_entries_where(lambda index: index > snapshot_index)
     return f"{node.id} removes the entries up to {snapshot_index} from its log: its snapshot replaces them.", []
 
 
-def _apply_snapshot_install(node: TrackedNode, fields: EventFields) -> Narration:
+def _apply_snapshot_install(node: DisplayedNode, fields: EventFields) -> Narration:
     snapshot_index = fields.get("index", 0)
     keeps_log = fields.get("stays")
     if not keeps_log:
@@ -352,18 +352,18 @@ def _apply_snapshot_install(node: TrackedNode, fields: EventFields) -> Narration
     return text, _arrow_from_leader(node, f"snapshot up to {snapshot_index}")
 
 
-def _apply_leader_discovery(node: TrackedNode, fields: EventFields) -> Narration:
+def _apply_leader_discovery(node: DisplayedNode, fields: EventFields) -> Narration:
     node.role, node.term, node.leader = DisplayedRole.FOLLOWER, fields["term"], fields["leader"]
     text = f"{node.id} gets a message from {node.leader}, the leader of term {node.term}, and follows it."
     return text, _arrow_from_leader(node, f"I lead term {node.term}")
 
 
-def _apply_step_down(node: TrackedNode, fields: EventFields) -> Narration:
+def _apply_step_down(node: DisplayedNode, fields: EventFields) -> Narration:
     node.role, node.leader = DisplayedRole.FOLLOWER, ""
     return f"{node.id} steps down as leader: {fields.get('why', 'it cannot reach a majority')}.", []
 
 
-def _apply_node_start(node: TrackedNode, fields: EventFields) -> Narration:
+def _apply_node_start(node: DisplayedNode, fields: EventFields) -> Narration:
     node.is_down = node.is_paused = False
     node.role, node.leader = DisplayedRole.FOLLOWER, ""
     node.term, node.voted_for = fields["term"], fields.get("vote", "")
@@ -375,18 +375,18 @@ def _apply_node_start(node: TrackedNode, fields: EventFields) -> Narration:
     return f"{node.id} starts in term {node.term}, with a log of {log_length}.", []
 
 
-def _apply_disk_replacement(node: TrackedNode, _fields: EventFields) -> Narration:
+def _apply_disk_replacement(node: DisplayedNode, _fields: EventFields) -> Narration:
     node.term_by_index, node.voted_for = {}, ""
     node.commit_index = node.last_index = node.term = 0
     return f"{node.id} has left the cluster and lost its disk. It will start with an empty disk.", []
 
 
-def _apply_process_exit(node: TrackedNode, _fields: EventFields) -> Narration:
+def _apply_process_exit(node: DisplayedNode, _fields: EventFields) -> Narration:
     node.is_down = True
     return f"The process of {node.id} ended by itself.", []
 
 
-def _narrate_message(node: TrackedNode, fields: EventFields) -> Narration:
+def _narrate_message(node: DisplayedNode, fields: EventFields) -> Narration:
     text = f"{node.id} to {fields['to']}: \N{LEFT DOUBLE QUOTATION MARK}{fields['says']}\N{RIGHT DOUBLE QUOTATION MARK}"
     if details := fields.get("details"):
         text += f" ({details})"
@@ -396,26 +396,26 @@ def _narrate_message(node: TrackedNode, fields: EventFields) -> Narration:
     return text, [MessageArrow(node.id, fields["to"], "")]
 
 
-def _apply_observed_step_down(node: TrackedNode, fields: EventFields) -> Narration:
+def _apply_observed_step_down(node: DisplayedNode, fields: EventFields) -> Narration:
     node.role = DisplayedRole.FOLLOWER
     return fields["says"], []
 
 
-def _apply_observed_restart(node: TrackedNode, fields: EventFields) -> Narration:
+def _apply_observed_restart(node: DisplayedNode, fields: EventFields) -> Narration:
     node.is_down = False
     return fields["says"], []
 
 
-def _apply_log_line(node: TrackedNode, fields: EventFields) -> Narration:
+def _apply_log_line(node: DisplayedNode, fields: EventFields) -> Narration:
     node.last_log_line = fields["log_line"]
     return fields["says"], []
 
 
-def _narrate_with_given_text(_node: TrackedNode, fields: EventFields) -> Narration:
+def _narrate_with_given_text(_node: DisplayedNode, fields: EventFields) -> Narration:
     return fields["says"], []
 
 
-def _arrow_from_leader(node: TrackedNode, label: str) -> list[MessageArrow]:
+def _arrow_from_leader(node: DisplayedNode, label: str) -> list[MessageArrow]:
     """Returns an arrow from a node's leader to the node, or no arrow if the node knows of no leader."""
     if node.leader:
         return [MessageArrow(node.leader, node.id, label)]

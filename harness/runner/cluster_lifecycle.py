@@ -39,7 +39,7 @@ from splitbrain.harness.search.fault_kinds import allowed_fault_kinds
 from splitbrain.harness.search.memory import SearchMemory
 from splitbrain.harness.search.planner import plan_chaos
 from splitbrain.harness.sim.cluster import SimulatedCluster
-from splitbrain.harness.sim.run import drive_simulated
+from splitbrain.harness.sim.run import drive_simulated_run
 from splitbrain.harness.sim.setup import collect_raft_logs, open_simulated_cluster
 from splitbrain.harness.util.progress import ProgressReporter
 from splitbrain.harness.util.signals import defer_interrupts
@@ -233,7 +233,7 @@ def _prepare_for_load(scenario: Scenario, cluster: Cluster, folder: RunFolder, l
 def _run_loop_on_cluster(loop: LoopState, cluster: Cluster, scenario: Scenario) -> None:
     """Gives the loop the optional capabilities of this kind of cluster, and runs the loop."""
     if isinstance(cluster, SimulatedCluster):
-        drive_simulated(loop, cluster, scenario)
+        drive_simulated_run(loop, cluster, scenario)
         return
     if isinstance(cluster, RealCluster):
         cluster.enable_automatic_restarts()

@@ -21,7 +21,8 @@ import msgspec
 
 from splitbrain.harness.adapters.builtin.builds import LOADED_REVISION_VARIABLE, PROJECT_ROOT, resolve_build
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.config.plan import Plan, format_run_command
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.config.rerun_command import format_run_command
 from splitbrain.harness.process import pdeathsig
 from splitbrain.harness.runner.run_result import RunResult
 

@@ -17,7 +17,10 @@ from splitbrain.harness.analysis.analyze import RunAnalysis, analyze_run
 from splitbrain.harness.analysis.plan_warnings import plan_warnings
 from splitbrain.harness.analysis.run_log import RunLog, create_run_log
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.config.plan import Plan, fit_plan_to_adapter, format_run_command, validate_plan
+from splitbrain.harness.config.adapter_fitting import fit_plan_to_adapter
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.config.plan_validation import validate_plan
+from splitbrain.harness.config.rerun_command import format_run_command
 from splitbrain.harness.disk.crash_coverage import CoverageRecord, summarize_crash_points
 from splitbrain.harness.driver.recorder import load_recorded_files
 from splitbrain.harness.driver.scenario import Scenario, default_conditions, generate_scenario

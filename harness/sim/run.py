@@ -30,17 +30,17 @@ class SimulatedRun(msgspec.Struct, frozen=True):
     """Holds the result of a simulated run. `event_count` is the number of events that the scheduler has run."""
 
     log: RunLog
-    judgement: RunAnalysis
+    analysis: RunAnalysis
     event_count: int
 
     @property
     def outcome(self) -> Outcome:
-        return self.judgement.outcome
+        return self.analysis.outcome
 
     @property
     def failure(self) -> Failure | None:
         """Returns the run's first failure, which a replay must reproduce, or None if there was no violation."""
-        return next(iter(extract_failures(self.judgement.findings)), None)
+        return next(iter(extract_failures(self.analysis.findings)), None)
 
     @property
     def history(self) -> list[dict[str, Any]]:
@@ -75,14 +75,14 @@ def simulate(
     log = create_run_log(scenario.plan, scenario.faults, scenario.periods)
     recording = MemoryRecording()
     loop = create_loop(scenario.plan, cluster, recording, log, SilentProgress(), scenario.operations)
-    drive_simulated(loop, cluster, scenario)
+    drive_simulated_run(loop, cluster, scenario)
     cluster.close()
     log.history = recording.events
     log.node_events = event_logs
     return SimulatedRun(log, analyze_run(log), cluster.scheduler.event_count)
 
 
-def drive_simulated(loop: LoopState, cluster: SimulatedCluster, scenario: Scenario) -> None:
+def drive_simulated_run(loop: LoopState, cluster: SimulatedCluster, scenario: Scenario) -> None:
     """Runs the main loop and the final checks on a simulated cluster. A black-box run cannot inspect its nodes."""
     loop.introspection = None if scenario.black_box else cluster
     log = loop.log

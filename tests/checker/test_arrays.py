@@ -16,7 +16,7 @@ from splitbrain.checker.search.array_encoding import TransitionTable, build_tran
 from splitbrain.checker.search.numba_helpers import look_up_next_state
 from splitbrain.checker.search.problem_encoding import Problem
 from tests.support.checker import random_histories as simulate
-from tests.support.sampling import seeds, some
+from tests.support.sampling import scaled_count, seeds
 
 
 class _StepOnlyRegister(Model):
@@ -132,7 +132,7 @@ def test_columns_and_operations_have_the_same_encoding() -> None:
             == len(triples)
         )
         assert {op_class for op_class, _, _ in triples} == set(range(len(triples)))
-    assert compared >= some(100)
+    assert compared >= scaled_count(100)
 
 
 class _RegisterWithStaleAssignment(Register):

@@ -36,7 +36,7 @@ from tests.support.checker import brute_force as referee
 from tests.support.checker import compiled_path as forced
 from tests.support.checker import random_histories as simulate
 from tests.support.checker import random_models as tables
-from tests.support.sampling import seeds, some
+from tests.support.sampling import scaled_count, seeds
 
 
 def make_meter() -> BudgetMeter:
@@ -401,7 +401,7 @@ def test_zones_give_the_same_result_in_plain_python_and_compiled() -> None:
             assert str(register_zones.check_register_with_zones(resolved, witness=True)) == str(result)
         decided += not isinstance(result, GaveUp)
         assert not isinstance(result, Refuted) or 1 <= len(result.evidence) <= 4
-    assert decided >= some(100)
+    assert decided >= scaled_count(100)
 
 
 @pytest.mark.parametrize("count,expected_algorithm", [(100, "depth first"), (300, "zones")])
@@ -454,7 +454,7 @@ def test_compiled_searches_give_up_when_they_reach_their_limit() -> None:
         ):
             gave_up += isinstance(outcome, GaveUp) and expected
             assert isinstance(outcome, GaveUp) or isinstance(outcome, OrderFound) == expected, seed
-    assert gave_up >= some(50)
+    assert gave_up >= scaled_count(50)
 
 
 def test_info_write_that_is_read_before_its_invocation_is_refuted() -> None:

@@ -14,7 +14,7 @@ from splitbrain.checker.models.catalog import make_model
 from tests.support.checker import brute_force as referee
 from tests.support.checker import model_operations as families
 from tests.support.checker import random_histories as simulate
-from tests.support.sampling import seeds, some
+from tests.support.sampling import scaled_count, seeds
 
 
 @pytest.mark.parametrize(
@@ -125,7 +125,7 @@ def test_core_is_invalid_by_itself(name: str) -> None:
             assert core, seed
             assert not referee.is_linearizable(model, weakened), seed
             invalid_count += 1
-    assert invalid_count >= some(10)
+    assert invalid_count >= scaled_count(10)
 
 
 @pytest.mark.parametrize("name", ["queue", "stack"])
@@ -147,7 +147,7 @@ def test_take_in_flight_may_remove_an_element_even_if_it_later_finds_nothing(nam
             reported = next(op for op in operations if op.invoke_index == verdict.first_impossible["invoke_index"])
             assert reported.returned == first_impossible_return, seed
             invalid_count += 1
-    assert invalid_count >= some(40)
+    assert invalid_count >= scaled_count(40)
 
 
 def _prefix_at(operations: list[Op], end: int) -> list[Op]:

@@ -22,7 +22,7 @@ from splitbrain.checker.models.registers import Register
 from splitbrain.checker.models.string_key_value import KeyValueStrings
 from tests.support.checker import brute_force as referee
 from tests.support.checker import random_histories as simulate
-from tests.support.sampling import seeds, some
+from tests.support.sampling import scaled_count, seeds
 
 MODELS: list[Model] = [Register(), Register(0), AppendList(), KeyValueStrings(), Mutex()]
 
@@ -56,7 +56,7 @@ def first_impossible(operations: Sequence[Op], verdict: Verdict) -> Op:
 @pytest.mark.parametrize("model", MODELS, ids=lambda model: f"{model.name}-{model.init}")
 def test_first_impossible_operation_matches_brute_force(model: Model) -> None:
     cases = invalid_cases(model, seeds(400))
-    assert len(cases) >= some(40)
+    assert len(cases) >= scaled_count(40)
     for operations, verdict in cases:
         op = first_impossible(operations, verdict)
         returns = sorted(other.returned for other in operations if other.returned is not None)
@@ -223,7 +223,7 @@ def test_claimed_overwrite_holds_in_every_linearization() -> None:
             if old in texts and new in texts:
                 assert texts.index(new) > len(texts) - 1 - texts[::-1].index(old), verdict.explanation
         claim_count += 1
-    assert claim_count >= some(20)
+    assert claim_count >= scaled_count(20)
 
 
 def test_type_mismatch_is_pointed_out() -> None:

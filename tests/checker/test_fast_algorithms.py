@@ -21,7 +21,7 @@ from splitbrain.checker.verdict import GaveUp, Invalid, Outcome, Valid
 from tests.support.checker import brute_force as referee
 from tests.support.checker import model_operations as families
 from tests.support.checker import random_histories as simulate
-from tests.support.sampling import seeds, some
+from tests.support.sampling import scaled_count, seeds
 
 
 def make_meter() -> BudgetMeter:
@@ -111,7 +111,7 @@ def test_random_histories_agree_with_brute_force(name: str) -> None:
         operations = simulate.small_history(Random(seed), model)
         assert find_disagreements(model, operations) == [], seed
         outcome_counts[type(FAST_ALGORITHMS[name](Problem(model, operations)))] += 1
-    assert min(outcome_counts[Valid], outcome_counts[Invalid]) >= some(10), outcome_counts
+    assert min(outcome_counts[Valid], outcome_counts[Invalid]) >= scaled_count(10), outcome_counts
     assert outcome_counts[GaveUp] < 120, outcome_counts
 
 
@@ -140,7 +140,7 @@ def test_the_evidence_of_a_violation_is_not_linearizable_by_itself(name: str) ->
         if isinstance(outcome, Invalid):
             invalid_count += 1
             assert not referee.is_linearizable(model, outcome.evidence), seed
-    assert invalid_count >= some(50)
+    assert invalid_count >= scaled_count(50)
 
 
 def test_a_counter_can_be_invalid_although_all_reads_are_within_bounds() -> None:

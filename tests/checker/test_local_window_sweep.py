@@ -11,7 +11,7 @@ from splitbrain.checker.explain import explanation
 from splitbrain.checker.models.registers import Register
 from tests.support.checker import brute_force as referee
 from tests.support.checker import random_histories as simulate
-from tests.support.sampling import seeds, some
+from tests.support.sampling import scaled_count, seeds
 
 
 @pytest.fixture(autouse=True)
@@ -43,7 +43,7 @@ def test_array_code_finds_the_same_failure_and_states_in_small_histories(monkeyp
         assert core, actual.explanation
         assert not referee.is_linearizable(Register(), core), (operations, actual.explanation)
         invalid_count += 1
-    assert invalid_count >= some(50)
+    assert invalid_count >= scaled_count(50)
 
 
 def test_large_history_is_explained_from_a_window(monkeypatch: pytest.MonkeyPatch) -> None:

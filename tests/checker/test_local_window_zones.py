@@ -16,7 +16,7 @@ from splitbrain.checker.history import FAIL, OK, HistoryBuilder
 from splitbrain.checker.models.registers import Register
 from splitbrain.checker.sessions import guarantees
 from tests.support.checker import random_histories as simulate
-from tests.support.sampling import seeds, some
+from tests.support.sampling import scaled_count, seeds
 
 
 def written_value(op: Op) -> Any:
@@ -109,7 +109,7 @@ def test_array_code_and_general_code_give_the_same_explanation(checker: Switchab
         ):
             assert getattr(actual, field) == getattr(expected, field), (field, list(history))
         core_sizes.add(len(actual.core))
-    assert checker.window_count >= some(75)
+    assert checker.window_count >= scaled_count(75)
     assert {1, 2, 3, 4} <= core_sizes
 
 
@@ -125,7 +125,7 @@ def test_small_window_gives_the_same_possible_states(
         assert actual.verdict == expected.verdict
         assert actual.rule == expected.rule
         assert actual.possible_states == expected.possible_states
-    assert checker.window_count >= some(12)
+    assert checker.window_count >= scaled_count(12)
 
 
 def test_reported_prefix_can_be_replayed(checker: SwitchableChecker) -> None:
@@ -147,7 +147,7 @@ def test_reported_prefix_can_be_replayed(checker: SwitchableChecker) -> None:
             if op["f"] == "cas" and op["type"] != FAIL and (index or verdict.prefix_length <= 200):
                 assert text_formatting.format_value(op["value"][0]) == (previous_state or "nil")
             previous_state = step["state"]
-    assert checker.window_count >= some(25)
+    assert checker.window_count >= scaled_count(25)
 
 
 def history_with_several_wrong_reads(rng: Random) -> History:
@@ -180,7 +180,7 @@ def test_columns_and_operations_give_the_same_weaker_guarantees() -> None:
         outcomes.update((name, result.holds) for name, result in expected.guarantees.items())
         if expected.stale is not None and expected.stale.read_count > 1:
             stale_count += 1
-    assert outcomes["read your writes", True] >= some(200)
-    assert outcomes["read your writes", False] >= some(20)
-    assert outcomes["monotonic reads", False] >= some(20)
-    assert stale_count >= some(20)
+    assert outcomes["read your writes", True] >= scaled_count(200)
+    assert outcomes["read your writes", False] >= scaled_count(20)
+    assert outcomes["monotonic reads", False] >= scaled_count(20)
+    assert stale_count >= scaled_count(20)

@@ -26,7 +26,7 @@ from splitbrain.checker.models.string_key_value import KeyValueStrings
 from splitbrain.checker.search.array_encoding import Refuted
 from tests.support.checker import brute_force as referee
 from tests.support.checker import random_histories as simulate
-from tests.support.sampling import seeds, some
+from tests.support.sampling import scaled_count, seeds
 
 MODELS: list[Model] = [Register(), Register(0), AppendList(), KeyValueStrings(), Mutex()]
 
@@ -96,7 +96,7 @@ def test_core_is_invalid_and_1_minimal(model: Model) -> None:
         if verdict.verdict == "invalid":
             assert_minimal(model, operations, verdict)
             invalid_count += 1
-    assert invalid_count >= some(50)
+    assert invalid_count >= scaled_count(50)
 
 
 @settings(max_examples=60, deadline=None)
@@ -137,7 +137,7 @@ def test_core_starts_from_any_state_if_values_repeat() -> None:
             assert len(verdict.core) <= 12
             assert_minimal(Register(), operations, verdict)
             invalid_count += 1
-    assert invalid_count >= some(3)
+    assert invalid_count >= scaled_count(3)
 
 
 def test_exception_in_the_explanation_keeps_the_invalid_verdict(monkeypatch: pytest.MonkeyPatch) -> None:

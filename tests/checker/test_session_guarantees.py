@@ -22,7 +22,7 @@ from splitbrain.checker.sessions.guarantee_definitions import (
     WRITES_FOLLOW_READS,
 )
 from splitbrain.checker.sessions.guarantees import check_object_session_guarantees
-from tests.support.sampling import seeds, some
+from tests.support.sampling import scaled_count, seeds
 
 FOREVER = 10**6
 """A time after every operation of the random histories."""
@@ -347,7 +347,7 @@ def test_true_staleness_lies_between_the_reported_bounds(lists: bool) -> None:  
             assert 0 <= read.milliseconds_at_least <= milliseconds <= read.milliseconds_at_most, (seed, read)
             assert 1 <= read.versions_at_least <= missed_updates <= read.versions_at_most, (seed, read)
             stale_count += 1
-    assert stale_count >= some(200)
+    assert stale_count >= scaled_count(200)
 
 
 def test_staleness_bounds_of_a_simple_register_history() -> None:

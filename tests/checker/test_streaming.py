@@ -19,7 +19,7 @@ from splitbrain.checker.models.registers import Register
 from splitbrain.checker.models.string_key_value import KeyValueStrings
 from tests.support.checker import model_operations as families
 from tests.support.checker import random_histories as simulate
-from tests.support.sampling import seeds, some
+from tests.support.sampling import scaled_count, seeds
 
 Event = dict[str, Any]
 
@@ -108,7 +108,7 @@ def test_stream_agrees_with_check_on_the_verdict_and_the_first_impossible_operat
             assert impossible_op(early) == impossible_op(check(History.from_events(prefix), model)), seed
             counts["early"] += 1
         counts[expected.verdict] += 1
-    assert min(counts.values()) >= some(20)
+    assert min(counts.values()) >= scaled_count(20)
 
 
 @pytest.mark.parametrize("seed", range(8))
@@ -171,7 +171,7 @@ def test_every_per_object_model_can_be_streamed(name: str) -> None:
         assert final.verdict == expected.verdict, seed
         assert impossible_op(final) == impossible_op(expected), seed
         early_count += early is not None
-    assert early_count >= some(1)
+    assert early_count >= scaled_count(1)
 
 
 def test_function_aliases_are_resolved() -> None:

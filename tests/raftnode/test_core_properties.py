@@ -19,7 +19,7 @@ from splitbrain.raftnode.replica import LEADER, Core
 from tests.support.raftnode import memory_cluster
 from tests.support.raftnode.buggy_builds import replaced_functions
 from tests.support.raftnode.random_schedule import run_seed
-from tests.support.sampling import seeds, some
+from tests.support.sampling import scaled_count, seeds
 
 SEEDS = 400
 PARTS = 4
@@ -39,9 +39,9 @@ def test_every_property_holds_after_every_step(part: int) -> None:
         elections_held += len(schedule.watch.shadow.leaders)
         acknowledged += sum(len(client.acknowledged) for client in schedule.clients)
     # A schedule that is too harsh would pass only because nothing happens in it.
-    assert committed > some(200)
-    assert elections_held > some(40)
-    assert acknowledged > some(40)
+    assert committed > scaled_count(200)
+    assert elections_held > scaled_count(40)
+    assert acknowledged > scaled_count(40)
 
 
 @pytest.mark.parametrize("part", range(PARTS))

@@ -15,7 +15,7 @@ THOROUGH = "SPLITBRAIN_THOROUGH"
 """`--thorough` sets this environment variable before test modules are imported. Subprocesses of tests inherit it."""
 
 
-def some(count: int) -> int:
+def scaled_count(count: int) -> int:
     """Returns `count` in the thorough suite, and a share of it, but at least 1, in the gate."""
     if THOROUGH in os.environ:
         return count
@@ -25,7 +25,7 @@ def some(count: int) -> int:
 def seeds(first: int, end: int | None = None) -> range:
     """Returns a range of seeds, with the arguments of `range`. The gate gets only the first part of the range."""
     all_seeds = range(first) if end is None else range(first, end)
-    return all_seeds[: some(len(all_seeds))]
+    return all_seeds[: scaled_count(len(all_seeds))]
 
 
 def sample_for_tier(items: Iterable[T]) -> Iterator[T]:

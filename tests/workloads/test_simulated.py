@@ -43,8 +43,8 @@ def chaos_scenario(workload: str, seed: int, build: str = "current") -> Scenario
 def assert_passes(workload: str, seed: int) -> None:
     result = simulate(chaos_scenario(workload, seed))
     # With some seeds, none of the faults takes effect. That is not a failure of the store.
-    problems = [finding for finding in result.judgement.findings if finding.subject != "faults that took effect"]
-    assert result.outcome == "pass" or not problems, (seed, result.judgement.findings)
+    problems = [finding for finding in result.analysis.findings if finding.subject != "faults that took effect"]
+    assert result.outcome == "pass" or not problems, (seed, result.analysis.findings)
 
 
 @pytest.mark.parametrize("workload", SUPPORTED_WORKLOADS)
@@ -64,7 +64,7 @@ def test_correct_build_passes_under_chaos_with_many_seeds(workload: str) -> None
 def test_history_alone_exposes_a_buggy_build(workload: str) -> None:
     build = f"bug:{BUG_BY_WORKLOAD.get(workload, 'quorum-half')}"
     runs = (simulate(chaos_scenario(workload, seed, build), StepObserver()) for seed in range(1, 30))
-    findings = (finding for run in runs for finding in run.judgement.findings)
+    findings = (finding for run in runs for finding in run.analysis.findings)
     assert any((finding.check, finding.subject) == ("history", workload) for finding in findings)
 
 

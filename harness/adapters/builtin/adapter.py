@@ -12,7 +12,7 @@ from splitbrain.harness.adapters.builtin.requests import OPERATIONS
 PEER_PORT = 7002
 # A node counts as the leader only if a majority has responded to it within this time. For that long, those nodes do not
 # vote for another candidate (Raft thesis, section 4.2.3).
-IN_OFFICE_MS = 300
+MIN_LEADERSHIP_MS = 300
 
 
 class Splitbrain(System):
@@ -61,7 +61,7 @@ class Splitbrain(System):
 
     def is_leader(self, node: Node) -> int:
         status = http_request(node, "GET", "/status").json
-        if status["role"] == "leader" and (status["last_quorum_ms"] or 0) < IN_OFFICE_MS:
+        if status["role"] == "leader" and (status["last_quorum_ms"] or 0) < MIN_LEADERSHIP_MS:
             return int(status["term"])
         return 0
 

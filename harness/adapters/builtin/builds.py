@@ -27,8 +27,8 @@ import msgspec
 
 from splitbrain.harness.adapters.container_image import image_name_in_build, run_in_system_image, system_image_id
 from splitbrain.harness.adapters.git_builds import Repository
+from splitbrain.harness.cache import cache_folder
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.process.orphans import cache_folder
 from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.files import rename_folder_unless_exists
 from splitbrain.raftnode.bugs import BUGS, Bug

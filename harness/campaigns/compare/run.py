@@ -39,8 +39,8 @@ from splitbrain.harness.config.plan import (
     COMPARISON_TURNS_MS,
     MAX_COMPARISON_BASELINE_SECONDS,
     Plan,
-    validate_plan,
 )
+from splitbrain.harness.config.plan_validation import validate_plan
 from splitbrain.harness.reports.run_index import write_index
 from splitbrain.harness.run_dir import ResultsWriteError
 from splitbrain.harness.runner.other_revision import is_other_revision, require_compatible_revision
@@ -76,7 +76,7 @@ def parse_limits(text: str) -> dict[str, float]:
     Raises:
         UsageError: The text is malformed, or names an unknown metric.
     """
-    limits = {}
+    limits: dict[str, float] = {}
     parts = [part.strip() for part in text.split(",") if part.strip()]
     # Limits for a named metric are applied last, so that they override a limit for all metrics.
     for part in sorted(parts, key=lambda part: "=" in part):

@@ -18,7 +18,7 @@ from splitbrain.harness.campaigns.output.html import render_campaign_page
 from splitbrain.harness.campaigns.output.junit import render_junit
 from splitbrain.harness.campaigns.output.markdown import render_markdown_summary
 from splitbrain.harness.campaigns.report import CampaignReport, summarize_groups
-from splitbrain.harness.config.plan import format_standalone_command
+from splitbrain.harness.config.rerun_command import format_standalone_command
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.run_index import RunIndexRow, format_start_time, write_index
 from splitbrain.harness.util.files import temporary_path_for, write_atomically

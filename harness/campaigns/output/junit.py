@@ -15,7 +15,7 @@ from splitbrain.checker.printable import escape_controls
 from splitbrain.harness.campaigns.jobs import format_reasons_by_signature
 from splitbrain.harness.campaigns.matrix import Cell
 from splitbrain.harness.campaigns.report import CampaignReport
-from splitbrain.harness.config.plan import describe_non_default_fields
+from splitbrain.harness.config.rerun_command import describe_non_default_fields
 from splitbrain.harness.failures.replay import repeat_command
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.util.text import format_count

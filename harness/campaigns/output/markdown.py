@@ -10,7 +10,7 @@ from splitbrain.harness.campaigns.aggregate import CellTally
 from splitbrain.harness.campaigns.coverage import coverage_by_store
 from splitbrain.harness.campaigns.failure_groups import GroupStatus, GroupSummary, format_failure_rate
 from splitbrain.harness.campaigns.report import CampaignReport, find_disappeared_failures
-from splitbrain.harness.config.plan import describe_non_default_fields
+from splitbrain.harness.config.rerun_command import describe_non_default_fields
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.coverage_text import describe_coverage_map
 from splitbrain.harness.reports.templates import render_markdown_document

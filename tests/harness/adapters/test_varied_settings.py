@@ -8,13 +8,10 @@ import pytest
 from splitbrain.harness.adapters.catalog import find_adapter
 from splitbrain.harness.adapters.loader import AdapterChoice, load_and_prepare
 from splitbrain.harness.adapters.varied_settings import choose_values
-from splitbrain.harness.config.plan import (
-    Plan,
-    describe_non_default_fields,
-    fit_plan_to_adapter,
-    format_run_command,
-    validate_plan,
-)
+from splitbrain.harness.config.adapter_fitting import fit_plan_to_adapter
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.config.plan_validation import validate_plan
+from splitbrain.harness.config.rerun_command import describe_non_default_fields, format_run_command
 from splitbrain.harness.faults.schedule import generate_schedule
 from splitbrain.harness.faults.targets import resolve_targets
 from splitbrain.harness.search.fault_kinds import allowed_fault_kinds

@@ -130,8 +130,8 @@ def test_all_commands_give_a_history_the_same_verdict(
         loop.recording.close()
         loop.log.completed = True
 
-    monkeypatch.setattr(sim_run, "drive_simulated", record_history)
-    monkeypatch.setattr(cluster_lifecycle, "drive_simulated", record_history)
+    monkeypatch.setattr(sim_run, "drive_simulated_run", record_history)
+    monkeypatch.setattr(cluster_lifecycle, "drive_simulated_run", record_history)
     plan = msgspec.structs.replace(make_plan(workload), out=str(tmp_path))
     scenario, failure = generate_scenario(plan), Failure("history", workload)
     result = run_scenario(scenario, SilentProgress())

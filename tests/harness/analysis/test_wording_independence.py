@@ -72,10 +72,10 @@ def identify_failures(findings: list[Finding]) -> tuple[Any, ...]:
 def test_rewording_messages_does_not_change_signatures(bug: str, reverse_all_messages: Callable[[], None]) -> None:
     plan = Plan(cluster="sim", faults=("chaos",), build=f"bug:{bug}")
     plans = [msgspec.structs.replace(plan, seed=7_000_000 + number) for number in range(1, 13)]
-    before = [simulate(generate_scenario(seeded)).judgement for seeded in plans]
+    before = [simulate(generate_scenario(seeded)).analysis for seeded in plans]
     assert any(analysis.outcome == "violation" for analysis in before)
     reverse_all_messages()
-    after = [simulate(generate_scenario(seeded)).judgement for seeded in plans]
+    after = [simulate(generate_scenario(seeded)).analysis for seeded in plans]
     assert [analysis.outcome for analysis in after] == [analysis.outcome for analysis in before]
     assert [identify_failures(analysis.findings) for analysis in after] == [
         identify_failures(analysis.findings) for analysis in before

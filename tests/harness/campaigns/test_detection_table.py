@@ -9,7 +9,7 @@ from statistics import median
 
 import pytest
 
-from benchmarks.bugs import plan_of
+from benchmarks.bugs import chaos_plan_for_bug
 from splitbrain.harness.__main__ import run_command_line
 from splitbrain.harness.campaigns.detection_table import Detection, read_detections
 from splitbrain.harness.driver.scenario import generate_scenario
@@ -42,8 +42,8 @@ def test_recorded_seed_of_each_bug_still_has_the_recorded_failure(row: Detection
     """After a change to what seeds generate, `python -m benchmarks.bugs --outdated` records new seeds."""
     assert row.seed is not None
     started = time.process_time()
-    simulation = simulate(generate_scenario(plan_of(row.bug, row.seed)))
-    assert simulation.failure == row.failure, simulation.judgement.findings
+    simulation = simulate(generate_scenario(chaos_plan_for_bug(row.bug, row.seed)))
+    assert simulation.failure == row.failure, simulation.analysis.findings
     assert time.process_time() - started < MAX_CPU_SECONDS
 
 
@@ -53,12 +53,12 @@ def test_correct_build_passes_the_recorded_seeds() -> None:
     seeds = {row.seed for row in DETECTIONS if row.seed is not None}
     idle_seeds = []
     for seed in sorted(seeds):
-        simulation = simulate(generate_scenario(plan_of("", seed)))
-        assert simulation.outcome in {Outcome.PASS, Outcome.INCONCLUSIVE}, (seed, simulation.judgement.findings)
+        simulation = simulate(generate_scenario(chaos_plan_for_bug("", seed)))
+        assert simulation.outcome in {Outcome.PASS, Outcome.INCONCLUSIVE}, (seed, simulation.analysis.findings)
         if simulation.outcome == Outcome.INCONCLUSIVE:
-            assert {finding.check for finding in simulation.judgement.findings} == {Check.PASS_CRITERION}, (
+            assert {finding.check for finding in simulation.analysis.findings} == {Check.PASS_CRITERION}, (
                 seed,
-                simulation.judgement.findings,
+                simulation.analysis.findings,
             )
             idle_seeds.append(seed)
     assert len(idle_seeds) * 10 <= len(seeds), idle_seeds

@@ -10,7 +10,7 @@ from splitbrain.harness.adapters.loader import AdapterCapabilities
 from splitbrain.harness.campaigns import matrix as matrix_module
 from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.campaigns.matrix import expand_campaign, format_cell_label
-from splitbrain.harness.config.plan import fit_plan_to_adapter
+from splitbrain.harness.config.adapter_fitting import fit_plan_to_adapter
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.failures.replay import rebase_file_paths
 from splitbrain.harness.util.errors import UsageError

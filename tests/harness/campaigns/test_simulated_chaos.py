@@ -9,7 +9,8 @@ import pytest
 from msgspec.structs import replace
 
 from splitbrain.harness.config.chaos_strategies import STRATEGIES
-from splitbrain.harness.config.plan import Plan, validate_plan
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.config.plan_validation import validate_plan
 from splitbrain.harness.driver.scenario import Scenario, generate_scenario, scenario_as_run
 from splitbrain.harness.faults.catalog import SIM_CHAOS_TYPES, TIMED_SIM_CHAOS_TYPES
 from splitbrain.harness.runner.run import run_plan

@@ -8,7 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.harness.config.plan import Plan, format_run_command, validate_plan, with_workloads
+from splitbrain.harness.config.plan import Plan, with_workloads
+from splitbrain.harness.config.plan_validation import validate_plan
+from splitbrain.harness.config.rerun_command import format_run_command
 from splitbrain.harness.config.user_workloads import register_workload_file
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.runner.run import run_plan

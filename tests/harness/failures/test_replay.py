@@ -33,7 +33,7 @@ from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.raftnode.__main__ import parse_limits
 from splitbrain.raftnode.bugs import BUGS
 from splitbrain.raftnode.messages import Limits
-from tests.support.sampling import some
+from tests.support.sampling import scaled_count
 from tests.support.source_tree import ROOT
 
 CHAOS_PLAN = Plan(cluster="sim", faults=("chaos",))
@@ -68,7 +68,7 @@ def test_stored_scenarios_of_failing_seeds_reproduce_their_failure_and_trace() -
     replayed = 0
     checks = set()
     for bug in FREQUENT_BUGS:
-        for failed_seed in find_failing_seeds(bug, some(5)):
+        for failed_seed in find_failing_seeds(bug, scaled_count(5)):
             generated = generate_scenario(plan_of_result(failed_seed))
             run = simulate(generated)
             encoded = msgspec.json.encode(scenario_as_run(generated, run.log, failed_seed.failure))
@@ -79,7 +79,7 @@ def test_stored_scenarios_of_failing_seeds_reproduce_their_failure_and_trace() -
             ), (bug, failed_seed.seed)
             replayed += 1
             checks.add(str(failed_seed.failure))
-    assert replayed == len(FREQUENT_BUGS) * some(5)
+    assert replayed == len(FREQUENT_BUGS) * scaled_count(5)
     assert len(checks) >= 8, checks
 
 

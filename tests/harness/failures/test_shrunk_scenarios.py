@@ -36,7 +36,7 @@ def test_scenario_reproduces_its_recorded_failure(bug: str) -> None:
 @pytest.mark.parametrize("bug", SCENARIOS_BY_BUG)
 def test_scenario_does_not_fail_with_the_correct_build(bug: str) -> None:
     run = simulate(replace_scenario_fields(SCENARIOS_BY_BUG[bug], build="current"))
-    assert run.outcome in {Outcome.PASS, Outcome.INCONCLUSIVE}, run.judgement.findings
+    assert run.outcome in {Outcome.PASS, Outcome.INCONCLUSIVE}, run.analysis.findings
 
 
 @pytest.mark.parametrize("bug", SCENARIOS_BY_BUG)

@@ -8,7 +8,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from benchmarks.bugs import plan_of
+from benchmarks.bugs import chaos_plan_for_bug
 from splitbrain.harness.campaigns.detection_table import read_detections
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.outcome import Outcome
@@ -119,7 +119,7 @@ def test_tracker_unpauses_only_the_node_that_restarts() -> None:
 def test_broken_invariant_is_preceded_by_the_messages_that_caused_it(tmp_path: Path) -> None:
     """With this planted bug, a follower acknowledges an entry that it never received."""
     detection = next(row for row in read_detections() if row.bug == "append-over-gap")
-    plan = msgspec.structs.replace(plan_of(detection.bug, detection.seed), out=str(tmp_path))
+    plan = msgspec.structs.replace(chaos_plan_for_bug(detection.bug, detection.seed), out=str(tmp_path))
     result = run_plan(plan, SilentProgress())
     assert result.outcome == Outcome.VIOLATION
     texts = list_step_texts(build_walkthrough(read_run(Path(result.run))).chapters[0])

@@ -6,7 +6,8 @@ from collections import Counter
 import pytest
 
 from splitbrain.harness.cluster import Fault
-from splitbrain.harness.config.plan import Plan, validate_plan
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.config.plan_validation import validate_plan
 from splitbrain.harness.disk.crash_coverage import CrashAttempt, NodePhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES, NODE_KILLING_TYPES
 from splitbrain.harness.faults.compound.catalog import COMPOUND_FAULTS

@@ -36,7 +36,7 @@ def test_chaos_with_membership_changes_has_no_violation_and_hits_the_membership_
     coverage = Coverage()
     for scenario in list_scenarios_with_membership_changes():
         run = simulate(scenario, None, coverage)
-        assert run.failure is None, (scenario.plan.seed, run.judgement.findings)
+        assert run.failure is None, (scenario.plan.seed, run.analysis.findings)
     assert set(coverage.runs_by_probe) >= MEMBERSHIP_PROBES
 
 
@@ -44,7 +44,7 @@ def test_cluster_with_a_single_founder_adds_the_other_nodes_and_passes() -> None
     scenario = list_scenarios_with_membership_changes()[0]
     conditions = msgspec.structs.replace(scenario.conditions, founders=1)
     run = simulate(msgspec.structs.replace(scenario, conditions=conditions, faults=()))
-    assert run.failure is None, run.judgement.findings
+    assert run.failure is None, run.analysis.findings
     assert any(event["type"] == "ok" for event in run.history)
 
 

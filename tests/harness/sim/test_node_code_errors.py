@@ -82,7 +82,7 @@ def test_node_that_exits_without_a_fault_is_a_violation(monkeypatch: pytest.Monk
     run = simulate_build(monkeypatch, make_raising_build("machine", "execute_command", lambda: SystemExit(3)))
     assert run.outcome == Outcome.VIOLATION
     assert run.failure == Failure(Check.EXIT)
-    assert "(exit 3)" in run.judgement.findings[0].evidence
+    assert "(exit 3)" in run.analysis.findings[0].evidence
 
 
 def test_disk_error_without_a_disk_fault_is_a_violation(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -17,7 +17,8 @@ from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.campaigns.jobs import PlanRunner, run_job
 from splitbrain.harness.campaigns.matrix import Cell, expand_campaign
 from splitbrain.harness.campaigns.report import CampaignReport
-from splitbrain.harness.config.plan import Plan, format_standalone_command
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.config.rerun_command import format_standalone_command
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.format_findings import format_reasons
 from splitbrain.harness.runner.run_result import RunResult, make_run_result

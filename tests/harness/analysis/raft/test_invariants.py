@@ -15,7 +15,7 @@ from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.outcome import Check
 from splitbrain.harness.sim.env.host import StepObserver
 from splitbrain.harness.sim.run import simulate
-from tests.support.sampling import seeds, some
+from tests.support.sampling import scaled_count, seeds
 
 EventFields = dict[str, object]
 NodeEvents = tuple[tuple[str, EventFields], ...]
@@ -480,7 +480,7 @@ def check_events_of_chaos_run(seed: int, build: str, observer: StepObserver | No
     event_logs: dict[str, bytes] = {}
     plan = Plan(cluster="sim", faults=("chaos",), seed=seed, build=build)
     run = simulate(generate_scenario(plan), observer, save_events=event_logs.__setitem__)
-    is_linearizable = not any(finding.check == Check.HISTORY for finding in run.judgement.findings)
+    is_linearizable = not any(finding.check == Check.HISTORY for finding in run.analysis.findings)
     return check_raft_events(event_logs), is_linearizable
 
 
@@ -491,7 +491,7 @@ def test_event_logs_of_correct_nodes_have_no_findings_under_chaos() -> None:
         result, _ = check_events_of_chaos_run(seed, "current")
         assert result.findings == [], seed
         event_count += result.lines
-    assert event_count > some(100_000)
+    assert event_count > scaled_count(100_000)
 
 
 @pytest.mark.slow

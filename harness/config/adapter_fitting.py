@@ -1,0 +1,195 @@
+"""Chooses a plan's workloads, faults and timeouts to suit the capabilities of the store's adapter."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+import msgspec
+
+from splitbrain.harness.adapters.api import LINEARIZABLE, STALE_READS
+from splitbrain.harness.adapters.consistency_levels import consistency_for_workload, workload_unsupported_reason
+from splitbrain.harness.adapters.loader import FALLBACK_METHODS, AdapterCapabilities
+from splitbrain.harness.config.plan import CHAOS, EXTERNAL_CLUSTER, Plan
+from splitbrain.harness.faults.catalog import (
+    FAULT_TYPES,
+    NODE_KILLING_TYPES,
+    SCHEDULABLE_TYPES,
+    fault_type_of,
+)
+from splitbrain.harness.faults.compound.catalog import (
+    compound_faults_needing_leader,
+    expand_to_possible_compound_faults,
+)
+from splitbrain.harness.faults.disk_errors import DISK
+from splitbrain.harness.faults.maintenance import MAINTENANCE, NO_MAINTENANCE_ACTIONS
+from splitbrain.harness.faults.power_cut import POWER
+from splitbrain.harness.util.errors import UsageError, require_known_name
+from splitbrain.harness.util.text import join_with_and
+from splitbrain.workloads.catalog import WORKLOADS
+from splitbrain.workloads.workload import Workload
+
+# Each group lists the workloads for one kind of object, best first. A store gets the first one that it supports.
+DEFAULT_WORKLOAD_GROUPS = (
+    ("register", "read-write"),
+    ("append", "set"),
+    ("txn-list-append",),
+    ("bank",),
+    ("work-queue", "queue"),
+    ("stack",),
+    ("fenced-lock", "reentrant-lock", "owned-lock", "lock"),
+    ("counter",),
+    ("elements",),
+    ("unique-ids",),
+)
+WORKLOADS_WITH_DELETES = ("kv", "strings")
+DEFAULT_FAULTS_FOR_VOLATILE_STORES = ("partition", "pause")
+
+
+def fit_plan_to_adapter(
+    plan: Plan, capabilities: AdapterCapabilities, log_message: Callable[[str], None] = lambda _: None
+) -> Plan:
+    """Returns the plan with the workloads, faults and timeouts that suit an adapter with these capabilities.
+
+    Raises:
+        UsageError: No workload suits the adapter, or the user has requested a workload or fault that it cannot run.
+    """
+    consistency_model = plan.promises if "promises" in plan.explicit_fields else capabilities.consistency_model
+    has_default_workloads = plan.workloads == Plan().workloads and "workloads" not in plan.explicit_fields
+    workloads = _choose_workloads(plan, capabilities, consistency_model, use_defaults=has_default_workloads)
+
+    has_default_faults = plan.faults == Plan().faults and "faults" not in plan.explicit_fields
+    avoids_kills = has_default_faults and not capabilities.durable
+    faults = DEFAULT_FAULTS_FOR_VOLATILE_STORES if avoids_kills else plan.faults
+    if CHAOS in faults:
+        exclusions = [f"-{fault_type}" for fault_type in _list_unsuitable_fault_types(plan.cluster, capabilities)]
+        faults = (*faults, *(exclusion for exclusion in exclusions if exclusion not in faults))
+        faults = _exclude_power_cuts_from_chaos(faults, capabilities, log_message)
+    expanded_faults = _expand_compound_faults(plan, faults, capabilities)
+    if CHAOS not in expanded_faults:
+        for name in expanded_faults:
+            _require_adapter_supports_fault(plan, name, capabilities)
+
+    if has_default_workloads:
+        subject = "the workload is" if len(workloads) == 1 else "the workloads are"
+        log_message(f"{subject} {join_with_and(workloads)}, by the methods of {plan.system}; --workload names others")
+    if avoids_kills:
+        log_message(f"the faults are {' and '.join(expanded_faults)}, since killed nodes of this store lose their data")
+    return msgspec.structs.replace(
+        plan,
+        workloads=workloads,
+        requested_workloads=plan.workloads if workloads != plan.workloads else (),
+        faults=expanded_faults,
+        requested_faults=plan.faults if avoids_kills or expanded_faults != faults else (),
+        promises=consistency_model,
+        operation_timeout_ms=round(plan.operation_timeout_ms * capabilities.client_timeout_seconds),
+        attempt_timeout_ms=round(plan.attempt_timeout_ms * capabilities.client_timeout_seconds),
+        time_scale=capabilities.time_scale,
+        has_leader=capabilities.has_leader,
+        varied_options=capabilities.varied_options,
+    )
+
+
+def _choose_workloads(
+    plan: Plan, capabilities: AdapterCapabilities, consistency_model: str, *, use_defaults: bool
+) -> tuple[str, ...]:
+    """Returns the requested workloads or the adapter's default ones. Raises `UsageError` if one cannot run."""
+    unsupported_reasons = {
+        name: _describe_missing_methods(workload, capabilities)
+        or workload_unsupported_reason(workload, consistency_model)
+        for name, workload in WORKLOADS.items()
+    }
+    workloads = plan.workloads
+    if use_defaults:
+        supported = [name for name, reason in unsupported_reasons.items() if not reason]
+        workloads = tuple(capabilities.workloads) or _choose_default_workloads(supported, consistency_model)
+    if not workloads:
+        methods = ", ".join(sorted(capabilities.methods)) or "no methods for operations"
+        raise UsageError(
+            f"no workload fits {plan.system}: its adapter has {methods};"
+            " it needs at least read and write, or append and elements"
+        )
+    for name in workloads:
+        if reason := unsupported_reasons[require_known_name("workload", name, WORKLOADS)]:
+            raise UsageError(f"workload {name!r} {reason}")
+    return workloads
+
+
+def _choose_default_workloads(supported: Sequence[str], consistency_model: str) -> tuple[str, ...]:
+    """Returns one workload for each kind of object that the adapter supports, and one that deletes keys."""
+    groups = list(DEFAULT_WORKLOAD_GROUPS)
+    # Session guarantees can be checked only if each read identifies the update that it saw. All deletes look the same,
+    # so workloads with deletes are used only for the other consistency models.
+    delete_workload = WORKLOADS[WORKLOADS_WITH_DELETES[0]]
+    if consistency_for_workload(consistency_model, delete_workload) in {LINEARIZABLE, STALE_READS}:
+        groups.append(WORKLOADS_WITH_DELETES)
+    candidates = [[name for name in group if name in supported] for group in groups]
+    return tuple(names[0] for names in candidates if names) or tuple(supported[:1])
+
+
+def _describe_missing_methods(workload: Workload, capabilities: AdapterCapabilities) -> str | None:
+    """Returns a message that lists the methods that the workload needs and the adapter lacks, or None."""
+    needed = [workload.asked(kind).replace("-", "_") for kind in workload.kinds]
+    missing = [method for method in needed if not {method, FALLBACK_METHODS.get(method)} & set(capabilities.methods)]
+    if not missing:
+        return None
+    return f"needs methods that the adapter lacks: {', '.join(sorted(missing))}"
+
+
+def _exclude_power_cuts_from_chaos(
+    faults: tuple[str, ...], capabilities: AdapterCapabilities, log_message: Callable[[str], None]
+) -> tuple[str, ...]:
+    """Excludes the faults that lose unsynced data, unless the store promises to survive them or the user names them."""
+    if capabilities.survives_power_cuts:
+        return faults
+    # Disk failures are included because a node whose disk has failed restarts as it would after a power cut.
+    descriptions = {POWER.name: "power cuts", DISK.name: "failing disks"}
+    named_types = {fault_type_of(name.removeprefix("-")) for name in faults}
+    excluded_types = [fault_type for fault_type in descriptions if fault_type not in named_types]
+    if excluded_types:
+        left_out = " and ".join(descriptions[fault_type] for fault_type in excluded_types)
+        log_message(f"chaos leaves out {left_out}: with these settings, the store does not promise to survive them")
+    return (*faults, *(f"-{fault_type}" for fault_type in excluded_types))
+
+
+def _expand_compound_faults(plan: Plan, faults: tuple[str, ...], capabilities: AdapterCapabilities) -> tuple[str, ...]:
+    """Narrows `compound` to the compound faults that suit the store. Raises `UsageError` if one needs a leader."""
+    if not capabilities.has_leader and (names := compound_faults_needing_leader(faults)):
+        raise UsageError(
+            f"the adapter of {plan.system} has no method `is_leader`, which {join_with_and(names)} faults need"
+        )
+    unsuitable_types = _list_unsuitable_fault_types(plan.cluster, capabilities)
+    return expand_to_possible_compound_faults(
+        faults, unsuitable_types, node_count=plan.nodes, has_leader=capabilities.has_leader
+    )
+
+
+def _list_unsuitable_fault_types(cluster: str, capabilities: AdapterCapabilities) -> list[str]:
+    return [fault_type for fault_type in SCHEDULABLE_TYPES if not _is_suitable_fault(fault_type, cluster, capabilities)]
+
+
+def _is_suitable_fault(fault_type: str, cluster: str, capabilities: AdapterCapabilities) -> bool:
+    """Returns False if the adapter lacks methods for a fault type, or if the store may rightly lose data under it."""
+    if fault_type == MAINTENANCE.name:
+        return bool(capabilities.maintenance)
+    if fault_type in {*NODE_KILLING_TYPES, DISK.name} and not capabilities.durable:
+        return False
+    required_methods = _required_adapter_methods(fault_type, cluster)
+    return required_methods is not None and required_methods <= set(capabilities.methods)
+
+
+def _require_adapter_supports_fault(plan: Plan, name: str, capabilities: AdapterCapabilities) -> None:
+    required_methods = _required_adapter_methods(fault_type_of(name), plan.cluster)
+    if required_methods is None:
+        raise UsageError(f"{name} faults are not available on an external cluster")
+    if missing := sorted(required_methods - set(capabilities.methods)):
+        raise UsageError(f"the adapter of {plan.system} has no methods for {name} faults ({', '.join(missing)})")
+    if fault_type_of(name) == MAINTENANCE.name and not capabilities.maintenance:
+        raise UsageError(f"{plan.system} cannot have {name} faults: {NO_MAINTENANCE_ACTIONS} (docs/systems.md)")
+
+
+def _required_adapter_methods(fault_type: str, cluster: str) -> frozenset[str] | None:
+    """Returns the adapter methods that a fault type needs, or None if this kind of cluster cannot have it at all."""
+    implementation = FAULT_TYPES[fault_type].real
+    if implementation is None:
+        return frozenset()
+    return implementation.external_methods if cluster == EXTERNAL_CLUSTER else implementation.adapter_methods

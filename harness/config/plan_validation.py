@@ -1,0 +1,235 @@
+"""Rejects a plan whose settings are out of range or conflict with each other."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+
+import msgspec
+
+from splitbrain.checker import ModelError
+from splitbrain.harness.adapters.builtin.builds import require_simulator_build
+from splitbrain.harness.adapters.builtin.requests import OPERATIONS
+from splitbrain.harness.adapters.catalog import BUILTIN, find_adapter
+from splitbrain.harness.adapters.consistency_levels import workload_unsupported_reason
+from splitbrain.harness.config.chaos_strategies import STRATEGIES
+from splitbrain.harness.config.plan import (
+    CHAOS,
+    EXTERNAL_CLUSTER,
+    FAULT_NAMES_BY_KIND,
+    FOLDER_NAME_PATTERN,
+    MAX_CONCURRENCY,
+    MAX_NODES,
+    MAX_SEEDS,
+    MIN_RUN_SECONDS,
+    Plan,
+    parse_cluster_type,
+    register_user_workloads,
+)
+from splitbrain.harness.faults.catalog import (
+    OPT_IN_VARIANTS,
+    SCHEDULABLE_TYPES,
+    SIM_CHAOS_TYPES,
+    TIMED_SIM_CHAOS_TYPES,
+    all_variants_of,
+    fault_type_of,
+)
+from splitbrain.harness.faults.cluster_size import fault_fits_cluster, min_nodes_for_fault
+from splitbrain.harness.faults.crash import CRASH
+from splitbrain.harness.faults.version_change import VERSION
+from splitbrain.harness.util.errors import UsageError, require_known_name
+from splitbrain.harness.util.program import PROGRAM
+from splitbrain.workloads.catalog import WORKLOADS
+from splitbrain.workloads.workload import Workload
+
+
+def validate_plan(plan: Plan) -> Plan:
+    """Checks all settings, and returns the plan with its cluster type in the form that is stored.
+
+    Raises:
+        UsageError: A name is unknown, a value is out of range, or two settings contradict each other.
+    """
+    plan = msgspec.structs.replace(plan, cluster=parse_cluster_type(plan.cluster))
+    register_user_workloads(plan)
+    for name in plan.workloads:
+        _validate_workload(plan, WORKLOADS[require_known_name("workload", name, WORKLOADS)])
+    if CHAOS in plan.faults:
+        _validate_chaos_faults(plan)
+    else:
+        _validate_named_faults(plan)
+    find_adapter(plan.system)
+    _validate_adapter_options(plan)
+    _validate_external_cluster(plan)
+    if plan.cluster == "sim":
+        _validate_simulated_builds(plan)
+    if not plan.workloads:
+        raise UsageError("no workload was given; `splitbrain list workloads` shows them")
+    if not FOLDER_NAME_PATTERN.fullmatch(plan.name):
+        raise UsageError(
+            "--name must be the name of a folder below --out, without slashes and without a dot in front,"
+            f" not {plan.name!r}"
+        )
+    _require_unique_names("workload", plan.workloads)
+    _require_unique_names("fault", plan.faults)
+    validate_node_count(plan.nodes)
+    _require_value_in_range("--time", plan.seconds, MIN_RUN_SECONDS, 86400)
+    _require_value_in_range("--rate", plan.rate, 0, 100_000)
+    _require_value_in_range("--concurrency", plan.concurrency, 1, MAX_CONCURRENCY)
+    _require_value_in_range("--seed", plan.seed, 0, MAX_SEEDS)
+    if CHAOS not in plan.faults:
+        _validate_cluster_size(plan)
+    return plan
+
+
+def validate_node_count(count: int, option: str = "--nodes") -> None:
+    """Raises `UsageError` unless a cluster can have this many nodes."""
+    _require_value_in_range(option, count, 1, MAX_NODES)
+
+
+def _validate_workload(plan: Plan, workload: Workload) -> None:
+    _validate_workload_model(workload)
+    if plan.system == BUILTIN:
+        _validate_builtin_store_requests(workload)
+        if reason := workload_unsupported_reason(workload, plan.promises):
+            raise UsageError(f"workload {workload.name!r} {reason}")
+
+
+def _validate_workload_model(workload: Workload) -> None:
+    """Checks that the workload has a model, and that this model knows each of its operations."""
+    try:
+        model = workload.judge()
+    except ModelError as error:
+        raise UsageError(f"workload {workload.name!r} has no model: {error}") from error
+    for kind in workload.kinds:
+        if kind not in model.functions and kind not in model.aliases:
+            raise UsageError(
+                f"workload {workload.name!r} has the operation {kind!r}, but its model {model.name!r} knows only"
+                f" {', '.join(sorted(model.functions))}; choose another model (`{PROGRAM} list models`), or write one"
+            )
+
+
+def _validate_builtin_store_requests(workload: Workload) -> None:
+    """Checks that the built-in store has a request for each operation of the workload."""
+    for kind in workload.kinds:
+        request_name = workload.asked(kind)
+        if request_name not in OPERATIONS:
+            raise UsageError(
+                f"workload {workload.name!r} has the operation {kind!r}, but the built-in Raft store has no request for"
+                f" {request_name!r}: let `asked_as` of the workload name one of {', '.join(sorted(OPERATIONS))},"
+                " or define it in REQUESTS of harness/adapters/builtin/requests.py"
+            )
+
+
+def _validate_named_faults(plan: Plan) -> None:
+    """Checks the faults of a plan without chaos, each of which is TYPE or TYPE:KIND."""
+    suggestions = (*SCHEDULABLE_TYPES, CHAOS)
+    for name in plan.faults:
+        fault_type, colon, kind = name.partition(":")
+        if colon:
+            require_known_name("fault", fault_type, SCHEDULABLE_TYPES)
+            require_known_name(f"kind of {fault_type} fault", kind, all_variants_of(fault_type))
+            continue
+        require_known_name("fault", name, (*suggestions, *FAULT_NAMES_BY_KIND), suggestions)
+        # The command line has already expanded every kind that belongs to only one type, so this kind is ambiguous.
+        if name not in SCHEDULABLE_TYPES:
+            choices = " or ".join(FAULT_NAMES_BY_KIND[name])
+            raise UsageError(f"several fault types have the kind {name!r}; choose {choices}")
+    if VERSION.name in map(fault_type_of, plan.faults) and not plan.other_build:
+        raise UsageError(
+            f"{VERSION.name} faults change nodes to another build: name it, as in --other-build git:HEAD~1"
+        )
+    if plan.block != 1:
+        raise UsageError('`block` makes one run of several seeds, which only chaos can: add faults = ["chaos"]')
+    if plan.strategy:
+        raise UsageError("--strategy chooses how chaos is drawn: add --faults chaos")
+
+
+def _validate_chaos_faults(plan: Plan) -> None:
+    """Checks the faults of a plan with chaos. Besides chaos, they can name exclusions (`-kill`) and opt-in variants."""
+    if plan.cluster == EXTERNAL_CLUSTER:
+        raise UsageError(f"--faults {CHAOS} needs nodes that Splitbrain starts; name faults that your adapter can do")
+    if plan.cluster == "sim":
+        drawn_types, timed_types = SIM_CHAOS_TYPES, TIMED_SIM_CHAOS_TYPES
+    else:
+        drawn_types = timed_types = SCHEDULABLE_TYPES
+        if plan.strategy or plan.block != 1:
+            option = "--strategy" if plan.strategy else "`block`"
+            raise UsageError(f"{option} works in simulated time only: add --cluster sim, or leave it out")
+    for name in plan.faults:
+        if name in OPT_IN_VARIANTS and f"-{fault_type_of(name)}" in plan.faults:
+            raise UsageError(f"{name} faults were asked for, but {fault_type_of(name)} faults are left out")
+        is_exclusion = name.startswith("-") and name[1:] in drawn_types
+        if name not in {CHAOS, *OPT_IN_VARIANTS} and not is_exclusion:
+            raise UsageError(
+                f"with {CHAOS}, name only fault types that it leaves out, as in chaos,-kill, and not {name!r}; "
+                f"it draws {', '.join(drawn_types)}"
+            )
+    excluded_types = {name[1:] for name in plan.faults if name != CHAOS}
+    if excluded_types >= set(timed_types) - {CRASH.name}:
+        raise UsageError("this leaves chaos no faults to draw; use --faults none to run without faults")
+    if plan.strategy:
+        require_known_name("strategy", plan.strategy, STRATEGIES)
+    _require_value_in_range("block", plan.block, 1, 1_000_000)
+
+
+def _validate_cluster_size(plan: Plan) -> None:
+    for name in plan.faults:
+        if not fault_fits_cluster(name, plan.nodes):
+            possible = [fault_type for fault_type in SCHEDULABLE_TYPES if fault_fits_cluster(fault_type, plan.nodes)]
+            raise UsageError(
+                f"{name} faults need at least {min_nodes_for_fault(name)} nodes, --nodes is {plan.nodes};"
+                f" use --faults with {CHAOS}, none, or any of {', '.join(possible)}"
+            )
+
+
+def _validate_adapter_options(plan: Plan) -> None:
+    """Checks the syntax of `--set`. Whether the adapter has these settings is checked when it is loaded."""
+    if plan.options and plan.system == BUILTIN:
+        raise UsageError("--set changes settings that an adapter declares, and the built-in Raft store has none")
+    for option in plan.options:
+        if not re.match(r"[^=]+=", option):
+            raise UsageError(f"--set must be NAME=VALUE, not {option!r}")
+    _require_unique_names("setting", [option.partition("=")[0] for option in plan.options])
+
+
+def _validate_external_cluster(plan: Plan) -> None:
+    """Checks `--at` and `--i-own`. Each host must be named twice, so that a typo cannot disrupt the wrong machine."""
+    if plan.cluster != EXTERNAL_CLUSTER:
+        if plan.at or plan.i_own:
+            raise UsageError("--at and --i-own name nodes that run already: add --cluster external")
+        return
+    if plan.system == BUILTIN:
+        raise UsageError("--cluster external needs --system, the adapter of the store that runs there")
+    for address in plan.at:
+        if not re.fullmatch(r"[^:\s]+:\d{1,5}", address):
+            raise UsageError(f"--at must list HOST:PORT of each node, not {address!r}")
+    hosts = {address.partition(":")[0] for address in plan.at}
+    if not hosts:
+        raise UsageError("--cluster external needs --at HOST:PORT,..., the nodes that run there")
+    if unconfirmed_hosts := sorted(hosts - set(plan.i_own)):
+        raise UsageError(
+            f"load and faults go to {', '.join(unconfirmed_hosts)}:"
+            f" if the machines are yours, say so with --i-own {','.join(unconfirmed_hosts)}"
+        )
+
+
+def _validate_simulated_builds(plan: Plan) -> None:
+    if plan.system != BUILTIN:
+        raise UsageError(
+            f"only the built-in Raft store runs in simulated time: test {plan.system} with --cluster local or docker"
+        )
+    require_simulator_build(plan.build)
+    require_simulator_build(plan.other_build or plan.build)
+    if plan.other_build and "git" in {build.partition(":")[0] for build in (plan.build, plan.other_build)}:
+        raise UsageError("a simulated run has only one revision: use --cluster local to change between revisions")
+
+
+def _require_unique_names(noun: str, names: Sequence[str]) -> None:
+    for name in names:
+        if names.count(name) > 1:
+            raise UsageError(f"{noun} {name!r} was given twice")
+
+
+def _require_value_in_range(option: str, value: float, minimum: float, maximum: float) -> None:
+    if not minimum <= value <= maximum:
+        raise UsageError(f"{option} must be between {minimum:g} and {maximum:g}, not {value:g}")

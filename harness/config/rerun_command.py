@@ -1,0 +1,108 @@
+"""Formats a plan as the command line that repeats its run."""
+
+from __future__ import annotations
+
+import shlex
+
+import msgspec
+
+from splitbrain.harness.config.plan import EXTERNAL_CLUSTER, EXTERNAL_CLUSTER_OPTION, FIELDS_SET_BY_ADAPTER, Plan
+from splitbrain.harness.config.user_workloads import workload_source_file
+from splitbrain.harness.util.program import PROGRAM
+
+# The rerun command has an option for each of these fields, in this order.
+COMMAND_FIELDS = (
+    "system",
+    "cluster",
+    "nodes",
+    "promises",
+    "workloads",
+    "schedule",
+    "faults",
+    "seconds",
+    "rate",
+    "concurrency",
+    "strategy",
+    "build",
+    "other_build",
+    "at",
+    "i_own",
+    "out",
+    "name",
+)
+RENAMED_OPTIONS = {"promises": "consistency", "workloads": "workload", "seconds": "time"}
+# `describe_non_default_fields` skips these fields, because the name of a run shows them or the user did not set them.
+FIELDS_OMITTED_FROM_DESCRIPTION = frozenset(
+    {
+        *FIELDS_SET_BY_ADAPTER,
+        *("system", "build", "options", "cluster", "workloads", "faults", "seed", "out", "name"),
+        *("workload_files", "scheduled_faults", "explicit_fields", "side", "turn_ms"),
+    }
+)
+
+
+def format_run_command(plan: Plan) -> str:
+    """Returns the shell command that repeats this run exactly."""
+    argv = [PROGRAM, "run"]
+    for field in COMMAND_FIELDS:
+        value = _find_option_value(plan, field)
+        if value is not None:
+            argv += [f"--{RENAMED_OPTIONS.get(field, field).replace('_', '-')}", value]
+    settings = plan.options
+    # If the seed chooses the varied settings, it will choose the same values again, so they need not be pinned.
+    if not plan.varies_settings:
+        settings += plan.varied_options
+    for setting in settings:
+        argv += ["--set", setting]
+    if plan.stop_at_violation:
+        argv.append("--stop-at-violation")
+    if plan.skip_adapter_check:
+        argv.append("--skip-adapter-check")
+    if plan.block > 1:
+        argv += ["--seeds", f"{plan.seed}..{plan.seed + plan.block - 1}"]
+    else:
+        argv += ["--seed", str(plan.seed)]
+    return shlex.join(argv)
+
+
+def format_standalone_command(plan: Plan) -> str:
+    """Returns the command that repeats a run of a campaign or comparison without writing into that one's folder."""
+    return format_run_command(msgspec.structs.replace(plan, out=Plan().out, name=Plan().name))
+
+
+def describe_non_default_fields(plan: Plan) -> str:
+    """Returns a suffix for the name of a run, such as ", nodes 3, seconds 60". It is empty if all are defaults."""
+    defaults = Plan()
+    description = ""
+    for field in Plan.__struct_fields__:
+        value = getattr(plan, field)
+        if field in FIELDS_OMITTED_FROM_DESCRIPTION or value == getattr(defaults, field):
+            continue
+        description += f", {field.replace('_', ' ')}"
+        if value is not True:
+            description += f" {_format_option_value(value)}"
+    return description
+
+
+def _find_option_value(plan: Plan, field: str) -> str | None:
+    """Returns the command-line value for a field of the plan, or None if the command needs no option for it."""
+    is_explicit = field in plan.explicit_fields
+    if (field == "faults" and plan.schedule) or (field == "promises" and not is_explicit):
+        return None
+    value = getattr(plan, field)
+    if field == "workloads" and plan.workload_files:
+        other_workloads = [name for name in value if workload_source_file(name) not in plan.workload_files]
+        value = (*other_workloads, *plan.workload_files)
+    if field == "cluster" and value == EXTERNAL_CLUSTER:
+        value = EXTERNAL_CLUSTER_OPTION
+    if value == getattr(Plan(), field) and not is_explicit:
+        return None
+    return _format_option_value(value)
+
+
+def _format_option_value(value: object) -> str:
+    if isinstance(value, tuple):
+        return ",".join(value) or "none"
+    if isinstance(value, float) and value.is_integer():
+        return str(int(value))
+    return str(value)  # A float keeps all its digits, because the fault schedule depends on the exact value.
