@@ -251,8 +251,9 @@ class _InterpretationSearch:
         )
 
     def _check_relaxed_interpretation(self, relaxed: Interpretation) -> _InterpretationVerdict:
-        """Checks an interpretation that ignores the results of updates. The verdict is cached, since several may share
-        it.
+        """Checks an interpretation that ignores the results of updates, or versions.
+
+        The verdict is cached, since several interpretations may share one relaxed interpretation.
         """
         if id(relaxed) not in self._relaxed_attempts:
             # The results of updates prune the search. The relaxed history lacks them and can be slower, so its budget

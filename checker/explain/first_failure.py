@@ -53,7 +53,7 @@ class FirstFailure(NamedTuple):
 
 
 def truncate_history_at(model: Model, operations: Sequence[Op], end: int) -> list[Op]:
-    """Returns the history as it was just after position `end`: operations that were still open become indeterminate.
+    """Returns the operations as they were known just after the event at position `end`.
 
     Updates that were still in flight become indeterminate, and reads that were in flight are dropped. A dequeue that
     later finds nothing does not count as a read here, because it could still take an element while it is in flight.

@@ -163,8 +163,9 @@ def _locate_with_zones(register: EncodedObject, evidence: Sequence[Op]) -> Encod
 
 
 def _decide_with_zones(prefix: ProblemArrays, *, witness: bool = False) -> OrderFound | Refuted | None:
-    """Checks a prefix with the Gibbons-Korach zone algorithm, or returns None. Result indices refer to the whole
-    object.
+    """Checks a prefix with the Gibbons-Korach zone algorithm. Returns None if that algorithm does not apply.
+
+    Indices in the result refer to the whole object.
     """
     resolved = resolve_info_ops.resolve_indeterminate_operations(prefix)
     if isinstance(resolved, Refuted):

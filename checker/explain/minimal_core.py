@@ -51,8 +51,9 @@ _IsInvalid = Callable[[Sequence[Op]], bool]
 
 
 class MinimalCore(NamedTuple):
-    """A minimal set of operations that is not linearizable. Completed updates may have been weakened to indeterminate
-    ones.
+    """A minimal set of operations that is not linearizable, in weakened form.
+
+    A completed update may have become indeterminate, a cas a write, and a read of a list may have lost elements.
     """
 
     operations: list[Op]

@@ -73,8 +73,9 @@ def find_possible_states(model: Model, failure: FirstFailure, meter: BudgetMeter
 
 
 def merge_possible_states(definite: Iterable[State], indeterminate: Iterable[State]) -> PossibleStates:
-    """Merges two sets of states into a sorted `PossibleStates`. Only indeterminate updates produce those in
-    `indeterminate`.
+    """Merges two sets of states into a sorted `PossibleStates` that is marked as complete.
+
+    `indeterminate` holds the states that only indeterminate updates produce.
     """
     last_states = sorted(indeterminate, key=_state_sort_key)
     states = sorted(definite, key=_state_sort_key) + last_states

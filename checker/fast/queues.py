@@ -71,8 +71,8 @@ def check_fifo_queue_history(problem: Problem) -> Outcome:
     if isinstance(outcome, Valid):
         return outcome
     if not matching.empty_takes:
-        # More elements must have been removed than there are indeterminate dequeues. The two conflicting operations do
-        # not prove that on their own, so they are not reported as evidence.
+        # Too few indeterminate dequeues were invoked in time for all elements that need one. The two conflicting
+        # operations do not prove that on their own, so they are not reported as evidence.
         return Invalid()
     return GaveUp("unanswered dequeues may have taken the elements that other dequeues did not find")
 

@@ -134,7 +134,7 @@ def follow_cas_chains(arrays: ProblemArrays, blocks: Blocks, initial_value: int,
             for first, last in ((blocks.first_reader[value], blocks.last_reader[value]), (consumer, consumer)):
                 if first == NONE:
                     continue
-                # This operation returned before an earlier operation of the cas chain was invoked.
+                # The block is invalid if this operation returned before an earlier part of the cas chain was invoked.
                 if returned[first] < latest_invocation:
                     evidence[0] = latest_invocation_op
                     evidence[1] = first
@@ -160,7 +160,11 @@ def follow_cas_chains(arrays: ProblemArrays, blocks: Blocks, initial_value: int,
 
 
 def check_register_with_zones(arrays: ProblemArrays, *, witness: bool = False) -> OrderFound | Refuted | GaveUp:
-    """Checks a register with the zone algorithm. Gives up at once unless each observed value has exactly one writer."""
+    """Checks a register with the zone algorithm.
+
+    Gives up at once if an observed value has several writers, if an indeterminate operation remains, or if the
+    operations are not in assignment form.
+    """
     blocks = build_cas_chain_blocks(arrays)
     if not isinstance(blocks, Blocks):
         return blocks

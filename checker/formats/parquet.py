@@ -21,7 +21,7 @@ from .tables import ALL_COLUMNS, INTEGER_COLUMNS, OUTCOMES, VALUE_COLUMNS, from_
 
 MAGIC = b"PAR1"
 _METADATA_KEY = b"splitbrain"
-"""This key in the schema metadata marks a file that `write` produced."""
+"""This key in the schema metadata marks a file that `write_parquet_history` produced."""
 _BYTES_PER_CELL = 8
 
 
@@ -90,7 +90,7 @@ def _encode_dictionary_column(codes: Any, dictionary: Any) -> Any:
 
 
 def load(source: Source) -> History:
-    """Reads a file that `write` produced, or any table that `from_frame` accepts. Raises `HistoryError`."""
+    """Reads a file from `write_parquet_history`, or any table that `from_frame` accepts. Raises `HistoryError`."""
     import pyarrow as pa
     import pyarrow.parquet as pq
 
@@ -117,7 +117,7 @@ def load(source: Source) -> History:
 
 
 def _decode_columns(table: Any) -> Columns:
-    """Converts a table that `write` produced back into `Columns`."""
+    """Converts a table that `write_parquet_history` produced back into `Columns`."""
     values = ValueTable()
     arrays: dict[str, Any] = {
         "process": _decode_processes(table["process"], values),

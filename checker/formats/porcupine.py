@@ -231,7 +231,7 @@ def _order_by_page_position(operations: list[Op], spans: Sequence[tuple[int, int
 
 
 def _restore_from_metadata(row: dict[str, Any]) -> Op | None:
-    """Returns the operation that `write` stored in the row's metadata, or None if another program wrote the row."""
+    """Returns the operation that `write_porcupine_json` stored in the row's metadata, or None for any other row."""
     try:
         metadata = msgspec.json.decode(row.get("Metadata") or "")
         if isinstance(metadata, dict) and {"f", "invoked", "process"} <= metadata.keys():

@@ -175,8 +175,10 @@ class Bank(Model):
         return _make_balances_state(balances)
 
     def _step_transfer_before_read(self, state: _UnknownBalances, op: Op) -> State | None:
-        """Records a transfer before the first read. An account whose net change fell to -m must have started with at
-        least m.
+        """Records a transfer before the first read.
+
+        An account whose net change fell to -m must have started with at least m. These minimum balances together must
+        not exceed the total, unless negative balances are allowed.
         """
         source, target, amount = _parse_transfer(op.value)
         source = _account_name(source)

@@ -40,7 +40,7 @@ class Start(enum.Enum):
 
 
 class Effect(NamedTuple):
-    """Describes an operation by the one state that it requires and the one that it produces. Either may be `NOTHING`.
+    """An operation in *assignment form*: it requires one state and produces one. Either may be `NOTHING`.
 
     A read of v is (v, NOTHING), a write of v is (NOTHING, v), and a cas from a to b is (a, b).
     """

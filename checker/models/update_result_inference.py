@@ -269,8 +269,8 @@ def _find_evident_refusals(sample: ResultSample) -> list[Op]:
     refusals = [op for op in sample.calls if _is_refusal(op)]
     if refusals or sample.calls[0].f != "acquire":
         return refusals
-    # An acquire that returns null instead of a token was refused, unless its client later released the lock
-    # successfully.
+    # Acquires that return null instead of a token were refused, unless they are needed to explain the releases: either
+    # there are more releases than other acquires, or a client released the lock after getting null.
     nulls = [op for op in sample.calls if op.result is None]
     possible_acquires = sum(op.f == "acquire" and op.type != FAIL for op in sample.operations) - len(nulls)
     releases = sum(op.f == "release" and op.type == OK and not _is_refusal(op) for op in sample.operations)
@@ -303,7 +303,7 @@ def _is_refusal(op: Op) -> bool:
 
 
 def _is_fallback_meaning(meaning: Meaning, options: Sequence[Meaning]) -> bool:
-    """Returns whether the meaning is only a fallback, which is the case if a stricter meaning fits too."""
+    """Returns whether the meaning is marked as a fallback and a meaning without that mark fits too."""
     return meaning.is_fallback and not all(option.is_fallback for option in options)
 
 

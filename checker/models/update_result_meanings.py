@@ -282,7 +282,10 @@ class DeleteSuccess(Success):
 
 
 class AddSuccess(Success):
-    """Treats the result of an add to a set as a success flag. This fits if no other call added a refused element."""
+    """Treats the result of an add to a set as a success flag.
+
+    For boolean results, this fits only if some refused element was not added by any other call.
+    """
 
     is_fallback = True
 
@@ -331,7 +334,10 @@ def _is_zero(result: Any) -> bool:
 
 
 def _is_cas_with_only_zeros(sample: ResultSample) -> bool:
-    """Returns whether every cas returned 0, which could be a refusal, a stored value or a success code."""
+    """Returns whether every cas returned 0.
+
+    Only the states can show whether that is a refusal, a stored value or a success code.
+    """
     return bool(sample.calls) and all(op.f == "cas" and _is_zero(op.result) for op in sample.calls)
 
 

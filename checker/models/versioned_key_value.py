@@ -194,9 +194,7 @@ class Versioned(Model):
         return sorted(candidates, key=lambda reading: reading.is_fallback)
 
     def _candidate_layouts(self, operations: Sequence[Op]) -> Iterator[tuple[VersionLayout, list[MeaningChoice], bool]]:
-        """Yields each plausible location of versions in the history, with the guesses it makes and whether it is a
-        fallback.
-        """
+        """Yields each `VersionLayout` that fits, with the meanings that it chooses and whether it is a fallback."""
         for layout, choices, is_fallback in self._candidate_write_layouts(operations):
             revisions = (layout.parse_call(op).version for op in operations if op.f in READS)
             if layout.version_name != "revision" or not any(map(is_integer, revisions)):
@@ -280,7 +278,7 @@ class Versioned(Model):
                 first_version = 0  # Versions start at 0, as they do in ZooKeeper.
             if call.value is None and op.key in deleted_keys and call.version not in _NO_VERSION:
                 tombstones.add((op.key, call.version))
-            # Version numbers may restart after a delete, so in a history with deletes one version can belong to any
+            # Version numbers may restart after a delete, so on a key that is deleted one number can belong to any
             # value.
             if call.value is not None and not (is_integer(call.version) and op.key in deleted_keys):
                 values_by_version.setdefault((op.key, call.version), set()).add(call.value)

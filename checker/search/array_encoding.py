@@ -332,8 +332,9 @@ def build_transition_arrays(
 
 
 class TransitionTable:
-    """Caches the transitions of a model that declares no effects, in arrays that compiled code can read. It is filled
-    lazily.
+    """Caches the transitions of a problem that is not in assignment form, in arrays that compiled code can read.
+
+    The table is filled lazily.
 
     The key of a transition is `state * width + class`. A dense table stores the next state in `cells[key]`, and `keys`
     is empty. A table that grows too large becomes a hash table with linear probing over `keys` and `cells`.

@@ -81,8 +81,9 @@ def find_valid_objects(model: Model, objects: Sequence[SelectedOperations], mete
 
 
 def _build_batch(model: Model, objects: Sequence[SelectedOperations]) -> tuple[ProblemArrays, int] | None:
-    """Joins the objects into one history, and returns it with the number of event positions per object. Returns None if
-    the model declares no effects.
+    """Joins the objects into one history, and returns it with the number of event positions per object.
+
+    Returns None if `Model.assignment` cannot put all operations into assignment form.
     """
     columns, object_of_row = concatenate_object_columns(objects)
     arrays = encode_columns_by_state_effects(model, columns)

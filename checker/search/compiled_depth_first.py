@@ -223,8 +223,7 @@ def _advance_past_linearized_returns(
     order: Int64Array,
     order_length: int,
 ) -> int:
-    """Linearizes the open reads that are legal now, and moves past the returns of operations that are already
-    linearized.
+    """Linearizes the open readers that are legal now (reduction 1), and skips the returns of linearized operations.
 
     Unless `order` is empty, the readers are written to it from index `order_length` on. Returns the new length of the
     order, or UNKNOWN if the table lacks a transition.

@@ -220,8 +220,7 @@ def _can_any_op_observe_state(problem: Problem, table: _ReturnTable, passed: int
 
 
 def _advance_past_linearized_returns(problem: Problem, table: _ReturnTable, node: _Node) -> _Move:
-    """Linearizes the open reads that are legal now, and moves past the returns of operations that are already
-    linearized.
+    """Linearizes the open readers that are legal now, and skips the returns of linearized operations.
 
     Eager reads (reduction 1) lose no linearization. In any continuation, the reader can be moved to the front, because
     it is legal there and does not change the state.

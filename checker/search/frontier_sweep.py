@@ -1,4 +1,4 @@
-"""Implements the frontier sweep: a breadth-first search that tracks every partial linearization, event by event.
+"""Implements the frontier sweep: a breadth-first search that tracks all possible configurations, event by event.
 
 A *configuration* is a tuple (state, done, hideable, used):
 
@@ -166,7 +166,7 @@ class Sweep:
             if kind == OpKind.BLIND:
                 self.blind_bits |= bit
             return
-        # A read is linearized at once in every configuration in which it is legal (reduction 1).
+        # A reader is linearized at once in every configuration in which it is legal (reduction 1).
         self.meter.spend(len(self.frontier) // _CONFIGURATIONS_PER_STEP)
         self.readers[index] = bit
         op_class = self.problem.classes[index]
@@ -368,7 +368,7 @@ class _Closure:
             )
 
     def _record_extended_path(self, path: _Path) -> None:
-        """Linearizes the open reads that have become legal (reduction 1), then records or queues the path."""
+        """Linearizes the open readers that have become legal (reduction 1), and then records or queues the path."""
         (state, done_before, hideable, used), is_unobserved, trail = path
         done = done_before
         problem = self.sweep.problem
@@ -418,9 +418,7 @@ class _Closure:
 
 
 def reconstruct_linearization(problem: Problem, trail: Trail | None) -> list[int]:
-    """Returns the linearization that a search path describes. An unobserved write goes just before the write that hid
-    it.
-    """
+    """Returns the linearization that a trail describes. A hidden write goes just before the latest blind write."""
     entries = []
     while trail is not None:
         trail, entry = trail

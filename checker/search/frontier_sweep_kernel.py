@@ -84,7 +84,7 @@ REACHED_COUNT = 12  # The number of configurations after the current return.
 QUEUE_SIZE = 13
 CURSOR = 14  # The next path to extend or, while pruning, the next configuration to compare.
 GENERATION = 15  # Hash table entries of other generations count as free.
-STEPS = 16  # The steps taken in this call of `run`.
+STEPS = 16  # The steps taken in this call of `run_frontier_sweep`.
 # Entries of `SweepMemory.scalars` that are bit masks of open operations.
 OPEN = 17
 READERS = 18
@@ -216,7 +216,7 @@ def _process_invocation(inputs: SweepInput, memory: SweepMemory, index: int) -> 
 
 @jit_inner_kernel
 def _linearize_new_reader(memory: SweepMemory, slot: int) -> bool:
-    """Linearizes a newly invoked read in every configuration in which it is legal (reduction 1).
+    """Linearizes a newly invoked reader in every configuration in which it is legal (reduction 1).
 
     This loses nothing, because the reader can be moved to the front of any continuation. Returns False, without
     changing a configuration, if the table lacks a transition.
@@ -497,7 +497,7 @@ def _try_move(memory: SweepMemory, row: int, move: int, target: int) -> int:
             return CONTINUE
     if is_info and _get_used_info_op_count(rows, row, move - SLOT_COUNT) == MAX_COUNTER:
         return COUNTER_OVERFLOW
-    # Reads that have become legal are linearized at once (reduction 1).
+    # Readers that have become legal are linearized at once (reduction 1).
     readers = _filter_legal_slots(memory, next_state, scalars[READERS] & ~next_done)
     if readers == UNKNOWN:
         return MISSING_TRANSITION

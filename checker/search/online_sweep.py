@@ -92,9 +92,7 @@ class OnlineSweep:
 
     @property
     def processed_until(self) -> int:
-        """Returns the position up to which events can be processed, which is the invocation of the oldest running
-        operation.
-        """
+        """Returns the position before which all events can be processed: the oldest running invocation."""
         return next(iter(self._running_ops), NEVER)
 
     @property

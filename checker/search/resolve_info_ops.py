@@ -1,5 +1,4 @@
-"""Simplifies indeterminate operations before the search: drops unobservable ones, and completes those that were
-observed.
+"""Simplifies indeterminate operations: drops unobservable ones, and completes those that must have taken effect.
 
 Both reductions need the assignment form, in which each operation requires at most one state and produces at most one.
 An operation that observes "the value is not v" does not fit that form, so an object with one is not reduced.
@@ -93,7 +92,10 @@ def _record_observations(
 
 
 def _observable_states(arrays: ProblemArrays, observations: _Observations, info_ops: Int64Array) -> BoolArray:
-    """Returns the states that completed operations require, directly or through chains of indeterminate operations."""
+    """Computes the set A of the module's docstring.
+
+    These are the states that completed operations require, directly or through chains of indeterminate operations.
+    """
     is_observable: BoolArray = observations.first_return != NEVER
     conditional_ops = info_ops[arrays.requires[info_ops] >= 0]
     while True:

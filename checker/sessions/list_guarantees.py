@@ -159,8 +159,8 @@ def _writes_follow_reads_violations(
                 if op.f == "read":
                     elements = reads[op.invoked]
                     if len(representatives) == 1:
-                        # All reads are prefixes of one list, so only the elements beyond the previous read need
-                        # checking.
+                        # All reads are prefixes of one list, so only the elements beyond the session's longest earlier
+                        # read need checking.
                         elements = elements[last_index + 1 :]
                     for element in elements:
                         index = read.indices.get(element, len(read.indices))

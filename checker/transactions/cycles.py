@@ -164,7 +164,7 @@ def _charge_budget_for_graph_pass(meter: BudgetMeter, graph: CsrGraph) -> None:
 
 
 def _kinds_without_cycle(graph: DependencyGraph, extra_edges: int) -> list[str]:
-    """Returns the kinds of cycles that do not yet occur in the graph of dependencies plus `extra_edges`.
+    """Returns the kinds of cycles that the dependencies and `extra_edges` do not form, but that more edges could.
 
     Each kind is decided in linear time, from the strongly connected components of the edges that it may use. For
     G-nonadjacent, these are the components of `_build_nonadjacent_rw_graph`. That graph also covers G-single, because a

@@ -89,7 +89,7 @@ class ListVersions:
         return appends
 
     def consistent_reads(self) -> Ints:
-        """Returns the reads of the keys whose reads all agree on one version order."""
+        """Returns the reads of the keys for which `is_consistent` is set."""
         return np.flatnonzero((self.table.kind == READ) & self.is_consistent[self.table.key])
 
     def end_positions(self, reads: Ints) -> Ints:
@@ -353,7 +353,7 @@ def _is_unread_append(findings: Findings, versions: ListVersions) -> npt.NDArray
 
 
 def _add_observed_edges(findings: Findings, versions: ListVersions) -> None:
-    """Adds the ww, wr and rw edges that follow from the version order, for keys whose reads all agree on that order."""
+    """Adds the ww, wr and rw edges that follow from the version order of the consistent keys (see `ListVersions`)."""
     table = findings.table
     edges = findings.edges
     next_committed = np.append(_next_committed_positions(findings, versions), NEVER)
@@ -391,9 +391,7 @@ def _add_read_dependencies(findings: Findings, reads: Ints, last_appends: Ints) 
 
 
 def _add_edges_of_inconsistent_keys(findings: Findings, versions: ListVersions, suspect_reads: Ints) -> None:
-    """Adds the wr edges for keys whose reads disagree. These are the only edges that do not depend on the version
-    order.
-    """
+    """Adds the wr edges of inconsistent keys (see `ListVersions`). All other edges depend on the version order."""
     table = findings.table
     reads = suspect_reads[table.length[suspect_reads] > 0]
     last_elements = table.elements[table.start[reads] + table.length[reads] - 1]

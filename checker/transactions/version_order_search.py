@@ -118,7 +118,7 @@ def has_valid_version_order(constraints: OrderConstraints, meter: BudgetMeter) -
         if not undecided:
             return True
         if constraints.needs_serial_order:
-            # Without the need for a serial order, decided pairs must be checked again; see `_PartialOrder.propagate`.
+            # Only a serial order allows dropping the decided pairs; see `_PartialOrder.propagate`.
             pairs = undecided
         key, first, second = undecided[0]
         for earlier, later in ((second, first), (first, second)):  # The branch pushed last is tried first.

@@ -43,7 +43,7 @@ class Refutation:
 
     def __init__(self, findings: Findings, facts: OrderFacts, consistency_model: str, meter: BudgetMeter) -> None:
         query = consistency.get_version_order_requirements(consistency_model)
-        # A version order is searched for only if the consistency model forbids some kind of cycle.
+        # A version order is searched for only if the consistency model forbids a kind of cycle that depends on it.
         assert query.cycle_kind is not None
         core = minimize_transactions_without_valid_order(facts, query.cycle_kind, query.suffix, meter)
         self._findings = findings
@@ -87,8 +87,9 @@ class Refutation:
 
 
 def _build_proof(findings: Findings, facts: OrderFacts, consistency_model: str) -> list[ProofStep]:
-    """Returns proof steps that each rule out one order of two writes. The last two steps rule out both orders of one
-    pair.
+    """Returns proof steps that each rule out one order of two writes, given the steps before.
+
+    The last two steps rule out both orders of one pair.
     """
     cycle = _find_forbidden_cycle(findings, facts, consistency_model)
     if cycle:

@@ -317,7 +317,7 @@ class _TableReader:
             has_unknown_column = not all(is_known_column_name(column.name) for column in self._extra_columns)
             return has_unknown_column and 200 in codes and codes <= USUAL_STATUSES
         if any(normalize_cell(row.cells[value.position]) == "200" for row in self._rows):
-            return False  # The number 200 also occurs as a written value, so a read could really return it.
+            return False  # The number 200 also occurs in the value column, so a read could really return it.
         reads = (row.cells for row in self._rows if normalize_cell(row.cells[f.position]) in {"get", "read"})
         return any(
             normalize_cell(cells[value.position]) and normalize_cell(cells[result.position]) == "200" for cells in reads

@@ -128,7 +128,7 @@ def infer_time_unit(numbers: npt.NDArray[Any], *, has_decimal_point: bool = Fals
         if is_unambiguous or is_fractional or too_fast_for_nanoseconds:
             return TimeUnit(nanoseconds=None)
     if is_fractional and could_be_seconds:
-        # If the unit were milliseconds, the operations would be implausibly fast.
+        # The unit is certainly seconds if milliseconds would make the operations implausibly fast.
         if mean_interval * _MILLISECOND < _MIN_PLAUSIBLE_INTERVAL_NS:
             return TimeUnit(_SECOND)
         return TimeUnit(_SECOND, "seconds")
