@@ -115,7 +115,7 @@ def test_report_with_follow_is_a_usage_error(splitbrain: RunCli, tmp_path: Path)
     (tmp_path / "a.jsonl").write_text(JSON_LINES)
     result = splitbrain("check", str(tmp_path / "a.jsonl"), "--follow", "--report", "--out", str(tmp_path))
     assert result.returncode == 2
-    assert "leave --follow out" in result.stderr
+    assert "omit --follow" in result.stderr
 
 
 def test_verdict_is_kept_if_the_report_cannot_be_written(
