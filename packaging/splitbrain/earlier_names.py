@@ -33,7 +33,9 @@ MOVED_HARNESS_MODULES = {
     "systems.maelstrom": "adapters.maelstrom.adapter",
     "systems.maelstrom_node": "adapters.maelstrom.node",
     "systems.maelstrom_services": "adapters.maelstrom.services",
+    "systems.requests": "adapters.builtin.requests",
     "systems.splitbrain": "adapters.builtin.adapter",
+    "systems.splitbrain_clients": "adapters.builtin.client",
     "systems.system": "adapters.api",
     "engine.node_image": "containers.node_image",  # for `python -m`
 }
