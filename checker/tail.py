@@ -21,7 +21,7 @@ from .command import INTERRUPTED_REASON
 from .formats import input_limits
 from .formats.fast_reader import has_key_value_pairs
 from .formats.files import split_key_from_value
-from .formats.jsonl import non_finite_float_to_string
+from .formats.jsonl import keep_json_constant_as_string
 from .formats.tabular.rows_to_history import ResultFields, rename_aliased_fields
 from .history import INVOKE, NEMESIS, OK, History, HistoryError, get_event_process
 from .ignored_input import NEMESIS_EVENTS, Ignored, IgnoredKind
@@ -227,7 +227,7 @@ class _LineFeeder:
             return
         line = growing_file.line_count + 1
         try:
-            json.loads(text, parse_constant=non_finite_float_to_string)
+            json.loads(text, parse_constant=keep_json_constant_as_string)
         except (ValueError, RecursionError) as error:
             problem = f"expected one JSON object per line, this is {text[:40]!r} ({error})"
             if is_writer_done and not self._options.allow_torn_tail:
@@ -263,7 +263,7 @@ class _LineFeeder:
 
 def _parse_event(line: int, text: bytes, model: Model | None) -> dict[str, Any]:
     try:
-        event = json.loads(text, parse_constant=non_finite_float_to_string)
+        event = json.loads(text, parse_constant=keep_json_constant_as_string)
         enforce_nesting_limit(event, depth=0)
     except RecursionError:
         raise HistoryError(TOO_DEEP, line) from None

@@ -424,7 +424,7 @@ def _iter_add_subsets_with_sum(
         if pool_index < len(pools) - 1:
             counts = range(max_count, -1, -1)
         else:
-            counts = _find_add_count_for_total(missing, amount, max_count)
+            counts = _add_counts_matching_total(missing, amount, max_count)
         for count in counts:
             next_used = used_so_far
             if count > completed_count:
@@ -436,7 +436,7 @@ def _iter_add_subsets_with_sum(
         yield from choose_from(0, target_sum, used, [])
 
 
-def _find_add_count_for_total(total: int, amount: int, max_count: int) -> list[int]:
+def _add_counts_matching_total(total: int, amount: int, max_count: int) -> list[int]:
     """Returns a list with the one count up to `max_count` for which count * amount is `total`, or an empty list."""
     count, remainder = divmod(total, amount)
     if remainder or not 0 <= count <= max_count:

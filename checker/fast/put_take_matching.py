@@ -136,7 +136,7 @@ def assign_elements_to_indeterminate_takes(problem: Problem, matching: Matching,
     return Matching([assigned.get(element.put, element) for element in matching.elements], matching.empty_takes, [])
 
 
-def find_times_for_empty_takes(problem: Problem, matching: Matching) -> dict[int, int] | Invalid:
+def find_gaps_for_empty_takes(problem: Problem, matching: Matching) -> dict[int, int] | Invalid:
     """Maps each take that found nothing to the first moment in its interval at which the container could be empty.
 
     If an empty take has no free gap, returns Invalid with that take and the elements whose spans cover its interval.

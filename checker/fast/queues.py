@@ -44,7 +44,7 @@ from .put_take_matching import (
     Element,
     Matching,
     assign_elements_to_indeterminate_takes,
-    find_times_for_empty_takes,
+    find_gaps_for_empty_takes,
     list_put_and_take_indices,
     match_takes_with_puts,
 )
@@ -101,7 +101,7 @@ def _find_dequeue_deadlines(problem: Problem, matching: Matching) -> dict[int, i
 
 def _linearize_queue_operations(problem: Problem, matching: Matching) -> Valid | Invalid:
     """Returns a linearization of the matched operations, or operations that contradict each other."""
-    empty_take_gaps = find_times_for_empty_takes(problem, matching)
+    empty_take_gaps = find_gaps_for_empty_takes(problem, matching)
     if isinstance(empty_take_gaps, Invalid):
         return empty_take_gaps
     # The moments at which the queue is empty split the elements into independent segments.
@@ -171,7 +171,7 @@ def check_unordered_queue_history(problem: Problem) -> Outcome:
     matching = match_takes_with_puts(problem, problem.model)
     if not isinstance(matching, Matching):
         return matching
-    empty_take_gaps = find_times_for_empty_takes(problem, matching)
+    empty_take_gaps = find_gaps_for_empty_takes(problem, matching)
     if isinstance(empty_take_gaps, Invalid):
         if matching.info_takes:
             return GaveUp("unanswered dequeues may have taken what others did not find")

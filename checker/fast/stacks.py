@@ -45,7 +45,7 @@ from .put_take_matching import (
     Matching,
     assign_elements_to_indeterminate_takes,
     find_elements_covering_interval,
-    find_times_for_empty_takes,
+    find_gaps_for_empty_takes,
     list_put_and_take_indices,
     match_takes_with_puts,
     sort_elements_by_presence_start,
@@ -104,7 +104,7 @@ def _guess_pop_deadlines(matching: Matching) -> dict[int, int]:
 
 def _linearize_stack_operations(problem: Problem, matching: Matching) -> Valid | Invalid:
     """Returns a linearization of the matched operations, or operations that contradict each other."""
-    empty_take_gaps = find_times_for_empty_takes(problem, matching)
+    empty_take_gaps = find_gaps_for_empty_takes(problem, matching)
     if isinstance(empty_take_gaps, Invalid):
         return empty_take_gaps
     stack_ops = _order_elements_lifo(sort_elements_by_presence_start(matching.elements))

@@ -377,7 +377,7 @@ def write_jepsen_log(history: History, file: BinaryIO) -> list[str]:
     if omitted_count:
         losses.append(f"jepsen-log: {omitted_count:,} failed operations are left out, which changes nothing")
     if not all(
-        value is None or (is_integer(value) and value >= 0) for value in _adapt_register_values(filtered_history)
+        value is None or (is_integer(value) and value >= 0) for value in _iter_register_values(filtered_history)
     ):
         losses.append(
             "jepsen-log: Porcupine's tests read only values that are whole numbers from 0, and skip all others"
@@ -385,7 +385,7 @@ def write_jepsen_log(history: History, file: BinaryIO) -> list[str]:
     return losses
 
 
-def _adapt_register_values(history: History) -> Iterator[Any]:
+def _iter_register_values(history: History) -> Iterator[Any]:
     for op in history:
         if op.f == "cas":
             yield from op.value

@@ -33,7 +33,7 @@ def read_events(text: str) -> NumberedEvents:
         if not line.strip():
             continue
         try:
-            yield number, _restore_precise_times(json.loads(line, parse_constant=non_finite_float_to_string), line)
+            yield number, _restore_precise_times(json.loads(line, parse_constant=keep_json_constant_as_string), line)
         except ValueError as error:
             message = f"expected one JSON object per line, this is {line[:40]!r} ({error})"
             raise make_malformed_line_error(message, number, is_last=is_last) from None
@@ -42,7 +42,7 @@ def read_events(text: str) -> NumberedEvents:
 def _restore_precise_times(event: Any, text: str) -> Any:
     """Re-parses times as `Decimal` if a float would round them, as with epoch seconds that have nine decimals."""
     if isinstance(event, dict) and _HIGH_PRECISION_NUMBER.search(text):
-        exact_event = json.loads(text, parse_float=Decimal, parse_constant=non_finite_float_to_string)
+        exact_event = json.loads(text, parse_float=Decimal, parse_constant=keep_json_constant_as_string)
         event |= {
             name: value
             for name, value in exact_event.items()
@@ -51,7 +51,7 @@ def _restore_precise_times(event: Any, text: str) -> Any:
     return event
 
 
-def non_finite_float_to_string(name: str) -> str:
+def keep_json_constant_as_string(name: str) -> str:
     """Turns NaN and the infinities into strings such as `##NaN`, because a float NaN would not equal itself."""
     return f"##{name}"
 
@@ -121,7 +121,7 @@ def write_json_lines(history: History, file: BinaryIO) -> list[str]:
 
 def read_json_array_events(text: str) -> NumberedEvents:
     """Yields the events in a JSON array or in multi-line objects. Raises `HistoryError` or `TruncatedInputError`."""
-    decoder = json.JSONDecoder(parse_constant=non_finite_float_to_string)
+    decoder = json.JSONDecoder(parse_constant=keep_json_constant_as_string)
     is_array = _OBJECT_START.match(text) is None
     position = 0
     if is_array and "[" in text:

@@ -38,7 +38,7 @@ def find_transactions_without_valid_order(
     stuck_txns = _schedule_greedily(facts, cycle_kind, suffix, meter)
     if not stuck_txns:
         return None
-    neighborhood = facts.restrict_to(_add_reads_from_neighbors(facts, set(stuck_txns[:_MAX_STUCK_TXNS])))
+    neighborhood = facts.restrict_to(_with_read_dependency_neighbors(facts, set(stuck_txns[:_MAX_STUCK_TXNS])))
     if not has_valid_version_order(OrderConstraints(neighborhood, cycle_kind, suffix), meter):
         return neighborhood
     if len(facts.transactions()) > _MAX_TXNS_FOR_EXACT_SEARCH:
@@ -67,7 +67,7 @@ def _schedule_greedily(facts: OrderFacts, cycle_kind: str, suffix: str, meter: B
     return stuck_txns
 
 
-def _add_reads_from_neighbors(facts: OrderFacts, txns: set[int]) -> set[int]:
+def _with_read_dependency_neighbors(facts: OrderFacts, txns: set[int]) -> set[int]:
     """Returns the transactions together with those that read from them and those that they read from."""
     readers = {read.reader for read in facts.reads if read.writer in txns}
     writers = {read.writer for read in facts.reads if read.reader in txns and read.writer != INITIAL}
