@@ -20,7 +20,7 @@ from splitbrain.harness.adapters.builtin.builds import list_node_commits
 from splitbrain.harness.campaigns.bisect import BisectResult, bisect_commits, make_commit_replayer
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario, encode_scenario, generate_scenario, scenario_as_run
-from splitbrain.harness.failures.replay import ReplaySource, load_replay_source
+from splitbrain.harness.failures.replay_source import ReplaySource, load_replay_source
 from splitbrain.harness.failures.shrink_sim import reproduces_per_salt
 from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.util.progress import SilentProgress

@@ -32,7 +32,8 @@ from splitbrain.harness.driver.scenario import (
     scenario_as_run,
 )
 from splitbrain.harness.failures.export_scenario import ExportResult, export_scenario, with_real_cluster_conditions
-from splitbrain.harness.failures.replay import load_replay_source, replay_on_real_cluster
+from splitbrain.harness.failures.replay import replay_on_real_cluster
+from splitbrain.harness.failures.replay_source import load_replay_source
 from splitbrain.harness.failures.shrink_sim import ShrinkResult, shrink_simulated_run
 from splitbrain.harness.failures.sim_to_real import translate_faults
 from splitbrain.harness.outcome import Check, Outcome

@@ -13,7 +13,8 @@ import msgspec
 
 from splitbrain.harness.campaigns.bayesian_bisect import CommitPosterior
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.failures.replay import ReplaySource, ReplayStatistics, replay_on_real_cluster, replay_with_salts
+from splitbrain.harness.failures.replay import ReplayStatistics, replay_on_real_cluster, replay_with_salts
+from splitbrain.harness.failures.replay_source import ReplaySource
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import ProgressReporter, SilentProgress
 from splitbrain.harness.util.text import format_count

@@ -23,7 +23,7 @@ from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.rerun_command import format_standalone_command
 from splitbrain.harness.driver.scenario import Scenario, generate_scenario
-from splitbrain.harness.failures.replay import load_replay_source
+from splitbrain.harness.failures.replay_source import load_replay_source
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.format_findings import format_reason
 from splitbrain.harness.run_dir import ResultsWriteError

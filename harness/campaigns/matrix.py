@@ -27,7 +27,8 @@ from splitbrain.harness.config.plan import (
 )
 from splitbrain.harness.config.plan_validation import validate_plan
 from splitbrain.harness.config.rerun_command import describe_non_default_fields
-from splitbrain.harness.failures.replay import load_replay_source, rebase_file_paths
+from splitbrain.harness.failures.portable_paths import rebase_file_paths
+from splitbrain.harness.failures.replay_source import load_replay_source
 from splitbrain.harness.faults.catalog import qualify_fault_name
 from splitbrain.harness.run_dir import relative_to_cwd
 from splitbrain.harness.runner.other_revision import is_other_revision

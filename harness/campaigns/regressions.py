@@ -14,12 +14,8 @@ from splitbrain.harness.analysis.failure_signature import violation_signatures
 from splitbrain.harness.campaigns.config import Campaign, Matrix, ScenarioEntry, read_campaign
 from splitbrain.harness.campaigns.journal import read_campaign_metadata
 from splitbrain.harness.campaigns.run_recovery import read_stored_run
-from splitbrain.harness.failures.replay import (
-    SCENARIO_FILE,
-    encode_portable_scenario,
-    load_replay_source,
-    rebase_file_paths,
-)
+from splitbrain.harness.failures.portable_paths import encode_portable_scenario, rebase_file_paths
+from splitbrain.harness.failures.replay_source import SCENARIO_FILE, load_replay_source
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.search.fault_kinds import uses_search_memory
 from splitbrain.harness.util.errors import UsageError

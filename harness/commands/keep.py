@@ -9,7 +9,7 @@ import typer
 
 from splitbrain.harness.campaigns.regressions import add_regression, choose_regressions_file
 from splitbrain.harness.commands.output import JsonOption, ResultsOption, print_json, print_plain
-from splitbrain.harness.failures.replay import SCENARIO_FILE
+from splitbrain.harness.failures.replay_source import SCENARIO_FILE
 from splitbrain.harness.run_dir import find_run_folder, relative_to_cwd
 
 HELP = """Keep a failure as a regression test.

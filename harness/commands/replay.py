@@ -20,12 +20,12 @@ from splitbrain.harness.failures.exclusive_faults import has_exclusive_faults
 from splitbrain.harness.failures.replay import (
     ReplayStatistics,
     SimulatedReplay,
-    format_run_timeline,
-    load_replay_source,
     replay_on_real_cluster,
     replay_simulated,
     replay_with_salts,
 )
+from splitbrain.harness.failures.replay_source import load_replay_source
+from splitbrain.harness.failures.run_timeline import format_run_timeline
 from splitbrain.harness.failures.shrink_passes import replace_scenario_fields
 from splitbrain.harness.failures.validate_scenario import require_builtin_store
 from splitbrain.harness.outcome import Outcome

@@ -69,7 +69,7 @@ from splitbrain.harness.commands.run_series import run_series
 from splitbrain.harness.config.plan import MAX_SEEDS, Plan, mark_explicit_fields, parse_seed_range, with_workloads
 from splitbrain.harness.config.plan_validation import validate_plan
 from splitbrain.harness.demos.bank import BANK_WORKLOAD, BUGGY_BANK_BUILD, WITHDRAWALS, run_bank_demo
-from splitbrain.harness.failures.replay import plan_with_schedule_file
+from splitbrain.harness.failures.schedule_file import plan_with_schedule_file
 from splitbrain.harness.faults.catalog import qualify_fault_name
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.run_dir import ResultsWriteError, require_writable_results_dir

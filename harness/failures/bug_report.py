@@ -13,12 +13,9 @@ from splitbrain.harness.analysis.failure_signature import finding_signature
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.config.plan import ADAPTER_CHECK_SKIPPED_WARNING, Plan
 from splitbrain.harness.driver.scenario import Scenario
-from splitbrain.harness.failures.replay import (
-    SCENARIO_FILE,
-    encode_portable_scenario,
-    ensure_report_page,
-    rebase_file_paths,
-)
+from splitbrain.harness.failures.portable_paths import encode_portable_scenario, rebase_file_paths
+from splitbrain.harness.failures.replay import ensure_report_page
+from splitbrain.harness.failures.replay_source import SCENARIO_FILE
 from splitbrain.harness.failures.shrink_passes import replace_scenario_fields
 from splitbrain.harness.failures.suspect_faults import primary_violation
 from splitbrain.harness.faults.catalog import describe_fault

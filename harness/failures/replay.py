@@ -8,231 +8,48 @@ On a real cluster, the failure's counterpart counts as the same failure; see `si
 from __future__ import annotations
 
 import math
-import os
-import re
 import shlex
 import time
 import warnings
 from collections import Counter
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
-from splitbrain.harness.adapters.varied_settings import option_names
 from splitbrain.harness.analysis.findings import Failure, extract_failures
-from splitbrain.harness.cluster import ClusterError, Fault
+from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import ADAPTER_CHECK_SKIPPED_WARNING, CHAOS, Plan
 from splitbrain.harness.driver.recorder import read_json_lines
-from splitbrain.harness.driver.scenario import Scenario, encode_scenario, generate_scenario
-from splitbrain.harness.failures.exclusive_faults import has_exclusive_faults, prepare_replay
+from splitbrain.harness.driver.scenario import Scenario
+from splitbrain.harness.failures.replay_source import (
+    UNKNOWN_VERSION,
+    ReplaySource,
+    decode_json_file,
+    load_replay_source,
+    read_trace_dependencies,
+)
 from splitbrain.harness.failures.shrink_passes import replace_scenario_fields
 from splitbrain.harness.failures.sim_to_real import is_failure_reproduced, node_error_signature, translate_faults
-from splitbrain.harness.failures.validate_scenario import validate_scenario
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.catalog import fault_type_of
 from splitbrain.harness.faults.crash import CRASH
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.run_report import write_counterexample, write_report
 from splitbrain.harness.reports.tables import write_tables
-from splitbrain.harness.run_dir import find_run_folder, relative_to_cwd
+from splitbrain.harness.run_dir import relative_to_cwd
 from splitbrain.harness.runner.other_revision import is_other_revision, run_json_command_in_revision
 from splitbrain.harness.runner.run import run_scenario
 from splitbrain.harness.runner.run_result import RunResult, make_run_result, result_from_analysis
 from splitbrain.harness.search.fault_kinds import uses_search_memory
-from splitbrain.harness.sim.env.config import Conditions
 from splitbrain.harness.sim.run import simulate
-from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.program import PROGRAM
 from splitbrain.harness.util.progress import ProgressReporter, SilentProgress
 from splitbrain.harness.util.stats import Estimate, wilson_interval
 from splitbrain.harness.util.text import escape_for_terminal, join_with_and
-from splitbrain.harness.util.units import SECOND
-from splitbrain.workloads.scripted import planned_ops_from_events
 
 # Replays are stored in this subfolder of the folder that `--out` names.
 REPLAYS_FOLDER = "replays"
-SCENARIO_FILE = "scenario.json"
-UNKNOWN_VERSION = "?"
-# This pattern matches the parts of a name that may be paths, as in "store.py:Class" or "maelstrom:python3 node.py".
-POSSIBLE_PATH_PATTERN = re.compile(r"[^\s:,]*[./][^\s:,]*")
-# If a schedule does not fit into the run, the error message suggests a run that lasts this long after the last fault.
-SUGGESTED_SECONDS_AFTER_LAST_FAULT = 4
-MAX_TIMELINE_LINES = 40
-
-Decoded = TypeVar("Decoded")
-
-
-# --- Loading the scenario to replay ---
-
-
-class ReplaySource(msgspec.Struct, frozen=True):
-    """Holds a scenario to replay, and what is known about its original run.
-
-    Attributes:
-        scenario_path: The scenario's file. It does not exist if the scenario was rebuilt from the other files of a run.
-        trace_hash: The hash of the original trace. It is empty if it is unknown, or if the run was not simulated.
-        trace_dependencies: The versions of everything besides the scenario that the original trace depends on.
-    """
-
-    scenario_path: Path
-    scenario: Scenario
-    trace_hash: str = ""
-    trace_dependencies: dict[str, str] = {}
-
-    @property
-    def run_folder(self) -> Path | None:
-        """Returns the folder of the original run, or None if the scenario is a standalone file."""
-        folder = self.scenario_path.parent
-        if self.scenario_path.name == SCENARIO_FILE and (folder / "run.json").is_file():
-            return folder
-        return None
-
-
-def load_replay_source(results_folder: Path, name_or_path: str) -> ReplaySource:
-    """Loads a scenario file, or a run by its folder or name. Raises `UsageError` if it is missing or invalid."""
-    if (file := Path(name_or_path)).is_file():
-        scenario = _decode_json_file(file, Scenario)
-        scenario = msgspec.structs.replace(scenario, plan=rebase_plan_paths(scenario.plan, file.parent, Path()))
-        return ReplaySource(file, validate_scenario(scenario, name_or_path))
-    folder = find_run_folder(results_folder, name_or_path)
-    metadata = _decode_json_file(folder / "run.json", dict[str, Any])
-    scenario_path = folder / SCENARIO_FILE
-    if scenario_path.is_file():
-        scenario = validate_scenario(_decode_json_file(scenario_path, Scenario), str(scenario_path))
-        trace_hash = metadata.get("trace_hash") or ""
-        source = ReplaySource(scenario_path, scenario, trace_hash, read_trace_dependencies(metadata))
-    elif metadata.get("cluster") == "sim":
-        raise UsageError(f"{folder} has no {SCENARIO_FILE}, so it cannot be repeated")
-    else:
-        source = ReplaySource(scenario_path, _rebuild_scenario_from_run(folder, metadata))
-    if has_exclusive_faults(source.scenario):
-        return msgspec.structs.replace(source, scenario=prepare_replay(source.scenario, _read_reached_faults(folder)))
-    return source
-
-
-def _decode_json_file(path: Path, expected_type: type[Decoded]) -> Decoded:
-    try:
-        return msgspec.json.decode(path.read_bytes(), type=expected_type)
-    except (OSError, msgspec.DecodeError, RecursionError) as error:
-        raise UsageError(f"{path} cannot be replayed: {error}") from error
-
-
-def _read_reached_faults(run_folder: Path) -> set[str]:
-    """Returns the ids of the faults that a run has started and not given up."""
-    steps = read_json_lines(run_folder / "faults.jsonl")
-    requested_ids = {step["fault"] for step in steps if step["phase"] == FaultPhase.REQUESTED}
-    return requested_ids - {step["fault"] for step in steps if step["phase"] == FaultPhase.NOT_REACHED}
-
-
-def _rebuild_scenario_from_run(run_folder: Path, metadata: dict[str, Any]) -> Scenario:
-    """Rebuilds the scenario of a run on real nodes from the run's files. Raises `UsageError`."""
-    try:
-        plan = msgspec.convert(metadata["plan"], Plan)
-        failure = msgspec.convert(metadata.get("failure"), Failure | None)
-        history = read_json_lines(run_folder / "history.jsonl")
-    except (KeyError, msgspec.DecodeError) as error:
-        raise UsageError(f"{run_folder} cannot be replayed: {error}") from error
-    faults = _decode_json_file(run_folder / "schedule.json", tuple[Fault, ...])
-    scenario = Scenario(plan, Conditions(), faults, planned_ops_from_events(history), failure=failure)
-    validate_scenario(scenario, str(run_folder))
-    # The plan alone determines the limits of the built-in nodes, such as the short logs for snapshot faults.
-    return replace_scenario_fields(scenario, conditions=generate_scenario(plan).conditions)
-
-
-def read_trace_dependencies(metadata: dict[str, Any]) -> dict[str, str]:
-    """Returns the versions in run.json that a simulated trace depends on, in addition to its scenario."""
-    host = metadata.get("host") or {}
-    python_version = str(host.get("python", UNKNOWN_VERSION))
-    return {
-        "Python": ".".join(python_version.split(".")[:2]),
-        "machine": str(host.get("machine", UNKNOWN_VERSION)),
-        "node": str((metadata.get("build") or {}).get("digest", UNKNOWN_VERSION)),
-        "simulator": str(metadata.get("simulator", UNKNOWN_VERSION)),
-    }
-
-
-# --- Making the paths in a scenario portable ---
-
-
-def rebase_file_paths(text: str, old_base: Path, new_base: Path) -> str:
-    """Rewrites the paths of existing files in the name of an adapter or workload, to be relative to `new_base`."""
-    if old_base.resolve() == new_base.resolve():
-        return text
-
-    def rebase_matched_path(match: re.Match[str]) -> str:
-        file = old_base / match[0]
-        if not file.is_file():
-            return match[0]
-        path = os.path.relpath(file, new_base)
-        # A path without a dot or a slash gets a prefix, so that it is still recognized as a path later.
-        return path if POSSIBLE_PATH_PATTERN.fullmatch(path) else f"./{path}"
-
-    return POSSIBLE_PATH_PATTERN.sub(rebase_matched_path, text)
-
-
-def rebase_plan_paths(plan: Plan, old_base: Path, new_base: Path) -> Plan:
-    """Returns the plan with the paths of its adapter and workload files relative to `new_base`."""
-    return msgspec.structs.replace(
-        plan,
-        system=rebase_file_paths(plan.system, old_base, new_base),
-        workload_files=tuple(rebase_file_paths(file, old_base, new_base) for file in plan.workload_files),
-    )
-
-
-def encode_portable_scenario(scenario: Scenario, folder: Path) -> bytes:
-    """Encodes the scenario for a file in `folder`, with relative paths, so that the project can be moved or cloned."""
-    defaults = Plan()
-    plan = rebase_plan_paths(scenario.plan, Path(), folder)
-    plan = msgspec.structs.replace(plan, out=defaults.out, name=defaults.name)
-    return encode_scenario(msgspec.structs.replace(scenario, plan=plan))
-
-
-# --- Reusing the fault schedule of an earlier run ---
-
-
-class _StoredPlan(msgspec.Struct, frozen=True):
-    """Decodes only the plan from run.json."""
-
-    plan: Plan = Plan()
-
-
-def plan_with_schedule_file(plan: Plan, path: str) -> Plan:
-    """Returns the plan with the faults of a schedule file or run folder instead of random ones. Raises `UsageError`."""
-    file = Path(path, "schedule.json") if Path(path).is_dir() else Path(path)
-    try:
-        faults = msgspec.json.decode(file.read_bytes(), type=tuple[Fault, ...])
-    except (OSError, msgspec.DecodeError, RecursionError) as error:
-        raise UsageError(f"{path} is not a schedule, such as schedule.json in the folder of a run: {error}") from error
-    if not faults:
-        raise UsageError(f"{path} has no faults; use --faults none to run without")
-    node_count = max(len(fault.parameters.get("order", ())) for fault in faults)
-    if node_count > plan.nodes:
-        raise UsageError(f"{path} is for a cluster of {node_count} nodes: use --nodes {node_count}")
-    plan = msgspec.structs.replace(
-        plan,
-        faults=tuple(dict.fromkeys(fault.family for fault in faults)),
-        schedule=path,
-        scheduled_faults=faults,
-        varied_options=_read_varied_options(file.parent, plan),
-    )
-    validate_scenario(generate_scenario(plan), path)
-    last_start_ns = max((fault.at for fault in faults if isinstance(fault.at, int)), default=0)
-    if last_start_ns >= plan.faults_end_ns:
-        needed_seconds = last_start_ns / SECOND + SUGGESTED_SECONDS_AFTER_LAST_FAULT
-        raise UsageError(f"{path} has faults after the end of this run: use --time {needed_seconds:.0f} or more")
-    return plan
-
-
-def _read_varied_options(run_folder: Path, plan: Plan) -> tuple[str, ...]:
-    """Returns the settings that chaos chose for an earlier run of the same store, except those that `--set` names."""
-    if not (run_folder / "run.json").is_file():
-        return ()
-    earlier_plan = _decode_json_file(run_folder / "run.json", _StoredPlan).plan
-    if earlier_plan.system != plan.system:
-        return ()
-    explicit_names = option_names(plan.options)
-    return tuple(option for option in earlier_plan.varied_options if option.partition("=")[0] not in explicit_names)
 
 
 # --- Replaying ---
@@ -305,7 +122,7 @@ def replay_simulated(
         output.pop("nondeterministic")
         return msgspec.convert(output, SimulatedReplay)
     result = run_scenario(scenario, progress, argv, command)
-    current_versions = read_trace_dependencies(_decode_json_file(Path(result.run) / "run.json", dict[str, Any]))
+    current_versions = read_trace_dependencies(decode_json_file(Path(result.run) / "run.json", dict[str, Any]))
     differences = [
         f"{name} {version} then, {current_versions[name]} now"
         for name, version in source.trace_dependencies.items()
@@ -515,29 +332,3 @@ def ensure_report_page(run_folder: Path) -> Path:
         write_counterexample(run_folder)
         write_report(run_folder)
     return page
-
-
-# --- The timeline that `replay` prints ---
-
-
-def format_run_timeline(run_folder: Path) -> list[str]:
-    """Returns one line for each fault phase, election, restart and exit of a run. Only the last lines are kept."""
-    entries: list[tuple[int, str]] = []
-    for step in read_json_lines(run_folder / "faults.jsonl"):
-        if step["phase"] in {FaultPhase.INSTALLED, FaultPhase.HEALED, FaultPhase.NOT_REACHED}:
-            text = f"{step['fault']}: {step['says']}: {step['phase']}"
-            if nodes := (step.get("resolved") or {}).get("nodes"):
-                text += f" ({', '.join(nodes)})"
-            entries.append((step["t"], text))
-    for event in read_json_lines(run_folder / "cluster.jsonl"):
-        if event["kind"] == "leader-elected":
-            entries.append((event["t"], f"{event['node']} is elected in term {event['term']}"))
-        elif event["kind"] == "started" and event["t"] > 0:
-            entries.append((event["t"], f"{event['node']} starts again"))
-        elif event["kind"] in {"process-exited", "invariant-broken"}:
-            entries.append((event["t"], f"{event['node']}: {event.get('sentence') or event['kind']}"))
-    entries.sort(key=lambda entry: entry[0])
-    lines = [f"{at_ns / SECOND:9.4f} s  {text}" for at_ns, text in entries]
-    if len(lines) <= MAX_TIMELINE_LINES:
-        return lines
-    return [f"({len(lines) - MAX_TIMELINE_LINES} earlier lines left out)", *lines[-MAX_TIMELINE_LINES:]]

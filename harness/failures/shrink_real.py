@@ -33,7 +33,8 @@ from splitbrain.harness.failures.exclusive_faults import (
     without_torn_writes,
 )
 from splitbrain.harness.failures.fault_times import fixed_end_ns, fixed_start_ns
-from splitbrain.harness.failures.replay import ReplaySource, replay_on_real_cluster
+from splitbrain.harness.failures.replay import replay_on_real_cluster
+from splitbrain.harness.failures.replay_source import ReplaySource
 from splitbrain.harness.failures.scenario_metrics import FailureRate, scenario_digest, scenario_size
 from splitbrain.harness.failures.shrink_passes import keep_nodes, replace_scenario_fields
 from splitbrain.harness.failures.shrink_sim import ShrinkBudgetExceeded, ShrinkEnd, ShrinkResult

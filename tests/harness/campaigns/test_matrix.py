@@ -12,7 +12,7 @@ from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.campaigns.matrix import expand_campaign, format_cell_label
 from splitbrain.harness.config.adapter_fitting import fit_plan_to_adapter
 from splitbrain.harness.driver.scenario import generate_scenario
-from splitbrain.harness.failures.replay import rebase_file_paths
+from splitbrain.harness.failures.portable_paths import rebase_file_paths
 from splitbrain.harness.util.errors import UsageError
 from tests.support.harness.fake_campaign import FakeRunner, expand_to_cells, run_fake_campaign, run_nightly_campaign
 

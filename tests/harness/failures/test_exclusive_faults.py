@@ -29,7 +29,8 @@ from splitbrain.harness.driver.scenario import encode_scenario, generate_scenari
 from splitbrain.harness.failures import replay, shrink_real
 from splitbrain.harness.failures.bug_report import write_bug_report
 from splitbrain.harness.failures.exclusive_faults import single_action_variants
-from splitbrain.harness.failures.replay import load_replay_source
+from splitbrain.harness.failures.replay_source import load_replay_source
+from splitbrain.harness.failures.schedule_file import plan_with_schedule_file
 from splitbrain.harness.failures.suspect_faults import LOAD_BEFORE_FAULTS_NS, build_short_scenario
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.describe_crash import crashes_from_parameters
@@ -214,8 +215,8 @@ def test_only_the_varied_settings_that_the_failure_needs_stay(shrink_with_fake_s
 
 
 def test_schedule_from_a_run_folder_brings_the_varied_settings_of_that_run(failed_run):
-    assert replay.plan_with_schedule_file(Plan(options=("a=3",)), str(failed_run)).varied_options == ("b=2",)
-    assert replay.plan_with_schedule_file(Plan(system="etcd"), str(failed_run)).varied_options == ()
+    assert plan_with_schedule_file(Plan(options=("a=3",)), str(failed_run)).varied_options == ("b=2",)
+    assert plan_with_schedule_file(Plan(system="etcd"), str(failed_run)).varied_options == ()
 
 
 def test_maintenance_is_tried_with_one_action_at_a_time():

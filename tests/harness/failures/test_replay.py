@@ -18,12 +18,9 @@ from splitbrain.harness.commands.replay import _format_recurrence
 from splitbrain.harness.commands.run_output import print_run_result
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario, generate_scenario, scenario_as_run
-from splitbrain.harness.failures.replay import (
-    _compute_replay_statistics,
-    format_run_timeline,
-    load_replay_source,
-    replay_simulated,
-)
+from splitbrain.harness.failures.replay import _compute_replay_statistics, replay_simulated
+from splitbrain.harness.failures.replay_source import load_replay_source
+from splitbrain.harness.failures.run_timeline import format_run_timeline
 from splitbrain.harness.failures.sim_to_real import is_failure_reproduced, translate_faults
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.runner.run import run_plan

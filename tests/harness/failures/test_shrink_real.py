@@ -27,7 +27,7 @@ from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario, encode_scenario
 from splitbrain.harness.failures import replay, shrink_real
 from splitbrain.harness.failures.bug_report import write_bug_report
-from splitbrain.harness.failures.replay import ReplaySource, load_replay_source
+from splitbrain.harness.failures.replay_source import ReplaySource, load_replay_source
 from splitbrain.harness.failures.shrink_real import obtain_failed_run, shrink_real_run
 from splitbrain.harness.failures.shrink_sim import ShrinkEnd, ShrinkResult
 from splitbrain.harness.failures.suspect_faults import (

@@ -5,7 +5,7 @@ import pytest
 
 from splitbrain.harness.cluster import ClusterError, Fault
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.failures.replay import plan_with_schedule_file
+from splitbrain.harness.failures.schedule_file import plan_with_schedule_file
 from splitbrain.harness.faults.crash_parameters import validate_crash_parameters
 from splitbrain.harness.util.errors import UsageError
 

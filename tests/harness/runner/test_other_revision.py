@@ -10,7 +10,8 @@ import pytest
 from splitbrain.harness.adapters.builtin.builds import PROJECT_ROOT
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.failures.replay import load_replay_source, replay_with_salts
+from splitbrain.harness.failures.replay import replay_with_salts
+from splitbrain.harness.failures.replay_source import load_replay_source
 from splitbrain.harness.runner import other_revision
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.util.progress import SilentProgress

@@ -1,0 +1,48 @@
+"""Rewrites the paths of adapters and workloads in a scenario, so that its file works from another folder."""
+
+from __future__ import annotations
+
+import os
+import re
+from pathlib import Path
+
+import msgspec
+
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.driver.scenario import Scenario, encode_scenario
+
+# This pattern matches the parts of a name that may be paths, as in "store.py:Class" or "maelstrom:python3 node.py".
+POSSIBLE_PATH_PATTERN = re.compile(r"[^\s:,]*[./][^\s:,]*")
+
+
+def rebase_file_paths(text: str, old_base: Path, new_base: Path) -> str:
+    """Rewrites the paths of existing files in the name of an adapter or workload, to be relative to `new_base`."""
+    if old_base.resolve() == new_base.resolve():
+        return text
+
+    def rebase_matched_path(match: re.Match[str]) -> str:
+        file = old_base / match[0]
+        if not file.is_file():
+            return match[0]
+        path = os.path.relpath(file, new_base)
+        # A path without a dot or a slash gets a prefix, so that it is still recognized as a path later.
+        return path if POSSIBLE_PATH_PATTERN.fullmatch(path) else f"./{path}"
+
+    return POSSIBLE_PATH_PATTERN.sub(rebase_matched_path, text)
+
+
+def rebase_plan_paths(plan: Plan, old_base: Path, new_base: Path) -> Plan:
+    """Returns the plan with the paths of its adapter and workload files relative to `new_base`."""
+    return msgspec.structs.replace(
+        plan,
+        system=rebase_file_paths(plan.system, old_base, new_base),
+        workload_files=tuple(rebase_file_paths(file, old_base, new_base) for file in plan.workload_files),
+    )
+
+
+def encode_portable_scenario(scenario: Scenario, folder: Path) -> bytes:
+    """Encodes the scenario for a file in `folder`, with relative paths, so that the project can be moved or cloned."""
+    defaults = Plan()
+    plan = rebase_plan_paths(scenario.plan, Path(), folder)
+    plan = msgspec.structs.replace(plan, out=defaults.out, name=defaults.name)
+    return encode_scenario(msgspec.structs.replace(scenario, plan=plan))
