@@ -64,6 +64,7 @@ ALLOWED_IMPORTS: dict[str, dict[str, set[str]]] = {
             "formats.folders",
             "formats.porcupine",
             "user_models",
+            "verdict",
             "printable",
         },
         "workloads": {"arrivals", "catalog", "generator", "mix", "scripted", "turns", "workload"},
@@ -76,7 +77,7 @@ STANDALONE_PACKAGES = {"raftnode", "checker"}
 BUILTIN_STORE_USERS = (
     "harness.adapters.builtin.",
     "harness.sim.",
-    "harness.config.sim_chaos",
+    "harness.config.sim_",
     "harness.driver.scenario",
     "harness.demos.",
     "harness.commands.node",

@@ -102,7 +102,7 @@ def explain_unsurvivable_faults(scenario: Scenario) -> str | None:
     """Returns why Raft does not have to survive the scenario's faults, or None if Raft has to survive them.
 
     Bit rot destroys one copy of the data, which Raft survives only on one node of at least three; see
-    `harness/sim/env/disk.py`. A disk that lies about fsync is not covered here, because it is a control experiment.
+    `harness/sim/env/file_system.py`. A disk that lies about fsync is not covered here: it is a control experiment.
     """
     if not _are_clocks_safe_for_leases(scenario):
         return "lease reads are on, and clocks jump, stop or drift by more than lease_drift"

@@ -6,6 +6,7 @@ import itertools
 import queue
 from contextlib import closing
 
+import msgspec
 import pytest
 
 from splitbrain.harness.adapters import cluster_operator
@@ -134,6 +135,5 @@ def test_operator_method_that_keeps_raising_a_programming_error_stops_the_run():
 
 def test_power_cut_is_unsupported_if_syncs_are_not_intercepted(fake_nodes):
     context = fake_nodes.context_with(ClusterOperator(NODES, ADAPTER_METHODS, lambda *_: None))
-    context.optional_disks = None
-    context.no_disks_reason = None
+    context = msgspec.structs.replace(context, optional_disks=None, no_disks_reason=None)
     assert "crash_points=True" in Nemesis(context, print, pytest.fail).unsupported_reason("power")
