@@ -30,6 +30,8 @@ hypothesis.settings.load_profile("untimed")
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--rewrite", action="store_true", help="update the files with expected output; then read the diff")
+    parser.addoption("--quick", action="store_true", help="run only the quick tier (about a minute)")
+    parser.addini("quick_testpaths", "the folders and files of the quick tier", type="paths")
     parser.addoption(
         "--thorough",
         "--prove",
@@ -45,6 +47,10 @@ def pytest_configure(config: pytest.Config) -> None:
         signal.signal(signal.SIGINT, signal.default_int_handler)
     if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
         signal.signal(signal.SIGHUP, signal.SIG_DFL)
+    if config.getoption("quick") and config.getoption("thorough"):
+        raise pytest.UsageError("choose either --quick or --thorough")
+    if config.getoption("quick") and config.args_source is pytest.Config.ArgsSource.TESTPATHS:
+        config.args = [str(path) for path in config.getini("quick_testpaths")]
     if config.getoption("thorough"):
         os.environ[THOROUGH] = "yes"
     if not hasattr(config, "workerinput"):
@@ -70,14 +76,15 @@ class UnmarkedSlowTests:
 
 
 def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
-    """Gives the whole suite two workers per core, since half of the long tests wait for clusters.
+    """Uses two workers per core, since half of the long tests wait for clusters. The quick tier has no such tests.
 
     Tests that are named on the command line run in this process, which starts sooner.
     """
     cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
     if cores == 1 or config.args_source is not pytest.Config.ArgsSource.TESTPATHS:
         return 0
-    return min(2 * cores, MAX_WORKERS)
+    workers_per_core = 1 if config.getoption("quick") else 2
+    return min(workers_per_core * cores, MAX_WORKERS)
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
@@ -95,6 +102,8 @@ def has_mark(item: pytest.Item, *names: str) -> bool:
 
 
 def is_in_tier(item: pytest.Item) -> bool:
+    if item.config.getoption("quick"):
+        return not has_mark(item, "thorough", "slow", "docker", "browser")
     return item.config.getoption("thorough") or not has_mark(item, "thorough")
 
 

@@ -39,7 +39,7 @@ class StepRecorder(Watcher):
         self.reply_counts: list[int] = []
         self.applied: list[int] = []
 
-    def after(self, node: Node, event: Event, effects: list[Effect]) -> None:
+    def on_step(self, node: Node, event: Event, effects: list[Effect]) -> None:
         self.reply_counts.append(sum(isinstance(effect, Reply) for effect in effects))
         if node.id == "n1":
             self.applied.append(node.core.applied)

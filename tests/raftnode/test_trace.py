@@ -35,7 +35,7 @@ class Tracer(Watcher):
     def __init__(self) -> None:
         self.traces: dict[str, list[RequestTrace]] = {}
 
-    def after(self, node: Node, event: Event, effects: list[Effect]) -> None:
+    def on_step(self, node: Node, event: Event, effects: list[Effect]) -> None:
         record_core_step_in_traces(self.traces.get(node.id, ()), node.core, event, effects, node.clock.now())
 
 
