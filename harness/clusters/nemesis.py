@@ -55,8 +55,7 @@ class Nemesis:
         if implementation is None:
             return "clusters of real nodes have no such faults"
         if implementation.needs_sync_tracking and not self._context.optional_disks:
-            # Runs intercept syncs whenever their faults need it. Only a cluster of the pytest plugin can lack a reason.
-            return self._context.no_disks_reason or "syncs are not intercepted: add crash_points=True to the mark"
+            return self._context.no_disks_reason
         try:
             if implementation.needs_sync_tracking:
                 for node in self._context.nodes:

@@ -6,7 +6,6 @@ import itertools
 import queue
 from contextlib import closing
 
-import msgspec
 import pytest
 
 from splitbrain.harness.adapters import cluster_operator
@@ -131,9 +130,3 @@ def test_operator_method_that_keeps_raising_a_programming_error_stops_the_run():
     for _ in range(4):
         operator.transfer_leadership("n1", "n2")
     assert "transfer_leadership(n1, 'n2') keeps raising AttributeError: no peers (mine.py:5)" in str(stop_errors[0])
-
-
-def test_power_cut_is_unsupported_if_syncs_are_not_intercepted(fake_nodes):
-    context = fake_nodes.context_with(ClusterOperator(NODES, ADAPTER_METHODS, lambda *_: None))
-    context = msgspec.structs.replace(context, optional_disks=None, no_disks_reason=None)
-    assert "crash_points=True" in Nemesis(context, print, pytest.fail).unsupported_reason("power")
