@@ -31,7 +31,7 @@ hypothesis.settings.load_profile("untimed")
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--rewrite", action="store_true", help="update the files with expected output; then read the diff")
     parser.addoption("--quick", action="store_true", help="run only the quick tier (about a minute)")
-    parser.addini("quick_testpaths", "the folders and files of the quick tier", type="paths")
+    parser.addini("quick_testpaths", "the folders and files of the quick tier", type="args")
     parser.addoption(
         "--thorough",
         "--prove",
@@ -50,7 +50,7 @@ def pytest_configure(config: pytest.Config) -> None:
     if config.getoption("quick") and config.getoption("thorough"):
         raise pytest.UsageError("choose either --quick or --thorough")
     if config.getoption("quick") and config.args_source is pytest.Config.ArgsSource.TESTPATHS:
-        config.args = [str(path) for path in config.getini("quick_testpaths")]
+        config.args = [str(config.rootpath / path) for path in config.getini("quick_testpaths")]
     if config.getoption("thorough"):
         os.environ[THOROUGH] = "yes"
     if not hasattr(config, "workerinput"):
