@@ -105,9 +105,10 @@ def imported_product_modules(module: Module) -> Iterator[tuple[str, int]]:
     `from package import submodule` counts as an import of the submodule. A re-exported name, as in
     `from checker import check`, counts as an import of the package.
     """
+    submodule_names = _product_module_names() - _reexported_names()
     for statement in module.imports:
         full_names = [f"{statement.module}.{name}" for name in statement.names]
-        submodules = [name for name in full_names if name in _product_module_names() - _reexported_names()]
+        submodules = [name for name in full_names if name in submodule_names]
         for name in submodules or [statement.module]:
             if name in _product_module_names():
                 yield name, statement.line
