@@ -31,6 +31,8 @@ from splitbrain.harness.driver.loop_state import RECOVERY_PROBE_KEY
 from splitbrain.harness.driver.worker import Worker, build_request, classify_completion
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES, qualify_fault_name
+from splitbrain.harness.faults.compound.catalog import COMPOUND, COMPOUND_FAULTS
+from splitbrain.harness.faults.compound.real_driver import DISK_FAULT_TYPES
 from splitbrain.harness.faults.crash import CRASH
 from splitbrain.harness.nodes.node_output import quote_output
 from splitbrain.harness.runner.cluster_lifecycle import CLUSTER_OPENERS
@@ -282,6 +284,12 @@ class ClusterUnderTest:
         if unsupported := self._cluster.check_fault_support(fault_type):
             raise ClusterError(f"{fault_type} faults do not work here: {unsupported.reason}")
         variant = variant or policy.variants[0]
+        # The check above reports only a cluster that cannot intercept the disks, not one that was started without that.
+        if _needs_disk_interception(fault_type, variant) and self._cluster.context.optional_disks is None:
+            raise UsageError(
+                f"the fault {name!r} must intercept the nodes' file system calls:"
+                " add crash_points=True to @pytest.mark.splitbrain(...)"
+            )
         return policy.build_fault(fault_type, number, variant, order, Random(number), 0, OPEN_END_NS)
 
     def _await_fault_phase(self, fault_id: str, phase: FaultPhase, failure_message: str) -> None:
@@ -389,6 +397,14 @@ class ClusterUnderTest:
         elif report.kind == "process-exited":
             output = quote_output(report.fields) or "it wrote nothing"
             raise ClusterError(f"{report.node} exited unexpectedly; {output}")
+
+
+def _needs_disk_interception(fault_type: str, variant: str) -> bool:
+    """Returns whether a fault works only on nodes whose file system calls are intercepted, as a power cut does."""
+    if fault_type == COMPOUND.name and variant in COMPOUND_FAULTS:
+        return bool(COMPOUND_FAULTS[variant].fault_types & DISK_FAULT_TYPES)
+    implementation = FAULT_TYPES[fault_type].real
+    return implementation is not None and implementation.needs_sync_tracking
 
 
 def _escape_error_message(error: ClusterError) -> None:

@@ -7,13 +7,16 @@ import shutil
 import subprocess
 import sys
 import threading
-from contextlib import suppress
+import time
+from contextlib import closing, suppress
 from pathlib import Path
+from unittest.mock import MagicMock
 
 import pytest
 
 from splitbrain.harness.adapters import skeleton
-from splitbrain.harness.testing import open_test_cluster
+from splitbrain.harness.cluster import ClusterError, UnsupportedFault
+from splitbrain.harness.testing import ClusterUnderTest, open_test_cluster
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.testing import NotDone, Recorder, Unknown, assert_linearizable
 from tests.support.source_tree import ROOT
@@ -154,6 +157,54 @@ def test_mark_takes_settings_and_a_workload_file_next_to_the_test(tmp_path: Path
 def test_invalid_mark_is_explained(tmp_path: Path, mark: dict[str, object], message: str) -> None:
     with pytest.raises(UsageError, match=message), open_test_cluster(mark, tmp_path, Recorder()):
         pass
+
+
+DISK_FAULTS = ["power", "power:all", "stall", "disk", "crash", "compound:leader-loses-power"]
+
+
+class FaultInjectedError(Exception):
+    """The mock cluster raises this error when a fault reaches it, so that no test waits for the fault's effect."""
+
+
+def make_mock_cluster(*, intercepts_disks: bool) -> MagicMock:
+    """Returns a cluster that reports every fault type as supported, as a real one does on a capable machine."""
+    cluster = MagicMock(node_ids=("n1", "n2", "n3"))
+    cluster.poll.side_effect = lambda _until_ns: time.sleep(0.001) or []
+    cluster.check_fault_support.return_value = None
+    cluster.inject.side_effect = FaultInjectedError
+    if not intercepts_disks:
+        cluster.context.optional_disks = None
+    return cluster
+
+
+def start_fault(mock_cluster: MagicMock, name: str) -> None:
+    with closing(ClusterUnderTest(mock_cluster, "register", Recorder())) as cluster, cluster.fault(name):
+        pass
+
+
+@pytest.mark.parametrize("name", DISK_FAULTS)
+def test_disk_fault_without_crash_points_says_how_to_change_the_mark(name: str) -> None:
+    with pytest.raises(UsageError, match=f"'{name}' .* add crash_points=True to @pytest.mark.splitbrain"):
+        start_fault(make_mock_cluster(intercepts_disks=False), name)
+
+
+@pytest.mark.parametrize("name", DISK_FAULTS)
+def test_disk_fault_is_injected_with_crash_points(name: str) -> None:
+    with pytest.raises(FaultInjectedError):
+        start_fault(make_mock_cluster(intercepts_disks=True), name)
+
+
+@pytest.mark.parametrize("name", ["kill:one", "isolate-leader", "compound", "compound:relapse"])
+def test_other_faults_are_injected_without_crash_points(name: str) -> None:
+    with pytest.raises(FaultInjectedError):
+        start_fault(make_mock_cluster(intercepts_disks=False), name)
+
+
+def test_crash_points_are_not_suggested_where_disks_cannot_be_intercepted() -> None:
+    mock_cluster = make_mock_cluster(intercepts_disks=False)
+    mock_cluster.check_fault_support.return_value = UnsupportedFault("power", "disk faults need namespaces")
+    with pytest.raises(ClusterError, match="power faults do not work here: disk faults need namespaces"):
+        start_fault(mock_cluster, "power")
 
 
 @pytest.mark.parametrize("value, is_linearizable", [(None, True), (1, True), (2, False)])
