@@ -243,7 +243,7 @@ def _unmet_criteria_findings(criteria: list[PassCriterion], *, with_advice: bool
     for criterion in criteria:
         if criterion.met:
             continue
-        evidence = f"required {criterion.required}, observed {criterion.observed}"
+        evidence = criterion.describe_progress()
         if with_advice and criterion.advice and criterion.advice not in advice_given:
             evidence += f"; {criterion.advice}"
             advice_given.add(criterion.advice)
@@ -252,7 +252,10 @@ def _unmet_criteria_findings(criteria: list[PassCriterion], *, with_advice: bool
 
 
 def _with_control_findings(log: RunLog, findings: list[Finding]) -> list[Finding]:
-    """Adds a warning to the findings of a violation if the run had a fault that a correct store need not survive."""
+    """Adds a note to a violation if the run had a fault that even a correct store need not survive.
+
+    Examples are a disk that lies about fsync, and a power cut that undoes unsynced changes to a directory.
+    """
     if any(fault.family == LYING_FSYNC_FAULT_TYPE for fault in log.schedule):
         findings = [Finding(Outcome.VIOLATION, Check.CONTROL), *findings]
     if _has_lost_unsynced_names(log):
@@ -261,7 +264,7 @@ def _with_control_findings(log: RunLog, findings: list[Finding]) -> list[Finding
 
 
 def _has_lost_unsynced_names(log: RunLog) -> bool:
-    """Returns whether a power cut with strict POSIX rules has undone a change to a directory."""
+    """Returns whether a simulated power cut has undone the unsynced creation, renaming or removal of a file."""
     strict_cuts = {fault.id for fault in log.schedule if fault.kind == UNSYNCED_NAMES}
     steps = [step for step in log.fault_steps if step.fault in strict_cuts and step.phase == FaultPhase.TOOK_EFFECT]
     return any(lost["names"] for step in steps for lost in step.evidence.get("lost", {}).values())
@@ -284,4 +287,4 @@ def _summarize_faults_of_passed_run(log: RunLog) -> str:
     faults = "every fault" if len(started_faults(log)) == len(log.schedule) else "every fault that started"
     if log.baseline_end_ns:
         return f"{faults} took effect and recovered"
-    return f"{faults} recovered"  # Chaos has no baseline, and does not require each of its faults to take effect.
+    return f"{faults} recovered"  # With `--faults chaos`, some faults may have no effect in a run that passes.

@@ -41,7 +41,7 @@ class ClientError(msgspec.Struct, frozen=True):
 
     message: str
     count: int
-    in_adapter: bool = False  # True means a programming error in the adapter, not an error of the store or the network.
+    in_adapter: bool = False  # Whether the error is a bug in the adapter rather than in the store or the network.
     operations: tuple[str, ...] = ()  # `operations` holds the kinds of operations that got the error, such as "read".
 
 

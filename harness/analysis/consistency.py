@@ -75,11 +75,11 @@ def check_workload_history(workload: str, events: Events, promises: str, check: 
     verdict = check_linearizability(events)
     if consistency == LINEARIZABLE or verdict.rule in RULES_FORBIDDEN_AT_EVERY_LEVEL:
         return verdict
-    # The verdict explains only one key. Its anomaly may be allowed while that of another key is not.
+    # The verdict describes only one key. Even if that key's anomaly is allowed, another key may have a forbidden one.
     for other in check_other_invalid_keys(workload, events, verdict):
         if other.rule in RULES_FORBIDDEN_AT_EVERY_LEVEL:
             return msgspec.structs.replace(other, operations=verdict.operations, per_key=verdict.per_key)
-    # The algorithms "answers" and "totals" find results that are wrong in any order of the operations.
+    # The checker's algorithms "answers" and "totals" find impossible values, which no weaker consistency model allows.
     if verdict.verdict != "invalid" or verdict.way in {"answers", "totals"}:
         return verdict
     return _check_weaker_consistency(consistency, verdict, events, check_linearizability)
@@ -173,7 +173,10 @@ def _drop_overwritten_writes(events: Events) -> Events:
 
 
 def check_other_invalid_keys(workload: str, events: Events, verdict: Verdict) -> Iterator[Verdict]:
-    """Yields a verdict for each of the first invalid keys that `verdict` does not explain. Their causes may differ."""
+    """Checks further invalid keys besides the one that `verdict` describes, and yields a verdict for each.
+
+    Their anomalies may have different causes. At most `MAX_OTHER_KEYS` keys are checked.
+    """
     keys = [row["key"] for row in verdict.per_key if row["verdict"] == "invalid" and row["key"] != verdict.key]
     if not keys:
         return

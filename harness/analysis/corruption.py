@@ -1,4 +1,4 @@
-"""Decides which nodes are excused because a bit-rot fault has corrupted their disks.
+"""Determines which nodes may fail without blame, because a fault has flipped a bit on their disks.
 
 Restoring the flipped bit does not always undo the damage: the store may have copied the wrong value, or truncated the
 rest of a log that it could not read. A corrupted node may therefore exit or stop serving at any later time, and its

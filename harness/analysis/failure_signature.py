@@ -1,8 +1,10 @@
-"""Computes the signature of a failure, which is the same for all failures with the same cause.
+"""Computes the signature of a failure: a short text that is the same for all failures with the same cause.
 
-A signature names the broken rule and, after a slash, the `part` of the finding: `stale-read/follower`,
-`commit-on-quorum/one-half`, `liveness/election`. It never depends on the workload, the build, the seed, or the wording
-of a message. An entry in a list of known failures may name a rule alone, and then matches all parts of that rule.
+A signature names the broken rule and, after a slash, the cause (`Finding.part`). For example, `stale-read/follower` is
+a stale read that a follower has served. A signature never depends on the workload, the build, the seed, or the wording
+of a message.
+
+An entry in a list of known failures may name a rule alone, and then matches all causes of that rule.
 """
 
 from __future__ import annotations
@@ -56,13 +58,13 @@ def finding_signature(finding: Finding) -> str:
 
 
 def canonical_rule(rule: str) -> str:
-    """Returns the name that a rule shares with the other rules that the same bug breaks."""
+    """Maps rules that one bug tends to break together to one name, such as "prevote-quorum" to "vote-quorum"."""
     return CANONICAL_RULES.get(rule, rule)
 
 
 def mask_values(message: str) -> str:
     """Replaces the names, numbers and values in the message of an assertion with `#`, as they differ between runs."""
-    # In a finding or a stored scenario, numbers are `#` already. They become "0" so that the patterns match them too.
+    # Stored messages already have `#` in place of numbers. Turning each `#` into "0" lets the patterns match those too.
     message = re.sub(r"[\d#]+", "0", message)
     while (shorter := BRACKETED_VALUE.sub("#", message)) != message:
         message = shorter

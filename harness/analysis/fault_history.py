@@ -23,7 +23,7 @@ from splitbrain.harness.util.units import SECOND
 
 EXCUSING_FAULT_TYPES = MEMBERSHIP_FAULT_TYPES | {CLOCK.name}
 """A correct node may exit under these faults: it was removed from the cluster, or it cannot trust its clock."""
-# The excuse lasts a little longer than the fault, because correcting a wrong clock also makes the clock jump.
+# A node may still exit this long after a fault has ended, because correcting a wrong clock also makes the clock jump.
 EXCUSE_GRACE_NS = 2 * SECOND
 NEVER_INSTALLED_PHASES = frozenset({FaultPhase.NOT_REACHED, FaultPhase.UNSUPPORTED, FaultPhase.FAILED})
 MAX_NAMED_FAULTS = 3
@@ -53,7 +53,7 @@ def _can_excuse_exit(fault: Fault, steps: list[FaultProgress], node: str) -> boo
         return fault.family in EXCUSING_FAULT_TYPES and any(_step_targets_node(step, node) for step in steps)
     if not steps or fault.kind not in COMPOUND_FAULTS:
         return False
-    # A compound fault chooses its targets while it runs, so it excuses all nodes.
+    # The targets of a compound fault are not known in advance, so an exit of any node is tolerated.
     return not EXCUSING_FAULT_TYPES.isdisjoint(COMPOUND_FAULTS[fault.kind].fault_types)
 
 
@@ -107,7 +107,10 @@ def describe_lost_data(log: RunLog, node: str, at_ns: int) -> list[str]:
 
 
 def _data_lost_by_node(step: FaultProgress, node: str) -> dict[str, Any]:
-    """Returns a node's loss from a fault's evidence. A `crash` has one target, whereas `power` lists losses by node."""
+    """Returns the record of the unsynced data that a node has lost in a power cut.
+
+    A `crash` fault has one target and stores one record, whereas a `power` fault stores a record for each node.
+    """
     lost: dict[str, Any] = step.evidence.get("lost") or {}
     return lost if "point" in step.evidence else lost.get(node, {})
 

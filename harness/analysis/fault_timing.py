@@ -2,7 +2,9 @@
 
 A fault that removes the leader lasts until another node has been elected (`harness/analysis/failover.py`), but at most
 for half of the fault period. No new fault starts meanwhile, nor while the cluster needs time to recover
-(`harness/faults/pacing.py`). An exclusive fault waits until all other faults are over, and later faults wait for it.
+(`harness/faults/pacing.py`). A sequential fault (one that never overlaps another) waits until all other faults are
+over, and later faults wait for it.
+
 
 The cluster's `ClusterTiming` says which of these adaptations apply.
 """
@@ -33,7 +35,10 @@ class FaultTiming:
     def __init__(
         self, log: RunLog, latest_end_ns: int, *, is_replay: bool, cluster_timing: ClusterTiming = REAL_TIME
     ) -> None:
-        """Prepares for a load that ends by `latest_end_ns`. A replay's schedule has the original delays already."""
+        """Creates the timing rules for a run whose client load must end by `latest_end_ns`.
+
+        In a replay, faults are not delayed for recovery, because the schedule already includes the original delays.
+        """
         self._log = log
         self._latest_end_ns = latest_end_ns
         self._is_replay = is_replay
@@ -49,10 +54,10 @@ class FaultTiming:
         log, active = self._log, scheduler.active_faults
         if self._would_overlap_exclusive_fault(scheduler, unrecovered, now_ns):
             return True
-        # The extra faults of an extended run need no delays, because they are injected one at a time.
+        # When a run is extended, its extra faults are injected one at a time, so they need no further delay.
         if not self._paces_faults() or self._is_replay or log.planned_faults_end_ns:
             return False
-        # A fault may be past its planned end and still wait for its chance, as a power cut waits for an update.
+        # Hold new faults while an earlier one still waits to strike, such as a power cut that waits for the next write.
         if any(not self._is_fault_installed(fault_id) for fault_id in unrecovered - active.keys()):
             return True
         if self._pacer.needs_recovery(now_ns, log.baseline_end_ns, log.faults_end_ns, log.plan.time_scale):
@@ -66,7 +71,7 @@ class FaultTiming:
         return False
 
     def fault_to_prolong(self, fault_id: str, now_ns: int) -> Fault | None:
-        """Returns the fault if it must outlast its planned end, because the leader that it removed is not replaced."""
+        """Returns the fault if it must last longer than planned, because the isolated leader has no successor yet."""
         log = self._log
         if not self._paces_faults() or not log.plan.has_leader:
             return None
@@ -83,7 +88,7 @@ class FaultTiming:
         return fault if now_ns < latest_ns else None
 
     def active_exclusive_faults(self, unrecovered: AbstractSet[str]) -> list[Fault]:
-        """Returns the exclusive faults that are still running, which may be long after their planned end."""
+        """Returns the running faults that must not overlap any other. They may run long past their planned end."""
         if not self._cluster_timing.serializes_exclusive_faults:
             return []
         return [
@@ -101,7 +106,10 @@ class FaultTiming:
         return bool(due_faults and self.active_exclusive_faults(unrecovered))
 
     def _paces_faults(self) -> bool:
-        """Returns whether faults follow the store's speed. That needs a baseline, and a schedule that was generated."""
+        """Returns whether fault times may be adjusted to the speed of the store.
+
+        This requires a period without faults at the start of the run, and a schedule that the user did not supply.
+        """
         log = self._log
         return self._cluster_timing.paces_faults and not log.plan.scheduled_faults and log.baseline_end_ns > 0
 

@@ -28,8 +28,8 @@ EXIT_STATUS: dict[str, int] = {
 INTERRUPTED_MESSAGE = "interrupted before the end"
 MISSED_UPDATE = "missed-update"  # Two transactions replaced the same version. Elle calls this a lost update.
 
-# These invariants break as a consequence of an earlier mistake, and are listed from the most direct consequence to the
-# least. Every other invariant is broken by a single step of a node, and so says more about the root cause.
+# These invariants break only as a result of an earlier mistake. The most direct result is listed first.
+# Any other invariant is broken by a single wrong step of a node, and so says more about the root cause.
 DOWNSTREAM_INVARIANTS = (
     "leader-completeness",
     "log-matching",
@@ -52,16 +52,16 @@ BROKEN_GUARANTEE_BY_CHECK = {
 
 
 class Finding(msgspec.Struct, frozen=True, omit_defaults=True):
-    """One fact that counts towards the outcome of a run.
+    """One result of analyzing a run, such as a violation or an unmet pass criterion.
 
-    `rule` names what was broken: the anomaly in a history (stale-read), an invariant, the step of the recovery that did
-    not happen, or a logged error without its numbers.
+    `rule` names what was broken. It is an anomaly in a history (stale-read), an invariant, a step of the recovery that
+    did not happen, or a logged error without its numbers.
 
-    `part` distinguishes causes that break the same rule: the role of the node (deposed-leader), the mistake that it
-    made (one-half), or the error with which it exited or stopped serving.
+    `part` names the cause, to tell apart different bugs that break the same rule. It is the role of the node
+    (deposed-leader), the mistake that the node made (one-half), or the error with which it exited or stopped serving.
     """
 
-    outcome: Outcome  # A run with only this finding has this outcome.
+    outcome: Outcome  # The outcome that the run would have if this were its only finding.
     check: Check
     rule: str = ""
     part: str = ""
@@ -78,7 +78,7 @@ class Finding(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def is_store_failure(self) -> bool:
-        """Returns whether this is a violation by the store, as opposed to a remark about a control fault."""
+        """Returns whether this is a violation by the store, and not just a note that a fault was unsurvivable."""
         return self.is_violation and self.check != Check.CONTROL
 
     @property
@@ -135,7 +135,11 @@ def sort_root_causes_first(findings: Sequence[Finding]) -> list[Finding]:
 
 
 def _distance_from_root_cause(finding: Finding) -> tuple[int, int]:
-    """Ranks a node's direct mistakes first, then downstream invariants, then anomalies by severity, then the rest."""
+    """Returns a sort key that puts likely root causes before their symptoms.
+
+    The order is: invariants that a node broke directly, invariants that broke as a result, anomalies in the history by
+    severity, and everything else.
+    """
     if finding.check == Check.INVARIANT:
         if finding.rule in DOWNSTREAM_INVARIANTS:
             return 1, DOWNSTREAM_INVARIANTS.index(finding.rule)

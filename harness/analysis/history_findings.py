@@ -52,7 +52,7 @@ def _anomaly_findings(log: RunLog, workload: str, verdict: Verdict) -> Iterator[
     main_rule, main_evidence = _violated_rule(verdict), verdict.explanation or verdict.reason
     verdict_by_rule: dict[str, Verdict] = {}
     if consistency not in SESSION_CONSISTENCY_LEVELS:
-        # Going backwards keeps the first verdict for each rule.
+        # Iterating in reverse lets the first verdict for each rule overwrite the later ones.
         for other in reversed(_verdicts_of_other_keys(log, workload, consistency, verdict)):
             verdict_by_rule[other.rule] = other
     verdict_by_rule[main_rule] = verdict
@@ -72,11 +72,12 @@ def _anomaly_findings(log: RunLog, workload: str, verdict: Verdict) -> Iterator[
         return Finding(Outcome.VIOLATION, Check.HISTORY, rule, "", workload, consistency, node, evidence)
 
     if consistency in SESSION_CONSISTENCY_LEVELS:
-        yield finding_for_rule(main_rule)  # These levels allow stale reads, so they need no findings of their own.
+        # These consistency levels allow stale reads, so stale reads are not reported separately.
+        yield finding_for_rule(main_rule)
         return
     stale_indexes = stale_indexes or {first_index_by_rule.get(rules.STALE)}
     stale_reads = [served[index] for index in sorted(stale_indexes & served.keys())]
-    # Any late update can break the general rules, so they indicate no further cause next to a more specific rule.
+    # Almost any bug also breaks the rules in `rules.GENERAL`, so only the more specific rules count as further causes.
     other_rules = [rule for rule in verdict_by_rule if rule not in {main_rule, *rules.GENERAL}]
     if stale_reads:
         other_rules.append(rules.STALE)
@@ -109,9 +110,10 @@ def _verdicts_of_other_keys(log: RunLog, workload: str, consistency: str, verdic
 def _split_stale_reads_by_role(
     finding: Finding, stale_reads: list[ServedOperation], roles: NodeRoles
 ) -> Iterator[Finding]:
-    """Yields one finding for each node role that needs a cause of its own.
+    """Splits a finding about stale reads by the role of the node that served them, such as follower or leader.
 
-    The first finding keeps the checker's explanation, if there is one. The others quote a stale read as an example.
+    Roles whose stale reads probably have the same cause share one finding. The first finding keeps the checker's
+    explanation, if there is one. The others quote a stale read as an example.
     """
     read_roles = [roles.role_during(read.node, read.invocation["t"], read.end_ns) for read in stale_reads]
     for index, role in enumerate(independent_causes(read_roles or [UNKNOWN_ROLE])):
@@ -128,9 +130,9 @@ def _describe_stale_read(read: ServedOperation, role: str, count: int, *, is_add
     as_role = f", as {role.replace('-', ' ')}" if role else ""
     too = ", too" if is_additional else ""
     return (
-        f"{read.node or 'a node'} was another cause{as_role}: it answered the {invocation['f']} of {invocation['key']}"
+        f"{read.node or 'a node'} was another cause{as_role}: it served the {invocation['f']} of {invocation['key']}"
         f" by process {invocation['process']} at {read.end_ns / SECOND:.3f} s with an old value{too}"
-        f" ({format_count(count, 'such answer')})"
+        f" ({format_count(count, 'such read')})"
     )
 
 

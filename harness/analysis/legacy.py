@@ -27,7 +27,7 @@ ANOMALY_PHRASES = (
     ("does not hold", "two clients saw different updates at the same place", "updates-diverged"),
     ("adds up to", "money was made or lost", "bank"),
     ("acknowledged append was lost", "an acknowledged update was lost", "lost-update"),
-    # Old releases said this of a register if no later read had shown whether the update was really lost.
+    # Old releases used the next phrase for a register if no later read had shown whether the update was really lost.
     ("may have been lost", "an acknowledged update was lost", "stale-read"),
     ("overwritten", "a stale read", "stale-read"),
     ("it lacks", "a stale read", "stale-read"),
@@ -83,7 +83,7 @@ CAUSE_BY_PHRASE = {
     "knows to have lost its own": "follows",
     "and lost what was committed": "lost",
 }
-# The old signatures of these rules consisted of the cause alone, if the message named one.
+# For these rules, an old signature named only the cause and not the rule, if the message had a cause.
 RULES_SIGNED_BY_CAUSE = {
     "commit-on-quorum",
     "configuration-in-force",
@@ -119,14 +119,17 @@ def load_stored_findings(result: Any) -> list[Finding]:
     findings = [
         finding if isinstance(finding, Finding) else msgspec.convert(finding, Finding) for finding in fields["findings"]
     ]
-    # The key "client_errors" is newer than the rule "missed-update", so a run.json with that key needs no conversion.
+    # A run.json that has the key "client_errors" is recent enough to use the current rule names.
     if is_json and "client_errors" in fields:
         return findings
     return [_upgrade_lost_update_rule(finding) for finding in findings]
 
 
 def _upgrade_lost_update_rule(finding: Finding) -> Finding:
-    """Renames the rule for two transactions that replaced the same version, which used to be that of lost data."""
+    """Renames an old "lost-update" finding to "missed-update" if it is about conflicting transactions.
+
+    Old releases used one name both for lost data and for two transactions that replaced the same version.
+    """
     if finding.rule == rules.LOST and finding.evidence.startswith("Not "):
         return msgspec.structs.replace(finding, rule=MISSED_UPDATE)
     return finding
@@ -184,7 +187,7 @@ def _parse_liveness_reason(message: str) -> Finding:
 
 
 def _find_cause_in_message(message: str) -> str | None:
-    """Returns the cause whose phrase ends last in an old message, because such a message ends with its cause."""
+    """Returns the cause that an old message names. If several known phrases match, the one that ends last counts."""
     matches = [
         (message.rfind(phrase) + len(phrase), cause) for phrase, cause in CAUSE_BY_PHRASE.items() if phrase in message
     ]

@@ -33,7 +33,7 @@ def final_read_findings(log: RunLog, exited_nodes: set[str]) -> list[Finding]:
         return [Finding(Outcome.INFRASTRUCTURE, Check.INFRASTRUCTURE_ERROR, evidence=evidence)]
     unresponsive = {node for _, node in log.unresponsive_nodes}
     corrupted = corrupted_nodes(log)
-    # A corrupted node cannot explain keys that the other nodes could not read either.
+    # A corrupted disk excuses only its own node. If no node could read some keys, there is a further problem.
     is_more_than_corruption = bool(log.unread_keys and unresponsive & corrupted)
     if unresponsive and unresponsive <= exited_nodes | corrupted and not is_more_than_corruption:
         return [
@@ -92,5 +92,5 @@ def _describe_missing_reads(log: RunLog) -> str:
     if unread := log.unread_keys:
         detail = f"{len(unread)} of {format_count(log.final_read_count, 'key')} could not be read (first: {unread[0]})"
     else:
-        detail = " and ".join(f"{node} answered no read of {workload}" for workload, node in log.unresponsive_nodes)
+        detail = " and ".join(f"{node} served no read of {workload}" for workload, node in log.unresponsive_nodes)
     return f"after all faults had healed, {detail}, though this machine itself did not stall"

@@ -72,11 +72,11 @@ def _restarted_node_finding(log: RunLog, node: str, node_exit: NodeExit, *, stay
     if cannot_start:
         result = "could not start again"
     elif stayed_down:
-        result = "ended by itself, and did not serve at the end of the run"
+        result = "exited unexpectedly, and did not serve at the end of the run"
     elif crash_description is not None:
-        result = "later ended by itself"
+        result = "later exited unexpectedly"
     else:
-        result = "ended by itself"
+        result = "exited unexpectedly"
     lines = [
         f"{node} {result}" if crash_description is None else f"{crash_description}, and {result}",
         quote_output(node_exit.fields, separator="\n") or "it wrote nothing",
@@ -110,7 +110,10 @@ def _exit_signature(node_exit: NodeExit) -> str:
 
 
 def _has_crashed_while_serving(event: NodeEvent) -> bool:
-    """Returns whether the node had served. If its address was in use, another process accepted the connections."""
+    """Returns whether the node accepted connections before it crashed.
+
+    An "address already in use" error means that it did not: another process was listening on its port.
+    """
     return event.fields["crashed"] and ADDRESS_IN_USE not in event.fields.get("first_error", "").lower()
 
 

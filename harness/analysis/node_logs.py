@@ -33,7 +33,7 @@ MAX_REPORTS_PER_SPAN = 1000  # If a node floods its log with errors, the first o
 
 
 class LoggedError(msgspec.Struct, frozen=True):
-    """An error report that no fault excuses, with the node that wrote it."""
+    """An error in a node's output that no injected fault justifies, with the node that wrote it."""
 
     at_ns: int
     node: str

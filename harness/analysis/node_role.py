@@ -1,8 +1,11 @@
 """Determines the role that a node had when it served a read: leader, new leader, deposed leader, follower or restarted.
 
-The role tells the causes of stale reads apart, in any store whose leaders are known. A store whose followers read from
-their own state also explains the stale reads of deposed, restarted and new leaders, but not those of a healthy leader.
-A new leader may not have been the leader yet, because elections are reported late, or it may still lag behind.
+Stale reads from nodes in different roles usually come from different bugs, so they are reported separately. This works
+for any store whose leaders are known.
+
+One bug can cover several roles. If followers serve reads from their local state, then so do deposed leaders and
+restarted nodes. So may a new leader: elections are reported late, so it may not have been the leader yet, or it may
+still lag behind. But that bug cannot explain a stale read from a healthy leader.
 """
 
 from __future__ import annotations
@@ -14,7 +17,7 @@ from splitbrain.harness.analysis.run_log import RunLog, kills_targets
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 
-# These roles are the `part` of a finding, so they appear in signatures and in lists of known failures.
+# These role names are stored in failure signatures, as in `stale-read/follower`, and in lists of known failures.
 LEADER = "leader"
 NEW_LEADER = "new-leader"
 DEPOSED_LEADER = "deposed-leader"
@@ -84,7 +87,11 @@ def is_newly_elected(elected_ns: int, start_ns: int, end_ns: int, time_scale: fl
 
 
 def independent_causes(roles: Iterable[str]) -> list[str]:
-    """Returns the roles whose stale reads no other role explains, starting with the one that served the most."""
+    """Takes the role of the node behind each stale read, and returns the roles that point to separate bugs.
+
+    For example, "deposed-leader" is dropped if "follower" occurs too, because one bug explains both. The most
+    frequent role comes first.
+    """
     counts = Counter(roles)
     explained = {other for role in counts for other in EXPLAINED_ROLES.get(role, ())}
     return [role for role, _ in counts.most_common() if role not in explained]

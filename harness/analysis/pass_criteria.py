@@ -44,9 +44,11 @@ FAILED_PHASE_DESCRIPTIONS = {
 """Once a fault has reached one of these phases, the run cannot pass, however long it continues."""
 
 MIN_SUCCESSES_PER_KIND = 5
-MIN_RATE_SHARE_UNDER_FAULTS = 0.10  # Averaged over the fault period, this share of the baseline rate must succeed.
+# While faults are injected, the rate of successes must average at least this share of the rate before the faults.
+MIN_RATE_SHARE_UNDER_FAULTS = 0.10
 MIN_READ_RATE_SHARE_IN_PARTITIONS = 0.05
-ELECTION_GRACE_NS = 3 * SECOND  # An election this soon after a killed leader has restarted still counts for that kill.
+# An election still counts as the result of killing the leader if it comes this soon after the leader's restart.
+ELECTION_GRACE_NS = 3 * SECOND
 MAX_HARNESS_STALL_NS = 2 * SECOND  # If the harness itself was stalled this long, a slow store proves nothing.
 MAX_NAMED_KEYS = 5
 BEFORE_RUN_NS = -1
@@ -57,6 +59,22 @@ ADVICE_LOWER_RATE = "use a lower --rate"
 ADVICE_FEWER_FAULTS = (
     "the store served too little under these faults: use fewer --faults, or raise `time_scale` in its adapter"
 )
+
+DISPLAYED_WORDING = {
+    "operations answered": "operations that succeeded",
+    "reads answered while the network was cut": "reads that succeeded during partitions",
+    "while they slept or were cut off": "while they were paused or partitioned",
+    "1 of each workload answered by each": "1 successful read of each workload at each node",
+    "answered none of": "served no read of",
+    "none was asked": "no reads were sent",
+    "none was": "no leader was paused or partitioned",
+    " that were": " such leaders",
+    " answered": " succeeded",
+}
+"""Maps phrases in the stored texts of criteria to the phrases that are printed. They are replaced in this order.
+
+The stored texts must not change, because programs that read run.json identify a criterion by its name.
+"""
 
 OperationKind = tuple[str, str]
 """A workload and the `f` of one of its operations."""
@@ -70,6 +88,17 @@ class PassCriterion(msgspec.Struct, frozen=True):
     observed: str = msgspec.field(name="seen")
     met: bool
     advice: str = ""  # The user sees this advice if the criterion was not met.
+
+    def describe_progress(self) -> str:
+        """Returns a text such as "required at least 5, observed 2"."""
+        return f"required {format_criterion_text(self.required)}, observed {format_criterion_text(self.observed)}"
+
+
+def format_criterion_text(stored_text: str) -> str:
+    """Returns a criterion's name, required value or observed value in the wording that users see."""
+    for stored, displayed in DISPLAYED_WORDING.items():
+        stored_text = stored_text.replace(stored, displayed)
+    return stored_text
 
 
 def evaluate_pass_criteria(log: RunLog) -> list[PassCriterion]:
@@ -88,7 +117,7 @@ def _criteria_with_baseline(log: RunLog) -> list[PassCriterion]:
 
 def _criteria_without_baseline(log: RunLog) -> list[PassCriterion]:
     criteria = [*_workload_success_criteria(log), *_unscheduled_type_criteria(log).values()]
-    # Chaos faults overlap, so one fault may keep the targets of another one down for that fault's whole duration.
+    # With `--faults chaos`, faults overlap, so a fault may find its targets down for its whole duration.
     without_live_targets = {step.fault for step in log.fault_steps if step.evidence.get("targets_down")}
     for fault in started_faults(log):
         if fault.id not in without_live_targets:
@@ -152,7 +181,7 @@ def _unscheduled_type_criteria(log: RunLog) -> dict[str, PassCriterion]:
 
 
 def _started_type_criteria(log: RunLog) -> dict[str, PassCriterion]:
-    """Requires at least one started fault of each type that also has faults which never started."""
+    """Requires that at least one fault of each type has started. Types whose faults have all started are skipped."""
     started_ids = {fault.id for fault in started_faults(log)}
     missed_by_type: dict[str, list[Fault]] = {}
     for fault in log.schedule:
@@ -192,7 +221,10 @@ def _fault_phase_criterion(log: RunLog, fault: Fault, phase: FaultPhase, phase_l
 
 
 def _crash_point_criteria(log: RunLog) -> list[PassCriterion]:
-    """Requires that a crash fault met a crash point. The restarts that lead up to one test no more than a kill."""
+    """Requires that a `crash` fault has stopped a node at one of its file system calls (a crash point).
+
+    The restarts with which the fault prepares for that do not count, because they test no more than a plain kill.
+    """
     if CRASH.name not in log.fault_types or not log.capabilities.has_crash_points or CHAOS in log.plan.faults:
         return []
     crash_ids = {fault.id for fault in log.schedule if fault.family == CRASH.name}
@@ -234,9 +266,11 @@ def _baseline_load_criteria(log: RunLog) -> list[PassCriterion]:
 
 
 def _criteria_for_load_under_faults(log: RunLog) -> Iterator[tuple[PassCriterion, bool]]:
-    """Yields a criterion for each kind of operation, and whether its result is final once the planned faults are over.
+    """Requires enough successes of each kind of operation while faults are injected.
 
-    A frequent kind must reach a share of its baseline rate during the planned faults. That result is final, because a
+    Yields (criterion, is_final), where `is_final` means that extending the run cannot change the result.
+
+    A frequent kind must reach a share of its fault-free rate during the planned faults. That result is final, because a
     store that rejected its clients then cannot make up for it later. A rare kind needs only a few successes, and may
     collect them during an extension of the run.
     """
@@ -247,7 +281,7 @@ def _criteria_for_load_under_faults(log: RunLog) -> Iterator[tuple[PassCriterion
     under_all_faults = _count_successes(log, log.baseline_end_ns, log.faults_end_ns)
     for kind in log.operation_kinds:
         share = round(MIN_RATE_SHARE_UNDER_FAULTS * in_baseline[kind] * planned_duration_ns / log.baseline_end_ns)
-        # In a comparison of builds, the baseline runs at full speed, so its rate is no measure for the later load.
+        # When two builds are compared, the load before the faults is unthrottled, so its rate cannot set the minimum.
         is_frequent = share > MIN_SUCCESSES_PER_KIND and not log.plan.side
         if is_frequent:
             minimum, count = share, under_planned_faults[kind]
@@ -304,7 +338,7 @@ def _partition_read_criteria(log: RunLog) -> list[PassCriterion]:
         return []
     functions = {f for _, f in log.operation_kinds}
     if "read" in functions:
-        functions = {"read"}  # Otherwise the workloads never read, and all of their operations count.
+        functions = {"read"}  # Only reads count. If the workloads have no reads, all operations count instead.
     read_times = sorted(end_ns for end_ns, _, f, type_ in log.completions if f in functions and type_ == "ok")
     baseline_count = bisect_right(read_times, log.baseline_end_ns)
     duration_ns = sum(end_ns - start_ns for start_ns, end_ns in periods)

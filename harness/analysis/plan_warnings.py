@@ -21,7 +21,7 @@ OPERATIONS_PER_RAREST_SUCCESS = 10
 
 def plan_warnings(plan: Plan, faults: Iterable[Fault]) -> Iterator[str]:
     """Yields a warning for each weakness of a plan and its faults, with the option that removes the weakness."""
-    # Chaos spreads the kinds of faults over many runs, and its coverage report lists the kinds that it has not tried.
+    # `--faults chaos` needs no warnings: it spreads its faults over many runs, and reports those it has not tried.
     if CHAOS in plan.faults:
         return
     kills = [fault for fault in faults if fault.family == KILL.name]
@@ -46,7 +46,7 @@ def plan_warnings(plan: Plan, faults: Iterable[Fault]) -> Iterator[str]:
         min_seconds = max(min_seconds, math.ceil(needed_operations / plan.rate))
         yield (
             f"this run will probably end inconclusive: {plan.rate:g} operations per second for {plan.seconds:g} s are"
-            f" too few to get {MIN_SUCCESSES_PER_KIND} answers of each kind before the faults, and as many during them;"
+            f" too few to get {MIN_SUCCESSES_PER_KIND} successes of each kind both before and during the faults;"
             f" use --rate {min_rate} or more, or --time {min_seconds} or longer"
         )
 

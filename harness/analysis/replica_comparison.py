@@ -56,7 +56,7 @@ class ReplicaComparison:
         self._stable_rounds = 0
         self._all_read_ns = start_ns  # `_all_read_ns` is the last time at which all differing replicas could be read.
         self.finding: Finding | None = None
-        self.summary: str | None = None  # This is set when the comparison is over.
+        self.summary: str | None = None  # The result as text. It is None until the comparison is over.
 
     def run_round(self, now_ns: int) -> None:
         """Reads every replica once, and sets `summary` if no further round is needed."""

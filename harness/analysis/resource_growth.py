@@ -24,7 +24,7 @@ from splitbrain.harness.faults.snapshot import SHORT_LOG_LIMITS, SNAPSHOT
 
 MIN_RUN_SECONDS = 120.0  # A shorter run says nothing about growth.
 MIN_SAMPLES_PER_THIRD_OF_RUN = 10
-# Under frequent kills a process rarely lives longer than half a minute, so it needs fewer samples.
+# Under frequent kills a process rarely lives longer than half a minute, so fewer samples are required of it.
 MIN_SAMPLES_PER_THIRD_OF_PROCESS = 8
 MAX_MEMORY_GROWTH = 0.10  # The median memory may grow a little, because the clients keep adding data.
 MAX_DISK_GROWTH = 0.25  # A disk that grows steadily from empty would grow by 50 % in the last third of a run.
@@ -38,7 +38,7 @@ Sample = Mapping[str, Any]
 class UsageGrowth(msgspec.Struct, frozen=True):
     """The bytes that one node used in the second third (`before`) and in the last third (`after`) of a period."""
 
-    samples: int  # This is the number of samples in whichever of the two thirds has fewer.
+    samples: int  # The number of measurements in the period's second third or in its last third, whichever is smaller.
     before: int
     after: int
 

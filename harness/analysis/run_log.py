@@ -28,7 +28,8 @@ from splitbrain.workloads.catalog import WORKLOADS
 
 MEMBERSHIP_FAULT_TYPES = frozenset({"members", "replace"})
 CRASH_LOOP_EXITS = 3
-RECENT_COMPLETIONS = 10_000  # To save time, the latest success is searched only among this many completions.
+# To save time, the search for the latest successful operation covers only this many recent operations.
+RECENT_COMPLETIONS = 10_000
 
 
 class NodeExit(msgspec.Struct, frozen=True):
@@ -41,12 +42,14 @@ class NodeExit(msgspec.Struct, frozen=True):
 class NodeLogs(msgspec.Struct, frozen=True):
     """The output of real nodes at the end of a run, and the adapter's rules for finding errors in it."""
 
-    spans: dict[str, list[OutputSpan]]  # This maps each node to the parts of its output that no fault excuses.
-    end_ns: int  # This time is by the cluster's clock, and not relative to the start of the run.
+    # Maps each node to the parts of its output that were written while no fault justified an error.
+    spans: dict[str, list[OutputSpan]]
+    # The end of the run on the cluster's clock. Unlike most times, it is not relative to the start of the run.
+    end_ns: int
     error_patterns: tuple[str, ...] = ()
     ignore_patterns: tuple[str, ...] = ()
     fails_fast: bool = False
-    # For each node, these are the errors that its last process has logged. They are read only if a node does not serve.
+    # Maps each node to the errors that its last process has logged. They are read only if some node is unresponsive.
     last_errors: dict[str, list[str]] = {}
 
 
@@ -55,11 +58,13 @@ class RunLog(msgspec.Struct):
 
     plan: Plan
     schedule: tuple[Fault, ...]
-    baseline_end_ns: int  # The load runs without faults until this time. Chaos has no baseline, and uses 0.
+    # The clients run without any faults until this time. With `--faults chaos` there is no such period, and this is 0.
+    baseline_end_ns: int
     faults_end_ns: int
     planned_faults_end_ns: int = 0  # If the run was extended with extra faults, this is the original `faults_end_ns`.
     fault_types: tuple[str, ...] = ()  # A pass requires a fault of each of these types.
-    unsupported_fault_types: tuple[str, ...] = ()  # Chaos left these types out, because they do not work on this host.
+    # The fault types that `--faults chaos` has left out, because they do not work on this machine.
+    unsupported_fault_types: tuple[str, ...] = ()
     start_ns: int = 0  # `start_ns` is the time on the cluster's clock at which the run started.
 
     # The following fields record the operations.
@@ -70,13 +75,14 @@ class RunLog(msgspec.Struct):
     unread_keys: list[str] = []  # No node has served the final read of these keys.
     # An entry (workload, node) means that the node served no final read of that workload.
     unresponsive_nodes: list[tuple[str, str]] = []
-    final_adapter_error: str | None = None  # This is set if all missing final reads failed with programming errors.
+    # The adapter's exception, if all missing final reads failed because of programming errors in the adapter.
+    final_adapter_error: str | None = None
 
     # The following fields record the faults.
     fault_steps: list[FaultProgress] = []
     faults_delayed: bool = False  # The loop has delayed faults to let the cluster recover.
     crash_visits: list[CrashAttempt] = []
-    # `crash_points` holds all known crash points of the store, including those from earlier runs.
+    # The file system calls at which the store can be crashed, including those that earlier runs have discovered.
     crash_points: list[PointSummary] = []
 
     # The following fields record what happened to the nodes.
@@ -96,8 +102,8 @@ class RunLog(msgspec.Struct):
     findings: list[Finding] = []
     interrupted: bool = False
     stopped_at_violation: bool = False
-    completed: bool = False  # The loop has gone through all of its phases.
-    extended_ns: int = 0  # The load lasted this much longer than planned.
+    completed: bool = False  # Whether the main loop has gone through all of its phases.
+    extended_ns: int = 0  # How much longer than planned the clients ran, in order to meet the pass criteria.
     extended_for: list[str] = []  # `extended_for` holds the names of the pass criteria for which the run was extended.
     worst_stall_ns: int = 0  # `worst_stall_ns` is the longest time by which the harness itself was late.
     simulated_ns: int = 0  # `simulated_ns` is the virtual time that a simulated run took.
@@ -244,7 +250,7 @@ def has_live_leader(log: RunLog) -> bool:
 
 
 def started_faults(log: RunLog) -> list[Fault]:
-    """Returns the scheduled faults, except those that never got their chance to start."""
+    """Returns the scheduled faults, except those that never started, for example because their trigger never fired."""
     not_reached_ids = {step.fault for step in log.fault_steps if step.phase == FaultPhase.NOT_REACHED}
     return [fault for fault in log.schedule if fault.id not in not_reached_ids]
 

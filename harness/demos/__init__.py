@@ -1,1 +1,1 @@
-"""Provides interactive lessons on a simulated cluster: the game and the bank example."""
+"""Provides two demos on a simulated cluster: an interactive fault injection game, and concurrent bank withdrawals."""

@@ -84,7 +84,7 @@ def build_withdrawal_scenario(build: str, seed: int) -> Scenario:
     """Returns a scenario without faults in which both clients request their withdrawals at the same time."""
     operations = []
     for worker, (own_account, amount) in enumerate(WITHDRAWALS.values()):
-        # An empty transfer opens each client's session in advance. Otherwise one withdrawal would start later.
+        # An empty transfer opens each client's session in advance, so that neither withdrawal has to wait for that.
         empty_transfer = {"from": own_account, "to": own_account, "amount": 0}
         withdrawal = {"from": SHARED_ACCOUNT, "to": own_account, "amount": amount}
         for at_ns, transfer in ((0, empty_transfer), (SECOND, withdrawal)):
@@ -150,7 +150,7 @@ def _describe_balance_condition(transaction: Txn, account_key: str) -> str:
 def _describe_responses(completions: Sequence[HistoryEvent]) -> Iterator[str]:
     for client, completion in zip(WITHDRAWALS, completions, strict=True):
         if completion["type"] == "info":
-            yield f"{client} gets no answer: the outcome is unknown"
+            yield f"{client} gets no response: the outcome is unknown"
         elif completion["type"] == "ok":
             yield f"{client} is paid"
         else:

@@ -35,7 +35,7 @@ CLIENTS_PER_NODE = 8
 POLL_INTERVAL_NS = 10 * MILLISECOND
 # The network is slow enough for the player to see messages in flight.
 SLOW_NETWORK = Conditions(network=NetworkConditions(floor=5 * MILLISECOND))
-# This table maps the page's names for the player's faults to their fault types and kinds.
+# Maps each action that the web page offers, such as "cut", to the type and the variant of the fault that it injects.
 FAULT_BY_ACTION = {"cut": ("partition", "isolate"), "kill": ("kill", "kill")}
 
 
@@ -88,7 +88,7 @@ class Game:
         return sorted(self._active_fault_ids_by_label)
 
     def advance_time(self, duration_ms: int) -> list[VisualiserStep]:
-        """Runs the simulation for this long, and returns a visualiser step for each noteworthy event."""
+        """Runs the simulation for this long, and returns a frame for the web page to show for each noteworthy event."""
         steps: list[VisualiserStep] = []
         until_ns = self.now_ns + duration_ms * MILLISECOND
         while self.now_ns < until_ns:
@@ -122,7 +122,7 @@ class Game:
         self._cluster.inject(fault)
 
     def capture_current_state(self) -> VisualiserStep:
-        """Returns a visualiser step without a caption, which shows all nodes as they are now."""
+        """Returns a frame for the web page that shows all nodes as they are now, without a caption."""
         return self._state_tracker.capture_step(VisualiserEvent(self.now_ns, "", "now"), ("", []), 0)
 
     def check_linearizability(self) -> tuple[str, str]:
@@ -141,7 +141,7 @@ class Game:
         self._history.append({**event, "type": op.type, "process": op.process, "f": op.f, "value": op.value})
 
     def _process_cluster_report(self, report: ClusterReport) -> list[VisualiserStep]:
-        """Updates the game with one report of the cluster, and returns the visualiser steps that it produces."""
+        """Updates the game with one event from the cluster, and returns the frames that show it on the web page."""
         if isinstance(report, Completion):
             self._complete_operation(report)
             return []
@@ -158,7 +158,7 @@ class Game:
         return self._visualise_event(VisualiserEvent(report.at, report.node, report.kind, report.fields))
 
     def _visualise_event(self, event: VisualiserEvent) -> list[VisualiserStep]:
-        """Applies the event to the displayed state, and returns a step for it unless the event has no caption."""
+        """Applies the event to the displayed state, and returns a frame for it unless the event has no caption."""
         caption = self._state_tracker.apply_event(event)
         if not caption[0]:
             return []

@@ -1,4 +1,4 @@
-"""Serves the web page of `splitbrain play`, and applies the player's actions to a simulated cluster."""
+"""Serves the browser game of `splitbrain play`, and applies the player's actions to a simulated cluster."""
 
 from __future__ import annotations
 

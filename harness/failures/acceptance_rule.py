@@ -1,4 +1,4 @@
-"""Decides with as few simulations as possible whether a shrink candidate fails often enough to be accepted."""
+"""Decides with as few simulations as possible whether a reduced scenario still fails often enough to be kept."""
 
 from __future__ import annotations
 
@@ -8,9 +8,12 @@ from splitbrain.harness.failures.scenario_metrics import FailureRate
 
 
 class AcceptanceRule:
-    """Evaluates one candidate incrementally: the caller simulates the salts of `next_salts`, and records the results.
+    """Decides step by step whether a reduced scenario still fails often enough when its random timing varies.
 
-    The candidate is accepted if it reaches every required rate. For example, the rates "7 of 12" and "20 of 36" require
+    Each variation is selected by a timing seed, called a salt. The caller simulates the salts that `next_salts`
+    returns, and passes the results to `record_results`, until no salts are left.
+
+    The scenario is accepted if it reaches every required rate. For example, the rates "7 of 12" and "20 of 36" require
     7 failures among the first 12 salts, and 20 among the first 36.
 
     `salt_order` may reorder the salts within the first 12, and within the remaining ones. The order does not change the
@@ -25,7 +28,10 @@ class AcceptanceRule:
         self.first_failing_salt: int | None = None
 
     def next_salts(self) -> Sequence[int]:
-        """Returns the fewest salts that could satisfy the next required rate, or no salts if the result is decided."""
+        """Returns the timing seeds to simulate next, or none if the result is decided.
+
+        There are only as many as would reach the next required failure rate if all of them failed.
+        """
         for rate in self._required_rates:
             missing_failures = rate.failed - self._failure_count
             if missing_failures <= 0:
@@ -36,7 +42,7 @@ class AcceptanceRule:
         return ()
 
     def record_results(self, results: Sequence[bool]) -> None:
-        """Records for each of the salts from `next_salts` whether the candidate reproduced the failure."""
+        """Records whether the scenario reproduced the failure, for each timing seed that `next_salts` has returned."""
         for has_failed in results:
             if has_failed and self.first_failing_salt is None:
                 self.first_failing_salt = self._salt_order[self.run_count]
@@ -45,8 +51,8 @@ class AcceptanceRule:
 
     @property
     def is_accepted(self) -> bool:
-        """Returns the decision, which is valid once `next_salts` is empty.
+        """Returns whether the scenario failed often enough. The result is valid once `next_salts` returns nothing.
 
-        Only the largest number of failures has to be checked, because a missed earlier rate ends the evaluation.
+        Only the highest required number of failures is checked, because missing a lower one ends the evaluation early.
         """
         return self._failure_count >= max((rate.failed for rate in self._required_rates), default=0)

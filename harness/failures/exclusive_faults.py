@@ -1,7 +1,9 @@
-"""Prepares exclusive faults, such as crash points and compound faults, for replays and for shrinking.
+"""Prepares sequential faults, which never overlap another fault, for replaying and minimizing a failure.
 
-An exclusive fault waits for updates, elections and restarts. So its duration differs in each run, and all later faults
-shift. A replay therefore needs extra time, and a load that follows the faults instead of the clock.
+Examples are crashes at a chosen system call, and compound faults. Their fault types have the flag `exclusive`.
+
+Such a fault waits for writes, elections and restarts. So its duration differs in each run, and all later faults shift.
+A replay therefore needs extra time, and its clients must run until the faults are over.
 """
 
 from __future__ import annotations
@@ -22,7 +24,7 @@ from splitbrain.harness.faults.schedule import postpone_faults
 from splitbrain.harness.faults.triggers import remove_dangling_references
 from splitbrain.harness.util.units import SECOND
 
-# In a replay, exclusive faults may take this much longer than in the original run, and the last fault still starts.
+# A replay allows non-overlapping faults to take this fraction longer than they did in the original run.
 SLOWDOWN_ALLOWANCE = 0.5
 LOAD_AFTER_FAULTS_NS = 2 * SECOND
 SINGLE_CRASH_PARAMETERS: dict[str, Any] = {"again": [], "promote": False, "restart_again": False, "survives": 0}
@@ -34,15 +36,16 @@ def is_exclusive(fault: Fault) -> bool:
 
 
 def has_exclusive_faults(scenario: Scenario) -> bool:
-    """Returns whether the scenario runs exclusive faults on real nodes."""
+    """Returns whether the scenario runs on real nodes and has a fault that must not overlap any other fault."""
     return scenario.plan.cluster != "sim" and any(map(is_exclusive, scenario.faults))
 
 
 def prepare_replay(scenario: Scenario, reached_fault_ids: Collection[str]) -> Scenario:
-    """Returns the scenario that replays a run with exclusive faults, with only the faults that the run has reached.
+    """Returns a scenario for replaying a run whose faults had to wait for one another.
 
-    The other faults have not chosen a crash point, so in a faster run they would act as new faults. The recorded
-    operations are dropped too, because they have gaps wherever the original run had an outage.
+    Faults that the original run never reached are dropped. They have not chosen where to crash the node, so in a faster
+    run they would act as new faults. The recorded operations are dropped too, because they have gaps wherever the
+    original run had an outage.
     """
     plan = scenario.plan
     baseline_end_ns = scenario.periods[0] or plan.baseline_ns
@@ -53,20 +56,20 @@ def prepare_replay(scenario: Scenario, reached_fault_ids: Collection[str]) -> Sc
     faults_end_ns = max(faults_end_ns, last_start_ns + extra_time_ns(faults))
     # The original duration is not reused, because the last fault may have waited long for a node that could not start.
     plan = replace(plan, seconds=round((faults_end_ns + LOAD_AFTER_FAULTS_NS) / SECOND, 1))
-    # The third period is the planned end. If it is set, the run does not extend itself with new faults.
+    # The third value is the planned end of the faults. Setting it keeps the run from being extended with new faults.
     periods = baseline_end_ns, faults_end_ns, faults_end_ns
     return replace(scenario, plan=plan, faults=faults, operations=None, periods=periods)
 
 
 def extra_time_ns(faults: Sequence[Fault]) -> int:
-    """Returns the time to add to a run, so that its last fault still starts if earlier exclusive faults are slower."""
+    """Returns the time to add to a run, so that its last fault still starts if the faults it waits for are slow."""
     all_but_last = sorted(filter(has_fixed_times, faults), key=fixed_start_ns)[:-1]
     exclusive_ns = sum(fixed_end_ns(fault) - fixed_start_ns(fault) for fault in all_but_last if is_exclusive(fault))
     return round(SLOWDOWN_ALLOWANCE * exclusive_ns)
 
 
 def close_gaps_between_faults(faults: Sequence[Fault], max_gap_ns: int) -> list[Fault]:
-    """Moves faults earlier, so that no gap next to an exclusive fault is longer than `max_gap_ns`.
+    """Moves faults earlier, to limit the idle time before and after each non-overlapping fault to `max_gap_ns`.
 
     The faults must have fixed times, and be sorted by their start.
     """
@@ -81,16 +84,23 @@ def close_gaps_between_faults(faults: Sequence[Fault], max_gap_ns: int) -> list[
 
 
 def without_torn_writes(fault: Fault) -> Fault:
-    """Returns the fault with a power cut that keeps no unsynced data. Which data a seed keeps differs in each run."""
+    """Returns a copy of the fault whose power cut loses all unsynced data instead of a random part of it.
+
+    This is easier to reproduce, because the part that survives differs between runs even with the same seed.
+    """
     return _override_active_parameters(fault, {"survives": 0})
 
 
 def simpler_crash_variants(fault: Fault) -> Iterator[Fault]:
-    """Yields simpler variants of a crash fault: each crash alone, starting with the last, then each extra removed."""
+    """Yields simpler variants of a `crash` fault, which may crash a node several times.
+
+    The first variants keep only one of the crashes each, starting with the last crash. The remaining variants each turn
+    off one option, such as a second restart.
+    """
     if fault.family != CRASH.name:
         return
     first_crash_only = _override_active_parameters(fault, SINGLE_CRASH_PARAMETERS)
-    # The parameters of the first crash are removed, because it may have fields that a later crash would not overwrite.
+    # Drop all parameters of the first crash, so that none of them leaks into a variant that keeps a later crash.
     shared_parameters = {
         name: value for name, value in first_crash_only.parameters.items() if name not in Crash.__struct_fields__
     }
@@ -115,7 +125,7 @@ def single_action_variants(fault: Fault, actions: Sequence[str]) -> Iterator[Fau
 
 
 def _override_active_parameters(fault: Fault, values: dict[str, Any]) -> Fault:
-    """Returns the fault with new values for those of the given parameters that are set and affect the fault."""
+    """Returns a copy of the fault with the given parameter values. Unset or irrelevant parameters are skipped."""
     changes = {name: value for name, value in values.items() if fault.parameters.get(name)}
     if fault.family == CRASH.name and fault.kind in {"kill", "stall"}:
         changes.pop("survives", None)

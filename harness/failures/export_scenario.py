@@ -34,11 +34,11 @@ from splitbrain.harness.util.progress import ProgressReporter
 from splitbrain.harness.util.units import MILLISECOND
 
 MEASUREMENT_SALTS = range(1, 21)
-# A restarted node takes this long to listen again. The values are medians of 412 and 34 kills on a busy 2-core machine.
+# The time until a restarted node listens again: medians of 412 local and 34 Docker kills on a busy 2-core machine.
 NODE_START_NS = {"local": 600 * MILLISECOND, "docker": 2_700 * MILLISECOND}
 # An exported run lasts this much longer than the simulated one, because real nodes are slower.
 EXTRA_RUN_SECONDS = {"local": 2.0, "docker": 5.0}
-# With more faults than this, trying every trigger would take too long, so each fault keeps its first guess.
+# With more faults than this, trying every trigger would take too long, so each fault gets its most likely trigger.
 MAX_FAULTS_TO_OPTIMIZE = 8
 
 
@@ -94,9 +94,10 @@ def export_scenario(scenario: Scenario, cluster: str, progress: ProgressReporter
 
 
 def with_real_cluster_conditions(scenario: Scenario, cluster: str, faults: tuple[Fault, ...]) -> Scenario:
-    """Returns a black-box scenario that resembles a real cluster: a fast, ordered network, and slow node starts.
+    """Returns a copy of the scenario whose simulation resembles a real cluster: a fast, ordered network, slow starts.
 
-    The nodes keep their limits. `faults` must already be translated with `translate_faults`.
+    As on a real cluster, only the history and the nodes' event logs are checked. The nodes keep their Raft settings.
+    `faults` must already be translated with `translate_faults`.
     """
     host = HostConditions(start=NODE_START_NS[cluster])
     conditions = Conditions(scenario.conditions.limits, NetworkConditions(), DiskConditions(), host)
@@ -107,7 +108,7 @@ def with_real_cluster_conditions(scenario: Scenario, cluster: str, faults: tuple
 def _choose_best_triggers(
     scenario: Scenario, variants_per_fault: list[list[Fault]], failure: Failure, progress: ProgressReporter
 ) -> tuple[Scenario, FailureRate]:
-    """Starts with the first variant of each fault, and switches to any variant that raises the failure rate."""
+    """Chooses for each fault the trigger with which the scenario fails most often, by trying one change at a time."""
     best = replace_scenario_fields(scenario, faults=tuple(variants[0] for variants in variants_per_fault))
     best_rate = measure_failure_rate(best, failure)
     if len(variants_per_fault) > MAX_FAULTS_TO_OPTIMIZE:
@@ -123,7 +124,7 @@ def _choose_best_triggers(
 
 
 def _find_failing_salt(scenario: Scenario, failure: Failure) -> Scenario | None:
-    """Returns the scenario with the first salt that reproduces the failure, and with its summary, or else None."""
+    """Returns the scenario with the first timing seed that reproduces the failure and with a summary, or None."""
     for salt in (scenario.salt, *MEASUREMENT_SALTS):
         candidate = replace_scenario_fields(scenario, salt=salt)
         failures = _simulate_for_failures(candidate)
@@ -134,7 +135,10 @@ def _find_failing_salt(scenario: Scenario, failure: Failure) -> Scenario | None:
 
 
 def measure_failure_rate(scenario: Scenario, failure: Failure) -> FailureRate:
-    """Counts the salts with which the scenario shows the failure, or its counterpart on a real cluster."""
+    """Simulates the scenario with several timing seeds, and counts the runs that reproduce the failure.
+
+    The form that the failure would take on a real cluster counts too.
+    """
     variants = (replace_scenario_fields(scenario, salt=salt) for salt in MEASUREMENT_SALTS)
     failed = sum(is_failure_reproduced(failure, _simulate_for_failures(variant)) for variant in variants)
     return FailureRate(failed, len(MEASUREMENT_SALTS))

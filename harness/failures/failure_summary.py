@@ -27,14 +27,14 @@ from splitbrain.workloads.catalog import WORKLOADS
 
 MAX_SUMMARY_LINES = 12
 MAX_PHRASES_PER_LINE = 3
-# The plural of any other verb is formed by dropping its final "s".
+# Verbs that are not listed here form their plural by dropping the final "s", as in "n1 votes" and "n1 and n2 vote".
 IRREGULAR_PLURAL_VERBS = {"is": "are", "goes": "go"}
 TRIGGER_KIND_BY_HISTORY_TYPE = {"invoke": "op-invoked", "ok": "op-ok"}
 
-# An event gains this much weight if it mentions a node, or a term or index, that the violation also mentions.
+# An event gains this much importance if it mentions a node, term or index that the violation also mentions.
 SHARED_NODE_BONUS = 12
 SHARED_NUMBER_BONUS = 10
-# A leader's append gains this much weight, because it creates new entries, while a follower only copies them.
+# A leader's append gains this much importance, because it creates new entries, while a follower only copies them.
 LEADER_APPEND_BONUS = 8
 
 # Events with the same timestamp are listed in this order.
@@ -110,7 +110,7 @@ def _extract_nodes_and_numbers(text: str) -> tuple[set[str], set[str]]:
 
 
 def _boost_events_related_to(violation: str, events: Sequence[SummaryEvent]) -> list[SummaryEvent]:
-    """Raises the weight of the events that mention a node, term or index of the violation."""
+    """Raises the importance (`weight`) of the events that mention a node, term or index of the violation."""
     violation_nodes, violation_numbers = _extract_nodes_and_numbers(violation)
     boosted_events = []
     for event in events:
@@ -125,13 +125,13 @@ def _boost_events_related_to(violation: str, events: Sequence[SummaryEvent]) -> 
 
 
 def _format_heaviest_events(events: Sequence[SummaryEvent], max_lines: int) -> list[str]:
-    """Raises the minimum weight until the remaining events fit into `max_lines`, and returns their lines."""
+    """Drops the least important events until the rest fits into `max_lines`, and returns those lines."""
     lines: list[str] = []
     for min_weight in sorted({0, *(event.weight for event in events)}):
         lines = _format_event_lines([event for event in events if event.weight >= min_weight])
         if len(lines) <= max_lines:
             return lines
-    # Even the heaviest events alone need too many lines, so the lines in the middle are replaced by their count.
+    # Even the most important events need too many lines, so the lines in the middle are replaced by their count.
     head_count = max_lines // 2
     omitted_count = len(lines) - max_lines + 1
     return [*lines[:head_count], f"({omitted_count} similar)", *lines[head_count + omitted_count :]]

@@ -73,7 +73,7 @@ class SimulatedReplay(msgspec.Struct, frozen=True):
 
     @property
     def nondeterministic(self) -> bool:
-        """Returns whether the trace differs with the same node, simulator and Python, which is a bug in Splitbrain."""
+        """Returns whether the replay took another course although no code has changed, which is a bug in Splitbrain."""
         return self.same_trace is False and not self.differences
 
 
@@ -141,7 +141,7 @@ def replay_simulated(
 def replay_with_salts(
     source: ReplaySource, first_salt: int, times: int, results_folder: Path, build: str, progress: ProgressReporter
 ) -> ReplayStatistics:
-    """Simulates the scenario in memory with consecutive salts, which vary its delays, disks, clocks and timeouts."""
+    """Simulates the scenario `times` times, each time with another seed for its delays, disks, clocks and timeouts."""
     scenario = _configure_replay(source.scenario, "sim", results_folder, build)
     command = _format_replay_command(source, results_folder, build=build)
     if is_other_revision(scenario.plan.build):
@@ -226,7 +226,11 @@ def _format_replay_command(source: ReplaySource, results_folder: Path, **options
 
 
 def repeat_command(plan: Plan, run_folder: Path, original_command: str) -> str:
-    """Returns the command that repeats a run: its original command, unless that command would continue a search."""
+    """Returns the command that repeats a run.
+
+    This is usually the original command. But if that command chooses its faults by what earlier runs have tried, it
+    would choose other faults the next time, so a `replay` command is returned instead.
+    """
     if uses_search_memory(plan):
         return shlex.join([PROGRAM, "replay", relative_to_cwd(run_folder), "--cluster", plan.cluster])
     return original_command
@@ -307,7 +311,7 @@ def assert_scenario_passes(
     if not has_tested_anything:
         raise AssertionError(escape_for_terminal(f"nothing was tested in any of {times} runs: {explanation}"))
     if missed_points:
-        # A fix may remove the very system call that was the crash point, so a missed point is only a warning.
+        # A bug fix may remove the system call at which the node was to be crashed, so missing it is only a warning.
         warnings.warn(escape_for_terminal(f"{file.name}: {explanation} in any of {times} runs"), stacklevel=1)
 
 

@@ -80,7 +80,7 @@ def decode_json_file(path: Path, expected_type: type[Decoded]) -> Decoded:
 
 
 def _read_reached_faults(run_folder: Path) -> set[str]:
-    """Returns the ids of the faults that a run has started and not given up."""
+    """Returns the ids of the faults that a run has requested, except those that it gave up before they could start."""
     steps = read_json_lines(run_folder / "faults.jsonl")
     requested_ids = {step["fault"] for step in steps if step["phase"] == FaultPhase.REQUESTED}
     return requested_ids - {step["fault"] for step in steps if step["phase"] == FaultPhase.NOT_REACHED}
@@ -97,7 +97,7 @@ def _rebuild_scenario_from_run(run_folder: Path, metadata: dict[str, Any]) -> Sc
     faults = decode_json_file(run_folder / "schedule.json", tuple[Fault, ...])
     scenario = Scenario(plan, Conditions(), faults, planned_ops_from_events(history), failure=failure)
     validate_scenario(scenario, str(run_folder))
-    # The plan alone determines the limits of the built-in nodes, such as the short logs for snapshot faults.
+    # The nodes' Raft settings follow from the plan alone, so they can be generated again.
     return replace_scenario_fields(scenario, conditions=generate_scenario(plan).conditions)
 
 

@@ -50,5 +50,5 @@ def scenario_size(scenario: Scenario) -> ScenarioSize:
 
 
 def scenario_digest(scenario: Scenario) -> bytes:
-    """Returns a hash of everything in the scenario except its salt."""
+    """Returns a hash of the scenario that ignores its timing seed (`salt`)."""
     return blake2b(msgspec.json.encode(replace_scenario_fields(scenario, salt=0)), digest_size=16).digest()

@@ -53,7 +53,7 @@ def plan_with_schedule_file(plan: Plan, path: str) -> Plan:
 
 
 def _read_varied_options(run_folder: Path, plan: Plan) -> tuple[str, ...]:
-    """Returns the settings that chaos chose for an earlier run of the same store, except those that `--set` names."""
+    """Returns the settings that an earlier run of the same store chose at random, unless `--set` overrides them."""
     if not (run_folder / "run.json").is_file():
         return ()
     earlier_plan = decode_json_file(run_folder / "run.json", _StoredPlan).plan

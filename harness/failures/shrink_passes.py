@@ -28,7 +28,7 @@ MAX_NODE_SUBSETS_PER_SIZE = 12
 RUN_LENGTH_FRACTIONS = (0.05, 0.1, 0.2, 0.3, 0.4, 0.5, 0.6, 0.7, 0.8, 0.9, 0.95)
 SHORTER_DURATIONS_NS = tuple(ms * MILLISECOND for ms in (1, 20, 200, 1_000))
 ROUNDING_STEPS_NS = tuple(ms * MILLISECOND for ms in (500, 100, 10, 1))
-# Each function lowers the `nth` of a trigger, so that the fault starts at an earlier event of the same kind.
+# Each function lowers the event count of a trigger, so that a fault starts at the 1st election instead of the 3rd.
 EVENT_COUNT_REDUCTIONS: tuple[Callable[[int], int], ...] = (lambda _nth: 1, lambda nth: nth // 2, lambda nth: nth - 1)
 OPTIONAL_FAULT_PARAMETERS = ("effects", "stagger_ns", "hold", "room")
 IMPAIRMENT_PARAMETERS = ("loss", "double", "late", "jitter_ms")
@@ -201,15 +201,15 @@ def _rename_trigger_node(time: FaultTime, new_names: dict[str, str]) -> FaultTim
     return time
 
 
-# --- Simplifying the simulated conditions ---
+# --- Simplifying the simulated network, disk and clock parameters ---
 
 
 def default_condition_edits(scenario: Scenario) -> list[ScenarioEdit]:
-    """Returns an edit for each condition that differs from its default, which resets that condition.
+    """Returns edits that each reset one environment parameter, such as the network delay, to its default.
 
-    Per-node limits are first reset for all nodes together, and then for one node at a time. The minimum and maximum of
-    the election timeout are reset together. A black-box scenario imitates a real cluster, where only the nodes' limits
-    can be chosen, so its network, disks and hosts stay as they are.
+    Per-node Raft settings are first reset for all nodes together, and then for one node at a time. The minimum and
+    maximum of the election timeout are reset together. A black-box scenario imitates a real cluster, where only the
+    Raft settings can be chosen, so its network, disks and hosts stay as they are.
     """
     defaults, conditions = Conditions(), scenario.conditions
     edits: list[ScenarioEdit] = []
@@ -254,7 +254,7 @@ def _replace_in_conditions_section(section: str, changes: dict[str, Any], scenar
 def simpler_fault_edits(scenario: Scenario) -> list[ScenarioEdit]:
     """Returns edits that each simplify one aspect of one fault, such as its targets or an optional parameter."""
     fault_edits: list[FaultEdit] = [
-        # Without a limit of its own, a trigger may fire until the end of the run's fault period.
+        # `within=0` removes the trigger's deadline, so that it may fire until the end of the run's fault period.
         partial(_replace_in_start_trigger, within=0),
         _sort_node_order,
         _replace_power_cut_with_kill,
@@ -413,7 +413,9 @@ def faults_with_fixed_start(scenario: Scenario) -> list[Fault]:
 
 
 def event_trigger_candidates(scenario: Scenario, fault: Fault, events: Sequence[tuple[int, str]]) -> Iterator[Scenario]:
-    """Yields scenarios in which the fault is triggered by the last event of each kind before the fault's start.
+    """Yields variants of the scenario in which a fault starts after an event instead of at a fixed time.
+
+    There is one variant for each kind of event that happened shortly before the fault. It uses the last such event.
 
     `events` lists (nanoseconds since the start, kind) for the events of one run of the scenario, in order.
     """

@@ -64,7 +64,7 @@ from splitbrain.workloads.scripted import planned_ops_from_events
 SMALL_CLIENT_COUNT = 6
 SMALL_NODE_COUNT = 3
 MAX_TOP_SUSPECTS = 3
-# This many of the faults nearest to the first operation of a counterexample are each tried alone.
+# This many faults are each tried alone because they happened closest to the start of the violation.
 MAX_EARLY_SUSPECTS = 2
 FAULT_REPETITIONS = 3
 LONG_RUN_SECONDS = 30.0
@@ -79,11 +79,10 @@ MEASUREMENT_RUNS = 8
 MEASUREMENT_BUDGET_SHARE = 0.3
 MIN_MEASURED_FAILURE_SHARE = 0.5
 MAX_REPRODUCTION_ATTEMPTS = 8
-# A run is attempted at most this often if infrastructure errors or other violations keep it from giving a result.
+# A run is retried up to this total number of attempts if an infrastructure error or another violation spoils it.
 MAX_ATTEMPTS_PER_RUN = 3
 MAX_FAULTS_IN_SUMMARY = 6
-# The folder for the candidates' runs has a short name, because the path of a Unix socket in a node's data folder may
-# have at most 107 characters.
+# This folder name is short, because a Unix socket in a node's data folder may have a path of at most 107 characters.
 CANDIDATE_RUNS_FOLDER = "r"
 
 
@@ -135,7 +134,7 @@ def shrink_real_run(
 
 
 def summarize_real_scenario(scenario: Scenario) -> tuple[str, ...]:
-    """Returns a line for the settings that chaos has varied, and a line for each fault unless there are many faults."""
+    """Returns a line for the randomly chosen store settings, and one for each fault unless there are many."""
     plan = scenario.plan
     lines = []
     if plan.varied_options:
@@ -210,7 +209,7 @@ class _RealShrinker:
         self._fallback_rate = 0.0
         self._tried_digests: set[bytes] = set()
         self._overhead_seconds = ESTIMATED_OVERHEAD_SECONDS
-        # The rules of severity 0 are about lost data. Only the final reads prove such a loss, so runs must finish.
+        # Lost data (severity 0) is proved only by the final reads, so runs that look for it must not stop early.
         self._stops_at_violation = self._violation.check != Check.HISTORY or rules.severity(self._violation.rule) > 0
 
     def run_all_passes(self) -> None:
@@ -248,7 +247,11 @@ class _RealShrinker:
     # --- Generating candidates ---
 
     def _initial_candidates(self) -> Iterator[Scenario]:
-        """Yields guesses from smallest to largest: single suspects, several suspects, all suspects, and long runs."""
+        """Yields the first scenarios to try, from smallest to largest.
+
+        They have one of the faults that probably caused the failure, then several of them, and then all of them. Long
+        runs come last.
+        """
         plan, suspects, violation_ns = self.best.plan, self._suspects, self._violation_end_ns
         small_load: dict[str, Any] = {"concurrency": min(plan.concurrency, max(SMALL_CLIENT_COUNT, plan.nodes))}
         if self._violation.check == Check.HISTORY:
@@ -265,7 +268,7 @@ class _RealShrinker:
         if suspects:
             yield self._candidate_with_repeated_fault(suspects[0], small_load)
 
-        # Corruption that only the final checks reveal may come from any exclusive fault of the run.
+        # Corruption that only the final checks reveal may come from an early fault, so try each sequential fault alone.
         for fault in filter(is_exclusive, suspects[MAX_TOP_SUSPECTS:]):
             yield build_short_scenario(self.best, [fault], violation_ns, **small_load)
         yield build_short_scenario(self.best, suspects, violation_ns)
@@ -276,14 +279,17 @@ class _RealShrinker:
             yield replace_scenario_fields(candidate, seconds=max(LONG_RUN_SECONDS, candidate.plan.seconds))
 
     def _candidates_with_one_exclusive_fault(self, small_load: dict[str, Any]) -> Iterator[Scenario]:
-        """Yields each top suspect that is exclusive alone. Such a fault creates most of its own preconditions."""
+        """Yields a scenario with a single fault for each likely cause that is a sequential (never overlapping) fault.
+
+        Such a fault often fails alone, because it sets up most of the state that it needs.
+        """
         violation_ns = self._violation_end_ns
         exclusive_faults = [fault for fault in self._suspects[:MAX_TOP_SUSPECTS] if is_exclusive(fault)]
         for fault in exclusive_faults:
             yield build_short_scenario(self.best, [fault], violation_ns, **small_load)
             yield build_short_scenario(self.best, [without_torn_writes(fault)], violation_ns, **small_load)
         if exclusive_faults:
-            # The fault may need files that exist only after some time, such as a snapshot. So it also keeps its time.
+            # The fault may need files that appear only later, such as a snapshot, so also try it at its original time.
             original_start_ns = fixed_start_ns(exclusive_faults[0])
             if original_start_ns > 2 * LOAD_BEFORE_FAULTS_NS:
                 yield build_short_scenario(
@@ -315,7 +321,7 @@ class _RealShrinker:
                 yield replace(self.best, faults=(*faults[:index], variant, *faults[index + 1 :]))
 
     def _candidates_with_default_settings(self) -> Iterator[Scenario]:
-        """Removes the store settings that chaos has varied: first all of them, and then one at a time."""
+        """Yields scenarios without the randomly chosen store settings: all removed at once, then one at a time."""
         varied_options = self.best.plan.varied_options
         if varied_options:
             yield replace_scenario_fields(self.best, varied_options=())
@@ -333,7 +339,10 @@ class _RealShrinker:
                 yield replace_scenario_fields(self.best, concurrency=concurrency)
 
     def _candidates_ending_at_violation(self) -> Iterator[Scenario]:
-        """Yields the scenario cut off at its violation, unless it has exclusive faults, which cannot be cut short."""
+        """Yields a copy of the scenario that ends at the time of its violation.
+
+        Scenarios with sequential faults, which wait for the store and never overlap, cannot be cut short.
+        """
         if has_exclusive_faults(self.best):
             return
         violation_ns = self._read_latest_violation_ns()
@@ -347,9 +356,10 @@ class _RealShrinker:
             yield candidate
 
     def _candidates_with_less_load(self) -> Iterator[Scenario]:
-        """Yields the scenario with only the recorded operations on the violated key, and then with a lower rate.
+        """Yields scenarios with less load: only the operations on the key of the violation, and then a lower rate.
 
-        Scenarios with exclusive faults are skipped. Those faults wait for updates, so less load only slows them down.
+        Scenarios with sequential (never overlapping) faults are skipped. Those faults wait for updates, so less load
+        only slows them down.
         """
         if self.best.operations is not None or has_exclusive_faults(self.best):
             return
@@ -362,7 +372,7 @@ class _RealShrinker:
     # --- Running candidates ---
 
     def _accept_first_candidate(self, candidates: Iterable[Scenario]) -> bool:
-        """Makes the first untried candidate that fails often the best scenario, and returns whether there is one."""
+        """Runs the new candidates until one fails often, and keeps it as the best. Returns whether there was one."""
         for candidate in candidates:
             digest = scenario_digest(candidate)
             if digest in self._tried_digests:
@@ -376,7 +386,7 @@ class _RealShrinker:
         return False
 
     def _fails_frequently(self, candidate: Scenario) -> bool:
-        """Runs the candidate until the sequential test has decided, and prints the result."""
+        """Runs the candidate until a statistical test can tell whether it fails often, and prints the result."""
         size = scenario_size(candidate)
         failed = tried = 0
         while (is_frequent := is_frequent_failure(failed, tried)) is None:
@@ -384,7 +394,7 @@ class _RealShrinker:
             quick_candidate = self._shorten_recovery_timeout(candidate)
             failed += self._reproduces_violation(quick_candidate, status, 1 - MEASUREMENT_BUDGET_SHARE)
             tried += 1
-            # Counting one more run keeps a candidate that has failed in its only run from outranking all others.
+            # Adding one to the divisor keeps a candidate that failed in 1 of 1 runs from outranking all others.
             estimated_rate = failed / (tried + 1)
             if estimated_rate > self._fallback_rate:
                 self._fallback = _FailingCandidate(candidate, self.last_failed_run)
@@ -417,8 +427,8 @@ class _RealShrinker:
                 raise ClusterError(f"the scenario cannot be run here: {result.reasons[0]} (files: {result.run})")
             shutil.rmtree(result.run)
             if result.outcome == Outcome.VIOLATION and self._stops_at_violation:
-                # Another violation has stopped the run too early, or only a complete run can tell the two apart, as
-                # with a late update and a lost one. So all further runs continue to their end.
+                # The run stopped at a different violation, before the original violation could show or be recognized.
+                # For example, a lost update looks like a late one until the final reads. So later runs must finish.
                 self._stops_at_violation = False
             elif result.outcome != Outcome.INFRASTRUCTURE:
                 return False
@@ -426,7 +436,10 @@ class _RealShrinker:
         return False
 
     def _run_within_budget(self, scenario: Scenario, status: str, budget_share: float) -> RunResult:
-        """Runs the scenario once. Raises `ShrinkBudgetExceeded` if the run would end after that share of the budget."""
+        """Runs the scenario once, unless the run would end after `budget_share` of the time budget is used up.
+
+        In that case it raises `ShrinkBudgetExceeded`.
+        """
         run_start_time = time.monotonic()
         elapsed_seconds = run_start_time - self.start_time
         self._progress.update_progress(elapsed_seconds, self._budget_seconds, status)

@@ -1,8 +1,9 @@
-"""Shrinks a failing simulated scenario, while keeping the same failure and its probability under other salts.
+"""Minimizes a failing simulated scenario, so that it still fails in the same way and about as often.
 
-A scenario's salt selects its random delays, disk timings, clocks and timeouts. Plain delta debugging (Zeller and
-Hildebrandt, 2002) overfits to one salt: the result fails with that salt and no other. So a candidate is accepted only
-if it fails with at least as many of the first 12 salts, and of the first 36 salts, as the original scenario.
+A scenario has a timing seed, called its salt, which selects its random delays, disk timings, clocks and timeouts. Plain
+delta debugging (Zeller and Hildebrandt, 2002) gives a result that fails with one salt and no other. So each smaller
+scenario, called a candidate, is simulated with many salts. It is accepted only if it fails at least as often as the
+original scenario, both with the first 12 salts and with the first 36.
 
 Twelve salts alone are not enough. With them, a run that failed with a quarter of all salts was shrunk to 8 faults that
 fail with 6 %. With 36 salts it was shrunk to 4 faults that still fail with a quarter.
@@ -42,17 +43,18 @@ from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import ProgressReporter
 from splitbrain.harness.util.text import format_count
 
-# The first 12 salts reject most bad candidates cheaply. All 36 salts keep luck with those 12 from deciding.
+# A candidate is first simulated with 12 timing seeds, which rejects most bad candidates cheaply.
+# It must then fail often enough with 36 timing seeds too, so that it is not accepted by luck.
 SALT_COUNTS = (12, 36)
 ACCEPTANCE_SALTS = range(1, max(SALT_COUNTS) + 1)
-# No candidate is chosen by these salts, so they give an unbiased estimate of the result's failure rate.
+# These timing seeds are never used to choose candidates, so they give an unbiased estimate of the final failure rate.
 HELD_OUT_SALTS = range(1001, 1051)
-# A scenario is called fragile if it fails with less than this share of the salts.
+# A scenario is called fragile if it fails with less than this share of the timing seeds.
 FRAGILE_BELOW_SHARE = 0.25
 
-# Each worker simulates up to this many candidates speculatively, before an earlier candidate is accepted or rejected.
+# To keep the workers busy, this many later candidates per worker are simulated while the current one is undecided.
 CANDIDATES_AHEAD_PER_WORKER = 4
-# One simulation takes only some tens of milliseconds, so each task of a worker covers several salts.
+# One simulation takes only some tens of milliseconds, so each task of a worker simulates several timing seeds.
 SALTS_PER_TASK = 3
 PROGRESS_INTERVAL_SECONDS = 0.5
 
@@ -100,7 +102,7 @@ class ShrinkResult(msgspec.Struct):
 
 
 def reproduces_failure(scenario: Scenario, failure: Failure, salt: int | None = None) -> bool:
-    """Returns whether the scenario ends in exactly this failure, with the given salt or else with its own."""
+    """Returns whether simulating the scenario gives exactly this failure. `salt` overrides its timing seed."""
     if salt is not None:
         scenario = replace_scenario_fields(scenario, salt=salt)
     try:
@@ -110,19 +112,22 @@ def reproduces_failure(scenario: Scenario, failure: Failure, salt: int | None = 
 
 
 def reproduces_per_salt(scenario: Scenario, failure: Failure, salts: Sequence[int]) -> list[bool]:
-    """Returns for each salt whether the scenario reproduces the failure with that salt."""
+    """Simulates the scenario with each timing seed in `salts`, and returns for each whether the failure occurred."""
     return [reproduces_failure(scenario, failure, salt) for salt in salts]
 
 
 def _simulate_with_all_salts(scenario: Scenario, failure: Failure) -> list[bool] | None:
-    """Returns the result for each acceptance salt, or None if the scenario does not even fail with its own salt."""
+    """Returns for each timing seed in `ACCEPTANCE_SALTS` whether the scenario reproduces the failure.
+
+    Returns None at once if the scenario does not even fail with its own timing seed.
+    """
     if not reproduces_failure(scenario, failure):
         return None
     return reproduces_per_salt(scenario, failure, ACCEPTANCE_SALTS)
 
 
 def normalize_candidate(scenario: Scenario) -> Scenario | None:
-    """Removes references to faults that are gone. Returns None if Raft does not have to survive the candidate."""
+    """Removes references to deleted faults from a scenario. Returns None if even a correct Raft may fail it."""
     if explain_unsurvivable_faults(scenario):
         return None
     faults = remove_dangling_references(scenario.faults, scenario.plan.faults_end_ns)
@@ -202,7 +207,7 @@ class _SimulationPool:
                 return future.result()
 
     def measure_failure_rate(self, scenario: Scenario, failure: Failure, salts: Sequence[int]) -> FailureRate:
-        """Simulates the scenario with each salt, regardless of the time budget."""
+        """Counts the timing seeds with which the scenario reproduces the failure. Ignores the time budget."""
         futures = [self.submit(reproduces_failure, scenario, failure, salt) for salt in salts]
         return FailureRate(sum(future.result() for future in futures), len(futures))
 
@@ -211,7 +216,7 @@ class _PendingCandidate(NamedTuple):
     position: int
     scenario: Scenario
     digest: bytes
-    # This task simulates the candidate with its own salt. It is None if the candidate was evaluated before.
+    # The pending simulation with the candidate's own timing seed, or None if the candidate's result is cached.
     own_salt_result: Future[bool] | None
 
 
@@ -226,22 +231,22 @@ class _SimulatedShrinker:
         self._failure = failure
         self._pool = pool
         self._must_keep_salt = True
-        # This cache maps (`_must_keep_salt`, digest) to the salt of an accepted candidate, or to None if rejected.
+        # Caches each candidate's result: a timing seed with which it fails if it was accepted, or None if rejected.
         self._salt_by_candidate: dict[tuple[bool, bytes], int | None] = {}
         self._salt_order: Sequence[int] = ACCEPTANCE_SALTS
 
     # --- Passes ---
 
     def run_all_passes(self) -> None:
-        """Repeats all passes until none of them changes the scenario. The last round proves that it is minimal.
+        """Repeats all reduction passes until none of them changes the scenario, which is then minimal.
 
-        At first a candidate must also fail with the original salt. Most bad candidates do not, so one simulation is
-        enough to reject them. In the later rounds a candidate may switch to any salt.
+        At first a candidate must also fail with the original timing seed. Most bad candidates do not, so one simulation
+        is enough to reject them. In the later rounds a candidate may switch to any timing seed.
         """
         status = "measuring how often it fails with other delays and disks"
         results = self._simulate_salts(self.best, ACCEPTANCE_SALTS, status)
         self.required_rates = tuple(FailureRate(sum(results[:count]), count) for count in SALT_COUNTS)
-        # Within each of the two groups of salts, those with which the original has failed are tried first.
+        # Timing seeds with which the original scenario failed are tried first, both among the first 12 and the rest.
         self._salt_order = sorted(ACCEPTANCE_SALTS, key=lambda salt: (salt > SALT_COUNTS[0], not results[salt - 1]))
         self._accept_first_candidate([remove_unused_parts(self.best)])
         self._run_removal_passes()
@@ -259,13 +264,13 @@ class _SimulatedShrinker:
         self._minimize_items(shrink_passes.planned_operations(self.best), shrink_passes.keep_operations)
 
     def _run_removal_and_simplification_passes(self) -> None:
-        """Removes as much as possible, and then simplifies the conditions, faults and operations that remain."""
+        """Removes as much as possible, and then simplifies the remaining environment, faults and operations."""
         self._repeat_until_unchanged(self._run_removal_passes)
         self._apply_acceptable_edits(shrink_passes.default_condition_edits(self.best))
         self._apply_acceptable_edits(shrink_passes.simpler_fault_edits(self.best))
         for edits in shrink_passes.shorter_fault_edits(self.best):
             self._apply_acceptable_edits(edits)
-        # Faults that follow events reproduce a failure with more salts than faults at fixed times (27 % against 4 %).
+        # A fault that waits for an event reproduces a failure more often than one at a fixed time (27 % against 4 %).
         for fault in shrink_passes.faults_with_fixed_start(self.best):
             events = simulate_with_events(self.best).trigger_events
             self._accept_most_reliable_candidate(shrink_passes.event_trigger_candidates(self.best, fault, events))
@@ -308,7 +313,10 @@ class _SimulatedShrinker:
             chunk_size = max(1, chunk_size // 2)
 
     def _apply_acceptable_edits(self, edits: Sequence[ScenarioEdit]) -> None:
-        """Applies as many of the edits as possible, by minimizing the list of edits that are skipped."""
+        """Applies as many of the edits as possible without making the failure rarer.
+
+        It does so by delta debugging on the list of the edits that are skipped.
+        """
 
         def apply_all_edits_except(scenario: Scenario, skipped_edits: list[ScenarioEdit]) -> Scenario:
             for edit in edits:
@@ -324,7 +332,7 @@ class _SimulatedShrinker:
             pass
 
     def _accept_most_reliable_candidate(self, candidates: Iterable[Scenario]) -> None:
-        """Accepts the candidate that fails with the most salts, if it is acceptable. The first one wins a tie."""
+        """Keeps the candidate that fails most often, provided that it fails often enough. The first one wins a tie."""
         scenarios = [scenario for scenario in map(normalize_candidate, candidates) if scenario is not None]
         self.candidate_count += len(scenarios)
         futures = [self._pool.submit(_simulate_with_all_salts, scenario, self._failure) for scenario in scenarios]
@@ -374,7 +382,7 @@ class _SimulatedShrinker:
             yield _PendingCandidate(position, scenario, digest, future)
 
     def _evaluate_candidate(self, candidate: _PendingCandidate) -> int | None:
-        """Returns a salt with which the candidate fails if the candidate is acceptable, or else None."""
+        """Returns a timing seed with which the candidate fails, or None if the candidate does not fail often enough."""
         cache_key = self._must_keep_salt, candidate.digest
         if candidate.own_salt_result is not None:
             self.run_count += 1
@@ -384,7 +392,7 @@ class _SimulatedShrinker:
         return self._salt_by_candidate[cache_key]
 
     def _apply_acceptance_rule(self, scenario: Scenario, *, fails_with_own_salt: bool) -> int | None:
-        """Returns the salt that an accepted scenario keeps or switches to, or None if the scenario is rejected."""
+        """Simulates the scenario until it is accepted or rejected. Returns a failing timing seed, or else None."""
         if self._must_keep_salt and not fails_with_own_salt:
             return None
         rule = AcceptanceRule(self.required_rates, self._salt_order)
@@ -396,7 +404,7 @@ class _SimulatedShrinker:
         return scenario.salt if fails_with_own_salt else rule.first_failing_salt
 
     def _simulate_salts(self, scenario: Scenario, salts: Sequence[int], status: str) -> list[bool]:
-        """Returns for each salt whether the scenario reproduces the failure. Uses all worker processes."""
+        """Returns for each timing seed whether the scenario reproduces the failure. Uses all worker processes."""
         batches = [salts[start : start + SALTS_PER_TASK] for start in range(0, len(salts), SALTS_PER_TASK)]
         futures = [self._pool.submit(reproduces_per_salt, scenario, self._failure, batch) for batch in batches]
         return [has_failed for future in futures for has_failed in self._pool.await_result(future, status)]

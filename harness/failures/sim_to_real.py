@@ -21,7 +21,7 @@ from splitbrain.harness.outcome import Check, Outcome
 
 MAX_LISTED_FAULT_IDS = 3
 
-# The events of real nodes cannot reveal a violation of these simulator invariants, but show the mapped one instead.
+# Maps each invariant that only the simulator can check to the invariant that the same bug breaks on real nodes.
 REAL_INVARIANT_BY_SIMULATED = {"match-is-true": "commit-on-quorum", "release-order": "promise-kept"}
 # Breaking one of these invariants can give clients wrong responses, so the history of any workload may reveal it.
 CLIENT_VISIBLE_INVARIANTS = frozenset(

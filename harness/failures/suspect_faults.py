@@ -21,7 +21,7 @@ from splitbrain.harness.util.units import MILLISECOND, SECOND
 
 LOAD_BEFORE_FAULTS_NS = 1_500 * MILLISECOND
 LOAD_AT_END_NS = SECOND
-# For a store with a time scale of 1, a wrong response may come up to this long after the fault that has caused it.
+# A wrong response may come up to this long after the fault that caused it. The limit is scaled up for slow stores.
 MAX_VIOLATION_DELAY_NS = 4 * SECOND
 
 
@@ -55,12 +55,12 @@ def rank_suspect_faults(scenario: Scenario, run: RunFiles) -> list[Fault]:
             continue
         end_ns = scenario.plan.faults_end_ns if span.end_ns is None else span.end_ns
         if is_exclusive(fault):
-            # After the violation, an exclusive fault may have waited long for a broken cluster. That time need not be
-            # planned, because the load continues until an exclusive fault has finished anyway.
+            # After the violation, this fault may have waited long for the broken cluster, so that time is cut off.
+            # Cutting it off is safe, because the clients keep running until a sequential fault has finished anyway.
             end_ns = min(end_ns, max(violation_end_ns, span.start_ns + 1))
         targets = fault.targets
         if any(target == "actor" or target.startswith("$") for target in targets):
-            # These targets refer to a trigger or to another fault, which shrinking may remove. So the nodes are named.
+            # These targets refer to a trigger or to another fault that shrinking may remove, so use node names instead.
             targets = tuple(span.nodes)
         suspects.append(replace(fault, at=span.start_ns, until=end_ns, targets=targets))
 
@@ -83,10 +83,10 @@ def build_short_scenario(
     first_fault_ns: int = LOAD_BEFORE_FAULTS_NS,
     **plan_changes: Any,
 ) -> Scenario:
-    """Returns a short run with only these faults, of which the first starts at `first_fault_ns`.
+    """Returns a short scenario with only these faults, of which the first starts at `first_fault_ns`.
 
-    The faults stay as far apart as they were, except that long gaps next to exclusive faults are closed. The run lasts
-    long enough to include the time at which the violation, originally at `violation_ns`, is expected.
+    The faults stay as far apart as they were, except that long gaps next to sequential (never overlapping) faults are
+    closed. The run lasts long enough for the violation, which originally happened at `violation_ns`, to happen again.
     """
     original_start_ns = min(map(fixed_start_ns, faults), default=LOAD_BEFORE_FAULTS_NS)
     original_end_ns = max(map(fixed_end_ns, faults), default=LOAD_BEFORE_FAULTS_NS)

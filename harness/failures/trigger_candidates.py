@@ -38,16 +38,17 @@ class _ObservedFault(NamedTuple):
 
 
 class _NodeEventTriggers(NamedTuple):
-    """Names the same event twice: by counting only the events of its node, and by counting the events of all nodes."""
+    """Holds two triggers for the same event, such as "the 1st election of n2" and "the 3rd election of any node"."""
 
     on_that_node: Trigger
     on_any_node: Trigger
 
 
 def generate_trigger_variants(fault: Fault, simulation: TracedSimulation) -> Iterator[Fault]:
-    """Yields the fault with each possible start and end. The best guess comes first, and the fixed time comes last.
+    """Yields variants of the fault with different start and end triggers, from the most promising to a fixed time.
 
-    A portable trigger is kept. A fault that was never installed in the simulation is yielded unchanged.
+    A trigger that already works on every kind of cluster is kept. A fault that never started in the simulation is
+    yielded unchanged.
     """
     observed = _observe_fault(fault, simulation)
     if observed is None:
@@ -81,7 +82,7 @@ def _generate_starts_with_targets(
     targets = _replace_actor_target(fault, observed, simulation)
     if triggers := _find_node_event_triggers(observed.start_ns, observed.nodes, simulation):
         if targets and set(targets) <= {triggers.on_that_node.node, "leader"}:
-            # In another run the event may happen on another node. The target "actor" follows the event to that node.
+            # Another run may have the event on another node. The target "actor" means whichever node has the event.
             yield triggers.on_any_node, ("actor",)
         yield triggers.on_that_node, targets
     for trigger in _generate_operation_triggers(observed.start_ns, simulation):
@@ -100,7 +101,10 @@ def _generate_end_triggers(fault: Fault, observed: _ObservedFault, simulation: T
 
 
 def _replace_actor_target(fault: Fault, observed: _ObservedFault, simulation: TracedSimulation) -> tuple[str, ...]:
-    """Returns targets that work without the original trigger: "actor" becomes "leader" or the affected nodes' names."""
+    """Returns the fault's targets in a form that does not depend on its trigger.
+
+    The target "actor" means the node whose event fired the trigger. It is replaced with "leader" or with node names.
+    """
     if "actor" not in fault.targets:
         return fault.targets
     leaders = [
@@ -116,7 +120,10 @@ def _replace_actor_target(fault: Fault, observed: _ObservedFault, simulation: Tr
 def _find_node_event_triggers(
     time_ns: int, nodes: Sequence[str], simulation: TracedSimulation
 ) -> _NodeEventTriggers | None:
-    """Returns triggers for the last portable event of these nodes shortly before the time, if there is one."""
+    """Returns triggers for the last event of these nodes shortly before `time_ns`, or None if there is no such event.
+
+    Only events that mean the same on every kind of cluster are considered.
+    """
     # Triggers count only the events after the start of the run, so the first election is not included.
     events = [event for event in simulation.events if 0 < event["t"] <= time_ns]
     usable_indexes = [

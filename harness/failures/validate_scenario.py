@@ -99,10 +99,11 @@ def require_builtin_store(scenario: Scenario, source_name: str) -> None:
 
 
 def explain_unsurvivable_faults(scenario: Scenario) -> str | None:
-    """Returns why Raft does not have to survive the scenario's faults, or None if Raft has to survive them.
+    """Returns why even a correct Raft may fail under the scenario's faults, or None if it must survive them.
 
     Bit rot destroys one copy of the data, which Raft survives only on one node of at least three; see
-    `harness/sim/env/file_system.py`. A disk that lies about fsync is not covered here: it is a control experiment.
+    `harness/sim/env/file_system.py`. A disk that lies about fsync is not reported here, because that fault is meant to
+    cause a failure: it shows that the checks can detect lost data.
     """
     if not _are_clocks_safe_for_leases(scenario):
         return "lease reads are on, and clocks jump, stop or drift by more than lease_drift"
@@ -193,7 +194,7 @@ def _find_condition_problems(scenario: Scenario) -> Iterator[ScenarioProblem]:
 
 
 def _find_condition_section_problems(path: str, section: Any) -> Iterator[ScenarioProblem]:
-    """Checks the numeric fields of one struct of the conditions, such as the limits or the network."""
+    """Checks the numeric fields in one section of the environment parameters, such as the network or the disk."""
     for name in section.__struct_fields__:
         value = getattr(section, name)
         if not isinstance(value, bool):

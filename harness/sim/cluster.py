@@ -53,20 +53,24 @@ from splitbrain.harness.util.units import SECOND
 from splitbrain.raftnode.build import Build
 from splitbrain.raftnode.messages import Configuration, Limits
 
-# The scheduler returns to `poll` after this many events, so that an event storm is noticed. The batch size has no
-# effect on the course of a run.
+# The scheduler returns to `poll` after this many events, so that `poll` can notice a node that floods the network.
+# The size of these batches does not affect what happens in a run.
 MAX_EVENTS_PER_BATCH = 20_000
-# A node that sends messages without end has a bug, so the events in one simulated second are limited. The limit grows
-# with the number of operations, because clients without a rate limit can start any number of them.
+# A node that sends messages without end has a bug, so the number of events per simulated second is limited.
+# The limit grows with the number of operations, because clients without a rate limit can start any number of them.
 MAX_EVENTS_PER_SECOND = 400_000
 EXTRA_EVENTS_PER_OPERATION = 100
 DEFAULT_LIMITS = Limits()
 
 
-def apply_drawn_limits(build: Build, drawn: Limits) -> Build:
-    """Returns the build with the drawn limits, except for the limits that its planted bug needs to set itself."""
+def apply_drawn_limits(build: Build, limits: Limits) -> Build:
+    """Returns a copy of the node build that uses the given Raft settings (`Limits`), such as timeouts and batch sizes.
+
+    A build with a planted bug may need a particular value of some setting. So every setting that the build has changed
+    from its default keeps the build's value.
+    """
     changes = {
-        name: getattr(drawn, name)
+        name: getattr(limits, name)
         for name in Limits.__struct_fields__
         if getattr(build.limits, name) == getattr(DEFAULT_LIMITS, name)
     }
@@ -74,7 +78,7 @@ def apply_drawn_limits(build: Build, drawn: Limits) -> Build:
 
 
 def _list_node_builds(build: Build, conditions: Conditions, node_index: int) -> list[Build]:
-    """Returns the builds that a node cycles through, one for each start of its process."""
+    """Returns one copy of the build for each set of Raft settings that the node uses in turn when it restarts."""
     return [apply_drawn_limits(build, limits) for limits in conditions.limits_for_node(node_index)]
 
 
@@ -139,7 +143,8 @@ class SimulatedCluster:
         `close` calls `save_events` with each node's id and event log. Version faults switch nodes to `other_build`.
         """
         self.node_ids = node_ids
-        self.event_latency_ns = 0  # A trigger fires at the exact instant of its event.
+        # Simulated events are seen without delay, so a fault that waits for an event can start at that very instant.
+        self.event_latency_ns = 0
         self.scheduler = SimulationScheduler(seed, salt)
         self.network = SimulatedNetwork(self.scheduler, node_ids, conditions.network)
         self._observer = observer
@@ -160,7 +165,7 @@ class SimulatedCluster:
             schedule_membership_restore(self._ctx)
 
     def _create_hosts(self, build: Build, conditions: Conditions) -> dict[str, SimulatedHost]:
-        """Creates all hosts. The founders form the initial configuration, and the other nodes wait to be added."""
+        """Creates all hosts. The first `founders` nodes are the initial members, and the others wait to be added."""
         founders = self.node_ids[: conditions.founders or len(self.node_ids)]
         hosts = {}
         for node_index, node in enumerate(self.node_ids):
@@ -193,7 +198,7 @@ class SimulatedCluster:
                 link.on_connection_timeout = partial(break_peer_connection, self._ctx, source, to)
 
     def _run_guarded(self, action: Callable[[], object]) -> None:
-        """Calls `action`, and turns an invariant violation or an exception of a node into a report."""
+        """Calls `action`. If it violates an invariant or a node's code raises an exception, reports that failure."""
         try:
             action()
         except InvariantViolation as violation:
@@ -212,7 +217,10 @@ class SimulatedCluster:
         return self.scheduler.trace_hash
 
     def run_final_checks(self) -> InvariantViolation | None:
-        """Runs the full invariant check, and the loss of a quorum's disks if the conditions ask for that."""
+        """Checks all invariants at the end of a run, and returns the violation, if any.
+
+        If `lost_disks` is set, this also tests what happens when that many nodes lose their disks.
+        """
         if self._listener.violation_ns is not None:
             return None
         try:

@@ -27,7 +27,9 @@ _encode_msgpack = msgspec.msgpack.Encoder().encode
 
 
 class SimulatedClusterListener:
-    """Collects the reports that `SimulatedCluster.poll` returns. It implements `HostListener`.
+    """Collects what happens in a simulated cluster until `SimulatedCluster.poll` passes it to the main loop.
+
+    This class implements `HostListener`.
 
     Attributes:
         violation_ns: The time of the first invariant violation, or None. Nothing is simulated after a violation.
@@ -44,7 +46,7 @@ class SimulatedClusterListener:
         self.active_faults: dict[str, SimulatedFault] = {}
         self.event_logs = {node: EventLog(node) for node in node_ids} if keeps_event_logs else {}
         self.coverage = CoverageListener()
-        # The cluster sets this context after it has created the hosts, which need the listener first.
+        # The cluster sets `ctx` later, because `ctx` needs the hosts, and the hosts need this listener.
         self.ctx: SimulatedFaultContext
 
     def on_operation_completed(self, completion: Completion) -> None:
@@ -77,7 +79,11 @@ class SimulatedClusterListener:
             self._report_process_exit(host, DISK_FAILURE_EXIT_STATUS, [message])
 
     def on_start_refused(self, host: SimulatedHost, message: str) -> None:
-        """Reports a node that refuses to start. That is correct after bit rot, and a violation after mere crashes."""
+        """Reports a node that refuses to start because it finds its data corrupted.
+
+        Refusing is correct if a fault has flipped a bit on the node's disk. If the node has only crashed, refusing is a
+        violation.
+        """
         if host.has_bit_rot:
             self.coverage.record_hit("start-refused")
             # The node stays down for the rest of the run, because the simulator never repairs a disk.
@@ -109,7 +115,8 @@ class SimulatedClusterListener:
             self._report_process_exit(host, error.code, [])
             return
         if isinstance(error, OverruledError):
-            # The node has found that its leader contradicts committed entries. Without lost disks, that is a violation.
+            # The node has found that its leader's log contradicts entries that the node has committed.
+            # In a correct cluster, this can happen only after nodes have lost their disks, so here it is a violation.
             message = f"{host.id} stops: {error}"
             self.report_violation(InvariantViolation("state-machine-safety", message, host.id, "overruled"))
             return

@@ -40,9 +40,10 @@ def simulate_quorum_loss(
 
 
 def _wipe_disks_and_restart(ctx: SimulatedFaultContext, lost_disk_count: int) -> SurvivingCopies:
-    """Restarts all nodes, some with empty disks, and returns the copies that must survive.
+    """Restarts all nodes, some with empty disks. Returns the committed log prefix that each other node must keep.
 
-    A node can defend its copy only if it knows the incarnations of the lost data directories, so only such nodes count.
+    A node can refuse a leader with a wiped disk only if it knows the id of that leader's old data directory. So nodes
+    that do not know these ids are left out of the result.
     """
     node_ids = ctx.network.node_ids
     wiped_nodes = node_ids[: min(lost_disk_count, len(node_ids) - 1)]

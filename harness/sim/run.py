@@ -69,7 +69,7 @@ def simulate(
         if save_events is not None:
             save_events(node, event_log)
 
-    # The analysis of a black-box run needs the nodes' event logs, because nothing else checks its invariants.
+    # A black-box run does not inspect the nodes' memory, so its invariants are checked later from their event logs.
     event_log_handler = collect_event_log if scenario.black_box else save_events
     cluster = create_simulated_cluster(scenario, event_log_handler, observer, coverage)
     log = create_run_log(scenario.plan, scenario.faults, scenario.periods)
@@ -83,7 +83,7 @@ def simulate(
 
 
 def drive_simulated_run(loop: LoopState, cluster: SimulatedCluster, scenario: Scenario) -> None:
-    """Runs the main loop and the final checks on a simulated cluster. A black-box run cannot inspect its nodes."""
+    """Runs the main loop on a simulated cluster, and then the final checks unless the run is black-box."""
     loop.introspection = None if scenario.black_box else cluster
     log = loop.log
     try:

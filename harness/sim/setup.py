@@ -77,5 +77,5 @@ def create_simulated_cluster(
 
 
 def collect_raft_logs(cluster: SimulatedCluster) -> list[Log]:
-    """Returns the Raft log of each node that has started on its current disk."""
+    """Returns the Raft log of each node, except nodes that have not started since they got an empty disk."""
     return [host.core.log for host in cluster.hosts.values() if host.start_count]

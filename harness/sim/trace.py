@@ -58,7 +58,7 @@ class TraceRecorder(StepObserver):
         self.records: list[dict[str, Any]] = []
         self._wrapped = wrapped
         self._last_states: dict[str, tuple[Any, ...]] = {}
-        # The values of the following dicts are record numbers.
+        # The following dicts map messages, nodes and disk writes to the numbers of their trace records.
         self._last_send_by_message: dict[bytes, int] = {}
         self._last_step_by_node: dict[str, int] = {}
         self._step_by_persist: dict[tuple[str, int], int] = {}

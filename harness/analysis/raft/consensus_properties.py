@@ -144,7 +144,10 @@ def _pair_operations(history: Iterable[Mapping[str, Any]]) -> Iterator[PairedOpe
 
 
 def _select_objects_by_model(objects: OperationsByObject, models: Collection[str]) -> OperationsByObject:
-    """Returns the objects with one of these models, except those whose workload has its own weaker guarantee."""
+    """Returns the operations on the keys whose workload uses one of these models.
+
+    Workloads that promise only a weaker guarantee, such as eventual consistency, are left out.
+    """
     selected: OperationsByObject = {}
     for (workload_name, key), operations in objects.items():
         workload = WORKLOADS[workload_name]
@@ -224,7 +227,7 @@ def _evaluate_validity(objects: OperationsByObject) -> ConsensusProperty:
                 violation = f"{key} was read as {invented_values[0]!r}, which nobody had written"
     return _build_property_result(
         "validity",
-        "only what a client has asked for is decided",
+        "only values that a client has proposed are decided",
         checked_count=read_count,
         violation=violation,
         summary=f"{format_count(read_count, 'read')} of values that clients wrote",
@@ -233,7 +236,7 @@ def _evaluate_validity(objects: OperationsByObject) -> ConsensusProperty:
 
 def _evaluate_termination(log: RunLog, operations: Sequence[PairedOperation]) -> ConsensusProperty:
     """Checks that every node responds after the last fault. A redirect of a final read counts as a response."""
-    name, description = "termination", "once the faults are over, every node answers"
+    name, description = "termination", "once the faults are over, every node responds"
     # A deterministic cluster checks invariants during the run, and stops at the first violation.
     if log.capabilities.is_deterministic and log.findings_of_checks(Check.INVARIANT):
         return ConsensusProperty(name, description, holds=None, evidence="the run ended when a node broke a rule")
@@ -254,11 +257,11 @@ def _evaluate_termination(log: RunLog, operations: Sequence[PairedOperation]) ->
         silent_nodes = contacted_nodes - first_response_ns.keys()
     violation = None
     if silent_nodes:
-        violation = f"{', '.join(sorted(silent_nodes))} did not answer after the last fault"
+        violation = f"{', '.join(sorted(silent_nodes))} did not respond after the last fault"
 
     delay_seconds = (max(first_response_ns.values(), default=healed_ns) - healed_ns) / SECOND
     timeouts = delay_seconds / (ELECTION_TIMEOUT_SECONDS * log.plan.time_scale)
-    summary = f"all answered within {delay_seconds:.2f} s of the last fault, {timeouts:.1f} election timeouts"
+    summary = f"all responded within {delay_seconds:.2f} s of the last fault, {timeouts:.1f} election timeouts"
     redirecting_nodes = [node for node in log.plan.node_ids if node not in {*first_response_ns, *log.refused_starts}]
     if log.final_read_count and redirecting_nodes:
         summary += f"; {join_with_and(redirecting_nodes)} sent clients to other nodes"
@@ -306,7 +309,7 @@ def _find_minority_periods(log: RunLog) -> Iterator[tuple[int, int, frozenset[st
     """
     if not log.baseline_end_ns or any(fault.family == MEMBERS.name for fault in log.schedule):
         return
-    # Unless the cluster installs faults instantly, a partition is certain only once probes have confirmed it.
+    # On a real cluster, a partition is certain only from the time at which connectivity checks have confirmed it.
     start_phase = FaultPhase.INSTALLED if log.capabilities.installs_faults_instantly else FaultPhase.TOOK_EFFECT
     for fault in log.schedule:
         if fault.family != PARTITION.name or fault.kind not in SYMMETRIC_PARTITION_KINDS:

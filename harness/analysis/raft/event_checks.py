@@ -62,7 +62,7 @@ def _check_recovered_log(cluster: ReplayedCluster, node: ReplayedNode, event: Ev
 
 
 def _forget_replaced_node(cluster: ReplayedCluster, node: ReplayedNode, _event: EventLine) -> None:
-    """Resets a node that has left the cluster and got an empty disk, because its earlier state no longer binds it."""
+    """Forgets a node that has left the cluster and got an empty disk, because it returns as a new member."""
     cluster.nodes[node.id] = ReplayedNode(node.id)
 
 
@@ -132,7 +132,7 @@ def _check_leader_completeness(cluster: ReplayedCluster, leader: ReplayedNode, e
             f" in earlier terms {committed_index} was committed",
         )
         return
-    # Digests are chained, so the newest prefix that can be compared with a reported commit decides for all older ones.
+    # A digest covers the whole log up to its index, so only the newest prefix with a known commit has to be compared.
     for prefix in reversed(leader.log_prefixes):
         if prefix.index > committed_index:
             continue

@@ -17,8 +17,8 @@ from pathlib import Path
 import msgspec
 
 UNKNOWN = -1
-# A node writes "events-late" when its event pipe is almost full, and "events-whole" when it has caught up. Each new
-# process writes "ready".
+# A node logs "events-late" when its event pipe is almost full, and "events-whole" when it has caught up.
+# Each new process of a node logs "ready".
 BUFFERING_EVENT_KINDS = frozenset({"events-late", "events-whole", "ready"})
 
 EventSource = Path | bytes

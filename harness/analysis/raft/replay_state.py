@@ -34,7 +34,7 @@ class RaftEventMarker(msgspec.Struct, frozen=True):
 
 
 class LogPrefix(msgspec.Struct, frozen=True):
-    """Identifies a log up to an index by its chained digest."""
+    """Identifies the first entries of a log, up to an index, by a hash of all of them."""
 
     index: int
     digest: str

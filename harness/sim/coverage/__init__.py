@@ -1,1 +1,1 @@
-"""Records which coverage probes and abstract states simulated runs have reached."""
+"""Measures which rare situations and which cluster states the simulated runs have reached."""

@@ -1,7 +1,10 @@
-"""Counts how often simulated runs hit each coverage probe, and which abstract states they reached.
+"""Counts how often simulated runs reach each rare situation, and how many different cluster states they reach.
 
-A search says nothing about a situation that it never reached, so the probes without any hit are part of its result.
-Counting has no effect on a run. `probes.py` detects the hits, and `state_hash.py` defines the abstract states.
+Each situation, such as "a leader crashes", has a named counter that is called a coverage probe. Passing runs say
+nothing about a situation that they never reached, so the probes without any hit are reported too.
+
+Counting has no effect on a run. `probes.py` detects the hits. `state_hash.py` defines which states count as different
+(the "abstract states").
 """
 
 from __future__ import annotations
@@ -12,8 +15,8 @@ import msgspec
 
 from splitbrain.harness.sim.coverage.state_hash import HASH_MODULUS
 
-# This multiplier combines two state hashes into the hash of a transition. It differs from the base of the state hash,
-# because with the same base the node codes of the two states would be added together.
+# A state transition is hashed by combining the hashes of its two states with this multiplier.
+# The multiplier must differ from `HASH_BASE`, or else the encoded nodes of the two states would simply add up.
 TRANSITION_HASH_MULTIPLIER = 998_244_353
 
 # Maps the name of each coverage probe to its description, in the order of the printed coverage table.
@@ -39,8 +42,8 @@ COVERAGE_PROBES: dict[str, str] = {
     # These probes cover leaders and the ways in which they lose their leadership.
     "two-leaders": "a leader is elected while an earlier one still leads elsewhere",
     "leader-deposed-by-term": "a leader sees a higher term and becomes a follower",
-    "leader-lost-quorum": "a leader resigns because no majority answers it",
-    "leader-slow-disk": "a leader resigns because its own disk does not answer",
+    "leader-lost-quorum": "a leader resigns because no majority responds to it",
+    "leader-slow-disk": "a leader resigns because its disk does not respond",
     "leader-ends-without-commit": "a leader loses its leadership before its first entry is committed",
     "leader-crashes": "the process of a leader dies",
     "leader-paused": "a leader is paused and continues later",
@@ -136,9 +139,9 @@ COVERAGE_PROBES: dict[str, str] = {
     "patience-over": "an attempt of a client times out",
     "session-expired": "a client finds that its session has expired",
     "many-attempts": "an operation takes more than three attempts",
-    "answered-in-the-end": "an operation with an unknown outcome is answered on a later attempt",
-    "never-answered": "an operation ends without an answer",
-    "repeat-committed": "a command is committed a second time and answered from the session table",
+    "answered-in-the-end": "an operation with an unknown outcome gets a response on a later attempt",
+    "never-answered": "an operation ends without a response",
+    "repeat-committed": "a command is committed a second time and gets its result from the session table",
     "sequence-passed": "a command is committed after a later one of its session",
     "follower-read": "a follower gets the index for a read from its leader",
     "follower-read-refused": "a follower is refused the index for a read",
@@ -229,7 +232,7 @@ def coverage_rows(coverage: Coverage) -> list[ProbeCoverageRow]:
 
 
 class CoverageCounter:
-    """Adds the probe hits and abstract states of one run to a `Coverage` while the run is in progress."""
+    """Adds the situations and cluster states that one run reaches to a `Coverage`, while the run is in progress."""
 
     __slots__ = ("_coverage", "_current_state", "_probes_hit")
 
@@ -248,7 +251,7 @@ class CoverageCounter:
         coverage.hits_by_probe[probe] = coverage.hits_by_probe.get(probe, 0) + 1
 
     def record_state(self, state: int) -> None:
-        """Records the cluster's current abstract state, and the transition to it if the state has changed."""
+        """Records the hash of the cluster's current state, and the transition to that state if it has changed."""
         previous_state = self._current_state
         if state == previous_state:
             return

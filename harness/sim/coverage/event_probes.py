@@ -24,7 +24,10 @@ CHANGE_REJECTIONS_WITH_OWN_PROBE = ("not-caught-up", "leader-changed", "term-not
 
 
 def probe_new_commit(cluster: TrackedCluster, core: Core, index: int) -> None:
-    """Probes entries that this node is the first to commit. It has applied at least some of them in the same step."""
+    """Counts coverage hits for log entries that this node is the first to commit.
+
+    The node has already applied at least some of these entries in the same step.
+    """
     log, sessions = core.log, core.state.sessions
     index = min(index, log.last_index)
     if cluster.running_count == cluster.quorum_size < len(cluster.hosts):
@@ -92,7 +95,7 @@ def _probe_log_truncation(cluster: TrackedCluster, node: TrackedNode, fields: Ev
     cluster.record_hit("log-cut")
     if last - first + 1 >= MIN_DEEP_TRUNCATION_ENTRIES:
         cluster.record_hit("log-cut-deep")
-    # The truncation's own persist is always unsynced at this point, so only a second one means an earlier write.
+    # One unsynced write is always the truncation itself. A second one means that an earlier write is still syncing.
     if len(core.unsynced) > 1:
         cluster.record_hit("cut-while-syncing")
     for (index, _term), replicas in cluster.old_term_replicas.items():

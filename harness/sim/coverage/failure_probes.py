@@ -27,7 +27,10 @@ PROBES_BY_CLIENT_ERROR = {
 
 
 def probe_node_crash(cluster: TrackedCluster, node: TrackedNode) -> None:
-    """Probes a process that has just died, before the host has discarded its memory."""
+    """Counts coverage hits for the situation in which a node has just crashed, such as "while it was the leader".
+
+    This must run before the host discards the memory of the process.
+    """
     record_hit, host = cluster.record_hit, node.host
     core, disk = host.core, host.disk
     node.term_at_crash = core.term
@@ -83,7 +86,7 @@ def probe_node_restart(cluster: TrackedCluster, node: TrackedNode, recovered: Re
 
 
 def probe_partition_shape(cluster: TrackedCluster) -> None:
-    """Probes which nodes can still reach a majority in both directions after links were blocked."""
+    """Counts coverage hits for a new partition, depending on which nodes still have two-way links to a majority."""
     peers = cluster.network.peers
     is_open = {
         (source, to): not (link.partition_count or link.clog_count)
@@ -104,7 +107,7 @@ def probe_partition_shape(cluster: TrackedCluster) -> None:
 
 
 def probe_client_attempts(cluster: TrackedCluster, attempts: Sequence[OperationAttempt]) -> None:
-    """Probes the errors and retries of one completed operation."""
+    """Counts coverage hits for the errors and retries of one completed client operation."""
     is_outcome_unknown = False
     for attempt in attempts:
         if not attempt.error:

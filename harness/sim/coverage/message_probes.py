@@ -31,7 +31,10 @@ from splitbrain.raftnode.replica import CANDIDATE, LEADER, PRE_CANDIDATE, Core
 
 
 def probe_append_sender(cluster: TrackedCluster, node: TrackedNode, core: Core, message: AppendEntries) -> None:
-    """Classifies the sender of the first AppendEntries of a new term, or of the first one after any restart."""
+    """Counts a coverage hit if an AppendEntries comes from an old term, or from a process that has died since.
+
+    This runs for the first AppendEntries of each term, and for the first one after any node has restarted.
+    """
     if message.term < core.term:
         cluster.record_hit("append-of-old-term")
     elif 0 < message.round < cluster.first_rounds[message.leader]:
@@ -53,7 +56,7 @@ def probe_appended_entries(cluster: TrackedCluster, core: Core, message: AppendE
 
 
 def probe_non_append_message(cluster: TrackedCluster, core: Core, message: Message) -> None:
-    """Probes any message other than AppendEntries and AppendReply."""
+    """Counts coverage hits for an arriving Raft message other than AppendEntries and AppendReply."""
     if type(message) is RequestVote:
         if message.term < core.term and not message.pre:
             cluster.record_hit("candidacy-of-old-term")
@@ -86,7 +89,7 @@ def probe_non_append_message(cluster: TrackedCluster, core: Core, message: Messa
 
 
 def probe_unusual_append_reply(cluster: TrackedCluster, core: Core, reply: AppendReply) -> None:
-    """Probes a reply that is a rejection, is stale, or reaches a leader before its first commit."""
+    """Counts coverage hits for an AppendReply that rejects, is stale, or arrives before the leader's first commit."""
     if reply.term < core.term or (reply.term == core.term and core.role != LEADER):
         cluster.record_hit("reply-to-old-leadership")
         if 0 < reply.round < cluster.first_rounds[core.id]:

@@ -1,7 +1,7 @@
-"""Connects the coverage probes to a simulated cluster and its hosts.
+"""Attaches the coverage probes, which count rare situations, to a simulated cluster and its hosts.
 
-Probes only observe, so a run takes the same course with and without them. Each message costs a few comparisons. The
-abstract state is hashed again only when a role, a term, the set of running nodes, or a partition changes.
+Probes only observe, so a run behaves the same with and without them. Each message costs a few comparisons. The
+cluster's state is hashed again only when a role, a term, the set of running nodes, or a partition changes.
 """
 
 from __future__ import annotations
@@ -25,7 +25,8 @@ from splitbrain.raftnode.replica import FOLLOWER, LEADER, LIFE
 from splitbrain.raftnode.storage import Recovered
 
 MIN_LARGE_CLUSTER_NODES = 7
-# The abstract state is hashed again after these fault types. Crashes and restarts trigger that through the host.
+# These fault types change which nodes can communicate, so the cluster's state is hashed again after them.
+# Crashes and restarts are not listed, because the host reports those itself.
 STATE_CHANGING_FAULT_TYPES = ("partition", "clog", "pause")
 
 
@@ -41,14 +42,17 @@ class NodeProbes:
     wants_next_step: bool = False
 
     def on_arrival(self, event: Arrived) -> None:
-        """Probes messages and requests before the core handles them. The most frequent messages get the least work."""
+        """Counts coverage hits for arriving messages and requests, before the node handles them.
+
+        For speed, the most frequent messages get the fewest checks.
+        """
         core, cluster, node = self.host.core, self.cluster, self.node
         for message in event.messages:
             if type(message) is AppendEntries:
                 if message.term != node.append_term:
                     message_probes.probe_append_sender(cluster, node, core, message)
                 elif message.commit < node.append_commit or 0 < message.round < node.append_round:
-                    # A leader's rounds and commit index never fall, so a later message must have overtaken this one.
+                    # A leader's heartbeat counter and commit index never fall, so this message was overtaken.
                     cluster.record_hit("append-overtaken")
                 else:
                     node.append_commit = message.commit

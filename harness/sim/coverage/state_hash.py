@@ -12,8 +12,8 @@ from collections.abc import Iterable
 from splitbrain.harness.sim.env.host import SimulatedHost
 from splitbrain.raftnode.replica import CANDIDATE, FOLLOWER, LEADER, PRE_CANDIDATE
 
-# Each node is encoded in 13 bits. From the highest bit down, these are its role (0 if it is down), three lags of two
-# bits each, and four flags. A lag is 0, 1 or 2, where 2 stands for any larger distance from the most advanced node.
+# Each node is encoded in 13 bits: from the highest bit down, its role (0 if it is down), three lags and four flags.
+# A lag takes two bits, and says how far the node is behind the most advanced node: 0, 1, or 2 for "2 or more".
 ROLE_BITS = {FOLLOWER: 1 << 10, PRE_CANDIDATE: 2 << 10, CANDIDATE: 3 << 10, LEADER: 4 << 10}
 TERM_LAG_SHIFT = 8
 LAST_TERM_LAG_SHIFT = 6
@@ -23,7 +23,8 @@ HAS_COMMITTED_ENTRIES_FLAG = 4
 IS_PAUSED_FLAG = 2
 HAS_UNSYNCED_ENTRIES_FLAG = 1
 
-# The sorted node codes are combined by a polynomial hash. A collision is unlikely even among a million states.
+# The nodes' 13-bit encodings are sorted, and then combined by a polynomial hash with the following constants.
+# A hash collision is unlikely even among a million different states.
 HASH_BASE = 1_000_000_007
 HASH_MODULUS = (1 << 61) - 1
 

@@ -53,7 +53,7 @@ def _post_admin_request(
             on_success(msgspec.json.decode(response.body))
 
     ctx.admin_request_count += 1
-    # Admin requests have negative tokens, so that they cannot collide with the tokens of client requests.
+    # Admin requests get negative request ids (tokens), so that they cannot collide with the ids of client requests.
     token = -ctx.admin_request_count
     pending = PendingClientRequest(token, ctx.network.responses[host.id][host.id], handle_admin_response)
     host.receive_request(Call("POST", path, msgspec.json.encode(body)), pending)

@@ -11,10 +11,10 @@ from splitbrain.raftnode.replica import NEVER
 
 
 class SimulatedClock:
-    """Runs at its own rate, and can jump ahead or freeze. It never goes back, just like a real monotonic clock.
+    """A host's monotonic clock, which runs at its own rate and can jump ahead or freeze, but never goes back.
 
-    Backward jumps were tried. After one, a leader notices too late that its disk hangs, and that cannot happen to a
-    real node.
+    Backward jumps are left out on purpose. After such a jump, a leader would notice too late that its disk hangs. That
+    would be a false alarm, because the monotonic clock of a real node cannot go back.
     """
 
     __slots__ = ("_anchor_global_ns", "_anchor_local_ns", "_base_rate", "_rate", "_skewed_rates", "scheduler")
@@ -26,7 +26,7 @@ class SimulatedClock:
         self._rate = self._base_rate
         # Each active clock fault adds one rate to this list, and the newest rate applies.
         self._skewed_rates: list[int] = []
-        # The anchor is the last instant at which the clock changed its rate or jumped.
+        # Local time is computed from an anchor point: the last instant at which the clock changed its rate or jumped.
         self._anchor_global_ns = 0
         self._anchor_local_ns = 0
 

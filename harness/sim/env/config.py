@@ -1,7 +1,7 @@
-"""Defines the conditions of a simulated run: how nodes, network, disks and clocks behave when no fault is active.
+"""Defines the parameters of the simulated network, disks, clocks and nodes, which apply even without any fault.
 
-Every number is an input, so that a seed can draw it and the shrinker can reset it to its default. All times are in
-nanoseconds. The field names are keys of stored scenarios, which is why they carry no unit.
+Every number is an input, so that it can be chosen at random for each seed, and reset to its default when a failure is
+minimized. All times are in nanoseconds. The field names carry no unit, because they are keys of stored scenarios.
 """
 
 from __future__ import annotations
@@ -69,7 +69,7 @@ class HostConditions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Conditions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Describes everything about a simulated run except its operations and its faults.
+    """Holds the environment parameters of a simulated run: its Raft settings, network, disks and hosts.
 
     Attributes:
         founders: The number of nodes in the initial configuration; the others wait to be added. 0 means all nodes.
@@ -89,7 +89,7 @@ class Conditions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     lost_disks: int = 0
 
     def limits_for_node(self, node_index: int) -> tuple[Limits, ...]:
-        """Returns the limits that a node cycles through, one for each start of its process."""
+        """Returns the sets of Raft settings for one node, which takes the next set at each restart."""
         if not self.own_limits:
             return (self.limits,)
         if self.by_turns:

@@ -25,7 +25,8 @@ from splitbrain.raftnode.storage import is_segment, is_snapshot
 # A simulated node reconnects with the same exponential backoff as a real one (`raftnode/peers.py`).
 MIN_RECONNECT_DELAY_NS = 20 * MILLISECOND
 MAX_RECONNECT_DELAY_NS = 200 * MILLISECOND
-# Few recoveries make more disk operations than this, so a crash point below it can hit any part of a recovery.
+# A node that is killed during its recovery dies after a random number of disk operations below this limit.
+# Few recoveries need more disk operations, so the kill can hit any part of a recovery.
 MAX_RECOVERY_DISK_OPERATIONS = 20
 
 
@@ -64,7 +65,7 @@ class SimulatedFaultContext:
     builds: Mapping[str, tuple[Sequence[Build], Sequence[Build]]] = field(default_factory=dict)
 
     def links_for_edges(self, edges: Sequence[Edge], *, clients_only: bool = False) -> list[SimulatedLink]:
-        """Returns the links along these edges. With `clients_only`, the links for Raft messages are left out."""
+        """Returns the links for these (source, destination) pairs. `clients_only` omits the links for Raft messages."""
         links: list[SimulatedLink] = []
         for source, to in edges:
             peer_link, *client_links = self.network.links_between(source, to)
@@ -97,7 +98,7 @@ class SimulatedFault:
 
 
 def break_peer_connection(ctx: SimulatedFaultContext, source: str, to: str) -> None:
-    """Notifies `source` that its connection to `to` is broken. A stream also loses its messages and reconnects."""
+    """Notifies `source` that its connection to `to` is broken. A TCP-like link also drops messages and reconnects."""
     link = ctx.network.peers[source][to]
     if link.is_disconnected:
         return

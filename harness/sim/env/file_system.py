@@ -52,8 +52,8 @@ class PowerCutDamage:
 
     survived: int = 0
     vanished: int = 0
-    zero_filled: int = 0  # For these writes, the file's new length survived but the data did not.
-    torn: int = 0  # For these writes, only some sectors survived.
+    zero_filled: int = 0  # Counts the writes after which the file's new length survived, but the data did not.
+    torn: int = 0  # Counts the writes of which only some sectors survived.
     lost_names: int = 0  # Counts the creations, renames and removals that vanished.
 
 
@@ -294,8 +294,9 @@ class SimulatedFiles:
     def settled_size(self, path: str) -> int:
         """Returns the size that a file had before the last sync that made it longer.
 
-        The write-ahead log writes one record between two syncs, so a complete record follows every byte below this
-        size. Corruption of those bytes therefore cannot be mistaken for a torn write.
+        For the write-ahead log, this is where the last record starts, because the log writes one record between two
+        syncs. Corruption in the last record looks like a torn write. Corruption below this size does not, so the node
+        must detect it.
         """
         return self._find_file(path).settled_size
 

@@ -3,8 +3,8 @@
 The host follows the same rules as the real server (`raftnode/server.py`):
 
 - One iteration of the event loop handles all inputs that arrived while the CPU was busy.
-- A Send or Reply leaves only when the persist named by its `after` field is durable.
-- The disk handles all queued persists with one write and one sync.
+- A message or response leaves only when the disk write (`Persist`) named by its `after` field is durable.
+- The disk handles all queued `Persist` requests with one write and one sync.
 - A failed sync stops the node.
 
 Storage, recovery and request parsing are the node's own code.
@@ -68,7 +68,7 @@ class StepObserver:
         """Runs after a step of the Raft core, before any of its effects is carried out."""
 
     def on_durable(self, host: SimulatedHost, batch: Sequence[Persist]) -> None:
-        """Runs when these persists have become durable, before the messages that wait for them are sent."""
+        """Runs when these disk writes have become durable, before the messages that wait for them are sent."""
 
     def on_send(self, host: SimulatedHost, effects: Sequence[Send | Reply]) -> None:
         """Runs just before these messages and client responses leave the node."""
@@ -134,7 +134,10 @@ class HostListener(Protocol):
 
 @dataclass(slots=True)
 class SimulatedFailpoint:
-    """Describes an armed failpoint. Points and actions have the names that `raftnode/bodies.py` defines."""
+    """Describes a pending fault that fires when the node reaches a named point in its code (a failpoint).
+
+    `raftnode/bodies.py` defines the names of the points and of the actions.
+    """
 
     point: str
     hits_left: int
@@ -435,7 +438,7 @@ def _process_all_inputs(host: SimulatedHost, local_now_ns: int) -> None:
     The process may die in any of these steps. Its input queues are then empty, so the remaining steps do nothing.
     """
     host.has_other_inputs = False
-    # A request can only be overdue after the host's timer has fired, which resets `timer_local_ns` to NEVER.
+    # Look for expired requests only if the host's timer has fired, which resets `timer_local_ns` to NEVER.
     if host.timer_local_ns == NEVER:
         _call_node_code(host, host.pending_requests.expire_requests, local_now_ns)
     if host.disk.last_durable_persist > host.persisted:
@@ -530,7 +533,7 @@ def _attach_snapshot_chunk(host: SimulatedHost, message: InstallSnapshot) -> Ins
 
 
 def _send_deferred_effects(host: SimulatedHost) -> None:
-    """Sends the messages and responses whose persists have become durable."""
+    """Sends the messages and responses that were waiting for disk writes which are now durable."""
     deferred = host.deferred_effects
     for persist_number in sorted([number for number in deferred if number <= host.persisted]):
         _send_effects(host, deferred.pop(persist_number))
@@ -572,7 +575,7 @@ def _finish_disk_write(host: SimulatedHost, epoch: int) -> None:
 
 
 def _try_fire_failpoint(host: SimulatedHost, reached_points: Sequence[str]) -> bool:
-    """Counts a hit if the armed failpoint is among these points. Returns whether it fired and stopped the process."""
+    """Counts down the pending failpoint if the node is at it. Returns whether it fired and stopped the process."""
     failpoint = host.failpoint
     if failpoint is None or failpoint.point not in reached_points:
         return False

@@ -12,9 +12,9 @@ acknowledged. Between two nodes, the connection breaks when a message has waited
 (`raftnode/peers.py`), and the buffered messages are lost. The sender then reconnects with the backoff of a real node,
 and all messages that it sends before it succeeds are lost.
 
-A clogged link buffers all messages and delivers them at once after the heal, like a middlebox that has already
-acknowledged them. A partition with the parameter `hold` does the same. Such old messages are the best way to expose a
-node that acts on outdated information.
+A stalled link (the fault `clog`) buffers all messages and delivers them at once after the heal, like a middlebox that
+has already acknowledged them. A partition with the parameter `hold` does the same. Such old messages are the best way
+to expose a node that acts on outdated information.
 """
 
 from __future__ import annotations
@@ -38,7 +38,10 @@ RETRANSMISSION_DELAY_NS = 200 * MILLISECOND
 
 
 def _raise_unseeded_error() -> float:
-    """Stands in for a link's random stream until its first message, because many links are never used."""
+    """Raises an error. This is a placeholder for a link's random number generator, which is created on first use.
+
+    Creating the generators lazily saves time, because many links never carry a message.
+    """
     raise AssertionError("a link must be seeded before it draws a random number")
 
 
@@ -63,7 +66,7 @@ class SimulatedLink:
         self.clog_count = 0
         self.held_messages: list[tuple[DeliveryCallback, Any]] = []
         self.is_disconnected = False
-        # Links of clients have no timeout callback, because clients wait until their request times out.
+        # Only links between nodes have a connection timeout. A client instead waits until its request times out.
         self.on_connection_timeout: Callable[[], None] | None = None
         self._connection_deadline_ns = 0  # This deadline is 0 while no connection timeout is scheduled.
 
@@ -104,19 +107,19 @@ class SimulatedLink:
         self.send = self._choose_mode_and_send
 
     def set_connected(self, *, connected: bool) -> None:
-        """Marks a stream's connection as established or broken. A broken connection drops all messages."""
+        """Marks the connection of a TCP-like link as established or broken. A broken connection drops all messages."""
         self.is_disconnected = not connected
         self.adjust_impairments()
 
     def reset_connection(self) -> None:
-        """Breaks the connection. A stream loses all messages that are in flight or buffered."""
+        """Breaks the connection. A TCP-like link loses all messages that are in flight or buffered."""
         self._last_arrival_ns = 0
         if self.is_stream:
             self.lost_count += self._scheduler.cancel_events_of(self)
             self.drop_held_messages()
 
     def drop_held_messages(self) -> None:
-        """Discards the send buffer of a stream, as happens when the sender's machine loses power."""
+        """Discards the send buffer of a TCP-like link, as happens when the sender's machine loses power."""
         if self.is_stream:
             self.held_messages.clear()
             self._connection_deadline_ns = 0
@@ -150,7 +153,10 @@ class SimulatedLink:
         self.lost_count += 1
 
     def _block_message(self, deliver: DeliveryCallback, payload: Any) -> None:
-        """Buffers or drops a message on a partitioned or clogged link, and starts a stream's connection timeout."""
+        """Buffers or drops a message that cannot be delivered, because the link is partitioned or stalled.
+
+        On a partitioned TCP-like link between nodes, this also starts the connection timeout.
+        """
         if self.clog_count or self.is_stream:
             self.held_messages.append((deliver, payload))
         can_time_out = self.is_stream and not self.clog_count and self.on_connection_timeout is not None
@@ -185,8 +191,8 @@ class SimulatedLink:
             delay_ns += random() * self.jitter_ns
         arrival_ns = scheduler.now_ns + int(delay_ns) + self.delay_ns + retransmission_ns
         if self.is_stream:
-            # A late message delays all later messages of the stream. Its delay is capped, because a real connection
-            # that stalled for longer would time out instead of continuing.
+            # On a TCP-like link, a late message delays all later messages too.
+            # The delay is capped, because a real connection that stalled for longer would time out.
             if arrival_ns > scheduler.now_ns + CONNECTION_TIMEOUT_NS:
                 arrival_ns = scheduler.now_ns + CONNECTION_TIMEOUT_NS
             if arrival_ns <= self._last_arrival_ns:
@@ -202,7 +208,7 @@ class SimulatedLink:
             self.impaired_path_count += 1
             self.disturbed_count += 1
             if self.is_stream:
-                # TCP retransmits a lost packet, so on a stream the message and all later ones are only delayed.
+                # TCP retransmits a lost packet, so on a TCP-like link the message and all later ones are only delayed.
                 self._send_with_extra_delay(deliver, payload, RETRANSMISSION_DELAY_NS)
             return
         self._send_with_extra_delay(deliver, payload)
@@ -227,7 +233,7 @@ class SimulatedNetwork:
             source: {to: SimulatedLink(scheduler, f"{source}/{to}", conditions) for to in node_ids if to != source}
             for source in node_ids
         }
-        # Client links are always streams, because HTTP never delivers a request twice.
+        # Client links always behave like TCP, because HTTP never delivers a request twice.
         http_conditions = msgspec.structs.replace(conditions, stream=True)
         self.requests = {
             source: {to: SimulatedLink(scheduler, f"client/{source}/{to}", http_conditions) for to in node_ids}

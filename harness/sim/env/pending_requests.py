@@ -1,6 +1,6 @@
 """Tracks the client requests that wait for a response at a simulated host.
 
-Requests are parsed by the node's own HTTP API code, and responses come from the node's own table of answers.
+The same code as on a real node parses the requests and builds the HTTP responses.
 """
 
 from __future__ import annotations
@@ -22,7 +22,8 @@ class PendingClientRequest:
         self.response_link = response_link
         self.on_response = on_response
         self.parsed_request: Asked
-        self.deadline_ns: int  # At this local time, the node responds that the outcome is unknown.
+        # When the host's clock reaches this time, the node responds that the request's outcome is unknown.
+        self.deadline_ns: int
 
     def send_response(self, response: HttpAnswer | None) -> None:
         """Sends `(token, response)` to the client. A response of None means that the connection broke."""
@@ -37,7 +38,8 @@ class PendingRequestTable:
     def __init__(self, answers: Answers, timeout_ns: int) -> None:
         self._answers = answers
         self._timeout_ns = timeout_ns
-        self.by_token: dict[int, PendingClientRequest] = {}  # The oldest request comes first.
+        # Holds the pending requests by their ids, with the oldest first.
+        self.by_token: dict[int, PendingClientRequest] = {}
         self.new_requests: list[Request] = []
         self.abandoned_tokens: list[int] = []
 

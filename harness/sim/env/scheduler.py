@@ -28,8 +28,8 @@ MAX_BUFFERED_HASH_INPUTS = 20_000
 class SimulationScheduler:
     """Holds the virtual clock and the heap of future events.
 
-    A different `salt` gives different delays, disks, clocks and timeouts for the same seed. The operations and the
-    faults of a run are drawn elsewhere, so the salt does not change them.
+    `salt` is a second seed that affects only the environment: message delays, disks, clocks and timeouts. The
+    operations and the faults of a run depend on `seed` alone. So the same test can be repeated with different timing.
     """
 
     __slots__ = ("_hash", "_hash_inputs", "_seed", "event_count", "heap", "now_ns", "sequence_numbers")
@@ -38,8 +38,8 @@ class SimulationScheduler:
         self._seed = f"{seed}~{salt}" if salt else f"{seed}"
         self.now_ns = 0
         self.event_count = 0
-        # Each heap item is (time, sequence number, callback, first argument, second argument). The heap is public
-        # because network links push their deliveries directly, which saves one call for each message.
+        # Each heap item is (time, sequence number, callback, first argument, second argument).
+        # The heap is public so that network links can push to it directly, which saves one call for each message.
         self.heap: list[tuple[int, int, EventCallback, Any, Any]] = []
         self.sequence_numbers = count()
         self._hash = blake2b(digest_size=8)
@@ -63,7 +63,10 @@ class SimulationScheduler:
         return Random(f"{self._seed}/{stream_name}")  # noqa: S311 - a simulation needs no cryptographic randomness
 
     def draw_once(self, stream_name: str) -> float:
-        """Returns a single random number in [0, 1) for this name, seven times faster than seeding a whole stream."""
+        """Returns one random number in [0, 1), derived from the seed and the name.
+
+        This is seven times faster than creating a random number generator for a single draw.
+        """
         digest = blake2b(f"{self._seed}/{stream_name}".encode(), digest_size=8).digest()
         return (int.from_bytes(digest, "big") >> 11) / (1 << 53)
 

@@ -49,14 +49,16 @@ class SimulatedStorage:
         self.queued_persists: list[Persist] = []
         self.syncing_batch: list[Persist] = []
         self.is_busy = False
-        self.snapshot_writes: list[SaveSnapshot | KeepSnapshot] = []  # Only the first write can be in progress.
+        # Holds the queued snapshot writes. Only the first of them can be in progress.
+        self.snapshot_writes: list[SaveSnapshot | KeepSnapshot] = []
         self._snapshot_steps: Iterator[SnapshotReady | SnapshotSpoilt | None] | None = None
-        self._snapshot_result: SnapshotReady | SnapshotSpoilt | None = None  # The last step of a write sets this.
+        # The result of a snapshot write is stored here when the last step of that write has run.
+        self._snapshot_result: SnapshotReady | SnapshotSpoilt | None = None
         self.events_for_core: list[SnapshotReady | SnapshotSpoilt | SnapshotWanted] = []
         self.last_durable_persist = 0
 
     def replace_with_empty_disk(self) -> None:
-        """Swaps in an empty file system with a different incarnation. The node's process must be down."""
+        """Replaces the disk with an empty one, whose data directory gets a new id. The node's process must be down."""
         self.files = SimulatedFiles(self._conditions.sector)
         if self.incarnation:
             self.incarnation ^= 1
@@ -98,7 +100,7 @@ class SimulatedStorage:
         return bool(self.queued_persists) and (self._snapshot_steps is None or self._snapshot_result is None)
 
     def start_write(self) -> int:
-        """Starts to write all queued persists or the next snapshot step, and returns the duration in nanoseconds.
+        """Starts to write all queued log changes or the next part of a snapshot, and returns the duration in ns.
 
         Raises:
             OSError: The disk has failed, and the node must stop.
@@ -124,7 +126,7 @@ class SimulatedStorage:
         return int(duration_ns) + self.extra_latency_ns
 
     def finish_write(self) -> list[Persist]:
-        """Makes the write in progress durable. Returns its persists, or an empty list for a snapshot step."""
+        """Makes the write in progress durable. Returns its `Persist` requests, or an empty list for a snapshot."""
         self.files.complete_sync()
         self.is_busy = False
         batch, self.syncing_batch = self.syncing_batch, []

@@ -76,7 +76,7 @@ def check_client_response(cluster: ClusterShadow, node: NodeShadow, reply: Reply
         return
     command = node.pending_commands.pop(token, None)
     if command is None:
-        return  # The request was a read that may be stale, or its client has disconnected.
+        return  # No check applies: the request was a read that is allowed to be stale, or its client has disconnected.
     request, index, term = command
     if type(request.ask) is Change:
         if type(outcome) is Answer:
@@ -99,7 +99,7 @@ def _check_command_result(
         message = f"answers {request.ask} with {answer} although no entry of it is committed"
         raise_violation("exactly-once", node, message)
     entry = cluster.entries[index]
-    # The node itself assigns the identity of a Register entry, so the request has none to compare with.
+    # A `Register` command opens a client session, so its request has no session id yet that could be compared.
     identity = None if type(entry.command) is Register else entry.identity
     if entry.term != term or entry.command != request.ask or identity != request.identity:
         cause = UNKNOWN_CAUSE

@@ -69,10 +69,10 @@ def _check_newest_leader_has_commit(cluster: ClusterShadow, committer: NodeShado
 
 
 def _check_commit_quorum(cluster: ClusterShadow, leader: NodeShadow, index: int) -> None:
-    """Checks that a quorum stores the committed entry, and that each newly committed configuration has its quorum."""
+    """Checks that a quorum stores the committed entry, and likewise each membership change that it commits."""
     holders = cluster.find_nodes_storing(index, leader.digests[index])
-    # A commit can make the leader append the next configuration in the same step. The quorum may therefore come from
-    # the configuration before the step or from the one after it.
+    # A commit can make the leader append the next membership change in the same step.
+    # So the quorum may come from the membership before the step or from the one after it.
     previous_configuration = leader.configuration_before_step[1]
     current_groups, previous_groups = voter_groups(leader.configuration), voter_groups(previous_configuration)
     if is_quorum(current_groups, holders):
@@ -174,7 +174,7 @@ def _check_new_match_index(cluster: ClusterShadow, leader: NodeShadow, peer: str
 
 
 def check_leader_disk_timeout(leader: NodeShadow) -> None:
-    """Checks that a node does not stay leader after its oldest persist has been pending for too long (thesis 6.2)."""
+    """Checks that a leader steps down if one of its disk writes has been pending for too long (Raft thesis 6.2)."""
     timeout_ns = leader.core.limits.check_quorum
     number, issued_ns = next(iter(leader.persist_issued_ns.items()))
     waited_ns = leader.host.clock.now() - issued_ns

@@ -18,7 +18,7 @@ from splitbrain.raftnode.storage import Recovered
 
 
 def record_durable_persists(cluster: ClusterShadow, node: NodeShadow, batch: Sequence[Persist]) -> None:
-    """Applies persists that have become durable to the shadow of the node's disk."""
+    """Updates the checker's copy of the node's disk with the writes that have just become durable."""
     for persist in batch:
         number, first = persist.number, persist.first
         expected_number = node.durable_persist + 1
@@ -53,11 +53,11 @@ def record_durable_vote(node: NodeShadow, term: int, vote: str) -> None:
 
 
 def check_sent_message(cluster: ClusterShadow, node: NodeShadow, effect: Send) -> None:
-    """Checks that the sender's disk backs a Raft message that is about to be sent."""
+    """Checks that the term, vote or log entries that a Raft message promises are on the sender's disk."""
     message = effect.message
     term = message.term
-    # Acknowledgements are checked only while the disk is not in a later term. After that, the entries were durable
-    # once, but a newer leader may have overwritten them.
+    # Acknowledgements are checked only if the term on the sender's disk is not later than the message's term.
+    # In a later term, a newer leader may rightly have overwritten the acknowledged entries.
     if type(message) is AppendReply:
         if message.success and node.disk_term <= term:
             _check_acknowledgement(cluster, node, effect.to, term, message.match)
@@ -93,8 +93,8 @@ def _check_transferee_is_caught_up(cluster: ClusterShadow, leader: NodeShadow, t
     the same step.
     """
     transferee = cluster.nodes.get(transferee_id)
-    # The sender may have become another leader's follower in this step, and a transferee in a later term may have
-    # truncated its log. In both cases the two logs can differ without any bug.
+    # The two logs can differ without any bug if the sender has become another leader's follower in this step.
+    # They can also differ if the transfer's target is in a later term, and has truncated its log.
     if transferee is None or leader.core.role != LEADER or transferee.disk_term > leader.core.term:
         return
     last_index = min(len(leader.digests) - 1, leader.core.durable)
@@ -115,8 +115,8 @@ def _check_transferee_is_caught_up(cluster: ClusterShadow, leader: NodeShadow, t
 def _check_vote_is_durable(node: NodeShadow, term: int, candidate: str) -> None:
     durable_vote = node.durable_votes.get(term)
     if durable_vote is None and node.disk_term > term:
-        # One step took the node through several terms, and only the last term reached its disk. That is safe, because
-        # after a restart the node can no longer vote in the earlier term.
+        # The node went through several terms in one step, and only the last term reached its disk.
+        # This is safe, because after a restart the node can no longer vote in the earlier term.
         node.durable_votes[term] = candidate
     elif durable_vote != candidate:
         message = f"votes for {candidate} in term {term}, but the vote is not on its disk"
@@ -137,8 +137,8 @@ def _check_acknowledgement(cluster: ClusterShadow, node: NodeShadow, leader_id: 
         if match >= len(leader_digests) or leader_digests[match] != stored[match]:
             message = f"acknowledges index {match} to {leader_id}, whose log differs up to there"
             raise_violation("match-is-true", node, message)
-    # The acknowledgement may be for an earlier leader, while a pending persist is about to truncate those entries.
-    # The truncated entries need not survive a restart.
+    # A newer leader may already have told this node to truncate the entries that it acknowledges to an earlier leader.
+    # Entries that a pending disk write will truncate need not survive a restart.
     for truncation_index in node.pending_truncations.values():
         match = min(match, truncation_index - 1)
     if match > node.acknowledged_index:

@@ -50,7 +50,10 @@ def _carries_future_term(message: Message) -> bool:
 
 
 def _is_from_valid_peer(receiver: NodeShadow, message: Message) -> bool:
-    """Returns False for a message from the node itself, or from a member that now has a different data directory."""
+    """Returns whether the receiver must take the message into account.
+
+    It may ignore a message from itself, and a message from a member whose data directory has been replaced.
+    """
     sender = next((getattr(message, name) for name in SENDER_FIELDS if hasattr(message, name)), "")
     incarnation = getattr(message, "incarnation", None)
     known_incarnation = next(
@@ -107,7 +110,7 @@ def _record_vote_grant(node: NodeShadow, reply: VoteReply) -> None:
     if reply.pre:
         previous_grant = node.pre_vote_grants.get(reply.voter, (0, 0))
         grant = (reply.term, reply.round)
-        # The network can deliver a grant of an earlier round after a grant of a later round.
+        # Vote responses can be reordered, so one from an earlier election attempt may arrive after a newer one.
         node.pre_vote_grants[reply.voter] = max(grant, previous_grant)
         is_duplicate = grant == previous_grant
     else:
@@ -125,8 +128,8 @@ def _check_higher_term_adopted(node: NodeShadow, message: Message) -> None:
     if type(message) is RequestVote and not message.transfer:
         if node.host.clock.now() < core.bound_until:
             return  # Before its restart, the node may have granted a lease that lasts until `bound_until`.
-        # A node that hears from a leader ignores candidates (thesis 4.2.3). With leases, it must do so even when it no
-        # longer knows which node leads (thesis 6.4.1).
+        # A node that hears from a leader ignores candidates (Raft thesis 4.2.3).
+        # With leases, the node must ignore candidates even if it no longer knows who the leader is (Raft thesis 6.4.1).
         if core.limits.sticky and (node.leader or core.leader or core.limits.lease_drift):
             return
     text = f"receives {type(message).__name__} of term {message.term} and stays in term {core.term} as {core.role}"
@@ -211,11 +214,13 @@ def _check_vote_respects_leases(cluster: ClusterShadow, voter: NodeShadow) -> No
 
 
 def _lease_depends_on_voter(cluster: ClusterShadow, leader: NodeShadow, voter_id: str) -> bool:
-    """Returns whether the leader's lease relies on this voter's promise not to vote.
+    """Returns whether the leader's read lease would be unsafe if this voter voted for another node now.
 
-    A lease rests on the last heartbeat round that a quorum has acknowledged. Any configuration in the leader's log can
-    supply that quorum, because the lease may predate a membership change. The lease does not rely on a voter whose
-    promise is shorter than the promise of a quorum of other nodes.
+    A follower that acknowledges a heartbeat promises not to vote for some time. The leader's lease rests on the last
+    heartbeat that a quorum has acknowledged. The lease does not rely on this voter if a quorum of other nodes has
+    promised to wait longer.
+
+    That quorum may come from any configuration in the leader's log, because the lease may predate a membership change.
     """
     core = leader.core
     promises_ns = {node_id: _vote_blackout_ns(node.core.limits) for node_id, node in cluster.nodes.items()}
@@ -238,8 +243,8 @@ def _lease_depends_on_voter(cluster: ClusterShadow, leader: NodeShadow, voter_id
         return False
     if promises_ns[voter_id]:
         return True
-    # This voter promises nothing. A correct leader can still have a lease, from an earlier round that other nodes
-    # acknowledged with a promise.
+    # This voter's settings let it vote at any time, so a lease must not rely on it.
+    # A correct leader can still hold a lease from an earlier heartbeat that a quorum of other nodes acknowledged.
     return not quorum_promise_without_voter_ns(0)
 
 

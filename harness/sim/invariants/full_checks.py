@@ -53,8 +53,8 @@ def _check_election_safety(cluster: ClusterShadow, leaders: list[NodeShadow]) ->
 
 def _check_log_matching(nodes: list[NodeShadow], logs: LogsByNode) -> None:
     """Checks that two logs, in memory or on disk, are equal up to any entry that has the same index and term."""
-    # Maps each (index, term) to the entry there and the term of the preceding entry. By induction on the index, equal
-    # pairs at every position imply equal logs.
+    # Maps each (index, term) to the log entry at that position and the term of the preceding entry.
+    # If two logs agree on both values at every shared position, they have equal prefixes by induction on the index.
     entries_by_position: dict[tuple[int, int], tuple[Entry, int]] = {}
     all_logs = [(node, log) for node in nodes for log in (logs.get(node.id, []), node.disk_entries)]
     checked_logs: list[list[Entry]] = []

@@ -14,7 +14,7 @@ UNPERSISTED_CHANGE_MESSAGE = "changes its log without persisting it"
 
 
 def check_issued_persist(cluster: ClusterShadow, node: NodeShadow, effects: list[Effect]) -> None:
-    """Checks that the step's persist describes a legal change of the log, and applies it to the node's shadow."""
+    """Checks that the disk write which a node requests is a legal change of its log, and records that change."""
     core = node.core
     persist = effects[0] if effects else None
     if type(persist) is not Persist or persist.number != core.issued or core.issued != node.issued_persist + 1:
@@ -29,7 +29,7 @@ def check_issued_persist(cluster: ClusterShadow, node: NodeShadow, effects: list
     core_digests, base = node.core_digests, node.log.base
     if base != node.log_base:
         _check_new_log_base(cluster, node, base, replaces_log=persist.anew)
-    if not first:  # The persist has only a term and a vote.
+    if not first:  # This write changes only the term and the vote, and no log entries.
         if core_digests[-1] != node.last_digest:
             raise_violation("form", node, UNPERSISTED_CHANGE_MESSAGE)
         return
@@ -66,9 +66,10 @@ def _check_truncation(cluster: ClusterShadow, node: NodeShadow, persist: Persist
 
 
 def check_new_entries(cluster: ClusterShadow, node: NodeShadow, first_index: int) -> None:
-    """Checks log matching, and that terms never fall, for the entries from `first_index` on.
+    """Checks the log matching property, and that terms never fall, for the entries from `first_index` on.
 
-    The loop runs backwards and stops at the first known digest, because a known digest implies a known prefix.
+    Each digest is a hash of the whole log up to its entry. So the loop runs backwards, and stops at the first digest
+    that it has seen before: all earlier entries were checked then.
     """
     log, digests, known_digests = node.core.log, node.digests, cluster.known_digests
     index = node.last_index
@@ -141,12 +142,12 @@ def check_durable_snapshot(cluster: ClusterShadow, node: NodeShadow, event: Snap
     node.snapshot_index = index
     committed = cluster.committed_digests
     if index < len(committed) and (index >= len(node.disk_digests) or node.disk_digests[index] != committed[index]):
-        # The snapshot covers entries that the log on this disk does not have, so it counts as a copy of them.
+        # The snapshot covers entries that are missing from this disk's log, so the disk now counts as storing them.
         node.disk_digests = committed[: index + 1]
         node.disk_entries = cluster.entries[1 : index + 1]
     if event.data is not None and node.core.applied == index:
         check_restored_state(cluster, node)
-        # The snapshot's sender vouches for this commit index, so it must not be checked as the node's own commit.
+        # This commit index comes from the leader's snapshot, so it is not checked like a commit by the node itself.
         node.commit = max(node.commit, index)
         if not event.snapshot.configured[0]:
             # A joining node starts without a configuration, and learns the initial one from the snapshot.

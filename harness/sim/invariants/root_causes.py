@@ -33,7 +33,7 @@ ONE_HALF_OF_JOINT = Cause("one-half", "a majority of one half of the joint confi
 IGNORED_HIGHER_TERM = Cause("ignores-higher-term", "it must adopt a higher term")
 COUNTED_EARLIER_TERM = Cause("earlier-term", "only entries of its own term may be committed by counting replicas")
 STATE_PART_DESCRIPTIONS = {"key": "keys", "client": "client sessions"}
-# The search for a wrong order of application replays the whole log for each guess, so it is limited to short steps.
+# Each guess about wrongly applied entries replays the whole log, so guesses are made only for this many new entries.
 MAX_REPLAYED_STEP_ENTRIES = 6
 MAX_LISTED_STATE_PARTS = 3
 
@@ -166,7 +166,11 @@ def explain_incomplete_leader(leader: NodeShadow, committed_index: int) -> Cause
 def explain_wrong_applied_state(
     cluster: ClusterShadow, node: NodeShadow, previous_applied: int, fingerprint: StateFingerprint
 ) -> Cause:
-    """Finds a single mistake in applying this step's entries that yields the node's state, or names what differs."""
+    """Guesses why a node's state machine is wrong after it has applied new entries.
+
+    This replays the entries with one mistake at a time, such as a skipped entry or the reverse order. If no mistake
+    yields the node's state, the result only names the parts of the state that differ.
+    """
     applied = node.core.applied
     new_indexes = range(previous_applied + 1, applied + 1)
     if len(new_indexes) <= MAX_REPLAYED_STEP_ENTRIES:

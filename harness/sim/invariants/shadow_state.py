@@ -60,7 +60,7 @@ class ObservedHost(Protocol):
     id: str
     core: Core
     up: bool
-    persisted: int  # The host has sent all messages that waited for persists up to this number.
+    persisted: int  # The number of the last disk write for which the host has sent all waiting messages.
 
     @property
     def clock(self) -> SimulatedClock:
@@ -75,13 +75,13 @@ class NodeShadow:
     id: str
     core: Core
     log: Log
-    # This list is the core's own list of digests from the log's base on. The core changes it in place.
+    # The node's own list of log hashes, starting at its compaction point. The node modifies this list in place.
     core_digests: Sequence[bytes]
-    # This list has the digest at each index from 0, as of the last persist that the core issued.
+    # The hash of the log at each index from 0, as of the last disk write that the node has requested.
     digests: list[bytes] = field(default_factory=lambda: [EMPTY_LOG_DIGEST])
     up: bool = True
 
-    # The following fields copy the core's state after its previous step.
+    # The following fields are a copy of the node's Raft state after its previous step.
     state_summary: tuple[object, ...] = ()  # One comparison with this tuple shows whether a step changed anything.
     term: int = 0
     vote: str = ""
@@ -107,8 +107,8 @@ class NodeShadow:
     disk_term: int = 0
     disk_vote: str = ""
 
-    # The following fields track the persists of the current process. The dicts are keyed by persist number, and hold
-    # the digests that a pending persist writes, the index at which it truncates the log, and its local start time.
+    # The following fields track the disk writes (`Persist` requests) of the node's current process.
+    # For each pending write, the dicts hold the log hashes it writes, the index it truncates at, and its start time.
     durable_persist: int = 0
     pending_writes: dict[int, Sequence[bytes]] = field(default_factory=dict)
     pending_truncations: dict[int, int] = field(default_factory=dict)
@@ -118,7 +118,8 @@ class NodeShadow:
     highest_sent_term: int = 0
     sent_vote_term: int = 0
     sent_vote_for: str = ""
-    acknowledged_index: int = 0  # This index falls again when a leader makes the node truncate its log.
+    # The highest log index that the node has acknowledged. It falls when a leader makes the node truncate its log.
+    acknowledged_index: int = 0
     durable_votes: dict[int, str] = field(default_factory=dict)  # Maps each term to the candidate that got the vote.
 
     # The following fields track the node's current candidacy.
@@ -128,7 +129,7 @@ class NodeShadow:
     has_duplicate_grant: bool = False
     timeout_now_terms: set[int] = field(default_factory=set)  # In these terms, the leader sent this node TimeoutNow.
 
-    # The following fields track client requests by their tokens.
+    # The following fields track client requests by their ids, which are called tokens.
     parked_tokens: set[int] = field(default_factory=set)  # These commands wait for the end of a leadership transfer.
     # Maps each linearizable read to the cluster's commit index at the time when the read arrived.
     pending_reads: dict[int, int] = field(default_factory=dict)
@@ -260,7 +261,10 @@ class ClusterShadow:
 
 
 def raise_violation(rule: str, node: NodeShadow, predicate: str, cause: Cause = UNKNOWN_CAUSE) -> NoReturn:
-    """Raises InvariantViolation with the message "NODE PREDICATE: EXPLANATION"."""
+    """Raises InvariantViolation, with a message that joins the node's name, `predicate` and the cause's explanation.
+
+    `predicate` says what the node did wrong, as in "commits index 7, which is on the disk of n1 only".
+    """
     message = f"{node.id} {predicate}"
     if cause.explanation:
         message += f": {cause.explanation}"
@@ -268,7 +272,10 @@ def raise_violation(rule: str, node: NodeShadow, predicate: str, cause: Cause = 
 
 
 def voter_groups(configuration: Configuration) -> VoterGroups:
-    """Returns the groups from which a quorum needs a majority each. Learners belong to no group."""
+    """Returns the groups of voters of a configuration: two during joint consensus, and otherwise one.
+
+    A quorum needs a majority of each group. Learners belong to no group.
+    """
     if configuration.old:
         return (configuration.voters, configuration.old)
     return (configuration.voters,)

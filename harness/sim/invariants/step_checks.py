@@ -82,8 +82,8 @@ from splitbrain.raftnode.storage import Recovered
 
 __all__ = ["InvariantChecker", "InvariantViolation", "ObservedHost"]
 
-# The full check gets slower as logs grow. To keep its share of the run time bounded, the number of state-changing
-# steps between two full checks grows with the number of entries that the previous one examined.
+# The full check of all logs gets slower as the logs grow.
+# To bound its share of the run time, it runs less often the more entries the previous full check has examined.
 MIN_CHANGES_BETWEEN_FULL_CHECKS = 1_000
 EXTRA_CHANGES_PER_CHECKED_ENTRY = 10
 
@@ -228,7 +228,7 @@ class InvariantChecker(StepObserver):
 
 
 def _reset_shadow_after_start(cluster: ClusterShadow, node: NodeShadow, host: ObservedHost) -> None:
-    """Copies the state of a newly started core into its shadow. Everything that such a core has is on its disk."""
+    """Resets the checker's copy of a node's state after a start, when all of that state comes from the disk."""
     core = host.core
     log = core.log
     node.host, node.core, node.log, node.core_digests = host, core, log, log.chain
@@ -256,10 +256,10 @@ def _reset_shadow_after_start(cluster: ClusterShadow, node: NodeShadow, host: Ob
 
 
 def _check_core_matches_disk(node: NodeShadow, recovered: Recovered) -> None:
-    """Checks that a new core has the term and the log that recovery found on the disk."""
+    """Checks that a node that has just started uses the term and the log that were recovered from its disk."""
     recovered_last_index = recovered.base.index + len(recovered.entries)
-    # A node can crash after it has stored a leader's snapshot but before it has replaced its log. The new core then
-    # rightly discards the old log, and starts at the snapshot's index.
+    # A node can crash after it has stored a leader's snapshot, but before it has replaced its log.
+    # After the restart, the node rightly discards the old log, and starts at the snapshot's index.
     starts_at_snapshot = (
         recovered.loaded is not None and node.log_base == node.last_index == recovered.loaded.snapshot.last.index
     )
