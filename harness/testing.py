@@ -53,11 +53,11 @@ RECOVERY_TIMEOUT_SECONDS = 30.0
 RETRY_INTERVAL_SECONDS = 0.1
 # The test decides when its fault ends, so the fault's planned end is a time that is never reached.
 OPEN_END_NS = 1 << 62
-# After one of these phases, a test stops waiting for the fault to take effect or to heal.
+# These phases mean that a fault has failed, so a test stops waiting for the fault to take effect or to heal.
 FAULT_FAILURE_PHASES = frozenset(
     {FaultPhase.FAILED, FaultPhase.UNSUPPORTED, FaultPhase.NOT_REACHED, FaultPhase.NO_EFFECT, FaultPhase.HEAL_FAILED}
 )
-# This sentinel is the result of a read until the test sets one. None cannot serve, because a read may return None.
+# NO_RESULT marks a read whose result the test has not set yet. None would be ambiguous: a read may return None.
 NO_RESULT = object()
 
 
@@ -177,7 +177,7 @@ class ClusterUnderTest:
         return self._workload.judge()
 
     def node(self, name: str) -> NodeControl:
-        """Returns a node that the test can kill, start, and hold at a crash point."""
+        """Returns a handle with which the test can kill a node, start it, or stop it at a chosen file system call."""
         return NodeControl(self._observed_nodes[require_known_name("node", name, self.nodes)], self._await_recovery)
 
     # --- Operations ---
@@ -230,7 +230,7 @@ class ClusterUnderTest:
         return future.result()
 
     def _restore_original_value(self, value: Any) -> Any:
-        """Returns the first value that the test has used with the same text.
+        """Restores the type of a value: returns 5 for "5" if the test has used the number 5 first, and vice versa.
 
         Adapters receive the text "5" for the number 5, and the text "5" may come back as the number 5. Without this
         mapping, the checker would see a read of a value that was never written.
@@ -268,7 +268,7 @@ class ClusterUnderTest:
             self._cluster.heal(fault.id)
             self._active_faults.discard(fault.id)
             self._await_fault_phase(fault.id, FaultPhase.HEAL_CONFIRMED, f"the cluster did not recover from {fault.id}")
-        # The fault may have replaced the nodes' crash traps or cut their power, which ends the recording.
+        # A crash fault or a power cut may have stopped the recording of crash points, so the recording is restarted.
         self.record_crash_points()
 
     def _build_fault(self, name: str) -> Fault:
@@ -284,7 +284,7 @@ class ClusterUnderTest:
         if unsupported := self._cluster.check_fault_support(fault_type):
             raise ClusterError(f"{fault_type} faults do not work here: {unsupported.reason}")
         variant = variant or policy.variants[0]
-        # The check above reports only a cluster that cannot intercept the disks, not one that was started without that.
+        # `check_fault_support` does not notice that the cluster was started without the interception of its disks.
         if _needs_disk_interception(fault_type, variant) and self._cluster.context.optional_disks is None:
             raise UsageError(
                 f"the fault {name!r} must intercept the nodes' file system calls:"
@@ -316,7 +316,10 @@ class ClusterUnderTest:
             list(executor.map(read_keys_until_first_error, self.nodes))
 
     def record_crash_points(self) -> None:
-        """Records the nodes' crash points and syncs from now on, if the cluster observes their disks."""
+        """Starts to record each node's crash points: the file system calls at which a test can stop the node.
+
+        The nodes' syncs are recorded too. Does nothing unless the cluster intercepts file system calls.
+        """
         if self._cluster.context.optional_disks is not None:
             for node in self._observed_nodes.values():
                 node.start_recording()
@@ -332,7 +335,9 @@ class ClusterUnderTest:
             raise ClusterError(f"no leader was elected within {seconds:g} s of the start")
 
     def _await_recovery(self, node: str) -> None:
-        """Waits until a read succeeds at a node that was just started, unless a fault or a hold may prevent that.
+        """Waits until a read succeeds at a node that was just started.
+
+        Returns at once during a fault, or while any node is down or held, since reads may then fail.
 
         The read uses a key that no test writes, so it cannot make the history invalid.
         """
@@ -449,7 +454,7 @@ def _discard_message(_message: str) -> None:
 
 @contextmanager
 def open_test_cluster(mark_arguments: dict[str, Any], folder: Path, recorder: Recorder) -> Iterator[ClusterUnderTest]:
-    """Starts the cluster that a test's mark describes, and removes the cluster at the end of the block."""
+    """Starts the cluster that `@pytest.mark.splitbrain(...)` describes, and removes it at the end of the block."""
     try:
         mark = msgspec.convert(mark_arguments, ClusterMarkArguments)
     except msgspec.ValidationError as error:

@@ -82,7 +82,10 @@ def check_registers(fixture: CheckFixture, collector: FindingCollector) -> None:
 
 
 def _differs_only_in_format(result: Any, written: Sequence[int]) -> bool:
-    """Returns whether a wrong result has exactly the written numbers. Then the adapter is at fault, not the store."""
+    """Returns whether a wrong result contains exactly the written numbers, so that only its format is wrong.
+
+    That is a mistake of the adapter, not of the store.
+    """
     return re.findall(r"-?\d+", str(result)) == list(map(str, written))
 
 
@@ -203,7 +206,10 @@ def check_concurrent_clients(fixture: CheckFixture, collector: FindingCollector)
 def _find_concurrency_problem(
     fixture: CheckFixture, collector: FindingCollector, read: str, update: str, homes: Sequence[str]
 ) -> ConcurrencyProblem | None:
-    """Lets one client of each home write its own key and then read it. Returns the first problem, if there is one."""
+    """Lets several concurrent clients each write a key and read it back. Returns the first problem, or None.
+
+    `homes` has one entry for each client: the node in whose client process it runs.
+    """
     keys = [fixture.new_key() for _ in homes]
     updates = [(update, key, value) for value, key in enumerate(keys, start=1)]
     writes = _run_with_delayed_responses(fixture, updates, homes)

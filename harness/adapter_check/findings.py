@@ -52,7 +52,10 @@ class FindingCollector:
         self.failover_seconds: float | None = None  # This stays None unless a killed leader was replaced.
 
     def add_finding(self, method: str, problem: str, advice: str, store_explanation: str | None = None) -> None:
-        """Records that a method is wrong. With a `store_explanation`, the finding is only a warning."""
+        """Records that an adapter method is wrong.
+
+        `store_explanation` describes a bug of the store that could also be the cause. It makes the finding a warning.
+        """
         method = method.replace("-", "_")
         if not self.has_finding_for(method):
             location = self._method_locations.get(method, "")

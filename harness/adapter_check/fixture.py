@@ -24,7 +24,7 @@ OPERATION_TIMEOUT_SECONDS = 5.0
 PROBE_TIMEOUT_SECONDS = 1.0
 REPLICATION_TIMEOUT_SECONDS = 5.0  # A healthy store replicates an update to all nodes well within this time.
 POLL_INTERVAL_SECONDS = 0.05
-# A rule that lets this many packets pass never drops one in practice, so the rule only counts them.
+# To count packets without dropping any, the checks install a drop rule that first lets this many packets pass.
 ALLOW_ALL_PACKETS = 10_000
 FIRST_UNIQUE_VALUE = 100  # The checks use smaller numbers as fixed values.
 
@@ -87,12 +87,13 @@ class CheckFixture:
     """Runs operations on a cluster. All methods that wait raise `ClusterError` if a node or the adapter fails."""
 
     def __init__(self, cluster: RealCluster, cancelled: Event) -> None:
-        """The caller sets `cancelled` when it no longer needs the result."""
+        """Wraps a running cluster. The caller can set the event `cancelled` to abort the check."""
         self.cluster = cluster
         self.capabilities = cluster.adapter.capabilities
         self.nodes = cluster.node_ids
-        # The clients of `home` send most operations, and lose their responses. The clients of `witness` observe what
-        # really happened. A cluster of one node has only one client process, which then plays both parts.
+        # The clients of the node `home` send most operations, and the checks drop the responses to those clients.
+        # The clients of the node `witness` are left undisturbed, and read what really happened in the store.
+        # In a cluster of one node, `home` and `witness` are the same node.
         self.home = self.nodes[0]
         self.has_witness = len(self.nodes) > 1
         self.witness = self.nodes[1] if self.has_witness else self.home
@@ -103,7 +104,8 @@ class CheckFixture:
         self._idle_workers = {
             node: set(range(index, worker_count, len(self.nodes))) for index, node in enumerate(self.nodes)
         }
-        self._serving_node_by_key: dict[str, str] = {}  # A key is listed here once a read of it has been redirected.
+        # This dict maps a key to the node that served its read, if that read was redirected.
+        self._serving_node_by_key: dict[str, str] = {}
         self._home_and_worker_by_op: dict[str, tuple[str, int]] = {}
         self._results: dict[str, ClientResult] = {}
 
@@ -116,12 +118,15 @@ class CheckFixture:
 
     @property
     def read_update_pairs(self) -> list[tuple[str, str]]:
-        """The read and update methods of registers and of lists, as far as the adapter has both."""
+        """The pairs ("read", "write") and ("elements", "append"), each only if the adapter has both methods."""
         return [pair for pair in (("read", "write"), ("elements", "append")) if self.has_methods(*pair)]
 
     @cached_property
     def supported_transaction_updates(self) -> frozenset[str]:
-        """The kinds of update steps that work in transactions: "append", "w" or both. Raises `NoResponseError`."""
+        """The updates that the adapter supports in transactions: "append", "w" (write) or both.
+
+        Raises `NoResponseError` if the adapter has transactions, but neither update succeeds.
+        """
         if not self.has_methods("transact"):
             return frozenset()
         results = {
@@ -183,10 +188,10 @@ class CheckFixture:
         return op_id
 
     def start_without_redirects(self, f: str, key: str, value: Any, *, home: str, seconds: float) -> str:
-        """Starts an update that ends at the first `NotDone`.
+        """Starts an update that is not retried at another node after a refusal (`NotDone`).
 
-        If the update then takes effect, that `NotDone` was wrong. After a redirect, the effect could as well be that
-        of the next attempt. In a sharded store, the update goes directly to the node that serves its key.
+        If the update then takes effect, the adapter was wrong to raise `NotDone`. With a retry, the effect could also
+        come from the second attempt. In a sharded store, the update goes directly to the node that serves its key.
         """
         serving_node = self._serving_node_by_key.get(key)
         return self.start_operation(
@@ -230,7 +235,9 @@ class CheckFixture:
         return [self.await_result(op_id) for op_id in op_ids]
 
     def read_as_witness(self, reads: Sequence[KeyedOperation]) -> list[Any]:
-        """Returns the values that the witness reads. Raises `NoResponseError` if a read fails.
+        """Runs reads through the undisturbed clients of a second node (`witness`), and returns their values.
+
+        Raises `NoResponseError` if a read fails.
 
         The reads are concurrent. A busy store may reject some of them, so those are repeated one at a time.
         """
@@ -355,7 +362,10 @@ class CheckFixture:
 
 
 def _combine_attempts(attempts: Sequence[OperationAttempt]) -> ClientResult:
-    """Combines attempts as `harness/driver/worker.py` does: one success suffices, but "not done" needs all to agree."""
+    """Derives an operation's outcome from its attempts, as `harness/driver/worker.py` does.
+
+    The outcome is "ok" if any attempt succeeded, "not done" if all certainly had no effect, and otherwise "unknown".
+    """
     if not attempts:
         return ClientResult(ReportedOutcome.NOT_DONE, error="no attempt could be made")
     first, last = attempts[0], attempts[-1]

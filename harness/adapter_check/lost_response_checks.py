@@ -1,7 +1,10 @@
 """Checks what an adapter reports for operations whose response is lost. Every verdict on a store depends on that.
 
-The clients of one node lose their responses, while those of another node, the witness, see what happened. A cluster of
-one node has no witness, so the effects are only read afterwards, and a repeated write goes unnoticed.
+The check drops the responses to the clients of one node. The undisturbed clients of a second node, called the witness,
+read whether each update took effect. The witness also undoes the update, so that a hidden retry shows up as a second
+effect.
+
+A cluster of one node has no witness. The effects are then only read afterwards, and a repeated write goes unnoticed.
 """
 
 from __future__ import annotations
@@ -21,13 +24,14 @@ from splitbrain.harness.adapter_check.update_probes import (
 )
 from splitbrain.harness.adapters.return_values import format_value
 
-# An operation that loses its response gets the first timeout. The next one is used if the witness was too slow.
+# These client timeouts are tried in order, until one leaves enough time to observe and undo the updates.
 LOST_RESPONSE_TIMEOUTS_SECONDS = (1.0, 2.0, 4.0)
 HIDDEN_RETRY_WAIT_SECONDS = 1.0  # A retry inside the adapter or its library takes effect within this time.
 RETRY_EXHAUSTION_SECONDS = 3.0  # An isolated client uses up its retries within this time.
 RETRANSMISSION_SECONDS = 2.0  # TCP delivers a blocked request within this time after the partition has healed.
 ISOLATED_TIMEOUT_SECONDS = 0.7
-UNWITNESSED_WAIT_SECONDS = 0.5  # Without a witness, the check waits this long for the updates to take effect.
+# On a single node, no second client can watch the updates, so the check waits this long for them to take effect.
+UNWITNESSED_WAIT_SECONDS = 0.5
 CLIENT_RECOVERY_SECONDS = 10.0
 LATE_ARRIVAL_POLL_SECONDS = 0.2
 
@@ -62,7 +66,7 @@ class LostResponseRun(NamedTuple):
     """Whether the witness undid those updates while their clients were still waiting."""
 
     def effect_count_without_retry(self, update: PreparedUpdate) -> int:
-        """Returns the count of effects that remains after exactly one execution, which the witness may have undone."""
+        """Returns how many effects should be visible if the update ran exactly once: 0 if it was undone, or else 1."""
         return 0 if update in self.witnessed and update.probe.undo else 1
 
 
@@ -90,9 +94,10 @@ def check_lost_responses(fixture: CheckFixture, collector: FindingCollector, *, 
 def _check_batches(
     fixture: CheckFixture, collector: FindingCollector, batches: list[UpdateBatch], *, reset_connections: bool
 ) -> set[str]:
-    """Checks each batch, and repeats it with a longer timeout if the witness was too slow.
+    """Sends each batch of updates while its responses are dropped, and checks what the adapter reports.
 
-    Returns the names of the probes whose effect the witness did not see while the responses were dropped.
+    A batch is repeated with a longer timeout if the observing client (the witness) was too slow. Returns the names of
+    the updates whose effect that client did not see while the responses were dropped.
     """
     unwitnessed_names: set[str] = set()
     for timeout_seconds in LOST_RESPONSE_TIMEOUTS_SECONDS:
@@ -122,7 +127,10 @@ def _evaluate_run(
     *,
     reset_connections: bool,
 ) -> bool:
-    """Compares each client's result with the update's effects. Returns whether the witness was fast enough."""
+    """Compares the outcome that the adapter reported for each update with the update's real effect.
+
+    Returns whether the observing client (the witness) saw and undid the updates in time.
+    """
     was_witness_in_time = run.was_undone_in_time
     repeated_names = []
     for update, result, count in zip(
@@ -130,11 +138,12 @@ def _evaluate_run(
     ):
         was_witnessed = update in run.witnessed
         can_be_undone = update.probe.undo is not None
-        # A queue may take back an element that it has handed out. So an effect counts only if it lasts, or if the
-        # witness itself has undone it.
+        # An effect may vanish: a queue takes back an element whose delivery was never acknowledged.
+        # So an effect counts only if it is still visible, or if the check itself has undone it.
         took_effect = count > 0 or (was_witnessed and can_be_undone)
-        # A success is legitimate if a hidden retry after the reset was the first execution, or if the responses that
-        # were allowed to arrive included the decisive one.
+        # The adapter may rightly report a success in two cases.
+        # 1. The first request had no effect, and the adapter's library retried it after the connection was reset.
+        # 2. Some responses were let through, and one of them confirmed the update.
         may_have_got_response = (reset_connections and not was_witnessed) or batch.allowed_responses > 0
         if took_effect and result.is_not_done:
             problem = (
@@ -212,7 +221,10 @@ def _witness_and_undo_updates(
 
 
 def _report_repeated_updates(fixture: CheckFixture, collector: FindingCollector, batch: UpdateBatch) -> None:
-    """Reports updates that took effect twice. If that recurs while retries are blocked, the store may be the cause."""
+    """Reports updates that took effect twice, which usually means that the adapter retries them.
+
+    The updates are sent again while the network blocks retries. If they still repeat, the store may be the cause.
+    """
     timeout_seconds = LOST_RESPONSE_TIMEOUTS_SECONDS[0]
     run = _send_and_drop_responses(
         fixture, collector, batch, timeout_seconds, reset_connections=True, block_retries=True
@@ -259,7 +271,10 @@ def check_late_responses(fixture: CheckFixture, collector: FindingCollector) -> 
 def _report_read_after_timeout(
     fixture: CheckFixture, collector: FindingCollector, read: str, key: str, result: ClientResult, expected: Any
 ) -> None:
-    """Reports a wrong read. The store may be the cause if the witness, which lost no response, reads wrongly too."""
+    """Reports a read that failed or returned a wrong value after the same client had timed out.
+
+    The store may be the cause if a client that lost no response gets a wrong result too.
+    """
     witness_read = fixture.start_operation(read, key, home=fixture.witness, preferred_node=fixture.home)
     witness_result = fixture.await_result(witness_read)
     store_explanation = None
@@ -313,7 +328,8 @@ def check_isolated_clients(fixture: CheckFixture, collector: FindingCollector) -
 def _report_isolated_read(collector: FindingCollector, read: str, value: Any) -> None:
     """Reports a read that succeeded without access to any node. Its value shows where the result came from."""
     problem = f"returns {format_value(value)} although its client was cut off from every node"
-    if value in (2, [1, 2]):  # The witness wrote 2 during the partition, so the client has bypassed the network.
+    # Another client wrote 2 during the partition, so this client has bypassed the partition.
+    if value in (2, [1, 2]):
         collector.add_finding(read, problem, USE_NODE_HOST_ADVICE)
     elif value in (1, [1]):
         collector.add_finding(read, f"{problem}: it had read this before", NO_CACHING_ADVICE)

@@ -22,7 +22,7 @@ from splitbrain.harness.adapters.return_values import ACCOUNTS, OPENING_BALANCE,
 
 # A work queue must redeliver an unacknowledged element within this time, as docs/workloads.md says.
 REDELIVERY_TIMEOUT_SECONDS = 20.0
-# The following three markers are worded so that they can appear in a finding.
+# The next three constants are placeholders in the scripts. Their text is also printed in messages to the user.
 ANY_SUCCESS = "anything"
 REFUSAL = "NotDone or False"
 WITHOUT_ACK = "without acknowledgement"
@@ -35,7 +35,10 @@ Script = tuple[tuple[str, Any, Any], ...]
 
 
 def _expect_superset_of(*elements: int) -> ResultPredicate:
-    """Accepts additional elements, because a store may have only one set for all keys."""
+    """Returns a predicate that accepts any result that contains these elements.
+
+    Additional elements are allowed, because a store may have only one set for all keys.
+    """
     return lambda result, _earlier: set(elements) <= set(result or ())
 
 
@@ -140,7 +143,10 @@ def list_supported_scripts(fixture: CheckFixture) -> list[Script]:
 
 
 def check_operation_results(fixture: CheckFixture, collector: FindingCollector) -> None:
-    """Runs each script that the adapter supports, unless one of its methods has a finding already."""
+    """Runs short sequences of operations without faults, and compares their results with the expected ones.
+
+    A sequence is skipped if the adapter lacks one of its methods, or if one of them is already known to be wrong.
+    """
     for script in list_supported_scripts(fixture):
         if collector.has_finding_for(*[f for f, _, _ in script]):
             continue
@@ -174,7 +180,10 @@ def _run_script(fixture: CheckFixture, collector: FindingCollector, script: Scri
 def _run_script_step(
     fixture: CheckFixture, f: str, key: str, value: Any, expected: Any, earlier_results: list[Any]
 ) -> Any:
-    """Returns the result of an operation, or REFUSAL. A read is repeated while it may just be stale."""
+    """Runs one operation, and returns its result, or REFUSAL if the store refused it as expected.
+
+    A read with an unexpected result is repeated for a while, because the result may only be stale.
+    """
     timeout_seconds = EXPECTED_REFUSAL_TIMEOUT_SECONDS if expected == REFUSAL else OPERATION_TIMEOUT_SECONDS
     result = fixture.run_operation(f, key, value, seconds=timeout_seconds)
     deadline = fixture.now_seconds() + (REDELIVERY_TIMEOUT_SECONDS if f == RECEIVE else REPLICATION_TIMEOUT_SECONDS)

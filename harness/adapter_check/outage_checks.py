@@ -20,13 +20,15 @@ from splitbrain.harness.adapter_check.update_probes import (
 from splitbrain.harness.adapters.loader import AdapterError
 from splitbrain.harness.clusters.real_cluster import NodeNotServingError
 
-ELECTION_TIMEOUT_SECONDS = 10.0  # A run waits just as long for its first leader.
+# The cluster must elect a leader within this time. An ordinary run uses the same limit.
+ELECTION_TIMEOUT_SECONDS = 10.0
 RECOVERY_TIMEOUT_SECONDS = 15.0  # The cluster must serve reads this soon after a restart or a partition.
 STORE_TIMEOUT_SECONDS = 8.0  # A store reports its own timeout within this time; etcd takes seven seconds.
 REQUEST_ARRIVAL_SECONDS = 0.3
 LATE_EFFECT_SECONDS = 2.0  # A recovered store has this long to complete a request that it got during the partition.
 OUTAGE_POLL_SECONDS = 0.2
-INDETERMINATE_HTTP_STATUSES = frozenset({408, 500, 502, 504})  # After these, the operation may still take effect.
+# After a response with one of these HTTP statuses, the operation may still take effect.
+INDETERMINATE_HTTP_STATUSES = frozenset({408, 500, 502, 504})
 
 QUERY_NODE_ADVICE = "Ask the node itself whether it is the leader, and let the exception pass if it does not respond"
 RESTART_ADVICE = "After a kill, the same command must start the node again, with its data from node.data"
@@ -44,7 +46,7 @@ def check_single_leader(fixture: CheckFixture, collector: FindingCollector) -> N
     while True:
         leaders, errors = _poll_leaders(fixture)
         if len(leaders) == 1:
-            # A single node has no successor, and without durability the next steps would find a node without data.
+            # Measuring a failover kills the leader. That needs a second node, and a store whose data survives a kill.
             if fixture.capabilities.durable and len(fixture.nodes) > 1:
                 _measure_failover(fixture, collector, leaders[0])
             return
@@ -165,7 +167,7 @@ def check_restart_of_all_nodes(fixture: CheckFixture, collector: FindingCollecto
     updates = prepare_updates(fixture, collector) if fixture.capabilities.durable else []
     fixture.run_updates_in_order([update.operation for update in updates], home=fixture.home)
     deadline = fixture.now_seconds() + REPLICATION_TIMEOUT_SECONDS
-    # The witness's node may lag behind, so the updates get some time to become visible.
+    # The node that is read may lag behind, so the updates get some time to become visible.
     while (counts := observe_effect_counts(fixture, updates)) != [1] * len(
         updates
     ) and fixture.now_seconds() < deadline:

@@ -1,7 +1,7 @@
 """Caches the results of the adapter check, so that each version of an adapter is checked once, before its first run.
 
-A version is the adapter with what it imports from its folder, the programs that start its nodes, and the check's own
-code. The check is about the adapter, so its result holds for as many runs as possible:
+The check is repeated after a change to the adapter's file, the modules that it imports from its folder, the programs
+that start its nodes, or the check's own code. Otherwise, a cached result is reused for as many runs as possible:
 
 | result | holds for |
 |---|---|
@@ -30,7 +30,7 @@ from splitbrain.harness.util.files import write_atomically
 
 
 class CacheScope(Enum):
-    """The runs for which a result holds, from the narrowest to the widest."""
+    """Says which later runs may reuse a cached result of the adapter check, from the fewest to the most."""
 
     THESE_SETTINGS = auto()
     THIS_NODE_COUNT = auto()
@@ -38,7 +38,7 @@ class CacheScope(Enum):
 
 
 class CacheEntry(msgspec.Struct, frozen=True):
-    """The result of a check that allows runs to start."""
+    """A cached result of the adapter check. Results that show a wrong adapter are never cached."""
 
     result: AdapterCheckResult = msgspec.field(name="trial")
     program_digests: dict[str, str] = msgspec.field(name="programs")
@@ -46,7 +46,7 @@ class CacheEntry(msgspec.Struct, frozen=True):
 
 
 def check_if_needed(
-    adapter: PreparedAdapter, open_cluster: ClusterOpener, say: Callable[[str], None], node_count: int
+    adapter: PreparedAdapter, open_cluster: ClusterOpener, print_message: Callable[[str], None], node_count: int
 ) -> AdapterCheckResult | None:
     """Returns the cached result, or else checks the adapter. Returns None for shipped adapters, which need no check.
 
@@ -60,20 +60,20 @@ def check_if_needed(
             notes = []
             break
     else:
-        result = check_and_cache(adapter, open_cluster, say, node_count)
+        result = check_and_cache(adapter, open_cluster, print_message, node_count)
         notes = result.notes
     for warning in result.warnings:
-        say(warning.message)
+        print_message(warning.message)
     for note in notes:
-        say(note)
+        print_message(note)
     return result
 
 
 def check_and_cache(
-    adapter: PreparedAdapter, open_cluster: ClusterOpener, say: Callable[[str], None], node_count: int
+    adapter: PreparedAdapter, open_cluster: ClusterOpener, print_message: Callable[[str], None], node_count: int
 ) -> AdapterCheckResult:
     """Checks the adapter, and replaces its cached result. Raises `ClusterError` if the nodes do not start."""
-    result = run_adapter_check(adapter, open_cluster, say, node_count=node_count)
+    result = run_adapter_check(adapter, open_cluster, print_message, node_count=node_count)
     for outdated in CacheScope:
         _cache_file_path(adapter, node_count, outdated).unlink(missing_ok=True)
     if result.findings:
@@ -100,7 +100,7 @@ def _covers_all_revisions(adapter: PreparedAdapter, scope: CacheScope) -> bool:
 
 
 def _add_settings_to_warnings(result: AdapterCheckResult, settings: tuple[str, ...]) -> AdapterCheckResult:
-    """Adds to each warning the settings with which it was found, unless they are those of this run."""
+    """Appends the `--set` options of the cached check to its warnings, if this run uses different options."""
     if set(result.settings) == set(settings):
         return result
     origin = " ".join(f"--set {setting}" for setting in result.settings) or "the default settings"

@@ -32,11 +32,13 @@ from splitbrain.harness.util.signals import defer_interrupts
 from splitbrain.harness.util.text import format_count
 from splitbrain.workloads.catalog import WORKLOADS
 
-DEFAULT_NODE_COUNT = 3  # `splitbrain try` uses this number. A run checks the adapter with its own number of nodes.
+# `splitbrain try` checks an adapter on this many nodes. Before a run, the check uses the run's number of nodes.
+DEFAULT_NODE_COUNT = 3
 MIN_STEP_ATTEMPTS = 3  # A step without responses is repeated, because the leader may change on a busy machine.
 FIRST_ELECTION_SECONDS = 10.0
 STEP_RETRY_INTERVAL_SECONDS = 0.3
-MAX_ROUNDS = 3  # A finding must show in two of these rounds, because a correct adapter may fail once on a busy machine.
+# A problem is reported only if it occurs in two rounds, because a correct adapter may fail once on a busy machine.
+MAX_ROUNDS = 3
 MAX_SAVED_FILE_BYTES = 1 << 20
 # No response of a store can cause these errors, so they are always bugs in the adapter.
 ADAPTER_BUG_ERRORS = re.compile(
@@ -63,7 +65,7 @@ class ClusterOpener(Protocol):
 
 
 class CheckStep(msgspec.Struct, frozen=True):
-    """One check, and the conditions under which it runs."""
+    """One step of the adapter check, and what the adapter and the cluster need to support for it."""
 
     description: str
     check: CheckFunction
@@ -195,15 +197,15 @@ class ClusterCheckResult(msgspec.Struct):
 def run_adapter_check(
     adapter: PreparedAdapter,
     open_cluster: ClusterOpener,
-    say: Callable[[str], None],
+    print_message: Callable[[str], None],
     steps: Sequence[CheckStep] = STEPS,
     node_count: int = DEFAULT_NODE_COUNT,
 ) -> AdapterCheckResult:
     """Checks an adapter, and repeats the steps that find a problem. Raises `ClusterError` if the nodes do not start."""
     started_at = time.monotonic()
-    say(f"checking the adapter {adapter.name}: starting {format_count(node_count, 'node')}")
+    print_message(f"checking the adapter {adapter.name}: starting {format_count(node_count, 'node')}")
     node_ids = tuple(f"n{number}" for number in range(1, node_count + 1))
-    start_cluster = partial(open_cluster, node_ids=node_ids, workers=CLIENTS_PER_NODE * node_count, say=say)
+    start_cluster = partial(open_cluster, node_ids=node_ids, workers=CLIENTS_PER_NODE * node_count, say=print_message)
     pending_steps = [step for step in steps if node_count >= step.min_nodes]
     all_results: list[ClusterCheckResult] = []
     # Both dicts are keyed by method. A finding is confirmed when a later round has a finding for the same method.
@@ -213,9 +215,9 @@ def run_adapter_check(
     log_folder = ""
     with tempfile.TemporaryDirectory(prefix=temp_folder_prefix()) as folder:
         for round_number in range(MAX_ROUNDS):
-            results = _run_round(adapter, start_cluster, say, pending_steps, Path(folder, str(round_number)))
+            results = _run_round(adapter, start_cluster, print_message, pending_steps, Path(folder, str(round_number)))
             all_results += results
-            # If both clusters have a finding for a method, the one from the undisturbed first cluster wins.
+            # Each round uses two clusters. If both report the same method, the one without kills and partitions wins.
             current = {finding.method: finding for result in results[::-1] for finding in result.collector.findings}
             confirmed |= {method: finding for method, finding in current.items() if method in seen}
             seen |= current
@@ -223,7 +225,7 @@ def run_adapter_check(
             pending_steps = [step for result in results for step in result.steps_to_repeat]
             if not pending_steps or current.keys() <= confirmed.keys():
                 break
-            say("repeating the steps that failed")
+            print_message("repeating the steps that failed")
         if seen:
             log_folder = _save_logs(Path(folder), adapter)
     notes = [note for result in all_results for note in result.collector.notes]
@@ -248,18 +250,20 @@ def run_adapter_check(
 def _run_round(
     adapter: PreparedAdapter,
     start_cluster: Callable[..., RealCluster],
-    say: Callable[[str], None],
+    print_message: Callable[[str], None],
     steps: Sequence[CheckStep],
     folder: Path,
 ) -> list[ClusterCheckResult]:
-    """Runs the disruptive steps and the other steps on two new clusters, in parallel."""
+    """Runs the steps on two new clusters in parallel: one for steps that kill or partition nodes, one for the rest."""
     gentle_steps = [step for step in steps if not step.is_disruptive]
     disruptive_steps = [step for step in steps if step.is_disruptive]
     groups = [group for group in (gentle_steps, disruptive_steps) if group]
     cancelled = Event()
     with ThreadPoolExecutor(len(groups)) as pool:
         futures = [
-            pool.submit(_run_on_new_cluster, adapter, start_cluster, say, group, folder / str(index), cancelled)
+            pool.submit(
+                _run_on_new_cluster, adapter, start_cluster, print_message, group, folder / str(index), cancelled
+            )
             for index, group in enumerate(groups)
         ]
         try:
@@ -274,7 +278,7 @@ def _run_round(
 def _run_on_new_cluster(
     adapter: PreparedAdapter,
     start_cluster: Callable[..., RealCluster],
-    say: Callable[[str], None],
+    print_message: Callable[[str], None],
     steps: Sequence[CheckStep],
     folder: Path,
     cancelled: Event,
@@ -292,7 +296,7 @@ def _run_on_new_cluster(
         ) from error
     try:
         fixture = CheckFixture(cluster, cancelled)
-        result = _run_steps(fixture, say, steps)
+        result = _run_steps(fixture, print_message, steps)
         result.command = fixture.fetch_start_command()
     finally:
         cluster.close()
@@ -326,7 +330,9 @@ def _find_misspelled_methods(methods: Sequence[str]) -> list[str]:
     return notes
 
 
-def _run_steps(fixture: CheckFixture, say: Callable[[str], None], steps: Sequence[CheckStep]) -> ClusterCheckResult:
+def _run_steps(
+    fixture: CheckFixture, print_message: Callable[[str], None], steps: Sequence[CheckStep]
+) -> ClusterCheckResult:
     """Runs the steps in order. Stops early if an operation never gets a response, or if a node crashes."""
     collector = FindingCollector(fixture.capabilities)
     collector.notes += _find_misspelled_methods(fixture.capabilities.methods)
@@ -337,7 +343,7 @@ def _run_steps(fixture: CheckFixture, say: Callable[[str], None], steps: Sequenc
         try:
             if not _is_step_applicable(fixture, step, election_seconds):
                 continue
-            say(step.description)
+            print_message(step.description)
             result.steps_run.append(step.description)
             _retry_until_responsive(partial(step.check, fixture, collector), fixture, election_seconds)
         except (NoResponseError, ClusterError) as error:

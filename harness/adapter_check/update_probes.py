@@ -1,8 +1,10 @@
-"""Describes each update that an adapter can have, and how a second client counts how often the update took effect.
+"""Defines a test update (a probe) for each kind of update, and a way to count how often it took effect.
 
-The checks with faults send these updates, and compare the adapter's report with that count. A new operation needs an
-entry in `list_update_probes`, and one in `operation_scripts.py`. Each probe gets a new key, but the adapter of a store
-that has only one set or one counter may ignore keys.
+For example, the probe for `append` appends a unique number, and a second client counts that number in the list. The
+checks with faults compare this count with the outcome that the adapter reported.
+
+A new operation needs an entry in `list_update_probes`, and one in `operation_scripts.py`. Each probe gets a new key,
+but the adapter of a store that has only one set or one counter may ignore keys.
 """
 
 from __future__ import annotations
@@ -19,7 +21,7 @@ from splitbrain.harness.adapters.return_values import ACCOUNTS, OPENING_BALANCE
 MAX_QUEUE_LENGTH = 10  # The limit ends the draining of a broken queue that never becomes empty.
 MAX_WARM_UP_ROUNDS = 5
 MAX_SETUP_STEPS = 2
-# A client retries a refusal that is not `final` until its timeout, so an operation that should fail gets a short one.
+# Operations that are expected to be refused get a short timeout, because clients may retry until it expires.
 EXPECTED_REFUSAL_TIMEOUT_SECONDS = 1.0
 PUT_FOR_TAKE = {"dequeue": "enqueue", "pop": "push"}
 RELEASE_FOR_ACQUIRE = {"acquire": "release", "acquire-again": "release-again", "acquire-fenced": "release-fenced"}
@@ -45,7 +47,7 @@ class UpdateProbe(msgspec.Struct, frozen=True):
 
     @property
     def name(self) -> str:
-        """A unique name. The two probes of transactions differ in the kind of their step."""
+        """The operation's name. For a transaction it includes the step, as in "transact append", to stay unique."""
         return f"{self.f} {self.value[0][0]}" if self.f == "transact" else self.f
 
     @property
@@ -57,7 +59,7 @@ class UpdateProbe(msgspec.Struct, frozen=True):
 
 
 class PreparedUpdate(msgspec.Struct, frozen=True):
-    """A probe with a key that has been set up for it."""
+    """A test update, together with a key whose value has been set up for that update."""
 
     probe: UpdateProbe
     key: str
@@ -70,7 +72,10 @@ class PreparedUpdate(msgspec.Struct, frozen=True):
 
 
 def list_update_probes(marker: int) -> Iterator[UpdateProbe]:
-    """Yields a probe for each update. `marker` is a value that nothing else writes; with 0, counters do not change."""
+    """Yields a test update for each kind of update operation.
+
+    `marker` is the value to write, which nothing else may write. If it is 0, the update of a counter adds nothing.
+    """
 
     def count_markers(result: Any) -> int:
         return result.count(marker) if isinstance(result, list) else int(result == marker)
@@ -111,12 +116,13 @@ def list_update_probes(marker: int) -> Iterator[UpdateProbe]:
         yield UpdateProbe(
             release, holder, acquire, lambda is_held: not is_held, ((acquire, holder),), reader_value=rival
         )
-    # A fenced lock belongs to the client that acquired it, so the witness can neither undo nor prepare a release.
+    # Only the client that acquired a lock with a fencing token can release it, so this update has no `undo`.
+    # For the same reason, the release has no test update: no other client can set it up.
     yield UpdateProbe("acquire-fenced", None, "acquire-fenced", int)
 
 
 def find_simple_probe(fixture: CheckFixture) -> UpdateProbe | None:
-    """Returns a probe that the adapter supports and that needs no setup, or None if there is none."""
+    """Returns a test update that the adapter supports and that works on a new key, or None if there is none."""
     return next((probe for probe in list_update_probes(0) if not probe.setup and _is_supported(fixture, probe)), None)
 
 
@@ -141,9 +147,9 @@ def warm_up_connections(fixture: CheckFixture, client_count: int, home: str) -> 
 def prepare_updates(
     fixture: CheckFixture, collector: FindingCollector, names: Collection[str] = ()
 ) -> list[PreparedUpdate]:
-    """Sets up a key for each supported probe, or only for those in `names`. Raises `NoResponseError`.
+    """Sets up a key for each test update that the adapter supports, or only for the updates in `names`.
 
-    Probes that need a method with a finding are left out.
+    Updates are left out if they need an adapter method that is already known to be wrong. Raises `NoResponseError`.
     """
     updates = [
         PreparedUpdate(probe, fixture.new_key())
@@ -164,9 +170,9 @@ def prepare_updates(
 
 
 def observe_effect_counts(fixture: CheckFixture, updates: Sequence[PreparedUpdate]) -> list[int]:
-    """Returns how often each update took effect, as the witness sees it. The data ends up unchanged.
+    """Returns how often each update took effect, as an undisturbed client reads it. Leaves the data as it was.
 
-    Raises `NoResponseError` if the witness cannot read.
+    Raises `NoResponseError` if that client cannot read.
     """
     readable = [update for update in updates if update.probe.reader not in {*PUT_FOR_TAKE, *RELEASE_FOR_ACQUIRE}]
     values = fixture.read_as_witness(

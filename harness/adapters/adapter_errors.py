@@ -3,7 +3,7 @@
 Adapters let every exception pass, and any exception means "outcome unknown". But a `TypeError` or a `KeyError` says
 nothing about the store: if it keeps an operation from ever working, the store must not be blamed for that.
 
-A single such error proves little, because adapters also stumble over what a failing store sends, for example over
+A single such error proves little, because a failing store can also cause one, for example with
 an empty line from a connection that was closed. So a run stops only when the error persists.
 
 This module runs in the adapter's environment, so it uses only the standard library.
@@ -26,7 +26,8 @@ PROGRAMMING_ERRORS = (
     ZeroDivisionError,
 )
 PERSISTENT_COUNT = 5
-MAX_SUCCESSES_BETWEEN = 10  # Errors with more successes between them count as separate glitches.
+# After more than this many successes in a row, a call's earlier programming errors are forgotten.
+MAX_SUCCESSES_BETWEEN = 10
 PROGRAMMING_ERROR_ADVICE = (
     "Fix the adapter; if an error response of the store causes this, raise OSError for that response"
 )
@@ -52,10 +53,10 @@ def _comes_from_raise_statement(error: BaseException) -> bool:
 
 
 class PersistentErrorDetector:
-    """Decides whether the programming errors of a call, such as an adapter method, are more than a passing glitch."""
+    """Detects that an adapter method keeps raising programming errors, as opposed to raising one now and then."""
 
     def __init__(self, duration_ns: int) -> None:
-        """Errors persist once there are `PERSISTENT_COUNT` of them and they span `duration_ns`."""
+        """Creates a detector that reports a method after `PERSISTENT_COUNT` errors over at least `duration_ns`."""
         self._duration_ns = duration_ns
         self._first_ns_and_error_count: dict[Hashable, tuple[int, int]] = {}
         # A call that has never succeeded has no entry in this dict.

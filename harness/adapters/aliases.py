@@ -17,7 +17,7 @@ import inspect
 from collections.abc import Callable
 from typing import Any
 
-# The next two tables map the current name to the earlier one.
+# METHOD_ALIASES and ATTRIBUTE_ALIASES map each current name to the name that earlier releases used.
 METHOD_ALIASES = {
     "is_leader": "leads",
     "transfer_leadership": "hand_over",
@@ -33,7 +33,7 @@ ATTRIBUTE_ALIASES = {
     "tries_other_nodes": "moves",
     "deduplicates_retries": "repeats",
 }
-# This table maps a method to the current and the earlier name of a parameter that was renamed with it.
+# RENAMED_PARAMETERS maps a method to (current name, earlier name) of its renamed parameter.
 RENAMED_PARAMETERS = {"transfer_leadership": ("transferee", "heir")}
 EARLIER_NAMES = METHOD_ALIASES | ATTRIBUTE_ALIASES
 CURRENT_NAMES = {earlier: current for current, earlier in EARLIER_NAMES.items()}
@@ -69,7 +69,10 @@ def _accept_earlier_keyword(method: Callable[..., Any], current: str, earlier: s
 
 
 def add_aliases(adapter_class: type) -> None:
-    """Makes both names of each pair refer to the nearest definition of either name."""
+    """Makes the current and the earlier name of each renamed member work on an adapter class.
+
+    Both names then refer to the definition that comes first in method resolution order, whichever name it has.
+    """
     for current, earlier in EARLIER_NAMES.items():
         definitions = _find_definitions(adapter_class, current)
         if not definitions or _has_name_conflict(adapter_class, current):
@@ -82,12 +85,13 @@ def add_aliases(adapter_class: type) -> None:
 
 
 def copy_to_alias(adapter: object, name: str, value: object) -> None:
-    """Repeats an assignment such as `self.tempo = 2` under the attribute's other name."""
+    """Keeps a renamed attribute's two names equal: after `self.tempo = 2`, it also sets `self.time_scale = 2`."""
     current = CURRENT_NAMES.get(name, name)
     if current not in ATTRIBUTE_ALIASES or _has_name_conflict(type(adapter), current):
         return
     if inspect.isdatadescriptor(inspect.getattr_static(type(adapter), name, None)):
-        return  # The setter of a property has stored the value, and the alias reads that property.
+        # A property needs no copy: its setter has stored the value, and the alias reads the same property.
+        return
     other_name = EARLIER_NAMES[current] if name == current else current
     object.__setattr__(adapter, other_name, value)
 
@@ -104,7 +108,10 @@ def name_in_source(adapter_class: type, name: str) -> str:
 
 
 def _find_definitions(adapter_class: type, current: str) -> list[tuple[type, str]]:
-    """Returns the class and the name of each real definition of a pair, in method resolution order."""
+    """Returns (class, name) wherever a renamed member is defined under its current or its earlier name.
+
+    The list is in method resolution order, and leaves out generated aliases.
+    """
     return [
         (base, name)
         for base in adapter_class.__mro__
@@ -114,7 +121,7 @@ def _find_definitions(adapter_class: type, current: str) -> list[tuple[type, str
 
 
 def _has_name_conflict(adapter_class: type, current: str) -> bool:
-    """Returns whether an adapter uses the two names of a pair for different things."""
+    """Returns whether an adapter uses a member's current name and its earlier name for different things."""
     definitions = _find_definitions(adapter_class, current)
     if len({owner for owner, _ in definitions}) < len(definitions):
         return True  # One class defines both names.

@@ -70,7 +70,7 @@ class CasMismatch(NotDone):
 
 @dataclass(frozen=True)
 class Node:
-    """The address and folder of one node, and the context of the current call to the adapter."""
+    """Describes one node to an adapter method: its address, its data folder, and details of the current call."""
 
     name: str
     """The node's name: n1, n2, ..."""
@@ -180,9 +180,9 @@ class System:
     result of `prepare`, and metadata of the run: `cluster` (local or docker), `run` (a unique id), `seed` and
     `node_count`. `node_count` is missing while a campaign only inspects the adapter."""
 
-    # These declarations have no defaults here, which would hide an older adapter's attributes of the same names.
+    # The next four attributes have no defaults, since an older adapter may use the same names for something else.
     varied: Mapping[str, Sequence[Any]]
-    """Settings whose values chaos chooses by the seed: {"snapshot_count": (10, 100, 10_000)}."""
+    """Settings whose values a chaos run picks at random: {"snapshot_count": (10, 100, 10_000)}."""
     maintenance: Sequence[str]
     """Names of methods `action(self, node)` that must not change the data, such as a compaction. Faults call them."""
     log_errors: Sequence[str]
@@ -206,7 +206,9 @@ class System:
         raise NotImplementedError(f"{type(self).__name__} has no method command(node, nodes), which starts a node")
 
     def prepare(self) -> Mapping[str, Any]:
-        """Prepares the build that `self.build` names, once before a run. The result is added to `settings`.
+        """Prepares the version of the store that `--build` names (`self.build`). Runs once, before the nodes start.
+
+        The returned dict is added to `settings`.
 
         The key `facts` may hold metadata that is stored with the run, such as `digest` and `revision`.
         """
@@ -217,7 +219,10 @@ class System:
         return []
 
     def begin(self, nodes: Sequence[Node]) -> None:
-        """Initializes the cluster once all nodes listen: creates a table, or waits until a failover would work."""
+        """Initializes the store once all nodes accept connections, for example by creating a table.
+
+        It may also wait until the cluster is ready for a failover.
+        """
 
     def connect(self, node: Node, nodes: Sequence[Node]) -> Any:
         """Returns a client's connection to a node. If this method raises, the operation did not take effect."""
@@ -327,7 +332,7 @@ def last_response_status() -> int:
 
 
 def ignored_error_status() -> int:
-    """Returns the status of the operation's last response if it is an error that the adapter never read, or else 0.
+    """Returns the HTTP status of the last response if that was an error and the adapter ignored it, or else 0.
 
     Such an operation must not count as successful: the checker would blame a store that had reported a failure.
     """
@@ -338,9 +343,9 @@ def ignored_error_status() -> int:
 
 
 def unchecked_error_status() -> int:
-    """Returns the status of the operation's last response if it is an error status that the adapter never read.
+    """Returns the HTTP status of the last response if it is 300 or above and the adapter never read `status`.
 
-    The adapter may have read the body. In all other cases, the result is 0.
+    Returns 0 otherwise. Unlike in `ignored_error_status`, the adapter may have read the response's body.
     """
     trace = _current_trace.get()
     if trace and trace.last_response and not trace.last_response.was_status_read and trace.last_status >= 300:
@@ -372,7 +377,8 @@ def http_request(
     try:
         connection = idle_connections.pop(address, None) or HttpConnection(*address, node.seconds)
     except OSError as error:
-        # A thread without a trace was started by the adapter, whose other threads may have sent requests already.
+        # Only a thread that the adapter has started itself has no record of the operation's requests.
+        # The adapter's other threads may have sent requests already.
         if trace is None or trace.has_sent_request:
             raise
         raise Unreachable("connect-failed") from error
@@ -398,7 +404,7 @@ def http_request(
     return trace.last_response
 
 
-# Adapters that were written for earlier releases import these names.
+# The following aliases keep adapters working that were written for earlier releases.
 Answer = HttpResponse
 Differs = CasMismatch
 Doubt = OutcomeUnknown

@@ -76,4 +76,5 @@ class CallThreads:
                     if inbox in self._idle_inboxes:
                         self._idle_inboxes.remove(inbox)
                         return
-                call = inbox.get()  # Another thread has claimed this inbox just after the timeout.
+                # Another thread has picked this idle thread just after the timeout, so a call is about to arrive.
+                call = inbox.get()

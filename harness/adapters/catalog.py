@@ -88,7 +88,7 @@ SHIPPED_ADAPTERS = {
     ),
     "etcd": ShippedAdapter("stores/etcd.py", "Etcd", "registers and lists"),
     "etcd-serializable": ShippedAdapter(
-        "stores/etcd.py", "EtcdSerializable", "as etcd, with serializable reads: each node answers from its own state"
+        "stores/etcd.py", "EtcdSerializable", "as etcd, with serializable reads: each node serves its own state"
     ),
     "etcd-lock": ShippedAdapter("stores/etcd.py", "EtcdLock", "lists written under etcd's lock, without fencing"),
     "mariadb": ShippedAdapter("stores/mariadb.py", "MariaDB", "registers, lists and transactions, with Galera"),
@@ -107,7 +107,7 @@ SHIPPED_ADAPTERS = {
     "redis-min-replicas": ShippedAdapter(
         "stores/redis_sentinel.py",
         "RedisMinReplicas",
-        "as redis, but a primary refuses updates while no replica answers",
+        "as redis, but a primary refuses updates while no replica responds",
     ),
     "zookeeper": ShippedAdapter(
         "stores/zookeeper.py", "ZooKeeper", "registers and lists; clients read from one server"
@@ -116,7 +116,7 @@ SHIPPED_ADAPTERS = {
         "stores/zookeeper.py", "ZooKeeperUnsynced", "as zookeeper, but reads have to be linearizable"
     ),
     "zookeeper-lazy-disk": ShippedAdapter(
-        "stores/zookeeper.py", "ZooKeeperLazyDisk", "as zookeeper, but servers answer before they sync to disk"
+        "stores/zookeeper.py", "ZooKeeperLazyDisk", "as zookeeper, but servers respond before they sync to disk"
     ),
     "zookeeper-sync": ShippedAdapter(
         "stores/zookeeper.py", "ZooKeeperSync", "registers and lists, with a sync before each read"
@@ -160,13 +160,13 @@ class PreparedAdapter(msgspec.Struct, frozen=True):
         return {**metadata, **self.choice.settings.get("facts", {})}
 
     def with_settings(self, **settings: Any) -> PreparedAdapter:
-        """Returns a copy whose client processes get these additional settings, for both builds."""
+        """Returns a copy of the adapter with additional settings. They also apply to the second build of an upgrade."""
         choice = msgspec.structs.replace(self.choice, settings={**self.choice.settings, **settings})
         other_build = self.other_build.with_settings(**settings) if self.other_build else None
         return msgspec.structs.replace(self, choice=choice, other_build=other_build)
 
     def describe_system(self) -> dict[str, Any]:
-        """Returns the description of the adapter and the store that run.json keeps."""
+        """Returns the adapter's name, digest, consistency model and store version, as they are saved in run.json."""
         description = {
             "name": self.name,
             "adapter": self.capabilities.name,
@@ -201,9 +201,9 @@ class PreparedAdapter(msgspec.Struct, frozen=True):
         return process.stdout or process.stderr
 
 
-def store_hooks(system: str) -> StoreHooks:
-    """Returns the hooks of a store. A store that has registered none gets the defaults."""
-    return STORE_HOOKS.get(system, StoreHooks())
+def store_hooks(adapter_name: str) -> StoreHooks:
+    """Returns the store-specific checks and settings for an adapter, or the defaults if it has none."""
+    return STORE_HOOKS.get(adapter_name, StoreHooks())
 
 
 def find_missing_programs(name: str) -> dict[str, str]:
@@ -219,22 +219,22 @@ def _is_installed(program_or_path: str) -> bool:
     return shutil.which(program_or_path) is not None
 
 
-def find_adapter(system: str) -> AdapterChoice:
+def find_adapter(adapter_name: str) -> AdapterChoice:
     """Parses the value of `--system`: NAME, NAME:ARGUMENT, FILE.py or FILE.py:Class. Raises `UsageError`."""
-    name, _, argument = system.partition(":")
+    name, _, argument = adapter_name.partition(":")
     shipped = SHIPPED_ADAPTERS.get(name)
     if shipped and bool(shipped.argument_name) == bool(argument):
         settings = {"arguments": _split_command(argument)}
         return AdapterChoice(str(ADAPTERS_FOLDER / shipped.file), shipped.class_name, settings=settings)
     if shipped and shipped.argument_name:
         raise UsageError(f"--system {name} needs the command that starts a node: {name}:{shipped.argument_name}")
-    file, class_name = system, ""
-    if ".py:" in system:
-        file, _, class_name = system.partition(":")
+    file, class_name = adapter_name, ""
+    if ".py:" in adapter_name:
+        file, _, class_name = adapter_name.partition(":")
     if not file.endswith(".py"):
         if Path(f"{file}.py").is_file():
-            raise UsageError(f"unknown system {system!r}; did you mean {file}.py?")
-        require_known_name("system", system, [*SHIPPED_ADAPTERS, "the path of an adapter, which ends in .py"])
+            raise UsageError(f"unknown system {adapter_name!r}; did you mean {file}.py?")
+        require_known_name("system", adapter_name, [*SHIPPED_ADAPTERS, "the path of an adapter, which ends in .py"])
     if not Path(file).is_file():
         raise UsageError(
             f"there is no adapter {file}: a Python file is expected, or one of {', '.join(SHIPPED_ADAPTERS)}"
@@ -250,18 +250,20 @@ def _split_command(command: str) -> list[str]:
         raise UsageError(f"{command!r} is not a command: {error}") from error
 
 
-def compute_store_digest(system: str, build: str, cluster: str, say: LogMessage, options: tuple[str, ...] = ()) -> str:
+def compute_store_digest(
+    adapter_name: str, build: str, cluster: str, print_message: LogMessage, options: tuple[str, ...] = ()
+) -> str:
     """Returns a hash of the code that a campaign tests. Raises the same errors as `prepare_adapter`.
 
     For the built-in store, the hash covers the node's modules. For other stores, it covers the adapter, the modules
     that the adapter imports, and the store's programs or image.
     """
-    if system == BUILTIN:
+    if adapter_name == BUILTIN:
         return str(resolve_build(build, cluster).facts["digest"])
     image_name = image_name_in_build(build, cluster)
     image_id = system_image_id(image_name) if image_name else ""
-    choice = _choose_adapter(system, build, {"cluster": cluster, "seed": 1}, options, varied_options=())
-    choice, loaded = _load_and_build(system, choice, say, is_image_build=bool(image_id))
+    choice = _choose_adapter(adapter_name, build, {"cluster": cluster, "seed": 1}, options, varied_options=())
+    choice, loaded = _load_and_build(adapter_name, choice, print_message, is_image_build=bool(image_id))
     if image_id:
         return _hash_files(loaded.sources, image_id)
     # The part of the digest after "+" covers untracked files. It is left out, because this campaign may write its log
@@ -272,32 +274,34 @@ def compute_store_digest(system: str, build: str, cluster: str, say: LogMessage,
 
 
 def prepare_adapter(
-    system: str,
+    adapter_name: str,
     build: str,
     settings: dict[str, Any],
-    say: LogMessage,
+    print_message: LogMessage,
     options: tuple[str, ...] = (),
     varied_options: tuple[str, ...] | None = (),
 ) -> PreparedAdapter:
     """Finds an adapter, installs its libraries, and lets it prepare the build.
 
-    `options` has NAME=VALUE for each setting that `--set` changes. `varied_options` has the values of the varied
-    settings in the same form. If it is None, the seed chooses those values.
+    `options` has NAME=VALUE for each setting that `--set` changes. `varied_options` has the same form, and
+    covers the settings that the adapter lets each run randomize. If it is None, the seed chooses their values.
 
     Raises `UsageError` for an unknown adapter, build or setting, and `ClusterError` if the adapter fails.
     """
-    image_name = None if system == BUILTIN else image_name_in_build(build, settings["cluster"])
-    choice = _choose_adapter(system, build, settings, options, varied_options)
-    choice, loaded = _load_and_build(system, choice, say, is_image_build=bool(image_name))
+    image_name = None if adapter_name == BUILTIN else image_name_in_build(build, settings["cluster"])
+    choice = _choose_adapter(adapter_name, build, settings, options, varied_options)
+    choice, loaded = _load_and_build(adapter_name, choice, print_message, is_image_build=bool(image_name))
     for note in loaded.capabilities.notes:
-        say(note)
+        print_message(note)
     choice = msgspec.structs.replace(choice, settings=loaded.settings)
     consistency_model = parse_consistency_model(loaded.capabilities.consistency_model)
     capabilities = msgspec.structs.replace(loaded.capabilities, consistency_model=consistency_model)
     image = None
     if settings["cluster"] == "docker":
-        image = ensure_system_image(choice, capabilities, image_name, say)
-    return PreparedAdapter(system, choice, capabilities, loaded.version_command, _hash_files(loaded.sources), image)
+        image = ensure_system_image(choice, capabilities, image_name, print_message)
+    return PreparedAdapter(
+        adapter_name, choice, capabilities, loaded.version_command, _hash_files(loaded.sources), image
+    )
 
 
 def _hash_files(files: Iterable[str], extra_text: str = "") -> str:
@@ -311,64 +315,76 @@ def _hash_files(files: Iterable[str], extra_text: str = "") -> str:
 
 
 def _choose_adapter(
-    system: str, build: str, settings: dict[str, Any], options: tuple[str, ...], varied_options: tuple[str, ...] | None
+    adapter_name: str,
+    build: str,
+    settings: dict[str, Any],
+    options: tuple[str, ...],
+    varied_options: tuple[str, ...] | None,
 ) -> AdapterChoice:
-    choice = find_adapter(system)
+    choice = find_adapter(adapter_name)
     return msgspec.structs.replace(
         choice, build=build, settings={**choice.settings, **settings}, options=options, varied_options=varied_options
     )
 
 
 def _load_and_build(
-    system: str, choice: AdapterChoice, say: LogMessage, *, is_image_build: bool
+    adapter_name: str, choice: AdapterChoice, print_message: LogMessage, *, is_image_build: bool
 ) -> tuple[AdapterChoice, LoadResult]:
-    """Loads an adapter and builds its store. Returns the choice, completed by the libraries and the source folder."""
-    if system == BUILTIN:
+    """Loads an adapter, installs its libraries and builds its store.
+
+    The returned `AdapterChoice` also names the folders of the libraries and of the built sources.
+    """
+    if adapter_name == BUILTIN:
         return choice, load_and_prepare(choice)  # The built-in adapter is trusted, so it may run in this process.
     add_sbin_to_path()
     # The harness itself handles an image and the default build. The adapter sees only other values of `--build`.
     build = "" if is_image_build or choice.build == DEFAULT_BUILD else choice.build
-    choice = msgspec.structs.replace(choice, build=build, libraries=install_adapter_libraries(Path(choice.file), say))
+    choice = msgspec.structs.replace(
+        choice, build=build, libraries=install_adapter_libraries(Path(choice.file), print_message)
+    )
     loaded = _load_in_subprocess(choice)
     if build:
-        _require_build_support(system, build, loaded)
+        _require_build_support(adapter_name, build, loaded)
     if loaded.capabilities.repository:
         make = () if is_image_build else loaded.capabilities.make
-        sources = build_sources(_open_repository(loaded.capabilities, system), build, make, say)
+        sources = build_sources(_open_repository(loaded.capabilities, adapter_name), build, make, print_message)
         choice = msgspec.structs.replace(choice, source=str(sources.folder))
         loaded = _load_in_subprocess(choice)
         loaded.settings["facts"] = {**sources.metadata, **loaded.settings.get("facts", {})}
     return choice, loaded
 
 
-def _require_build_support(system: str, build: str, loaded: LoadResult) -> None:
+def _require_build_support(adapter_name: str, build: str, loaded: LoadResult) -> None:
     """Raises `UsageError` if the adapter's code ignores `--build`, because the run would test another build."""
     attribute = ".source" if loaded.capabilities.repository and build.startswith("git:") else ".build"
     if not any(attribute.encode() in Path(source).read_bytes() for source in loaded.sources):
-        raise UsageError(f"the adapter {system} has no build {build!r}: it never reads self{attribute}")
+        raise UsageError(f"the adapter {adapter_name} has no build {build!r}: it never reads self{attribute}")
 
 
-def _open_repository(capabilities: AdapterCapabilities, system: str) -> Repository:
+def _open_repository(capabilities: AdapterCapabilities, adapter_name: str) -> Repository:
     """Returns the repository that an adapter declares. Raises `UsageError` if the folder does not exist."""
     folder = capabilities.repository
     if not Path(folder).is_dir():
-        raise UsageError(f"`repository` of the adapter {system} is {folder}, and there is no such folder")
-    return Repository(Path(folder), f"the store of {system}")
+        raise UsageError(f"`repository` of the adapter {adapter_name} is {folder}, and there is no such folder")
+    return Repository(Path(folder), f"the store of {adapter_name}")
 
 
-def list_store_commits(system: str, good: str, bad: str, say: LogMessage) -> list[tuple[str, str]]:
-    """Returns the store's commits as `Repository.list_commits` does. Raises `UsageError` if it has no repository."""
-    if system == BUILTIN:
+def list_store_commits(adapter_name: str, good: str, bad: str, print_message: LogMessage) -> list[tuple[str, str]]:
+    """Returns the hash and subject of the store's commits in `good..bad`, oldest first.
+
+    Raises `UsageError` if the adapter declares no repository.
+    """
+    if adapter_name == BUILTIN:
         return list_node_commits(good, bad)
-    choice = find_adapter(system)
-    choice = msgspec.structs.replace(choice, libraries=install_adapter_libraries(Path(choice.file), say))
+    choice = find_adapter(adapter_name)
+    choice = msgspec.structs.replace(choice, libraries=install_adapter_libraries(Path(choice.file), print_message))
     capabilities = _load_in_subprocess(choice).capabilities
     if not capabilities.repository:
         raise UsageError(
-            f"the adapter {system} does not say where the sources of its store are: give it `repository`, and `make` if"
-            " they have to be built (docs/systems.md)"
+            f"the adapter {adapter_name} does not say where the sources of its store are: give it `repository`, and"
+            " `make` if they have to be built (docs/systems.md)"
         )
-    return _open_repository(capabilities, system).list_commits(good, bad)
+    return _open_repository(capabilities, adapter_name).list_commits(good, bad)
 
 
 def _load_in_subprocess(choice: AdapterChoice) -> LoadResult:

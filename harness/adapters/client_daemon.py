@@ -1,4 +1,4 @@
-"""The client process of one node. It runs that node's clients and all other calls of the adapter about that node.
+"""The process that runs the adapter's code for one node: that node's clients, and calls such as `is_leader`.
 
 Waking a thread costs more CPU time than most operations, so operations bypass the threads that handle everything else:
 
@@ -48,7 +48,7 @@ from splitbrain.harness.cluster import Completion, OperationRequest
 LEADER_POLL_INTERVAL_SECONDS = 0.2
 LEADER_POLL_TIMEOUT_SECONDS = 0.5
 START_CALL_ID = 0
-# Faults call these methods many times a second, and they repeat a call that fails.
+# Faults poll these adapter methods many times a second, and simply try again after a failure.
 POLLED_METHODS = frozenset({"is_leader"})
 COMMAND_LINE_METHODS = frozenset({"command", "join"})
 
@@ -82,7 +82,7 @@ class ClientStart(msgspec.Struct, tag="start"):
 
 
 class AdapterCall(msgspec.Struct, tag="call"):
-    """A request to call an adapter method for the home node. `arguments` are passed after the node."""
+    """A request to call an adapter method with this process's node, followed by `arguments`."""
 
     call_id: int
     method: str
@@ -124,7 +124,7 @@ class NodeState(msgspec.Struct, tag="state"):
 
 
 class ContractViolation(msgspec.Struct, tag="violation"):
-    """A report that the adapter broke its contract, so that its results say nothing about the store."""
+    """A report that the adapter broke the rules of the adapter API, so its results say nothing about the store."""
 
     message: str
 

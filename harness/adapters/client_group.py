@@ -55,10 +55,12 @@ if TYPE_CHECKING:
 # A client backs off exponentially after each round in which every node has refused its operation.
 FIRST_BACKOFF_SECONDS = 0.04
 MAX_BACKOFF_SECONDS = 0.2
-# While no node serves, all clients wait and would try the same nodes hundreds of times a second. So the clients of a
-# group share what they learn: they skip a node for UNREACHABLE_SECONDS after a failed connection. Operations that have
-# already tried every node also skip it for REFUSAL_SECONDS after a `NotDone`. That time is short because some bugs show
-# only in a new leader's first milliseconds. An operation's first attempt is never skipped.
+# During an outage, clients would otherwise retry the same nodes hundreds of times a second.
+# So the clients of one process share which nodes have just failed.
+# All of them skip a node for UNREACHABLE_SECONDS after a failed connection.
+# An operation that has already tried every node also skips a node for REFUSAL_SECONDS after a `NotDone`.
+# REFUSAL_SECONDS is short because some bugs show only in a new leader's first milliseconds.
+# An operation's first attempt is never skipped.
 UNREACHABLE_SECONDS = 0.1
 REFUSAL_SECONDS = 0.03
 GRACE_SECONDS = 0.25  # An adapter method counts as hung if it has not returned this long after its deadline.
@@ -74,7 +76,8 @@ NOT_FOUND_STATUSES = frozenset({404, 410})
 CALLER_LOCATIONS = ("client_group.py:", "client_daemon.py:")  # These modules call the adapter's methods.
 NON_AWAITABLE_TYPES = frozenset({type(None), bool, int, str, list})
 CONNECT_FAILED = "connect-failed"
-UNNAMED_REDIRECT = "*"  # This redirect means that a node refused a request without naming another node.
+# UNNAMED_REDIRECT stands in for the leader's name if a node refuses a request without saying who the leader is.
+UNNAMED_REDIRECT = "*"
 
 
 class ClientGroup:
@@ -89,8 +92,9 @@ class ClientGroup:
         on_contract_violation: Callable[[str], None] = lambda _message: None,
         prefix: str = "",
     ) -> None:
-        """`on_contract_violation` is called if the adapter misbehaves so that the run says nothing about the store.
+        """Creates the shared state for the clients of the node `home`.
 
+        `on_contract_violation` is called if the adapter misbehaves so that the run says nothing about the store.
         `prefix` goes in front of every key and client name that the store sees.
         """
         self.system = system
@@ -136,7 +140,7 @@ class ClientGroup:
         return asyncio.run_coroutine_threadsafe(await_with_timeout(), self._event_loop).result()
 
     def locate_failure(self, error: BaseException, method: str) -> dict[str, Any]:
-        """Returns the method and the line of the adapter at which an attempt failed, for the attempt's body.
+        """Returns the adapter method and the source line at which an attempt failed, to be stored with the attempt.
 
         Locations are cached, because followers may refuse most attempts.
         """
@@ -275,11 +279,12 @@ class AdapterClient:
             self._group.on_completion(Completion(request.worker, request.op, unreadable, self._total_backoff_ns))
 
     def _run_attempts_with_prefix(self, request: OperationRequest) -> list[OperationAttempt]:
-        """Runs an operation under the group's prefix. The store sees the prefix, but the history does not."""
+        """Runs an operation with a prefix in front of its keys. The store sees the prefix, but the history does not."""
         prefix = self._group.prefix
         if not prefix:
             return self._run_attempts(request)
-        # The id gets the prefix too, because stores recognize retries and lock holders by the client name in it.
+        # The operation id contains the client's name, by which stores recognize retries and lock holders.
+        # So the operation id needs the prefix too.
         prefixed = msgspec.structs.replace(request, op=prefix + request.op, key=f"{prefix}{request.key}")
         if request.f != "transact":
             return self._run_attempts(prefixed)
@@ -338,7 +343,7 @@ class AdapterClient:
         return is_read or _was_refused(attempt) or bool(get_member(self._group.system, "deduplicates_retries"))
 
     def _record_serving_node(self, attempt: OperationAttempt) -> OperationAttempt:
-        """Adds the node that really responded to an attempt, if the client library went to another node by itself."""
+        """Records which node really served an attempt, if the store's client library switched to another node."""
         address = self._connection_addresses[attempt.node] = last_contacted_address()
         serving_node = self._group.resolve_node(address)
         if serving_node is None or serving_node == attempt.node:
@@ -354,7 +359,7 @@ class AdapterClient:
     def _make_attempt(
         self, request: OperationRequest, node_name: str, timeout_seconds: float
     ) -> tuple[OperationAttempt, str | None]:
-        """Calls the adapter's method once. Returns the attempt, and the redirect if a live node refused the request."""
+        """Calls the adapter's method once. Returns the attempt, and the suggested leader if the node refused."""
         group = self._group
         client_name, _, operation_number = request.op.rpartition("-")
         node = copy_node(
@@ -410,9 +415,8 @@ class AdapterClient:
             return _rejected_attempt(node_name, "cas-refused", {})
         if request.f == RECEIVE and result is not None:
             element, acknowledge = result
-            if (
-                request.value
-            ):  # The adapter check sets this value to simulate a client that dies before it acknowledges.
+            # The adapter check sets `request.value` to simulate a client that dies before it acknowledges a message.
+            if request.value:
                 acknowledge = _simulate_lost_client
             result = self._acknowledge_element(node_name, element, acknowledge, timeout_seconds)
         return OperationAttempt(
@@ -420,9 +424,9 @@ class AdapterClient:
         )
 
     def _mark_programming_error(self, attempt: OperationAttempt, error: Exception, method: str) -> OperationAttempt:
-        """Marks an attempt that failed through a programming error in the adapter.
+        """Marks an attempt that failed because of a programming error in the adapter.
 
-        An adapter that stumbles over an HTTP error response is not blamed, because the store has failed first.
+        An exception after an HTTP error response does not count, because the store has failed first.
         """
         status = last_response_status()
         if status >= 300 and status not in NOT_FOUND_STATUSES:
@@ -435,7 +439,10 @@ class AdapterClient:
     def _acknowledge_element(
         self, node_name: str, element: Any, acknowledge: Callable[[], Any], timeout_seconds: float
     ) -> Any:
-        """Acknowledges a received element. Returns the element, marked as unacknowledged unless the store confirms."""
+        """Acknowledges a message from a work queue, and returns it.
+
+        The returned message is marked as unacknowledged unless the store has confirmed the acknowledgement.
+        """
         unacknowledged = {UNACKNOWLEDGED: normalize_value(element)}
         # If the acknowledgement hangs and the operation is abandoned, this attempt still records the received element.
         self._attempts.append(OperationAttempt(node_name, STATUS_OK, body={"value": unacknowledged}))
@@ -475,7 +482,10 @@ class AdapterClient:
 
 
 def copy_node(node: Node, **changes: Any) -> Node:
-    """Works like `dataclasses.replace` in a fifth of the time, which matters since every attempt needs two copies."""
+    """Returns a copy of a `Node` with some fields changed, five times as fast as `dataclasses.replace`.
+
+    The speed matters because every attempt needs two copies.
+    """
     if type(node) is not Node:
         return replace(node, **changes)  # An adapter's subclass of Node may have its own constructor or slots.
     copy = object.__new__(Node)
@@ -489,19 +499,22 @@ def _was_refused(attempt: OperationAttempt) -> bool:
 
 
 def _refused_attempt(node_name: str, error: Exception, redirect: str | None, body: dict[str, Any]) -> OperationAttempt:
-    """Returns an attempt without effect that may be retried. It is `definite` if the node itself has refused it."""
+    """Builds the record of an attempt that had no effect and may be retried.
+
+    The attempt is marked `definite` if the node itself has refused it.
+    """
     return OperationAttempt(
         node_name, error=describe_error(error), sent=False, definite=redirect is not None, body=body
     )
 
 
 def _rejected_attempt(node_name: str, error: str, body: dict[str, Any]) -> OperationAttempt:
-    """Returns an attempt that the store has rejected for good, so that the operation has failed."""
+    """Builds the record of an attempt that the store has finally rejected, so that the operation has failed."""
     return OperationAttempt(node_name, STATUS_REJECTED, error, definite=True, body=body)
 
 
 def _restore_transaction_keys(transaction: OperationRequest, attempt: OperationAttempt) -> OperationAttempt:
-    """Returns the attempt with the transaction's unprefixed keys in the steps of its result."""
+    """Returns the attempt with the key prefix removed from the steps in its transaction's result."""
     if attempt.status != STATUS_OK:
         return attempt
     pairs = zip(transaction.value, attempt.body["value"], strict=True)
@@ -517,9 +530,9 @@ def _redirect_in_error(error: BaseException) -> str | None:
 
 
 def _probe_standby(error: BaseException, node: Node) -> str | None:
-    """Returns UNNAMED_REDIRECT if a node refused a client's connection, but still listens at `System.port`.
+    """Checks whether a node that refused a connection is a live standby. Returns UNNAMED_REDIRECT if so.
 
-    Such a node is a live standby: in some stores, only the leader opens the port that `connect` uses.
+    In some stores, only the leader opens the port that `connect` uses. A standby still listens at `System.port`.
     """
     if isinstance(error, ConnectionRefusedError) or "refused" in str(error).lower():
         with contextlib.suppress(OSError), socket.create_connection((node.host, node.port), node.seconds):

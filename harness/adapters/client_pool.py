@@ -182,7 +182,10 @@ def _open_pipe() -> tuple[FileIO, FileIO]:
 
 
 def describe_exit_status(status: int | None) -> str:
-    """Returns a text such as "SIGSEGV" or "exit 1". A wrapper process passes its child's status -11 on as 245."""
+    """Formats an exit status as text, such as "SIGSEGV" or "exit 1".
+
+    A status such as 245 also counts as a signal, because a wrapper process exits with its child's -11 modulo 256.
+    """
     signal_number = -(status or 0) % 256
     if signal.SIGHUP < signal_number <= signal.SIGSYS:
         return signal.Signals(signal_number).name
@@ -190,7 +193,7 @@ def describe_exit_status(status: int | None) -> str:
 
 
 class ClientProcesses:
-    """The client processes of one run. Worker w runs in the process of node w mod n."""
+    """The client processes of one run, one for each node. Workers are assigned to the processes round-robin."""
 
     def __init__(
         self,
@@ -206,10 +209,10 @@ class ClientProcesses:
         on_error: Callable[[BaseException], None],
         watch_fd: Callable[[int, Callable[[], bool]], Callable[[], object]],
     ) -> None:
-        """Starts the processes.
+        """Starts one client process for each node.
 
-        `on_error` is called if a process dies before `close`, or if the adapter breaks its contract. `watch_fd` is
-        `ReportQueue.watch_fd`, so `on_completion` is called in the thread that polls the cluster.
+        `on_error` is called if a process dies before `close`, or if the adapter breaks the rules of the adapter API.
+        `watch_fd` is `ReportQueue.watch_fd`, so `on_completion` is called in the thread that polls the cluster.
         """
         self._processes: dict[str, ClientProcess] = {}
         self._unwatch_callbacks = []

@@ -24,8 +24,8 @@ STATUS_TIMEOUT_SECONDS = 0.25
 # A leader responds to a transfer or a membership change only when it is complete. It abandons a transfer after an
 # election timeout.
 CHANGE_TIMEOUT_SECONDS = 1.0
-# This is the total time for a change to succeed. Other faults may block the change one after another, and a busy
-# machine takes seconds to restart a node.
+# A membership change or a leadership transfer must succeed within this time, including all retries.
+# Other faults may block the change one after another, and a busy machine takes seconds to restart a node.
 OPERATOR_TIMEOUT_SECONDS = 18.0
 # A maintenance action may start a separate program, which takes long on a busy machine.
 MAINTENANCE_TIMEOUT_SECONDS = 20.0
@@ -59,7 +59,10 @@ class ClusterOperator:
         maintenance_actions: Sequence[str] = (),
         has_local_state: bool = False,
     ) -> None:
-        """`methods` are the adapter's methods. `recent_errors` returns the latest errors of the given methods."""
+        """Creates the operator.
+
+        `methods` names the methods that the adapter has. `recent_errors` returns the latest errors of given methods.
+        """
         self.nodes = tuple(nodes)
         self.maintenance_actions = tuple(maintenance_actions)
         self.has_local_state = has_local_state
@@ -112,9 +115,10 @@ class ClusterOperator:
     def reconcile_membership(
         self, voters: Collection[str], learners: Collection[str], index: int
     ) -> dict[str, Any] | None:
-        """Takes one step towards the given members. Callers poll this method until it returns evidence.
+        """Requests these voters and learners unless the cluster has them already. Callers poll this method.
 
-        The result is None until a configuration after `index` is committed and has exactly these members.
+        Returns None until a configuration after the log index `index` is committed and has exactly these members. Then
+        returns that configuration's index and voters.
         """
         current = self.fetch_membership()
         if current is None or not current.settled:
@@ -156,7 +160,7 @@ class ClusterOperator:
         return {str(to_storable_text(key)): normalize_value(value) for key, value in state.items()}
 
     def arm_failpoint(self, node: str, point: str, act: str, nth: int) -> bool:
-        """Makes a node crash, stall or fail at its `nth` pass of a failpoint. Returns whether the node accepted."""
+        """Makes a node crash, stall or fail the `nth` time it reaches a failpoint. Returns whether the node agreed."""
         return bool(self._call_adapter(node, "arm_failpoint", (point, act, nth), STATUS_TIMEOUT_SECONDS))
 
     def fetch_fired_failpoints(self, node: str) -> Sequence[str] | None:

@@ -1,9 +1,11 @@
 """Parses the consistency model that a store declares, and derives what that model guarantees for a workload.
 
-A store declares one of CONSISTENCY_MODELS, or an isolation level by a name that `check --consistency` knows. An
-isolation level says what transactions may see of each other. An operation on one object is a transaction of one step,
-so only a level with a real-time order ("strong snapshot isolation") forbids stale reads. No level allows an
-acknowledged update to be lost, or a single operation to take effect in part.
+A store declares one of CONSISTENCY_MODELS, or an isolation level such as "snapshot isolation" (any name that `check
+--consistency` knows).
+
+Isolation levels describe transactions. To check a workload without transactions, each operation is treated as a
+transaction of one step. Stale reads are then forbidden only if the level respects real time, as "strong snapshot
+isolation" does. No level allows an acknowledged update to be lost, or a single operation to take effect in part.
 
 "totally available read committed" is a level that nodes can keep during a partition. At that level, real time does not
 decide which of two writes survives.

@@ -20,7 +20,10 @@ IMAGE_BUILD_PREFIX = "image:"
 
 
 def image_name_in_build(build: str, cluster: str) -> str | None:
-    """Returns NAME for the build `image:NAME`, or else None. Raises `UsageError` if the nodes are not containers."""
+    """Returns NAME for `--build image:NAME`, or None for other builds.
+
+    Raises `UsageError` if an image is named although the nodes do not run in containers.
+    """
     if not build.startswith(IMAGE_BUILD_PREFIX):
         return None
     if cluster != "docker":
@@ -29,15 +32,18 @@ def image_name_in_build(build: str, cluster: str) -> str | None:
 
 
 def ensure_system_image(
-    choice: AdapterChoice, capabilities: AdapterCapabilities, image_name: str | None, say: Callable[[str], None]
+    choice: AdapterChoice,
+    capabilities: AdapterCapabilities,
+    image_name: str | None,
+    print_message: Callable[[str], None],
 ) -> Image:
     """Returns the image of an adapter's nodes, and builds it if the Docker engine lacks it. Raises `ClusterError`."""
     adapter_folder = Path(choice.file).parent
     with contextlib.closing(connect_to_engine()) as engine:
         # The built-in adapter sets `source`. Its nodes need an image with Python and Splitbrain's libraries.
         if source := choice.settings.get("source"):
-            tag = ensure_node_image(Path(source), say, engine)
-            return ensure_store_image(ImageRequest(image=tag), say, engine)
+            tag = ensure_node_image(Path(source), print_message, engine)
+            return ensure_store_image(ImageRequest(image=tag), print_message, engine)
         dockerfile = (adapter_folder / capabilities.dockerfile).resolve() if capabilities.dockerfile else None
         if dockerfile and capabilities.repository and dockerfile.is_relative_to(capabilities.repository):
             # A Dockerfile in the store's repository is taken from the revision under test.
@@ -51,7 +57,7 @@ def ensure_system_image(
             packages=capabilities.packages,
             folders=tuple(mounted_folders),
         )
-        return ensure_store_image(request, say, engine)
+        return ensure_store_image(request, print_message, engine)
 
 
 def system_image_id(image_name: str) -> str:

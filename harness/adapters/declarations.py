@@ -1,8 +1,8 @@
-"""Reads and validates an adapter's optional declarations: varied settings, maintenance actions and log patterns.
+"""Reads and validates an adapter's optional attributes `varied`, `maintenance`, `log_errors` and `log_ignore`.
 
-Adapters that predate these names may use them for purposes of their own. So only a class attribute of the expected
-shape counts as a declaration. A method or an instance attribute with such a name is left alone, and a class attribute
-of another shape is ignored with a note.
+These attributes are called declarations here. An older adapter may use the same names for something else. So only a
+class attribute of the expected type, such as a dict for `varied`, counts as a declaration. A class attribute of another
+type is ignored with a note. Methods and instance attributes are ignored silently.
 
 This module runs in the adapter's environment, so it uses only the standard library.
 """
@@ -25,36 +25,42 @@ EXPECTED_SHAPES: dict[str, tuple[tuple[type, ...], str]] = {
 
 
 class DeclarationError(Exception):
-    """A declaration has the expected shape, but wrong contents."""
+    """An optional attribute of an adapter, such as `maintenance`, has the right type but invalid contents."""
 
 
-def describe_ignored_declarations(system: System) -> list[str]:
-    """Returns a note for each class attribute that has the name of a declaration, but not its shape."""
+def describe_ignored_declarations(adapter: System) -> list[str]:
+    """Returns a note for each optional attribute, such as `varied`, that is ignored because its type is wrong."""
     notes = []
     for name, (types, expected) in EXPECTED_SHAPES.items():
-        value = getattr(type(system), name, None)
+        value = getattr(type(adapter), name, None)
         if value is None or isinstance(value, (*types, property)) or callable(value):
             continue
-        notes.append(f"{type(system).__name__}.{name} is ignored: it is {value!r}, not {expected}")
+        notes.append(f"{type(adapter).__name__}.{name} is ignored: it is {value!r}, not {expected}")
     return notes
 
 
-def _read_declaration(system: System, name: str) -> Any:
-    """Returns the declared value, which `prepare` may have replaced, or None if the class does not declare one."""
+def _read_declaration(adapter: System, name: str) -> Any:
+    """Returns the current value of an optional attribute, or None if the adapter's class does not declare it.
+
+    The adapter's `prepare` may have replaced the value that the class declares.
+    """
     types, expected = EXPECTED_SHAPES[name]
-    if not isinstance(getattr(type(system), name, None), types):
+    if not isinstance(getattr(type(adapter), name, None), types):
         return None
-    value = getattr(system, name)
+    value = getattr(adapter, name)
     if not isinstance(value, types):
         raise DeclarationError(f"{name} is {value!r}; it must be {expected}")
     return value
 
 
-def read_varied_settings(system: System, allowed: Mapping[str, Sequence[Any]]) -> dict[str, list[Any]]:
-    """Returns the values among which chaos chooses. `allowed` has each setting's declared values, the default first."""
+def read_varied_settings(adapter: System, allowed: Mapping[str, Sequence[Any]]) -> dict[str, list[Any]]:
+    """Returns the adapter's `varied`: the settings that a chaos run randomizes, each with its possible values.
+
+    `allowed` has the values that the adapter's `settings` lists for each setting, with the default first.
+    """
     varied = {}
-    for name, values in (_read_declaration(system, "varied") or {}).items():
-        if name not in allowed and _replaces_inherited_settings(type(system)):
+    for name, values in (_read_declaration(adapter, "varied") or {}).items():
+        if name not in allowed and _replaces_inherited_settings(type(adapter)):
             continue
         if name not in allowed:
             raise DeclarationError(f"varied names {name!r}, which is not a setting; add its default to `settings`")
@@ -67,13 +73,19 @@ def read_varied_settings(system: System, allowed: Mapping[str, Sequence[Any]]) -
 
 
 def _replaces_inherited_settings(adapter_class: type[System]) -> bool:
-    """Returns whether a subclass has its own `settings`, but inherits `varied`, as one of a shipped adapter may."""
+    """Returns whether an adapter class overrides `settings`, but inherits `varied` from a base class.
+
+    The inherited `varied` may then name settings that no longer exist.
+    """
     nearest = next(base for base in adapter_class.__mro__ if {"settings", "varied"} & vars(base).keys())
     return "varied" not in vars(nearest)
 
 
 def _validate_varied_value(name: str, value: object, allowed: Sequence[Any]) -> None:
-    """Raises `DeclarationError` unless `--set` accepts the value, because a run records and repeats it that way."""
+    """Raises `DeclarationError` unless `--set` would accept this value of a randomized setting.
+
+    A run records its chosen values as `--set` options, so that it can be repeated.
+    """
     default = allowed[0]
     if not isinstance(value, bool | int | float | str):
         raise DeclarationError(f"varied[{name!r}] has {value!r}; values must be numbers, strings or booleans")
@@ -88,20 +100,20 @@ def _validate_varied_value(name: str, value: object, allowed: Sequence[Any]) -> 
         )
 
 
-def read_maintenance_actions(system: System) -> list[str]:
-    """Returns the names of the adapter's maintenance methods."""
-    actions = _read_declaration(system, "maintenance") or ()
+def read_maintenance_actions(adapter: System) -> list[str]:
+    """Returns the names of the adapter's methods for maintenance tasks, such as a compaction."""
+    actions = _read_declaration(adapter, "maintenance") or ()
     for action in actions:
         if not isinstance(action, str):
             raise DeclarationError(f"maintenance has {action!r}; it must list the names of methods, as strings")
-        if not is_node_method(system, action):
+        if not is_node_method(adapter, action):
             raise DeclarationError(f"maintenance names {action!r}, but there is no method {action}(self, node)")
     return list(dict.fromkeys(actions))
 
 
-def read_log_patterns(system: System, name: str) -> list[str]:
+def read_log_patterns(adapter: System, name: str) -> list[str]:
     """Returns the regular expressions of `log_errors` or `log_ignore`."""
-    patterns = list(_read_declaration(system, name) or ())
+    patterns = list(_read_declaration(adapter, name) or ())
     for pattern in patterns:
         if not isinstance(pattern, str):
             raise DeclarationError(f"{name} has {pattern!r}; it must list regular expressions, as strings")
@@ -114,12 +126,12 @@ def read_log_patterns(system: System, name: str) -> list[str]:
     return patterns
 
 
-def is_node_method(system: System, name: str) -> bool:
+def is_node_method(adapter: System, name: str) -> bool:
     """Returns whether the adapter has a method that can be called with a node as its only argument."""
-    if not callable(getattr(type(system), name, None)):
+    if not callable(getattr(type(adapter), name, None)):
         return False
     try:
-        inspect.signature(getattr(system, name)).bind("node")
+        inspect.signature(getattr(adapter, name)).bind("node")
     except (TypeError, ValueError):
         return False
     return True

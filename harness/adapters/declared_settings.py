@@ -18,7 +18,10 @@ TYPE_DESCRIPTIONS = {bool: "true or false", int: "a whole number", float: "a num
 
 
 def read_declared_settings(adapter_class: type[System]) -> dict[str, tuple[Any, ...]]:
-    """Maps each setting to its declared values, with the default first. A single value does not limit the setting."""
+    """Maps each of an adapter's settings to a list of its allowed values, with the default first.
+
+    If the list has only the default, other values are allowed too.
+    """
     settings = cast("object", adapter_class.settings)  # An adapter may use this attribute for something else.
     if not isinstance(settings, Mapping):
         return {}

@@ -45,12 +45,12 @@ def parse_dependencies(source: str, file_name: str) -> list[str]:
     return dependencies
 
 
-def install_adapter_libraries(file: Path, say: LogMessage) -> str:
+def install_adapter_libraries(file: Path, print_message: LogMessage) -> str:
     """Returns the folder with an adapter's libraries, or "" if it needs none. Raises `UsageError`."""
-    return install_libraries(parse_dependencies(file.read_text(encoding="utf-8"), file.name), file.name, say)
+    return install_libraries(parse_dependencies(file.read_text(encoding="utf-8"), file.name), file.name, print_message)
 
 
-def install_libraries(dependencies: list[str], needed_by: str, say: LogMessage) -> str:
+def install_libraries(dependencies: list[str], needed_by: str, print_message: LogMessage) -> str:
     """Installs libraries unless they are cached. Returns their folder, or "" for an empty list. Raises `UsageError`."""
     if not dependencies:
         return ""
@@ -58,7 +58,7 @@ def install_libraries(dependencies: list[str], needed_by: str, say: LogMessage) 
     folder = cache_folder() / "adapters" / hashlib.sha256(cache_key.encode()).hexdigest()[:16]
     if folder.is_dir():
         return str(folder)
-    say(f"installing {', '.join(dependencies)} for {needed_by}")
+    print_message(f"installing {', '.join(dependencies)} for {needed_by}")
     error = "neither uv nor pip is installed"
     folder.parent.mkdir(parents=True, exist_ok=True)
     for installer in find_installers(PROJECT_ROOT):

@@ -104,7 +104,10 @@ class Repository(msgspec.Struct, frozen=True):
         return [(line[:40], line[41:]) for line in lines]
 
     def describe_working_tree(self, paths: Sequence[str] = WHOLE_FOLDER) -> dict[str, Any]:
-        """Returns the metadata `revision`, `dirty` and `changes`. The first two are None without git or a clone."""
+        """Returns the checked-out git `revision`, whether files were changed (`dirty`), and the `changes`.
+
+        `revision` and `dirty` are None if git is missing or the folder is not a clone.
+        """
         if shutil.which("git") is None or (head := self.run_git("rev-parse", "HEAD", check=False)).returncode:
             return {"revision": None, "dirty": None}
         status = self.run_git("status", "--porcelain", "--", *paths, check=False).stdout.splitlines()
@@ -122,7 +125,9 @@ class BuiltSources(msgspec.Struct, frozen=True):
     metadata: dict[str, Any]
 
 
-def build_sources(repository: Repository, build: str, make: Sequence[str], say: Callable[[str], None]) -> BuiltSources:
+def build_sources(
+    repository: Repository, build: str, make: Sequence[str], print_message: Callable[[str], None]
+) -> BuiltSources:
     """Runs `make` on the revision that `git:<rev>` names, or on the working tree for any other build.
 
     Raises:
@@ -135,7 +140,7 @@ def build_sources(repository: Repository, build: str, make: Sequence[str], say: 
     cache.mkdir(parents=True, exist_ok=True)
     if kind != "git":
         with lock_folder(cache, wait=True):
-            _run_build_command(repository.folder, make, "the store", say)
+            _run_build_command(repository.folder, make, "the store", print_message)
         metadata = {**repository.describe_working_tree(), "digest": _hash_working_tree(repository)}
         return BuiltSources(repository.folder, metadata)
     commit = repository.resolve_commit(revision)
@@ -147,8 +152,8 @@ def build_sources(repository: Repository, build: str, make: Sequence[str], say: 
     if not built_marker.exists():
         with lock_folder(cache, wait=True):
             if not built_marker.exists():  # Another process may have built the revision while this one waited.
-                _check_out_commit(repository, commit, clone, say)
-                _run_build_command(folder, make, f"revision {commit[:12]}", say)
+                _check_out_commit(repository, commit, clone, print_message)
+                _run_build_command(folder, make, f"revision {commit[:12]}", print_message)
                 built_marker.touch()
                 _evict_old_revisions(cache)
     built_marker.touch()
@@ -178,7 +183,7 @@ def _list_markers_oldest_first(cache: Path) -> list[Path]:
     return sorted(cache.glob(f"*{BUILT_MARKER_SUFFIX}"), key=lambda path: path.stat().st_mtime)
 
 
-def _check_out_commit(repository: Repository, commit: str, clone: Path, say: Callable[[str], None]) -> None:
+def _check_out_commit(repository: Repository, commit: str, clone: Path, print_message: Callable[[str], None]) -> None:
     """Creates a clone that shares the objects of the user's clone, and checks a commit out in it."""
     shutil.rmtree(clone, ignore_errors=True)
     markers = _list_markers_oldest_first(clone.parent)
@@ -196,19 +201,19 @@ def _check_out_commit(repository: Repository, commit: str, clone: Path, say: Cal
     # Ignored files are not cleaned, because they are the build's cache.
     repository.run_git("clean", "--quiet", "-ffd", folder=clone)
     if (clone / ".gitmodules").exists():
-        say(f"fetching the submodules of revision {commit[:12]}")
+        print_message(f"fetching the submodules of revision {commit[:12]}")
         # The URLs of submodules may be relative to the origin of the user's clone.
         if origin := repository.run_git("config", "remote.origin.url", check=False).stdout.strip():
             repository.run_git("config", "remote.origin.url", origin, folder=clone)
         repository.run_git("submodule", "--quiet", "update", "--init", "--recursive", folder=clone)
 
 
-def _run_build_command(folder: Path, make: Sequence[str], target: str, say: Callable[[str], None]) -> None:
+def _run_build_command(folder: Path, make: Sequence[str], target: str, print_message: Callable[[str], None]) -> None:
     """Runs `make` in a folder. Raises `UsageError` with the last lines of the output if it fails."""
     if not make:
         return
     command = shlex.join(make)
-    say(f"building {target}: {command}")
+    print_message(f"building {target}: {command}")
     try:
         process = subprocess.run(
             make, cwd=folder, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, check=False
@@ -222,7 +227,10 @@ def _run_build_command(folder: Path, make: Sequence[str], target: str, say: Call
 
 
 def _evict_old_revisions(cache: Path) -> None:
-    """Removes the least recently used revisions. Those of the last day stay, because a campaign may still use them."""
+    """Removes the least recently used builds from the cache.
+
+    Builds that were used within the last day stay, because a running campaign may still need them.
+    """
     markers = _list_markers_oldest_first(cache)
     cutoff = markers[-1].stat().st_mtime - MIN_CACHE_AGE_SECONDS
     for marker in markers[:-MAX_CACHED_REVISIONS]:

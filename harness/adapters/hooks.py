@@ -1,7 +1,7 @@
-"""Defines the hooks through which a store adjusts how its runs are planned and analyzed.
+"""Defines store-specific checks and settings, which adjust how a store's runs are planned and analyzed.
 
-An adapter's own code runs in separate processes. Hooks run in the process of the harness, so only shipped stores have
-them. `harness/adapters/catalog.py` looks up the hooks of a store.
+An adapter's code runs in separate processes, whereas these checks run inside the harness. So only stores that come with
+Splitbrain can have them. `harness/adapters/catalog.py` looks them up for a store.
 """
 
 from __future__ import annotations
@@ -18,13 +18,16 @@ class FailedAssertion:
     """Describes a node that stopped itself because it had detected a bug in the store."""
 
     message: str  # The message is empty if the node printed no text for the assertion.
-    cause: str = ""  # `cause` is the `part` of the finding, if the hook knows which safety property was broken.
+    # `cause` names the safety property that was broken, such as "state-machine-safety", or is "" if that is unknown.
+    # It is stored in the field `part` of the finding.
+    cause: str = ""
 
 
 class ExtraCheck(StrEnum):
     """Names a check in `harness/analysis/raft/` that is sound only for stores that opt in."""
 
-    RAFT_DISKS = "raft-disks"  # The nodes' data directories have the built-in store's format, and are compared.
+    # RAFT_DISKS compares the Raft logs on the nodes' disks. It needs the built-in store's file format.
+    RAFT_DISKS = "raft-disks"
     MAJORITY_WRITES = "majority-writes"  # A node that is cut off from the majority must not acknowledge updates.
 
 
@@ -46,12 +49,13 @@ def find_assertion_in_output(_exit_code: int | None, last_lines: Sequence[str]) 
 
 @dataclass(frozen=True)
 class StoreHooks:
-    """The hooks of one store. The defaults suit any store that is tested through an ordinary adapter."""
+    """The store-specific checks and settings of one store. The defaults suit any ordinary adapter."""
 
-    # This hook receives the exit code and the last output lines of a node that no fault has killed.
+    # `classify_exit` recognizes a failed assertion from the exit code and the last output lines of a node.
+    # It is called only for nodes that no fault has killed.
     classify_exit: Callable[[int | None, Sequence[str]], FailedAssertion | None] = find_assertion_in_output
     extra_checks: frozenset[ExtraCheck] = frozenset()
-    # The default workloads, faults and timeouts of a plan are adapted to the capabilities of the adapter.
+    # If true, a run's default workloads, faults and timeouts are adapted to what the adapter supports.
     needs_plan_fitting: bool = True
     # This advice is shown if a new cluster elects no leader.
     no_leader_advice: str | None = (

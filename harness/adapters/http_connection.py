@@ -121,7 +121,7 @@ class HttpConnection:
 
 
 def _open_tcp_connection(host: str, port: int, timeout_seconds: float) -> socket.socket:
-    """Connects, without the resolver for an IPv4 address, since clients reconnect constantly while a node is down."""
+    """Opens a TCP connection. Skips `getaddrinfo` for IPv4 addresses, because clients reconnect very often."""
     if not IPV4_ADDRESS.fullmatch(host):
         return socket.create_connection((host, port), timeout_seconds)
     connection = socket.socket()
@@ -170,7 +170,10 @@ class _RequestRecorder(HTTPConnection):
 def _render_head(
     host: str, port: int, method: str, path: str, headers: tuple[tuple[str, str], ...], *, has_body: bool
 ) -> tuple[bytes, ...]:
-    """Returns the parts of a request's head before and after the body's length, or one part if it names no length."""
+    """Returns a request's start line and headers as bytes, split where the Content-Length value belongs.
+
+    The result has only one part if no length has to be filled in.
+    """
     recorder = _RequestRecorder(host, port)
     recorder.request(method, path, b"" if has_body else None, dict(headers))
     head = recorder.writes[0]

@@ -17,7 +17,7 @@ import threading
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from types import ModuleType
-from typing import Any, cast
+from typing import Any, TypedDict, cast
 
 import msgspec
 
@@ -34,7 +34,7 @@ ADAPTER_MODULE_NAME = "splitbrain_adapter"
 LOAD_TIMEOUT_SECONDS = 20.0
 PREPARE_TIMEOUT_SECONDS = 600.0  # An adapter's `prepare` may compile the store.
 EXIT_USAGE_ERROR = 2
-# An adapter without the methods for sets can use its methods for lists instead.
+# If an adapter lacks the set operations `add` and `members`, its list operations are used in their place.
 FALLBACK_METHODS = {"add": "append", "members": "elements"}
 
 ATTRIBUTE_RULES: dict[str, tuple[Callable[[Any], bool], str]] = {
@@ -201,7 +201,8 @@ def _configure_adapter(system: System, choice: AdapterChoice) -> None:
     """Gives an adapter its fallback methods, its build and its settings."""
     adapter_class: Any = type(system)
     add_aliases(adapter_class)  # The adapter's file may have added methods to the class after defining it.
-    # Early adapters named `cluster_members` just `members`, which now reads the elements of a set.
+    # In early adapters, `members` listed the cluster's nodes. That method is now called `cluster_members`.
+    # Today, `members` reads the elements of a set.
     if {"members", "change_members"} <= set(dir(adapter_class)) and not hasattr(adapter_class, "cluster_members"):
         adapter_class.cluster_members = adapter_class.members
     for name, fallback in FALLBACK_METHODS.items():
@@ -258,7 +259,7 @@ def _list_public_methods(adapter_class: type[System]) -> set[str]:
     methods = {
         CURRENT_NAMES.get(name, name)
         for name, _ in inspect.getmembers(adapter_class, callable)
-        # A method with two names is listed by way of its earlier name, as `aliases.py` explains.
+        # A renamed method exists under both names, but only its earlier name is reliable: see `aliases.py`.
         if not name.startswith("_") and name not in EARLIER_NAMES
     }
     if _has_outdated_delete(adapter_class):
@@ -280,8 +281,19 @@ def _has_outdated_delete(adapter_class: type[System]) -> bool:
     return has_both_methods and is_shipped("delete") and not is_shipped("write")
 
 
-def _read_optional_declarations(system: System) -> dict[str, Any]:
-    """Returns the fields of `AdapterCapabilities` that `declarations.py` reads. Raises `AdapterError`."""
+class _OptionalDeclarations(TypedDict):
+    """The fields of `AdapterCapabilities` that come from an adapter's optional attributes and methods."""
+
+    varied: dict[str, list[Any]]
+    maintenance: list[str]
+    log_errors: list[str]
+    log_ignore: list[str]
+    has_local_state: bool
+    notes: list[str]
+
+
+def _read_optional_declarations(system: System) -> _OptionalDeclarations:
+    """Reads an adapter's optional attributes, such as `maintenance`. Raises `AdapterError` if one is invalid."""
     try:
         return {
             "varied": declarations.read_varied_settings(system, read_declared_settings(type(system))),
@@ -301,9 +313,12 @@ def load_and_prepare(choice: AdapterChoice) -> LoadResult:
 
 
 def _apply_options_and_prepare(system: System, choice: AdapterChoice) -> LoadResult:
-    """Applies `--set` and the varied settings, and calls `prepare` unless the adapter's sources are not built yet."""
+    """Applies `--set` and the randomized settings to an adapter, and then calls its `prepare`.
+
+    `prepare` is skipped if the store's sources still have to be built.
+    """
     varied_options = _choose_varied_options(system, choice)
-    # Release 0.2.0 did not pass `node_count`, so an adapter may have declared a setting of that name, which then wins.
+    # An adapter's own setting `node_count` overrides the value from the harness, which release 0.2.0 did not pass.
     if declared_node_counts := read_declared_settings(type(system)).get("node_count"):
         system.settings = {**system.settings, "node_count": declared_node_counts[0]}
     system.settings = {**system.settings, **parse_set_options((*varied_options, *choice.options), type(system))}
@@ -317,7 +332,7 @@ def _apply_options_and_prepare(system: System, choice: AdapterChoice) -> LoadRes
 
 
 def _choose_varied_options(system: System, choice: AdapterChoice) -> tuple[str, ...]:
-    """Returns the values of the varied settings in this run: those of an earlier run, or else new ones."""
+    """Returns NAME=VALUE for each randomized setting: the values that the caller gave, or else ones from the seed."""
     if choice.varied_options is not None:
         return choice.varied_options
     varied = _read_optional_declarations(system)["varied"]
@@ -343,7 +358,7 @@ def main() -> int:
     os.dup2(2, 1)  # Anything that the adapter prints goes to standard error, so that it cannot corrupt the result.
     choice = msgspec.json.decode(sys.stdin.buffer.read(), type=AdapterChoice)
     path = Path(choice.file)
-    # The thread first puts None to say that the adapter is loaded, and then the result. An error ends it early.
+    # The thread reports twice: None once the adapter is loaded, and then the result. After an error, it stops.
     results: queue.SimpleQueue[LoadResult | str | None] = queue.SimpleQueue()
     exit_status = 0
 

@@ -16,7 +16,10 @@ PERSISTENT_ERROR_SECONDS = 2.0
 
 
 class OperatorCalls:
-    """Tolerates failed calls, since other faults affect the nodes too. Methods may be called from any thread."""
+    """Calls an adapter's administrative methods, such as `change_members`. May be used from any thread.
+
+    Failed calls are tolerated, because other faults may be affecting the nodes.
+    """
 
     def __init__(
         self,
@@ -25,7 +28,7 @@ class OperatorCalls:
         stop_run: Callable[[BaseException], None],
         time_scale: float,
     ) -> None:
-        """`stop_run` is called if a method keeps raising programming errors."""
+        """Creates the caller. `stop_run` is called if an adapter method keeps raising programming errors."""
         self._call_adapter = call_adapter
         self._now = now
         self._stop_run = stop_run

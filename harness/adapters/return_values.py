@@ -14,18 +14,18 @@ from typing import Any, NamedTuple
 # The accounts of a bank and their opening balance must match `workloads/bank.py`.
 ACCOUNTS = tuple(f"account-{number}" for number in range(5))
 OPENING_BALANCE = 100
-# This key marks a received element whose acknowledgement may be lost. It must match `checker/models/work_queues.py`.
+# UNACKNOWLEDGED marks a queue message whose acknowledgement may be lost; `checker/models/work_queues.py` reads it.
 UNACKNOWLEDGED = "unacknowledged"
 MAX_FORMATTED_LENGTH = 80
 
 INTEGER = re.compile(r"-?\d{1,19}")
-# The harness writes numbers only in this form. So "007" and "1_0" are not numbers that the harness has written.
+# Only text in this form is converted back to an integer. The harness never writes numbers such as "007" or "1_0".
 CANONICAL_INTEGER = re.compile(r"-?[1-9][0-9]{0,17}|0")
 CANONICAL_INTEGER_LIST = re.compile(f"(?:(?:{CANONICAL_INTEGER.pattern}),)*")
 
 
 class ResultRule(NamedTuple):
-    """The validation of an operation's return value, and the advice for an adapter that fails it."""
+    """A test for an operation's return value, and the advice to print if an adapter returns something else."""
 
     is_valid: Callable[[Any], bool]
     advice: str
@@ -52,7 +52,7 @@ def _is_int64(value: Any) -> bool:
 
 
 def _are_strings(values: Collection[Any]) -> bool:
-    """Recognizes the usual result without a Python call for each element."""
+    """Returns whether all elements are strings, which is the usual case. Avoids a Python call for each element."""
     return set(map(type, values)) <= {str}
 
 

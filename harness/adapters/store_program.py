@@ -1,4 +1,4 @@
-"""Lets `--set` point a shipped adapter at another release of its store."""
+"""Implements `--set program=PATH`, with which a shipped adapter starts another executable of its store."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from splitbrain.harness.util.errors import UsageError
 
 
 def resolve_program(settings: Mapping[str, Any]) -> dict[str, str]:
-    """Returns the setting `program` as an absolute path if it is a path, because nodes start in their own folders.
+    """Makes the path in the setting `program` absolute, because each node starts in a folder of its own.
 
     Raises `UsageError` if nodes run on this machine and there is no such program.
     """

@@ -1,4 +1,4 @@
-"""Chooses the values of an adapter's varied settings for one run.
+"""Chooses one run's values for the store settings that an adapter wants randomized (its attribute `varied`).
 
 This module runs in the adapter's environment, so it uses only the standard library.
 """
@@ -11,10 +11,11 @@ from typing import Any
 
 
 def choose_values(varied: Mapping[str, Sequence[Any]], seed: int, pinned: Collection[str] = ()) -> tuple[str, ...]:
-    """Returns NAME=VALUE for each varied setting that is not `pinned`.
+    """Picks a value for each randomized setting, except the `pinned` ones. Returns NAME=VALUE strings.
 
-    A setting with n values takes each of them once in the seeds 1 to n, once in the next n seeds, and so on. The order
-    is shuffled for each setting and each such block, so that all combinations of values occur.
+    Consecutive seeds cover all values. For example, a setting with three values takes each value once in the seeds 1 to
+    3, and once more in the seeds 4 to 6. The order is shuffled for each setting and each such block of seeds, so that
+    all combinations of values occur.
     """
     options = []
     for name, values in varied.items():
@@ -28,7 +29,7 @@ def choose_values(varied: Mapping[str, Sequence[Any]], seed: int, pinned: Collec
 
 
 def format_option(name: str, value: object) -> str:
-    """Returns the setting as `--set` takes it."""
+    """Formats a setting as NAME=VALUE, the form that `--set` takes."""
     if isinstance(value, bool):
         return f"{name}={str(value).lower()}"
     return f"{name}={value}"

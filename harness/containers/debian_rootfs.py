@@ -103,7 +103,8 @@ def _download_with_dependencies(packages: Sequence[str], apt_options: Sequence[s
     try:
         simulation = _run_apt(apt_options, simulate_install, work_folder)
     except ClusterError:
-        # Some package needs an exact version of an install-time package, as Perl libraries do. So none is left out.
+        # Packages that only installations need are normally left out, but a Perl library may need their exact version.
+        # So the second try leaves nothing out.
         status_file.write_text("", encoding="utf-8")
         simulation = _run_apt(apt_options, simulate_install, work_folder)
     # With an empty status file, apt downloads the archive's versions and ignores any that are listed as installed.

@@ -88,7 +88,7 @@ def _format_connection_error(error: Exception) -> str:
             "or use --cluster local, which needs neither"
         )
     address = os.environ.get("DOCKER_HOST", "its usual socket")
-    return f"no Docker engine answers at {address}: start it, or use --cluster local, which needs none"
+    return f"no Docker engine responds at {address}: start it, or use --cluster local, which needs none"
 
 
 def format_engine_error(error: Exception) -> str:
@@ -116,7 +116,10 @@ def owner_label(pid: int) -> str:
 
 
 def _is_owner_dead(labels: dict[str, str]) -> bool:
-    """Returns whether the owner in these labels is certainly dead. An owner in another PID namespace never is."""
+    """Returns whether the process that created a container or network is certainly dead, judging by its labels.
+
+    Returns False for a process in another PID namespace, because its id cannot be looked up here.
+    """
     if LABEL_RUN not in labels or labels.get(LABEL_MACHINE) != pid_namespace_id():
         return False
     recorded_owner = labels.get(LABEL_OWNER, "")

@@ -33,7 +33,8 @@ class Image(msgspec.Struct, frozen=True):
     """Describes the image from which the containers of nodes are created."""
 
     id: str  # Containers use the id, because a tag could move to another image during a run.
-    name: str  # Messages use this name.
+    # `name` identifies the image in messages to the user.
+    name: str
     folders: tuple[str, ...] = ()  # Containers mount these folders of the host read-only, under the same paths.
 
 

@@ -46,7 +46,7 @@ def can_bind_mount(folder: Path) -> bool:
 
 
 class ImageRequest(msgspec.Struct, frozen=True):
-    """Holds an adapter's settings for its container image. The first field that is not empty takes effect."""
+    """Holds the ways in which an adapter can specify its container image. The first one that is set is used."""
 
     image: str = ""
     dockerfile: str = ""

@@ -1,1 +1,1 @@
-"""A node's process or container as faults see it, and the node's log output."""
+"""Starts, kills and pauses a single node (a process or a container), and reads the node's logs."""

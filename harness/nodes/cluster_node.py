@@ -25,8 +25,10 @@ Result = TypeVar("Result")
 EXIT_TIMEOUT_SECONDS = 10.0
 EVENTS_FILE = "events.jsonl"  # The standard output of a node that writes protocol events goes to this file.
 
-# A node can be started from three variants of its program: the build under test, the other build of an upgrade or a
-# downgrade, and a new member that has an empty data folder and waits to be added to the cluster.
+# A node can be started in three ways, which the next constants name.
+# 1. With the build under test.
+# 2. With the second build of an upgrade or a downgrade.
+# 3. As a new member, which has an empty data folder and waits to be added to the cluster.
 PRIMARY_BUILD = "as asked"
 OTHER_BUILD = "as the other build"
 JOINING_NODE = "to join"
@@ -147,9 +149,9 @@ class ClusterNode:
         return bool(self._faults_allowing_exit)
 
     def allow_exit(self, fault_id: str, *, excuse_log: bool = True) -> None:
-        """Excuses exits of the node until `forbid_exit` is called for the same fault. Faults may overlap.
+        """Treats exits of the node as expected until `forbid_exit` is called for the same fault. Faults may overlap.
 
-        With `excuse_log`, the errors that the node logs are excused, too.
+        With `excuse_log`, the errors that the node logs are not reported either.
         """
         self._faults_allowing_exit.add(fault_id)
         if excuse_log:
@@ -232,7 +234,7 @@ class ClusterNode:
     def wipe_data(self) -> int:
         """Deletes all data files of a node that is down, and returns their number.
 
-        If the node writes protocol events, a `disk-replaced` event tells their analysis that the data is gone.
+        If the node writes Raft events, a `disk-replaced` event is added, so that the analysis expects the data loss.
         """
         data_files = [path for path in (self.folder / "data").rglob("*") if not path.is_dir()]
         for path in data_files:

@@ -1,4 +1,4 @@
-"""The default patterns of the log oracle: how language runtimes report panics, failed assertions and other bugs.
+"""The default patterns for finding bugs in node logs: how language runtimes report panics and failed assertions.
 
 A pattern belongs here only if a correct store does not print it under faults. Logged I/O errors, logged Python
 tracebacks and crashes of single Erlang processes are routine in a partition, so no pattern matches them. Patterns are
@@ -17,11 +17,14 @@ class LogPattern:
 
     # The scanner first searches for this literal part of the report's first line, because that is fast.
     marker: bytes
-    # `report` matches from the start of the first line. Its group `error`, or else the first line, is the message.
+    # `report` matches the whole error report, from the start of its first line.
+    # The regex group `error` is the error message. Without that group, the first line is the message.
     report: re.Pattern[str]
-    # `frame` finds the error's stack frame. The search starts at the report's group `stack`, or else at its start.
+    # `frame` matches the stack frame in which the error occurred.
+    # The search starts at the regex group `stack` of `report`, or else at the start of the report.
     frame: re.Pattern[str] | None
-    # Programs also abort on purpose, for example if they cannot start or count on being restarted.
+    # `may_be_deliberate` is true if programs also abort this way on purpose, for example when they cannot start.
+    # A program may also abort because it counts on being restarted.
     may_be_deliberate: bool
 
 

@@ -21,7 +21,8 @@ from splitbrain.harness.nodes.log_patterns import (
     LogPattern,
 )
 
-# Longer lines are assumed to be stored data. Only their start is searched, and only for an adapter's patterns.
+# A line longer than this is assumed to be stored data, so the default patterns skip it.
+# Only the adapter's own patterns are applied, and only to the start of such a line.
 MAX_LINE_BYTES = 4096
 MAX_REPORT_BYTES = 8192
 MAX_QUOTE_LENGTH = 400

@@ -20,7 +20,7 @@ import msgspec
 from splitbrain.harness.util.files import JSON_DECODE_ERRORS
 from splitbrain.harness.util.units import SECOND
 
-# Each node's folder has this file. A line is [path of the log, time in ns by the cluster's clock, size in bytes].
+# Each node's folder has this file of log sizes. Its lines are [log path, cluster time in ns, size in bytes].
 LOG_TIMES_FILE = "log-times.jsonl"
 # This cluster event marks the start of the recording. Its field `clock` holds the cluster's clock at that time.
 LOG_TIMES_START_EVENT = "notes-begin"
@@ -32,11 +32,12 @@ BINARY_CHECK_BYTES = 4096
 
 MAX_SEARCHED_DATA_FILES = 2_000
 MAX_LOGS_IN_DATA_FOLDER = 8
-# A new file in a subfolder does not change the data folder's modification time, so the search also runs periodically.
+# New log files are also searched for periodically, since a file in a subfolder leaves the data folder's mtime as is.
 PERIODIC_SEARCH_INTERVAL_NS = 2 * SECOND
-# Some stores create a file for each write. To limit the cost, a pause of this many search times follows each search.
+# Searching for new log files is slow if a store creates a file for each write.
+# So after each search, the next one waits for this multiple of the time that the search took.
 SEARCH_PAUSE_FACTOR = 500
-# On a busy machine a search seems slower than it is, so the pause has an upper limit.
+# The wait between searches for log files is capped, because a busy machine makes a search seem slow.
 MAX_SEARCH_PAUSE_NS = 2 * SECOND
 
 
@@ -153,7 +154,10 @@ def read_timestamped_lines(node_folder: Path, since_ns: int, until_ns: int) -> I
 
 
 def _read_lines_with_offsets(log_path: Path) -> Iterator[tuple[int, str]]:
-    """Yields each line of a log with its end offset before the log was shortened. A binary file yields nothing."""
+    """Yields (end offset, text) for each line of a log, or nothing for a binary file.
+
+    If the middle of the log was cut out to save space, the offsets still refer to the original file.
+    """
     try:
         content = log_path.read_bytes()
     except OSError:

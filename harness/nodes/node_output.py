@@ -38,7 +38,7 @@ EXCEPTION_LINE = re.compile(r"(Caused by: )?[\w.$]+(Error|Exception)\b")
 
 
 class OutputSpan(msgspec.Struct, frozen=True):
-    """Locates the bytes that one process wrote to one file while no fault excused its errors."""
+    """A byte range of a node's output file to scan for errors: one process wrote it, and no fault explains errors."""
 
     path: Path
     start: int
@@ -55,7 +55,8 @@ class NodeOutput:
         self._earlier_spans: list[OutputSpan] = []
         # The following attributes describe the node's current process.
         self._start_offsets = {STDERR: 0, STDOUT: 0}
-        # Each fault excuses the errors from these file offsets on. The fault with the earliest offsets comes first.
+        # For each fault that explains logged errors, this dict has the file offsets from which errors are ignored.
+        # The fault with the earliest offsets comes first.
         self._excused_offsets_by_fault: dict[str, dict[str, int]] = {}
         self._has_served = False
 
@@ -71,7 +72,10 @@ class NodeOutput:
         self._has_served = True
 
     def excuse_errors(self, fault_id: str) -> None:
-        """Excuses all further errors of the current process: it may notice a fault long after the fault has ended."""
+        """Ignores all errors that the current process logs from now on, because a fault may have caused them.
+
+        That lasts until the process exits, since a process may notice a fault long after the fault has ended.
+        """
         with self._lock:
             self._excused_offsets_by_fault.setdefault(fault_id, self._read_file_sizes())
 
@@ -81,7 +85,7 @@ class NodeOutput:
             self._excused_offsets_by_fault.pop(fault_id, None)
 
     def unexcused_spans(self) -> list[OutputSpan]:
-        """Returns the parts of the output so far that the log oracle must check."""
+        """Returns the byte ranges of the output that must be scanned for errors, because no fault explains them."""
         with self._lock:
             return self._earlier_spans + self._unexcused_spans_of_current_process(self._read_file_sizes())
 
@@ -105,7 +109,7 @@ class NodeOutput:
         return "", []
 
     def exit_details(self) -> dict[str, Any]:
-        """Returns the fields of a `process-exited` event that come from the output."""
+        """Returns the node's last output lines, its first error and that error's stack frame, to explain an exit."""
         details: dict[str, Any] = {"last_lines": self.last_lines()[1]}
         for name in (STDERR, STDOUT):
             lines = self._read_tail_of_current_process(name)
@@ -192,7 +196,10 @@ def _find_error_frame(error: str, lines: Sequence[str]) -> str | None:
 
 
 def quote_output(details: Mapping[str, Any], separator: str = "; ") -> str | None:
-    """Quotes the first error, or else the last lines, of `exit_details`. Returns None if the node wrote nothing."""
+    """Returns a node's first error, or else its last output lines, as text for a message.
+
+    `details` is the result of `exit_details`. Returns None if the node wrote nothing.
+    """
     last_lines = [JSON_STACK_TRACE.sub("", line)[:MAX_LINE_LENGTH] for line in details.get("last_lines", ())]
     error = details.get("first_error")
     if error is None and not last_lines:

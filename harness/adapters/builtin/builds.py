@@ -37,11 +37,12 @@ from splitbrain.raftnode.messages import Limits
 
 PROJECT_ROOT = Path(__file__).resolve().parents[3]
 BUILD_KINDS = (CURRENT.name, "git", "bug", "image")
-NODE_FOLDERS = ("raftnode", "requirements")  # A git build takes the node's code and its pinned libraries.
-# The harness supports these versions of its interfaces to a node, with the newest version last. Wire and disk formats
-# need no entry, because all nodes of a run come from the same build.
+# For `--build git:REV`, these folders are extracted from the revision: the node's code and its pinned libraries.
+NODE_FOLDERS = ("raftnode", "requirements")
+# The harness supports these versions of a node's command line, HTTP API and event format, newest last.
+# Wire and disk formats need no entry, because all nodes of a run come from the same build.
 SUPPORTED_FORMAT_VERSIONS = {"cli": (1, 2), "http": (1,), "events": (1,)}
-# A node with command line version 2 writes events only if it gets these options. Version 1 always writes them.
+# These options make a node write its Raft events. Older nodes (command line version 1) write events without them.
 EVENT_OPTIONS = ("--events", "/dev/stdout")
 # Besides the scenario and the node, the code in these paths determines the course of a simulated run.
 SIMULATOR_SOURCE_PATHS = (
@@ -105,7 +106,10 @@ def require_simulator_build(build: str) -> None:
 
 
 def chaos_overrides_for_build(build: str) -> dict[str, Any]:
-    """Returns the settings that simulated chaos must not draw at random, because a planted bug depends on them."""
+    """Returns the simulator parameters that a planted bug needs at fixed values, such as the clock drift.
+
+    A simulated chaos run would otherwise choose these parameters at random.
+    """
     bug = BUGS.get(build.removeprefix("bug:"))
     overrides: dict[str, Any] = {}
     if bug is None:
@@ -145,7 +149,7 @@ def _project_repository() -> Repository:
 
 
 def resolve_build(text: str, cluster: str) -> NodeBuild:
-    """Finds the build that the user has named, for a kind of cluster.
+    """Returns the code and the start command of the build that the user has named with `--build`.
 
     Raises:
         UsageError: There is no such build, bug or revision, or the cluster cannot run it.
@@ -251,7 +255,9 @@ def simulator_digest() -> str:
 
 
 def apply_limits(build: NodeBuild, limits: Limits) -> NodeBuild:
-    """Returns the build with `limits` on its nodes' command lines. Limits that a planted bug sets itself are kept.
+    """Returns the build with the option --limits, which sets tuning values such as the snapshot interval.
+
+    A value that the build's planted bug sets itself is kept.
 
     Raises:
         ClusterError: The node of that revision has no option --limits.
@@ -277,7 +283,10 @@ def apply_limits(build: NodeBuild, limits: Limits) -> NodeBuild:
 
 
 def working_tree_state() -> dict[str, Any]:
-    """Returns the keys `revision` and `dirty`. Both are None if this is not a git clone, or git is not installed."""
+    """Returns the git `revision` of Splitbrain's sources, and whether they have uncommitted changes (`dirty`).
+
+    Both values are None if the sources are not a git clone, or git is not installed.
+    """
     if shutil.which("git") is None or _project_repository().explain_missing_clone():
         return {"revision": None, "dirty": None}
     state = _project_repository().describe_working_tree(NODE_FOLDERS)
@@ -327,7 +336,7 @@ def _negotiate_event_options(build_name: str, formats_output: str) -> tuple[str,
         node_versions = msgspec.json.decode(formats_output, type=dict[str, int])
     except msgspec.DecodeError as error:
         raise ClusterError(
-            f"the node of {build_name} does not answer --formats, so it is no build of the built-in Raft store;"
+            f"the node of {build_name} does not support --formats, so it is not a build of the built-in Raft store;"
             " to test another store, name its adapter with --system"
         ) from error
     for interface, supported in SUPPORTED_FORMAT_VERSIONS.items():

@@ -29,7 +29,7 @@ class StoreClient(AdapterClient):
         node = replace(self._group.nodes_by_name[attempt.node], seconds=attempt.time / SECOND)
         request = attempt.request
         headers = {"Idempotency-Key": request.key} if request.key else {}
-        # Each request counts as a new operation, so that `Unreachable` means that this very request was never sent.
+        # Each HTTP request is traced separately, so that `Unreachable` means that this request was never sent.
         begin_operation()
         try:
             response = http_request(node, request.method, request.path, request.content, headers)

@@ -1,4 +1,4 @@
-"""Defines the hooks of the built-in Raft store: how the exits of its nodes are classified, and its extra checks."""
+"""Defines the checks that are specific to the built-in Raft store, and recognizes its failed assertions."""
 
 from __future__ import annotations
 
@@ -33,6 +33,7 @@ def classify_builtin_node_exit(exit_code: int | None, last_lines: Sequence[str])
 BUILTIN_HOOKS = StoreHooks(
     classify_exit=classify_builtin_node_exit,
     extra_checks=frozenset({ExtraCheck.RAFT_DISKS, ExtraCheck.MAJORITY_WRITES}),
-    needs_plan_fitting=False,  # The defaults of a plan are chosen for this store, which supports every fault type.
+    # The default settings of a run already suit this store, which supports every fault type.
+    needs_plan_fitting=False,
     no_leader_advice=None,
 )

@@ -13,7 +13,8 @@ from splitbrain.raftnode.log import Log
 from splitbrain.raftnode.messages import Append, Batch, Cas, Configuration, Delete, Get, Noop, Put, Register, Txn
 
 LOG_DUMP_FILE = "log.jsonl.gz"
-MAX_ENTRIES_PER_LOG = 50_000  # Of a longer log, only the last entries are written.
+# If a Raft log has more entries than this, only its last entries are written.
+MAX_ENTRIES_PER_LOG = 50_000
 MAX_COMMAND_LENGTH = 100
 
 

@@ -24,11 +24,13 @@ READ_OPERATIONS = frozenset({"read", "peek", "elements", "members", "read-pair",
 """These operations change nothing, and therefore need no session."""
 # In the path of a request, this placeholder is replaced with the highest log index that the client has seen.
 HIGHEST_SEEN_INDEX = "{seen}"
-PAIR_KEY_SUFFIXES = (".a", ".b")  # A pair is stored as two keys, which are its name followed by these suffixes.
+# The `pair` workload updates two keys atomically. The pair "x" is stored under the keys "x.a" and "x.b".
+PAIR_KEY_SUFFIXES = (".a", ".b")
 OPEN_SESSION_REQUEST = HttpRequest("POST", "/sessions")
 OPEN_SESSION_ATTEMPT_TIMEOUT_NS = SECOND
 MAX_CAS_RETRIES = 8  # A read-modify-write operation gives up after losing the race against other clients this often.
-ANONYMOUS_HOLDER = 1  # A fenced lock stores this value while it is held, because its token identifies the holder.
+# A held lock with fencing tokens stores this constant instead of a client id, since the token identifies the holder.
+ANONYMOUS_HOLDER = 1
 
 OperationScript = Generator[HttpRequest, Any, Any]
 """A generator that performs one operation, and returns the operation's result.
@@ -107,11 +109,11 @@ def _cas_pair_request(pair: str, value: Any) -> HttpRequest:
     )
 
 
-# --- Scripts of operations ---
+# --- Scripts: generators that yield the HTTP requests of one operation ---
 
 
 def _single_update_script(build_request: Callable[[str, Any], HttpRequest]) -> ScriptFactory:
-    """Returns the script of an update that consists of one request and has no result."""
+    """Returns a generator function for an update that needs one HTTP request and has no result."""
 
     def send_update(key: str, value: Any) -> OperationScript:
         if not (yield build_request(key, value)):
@@ -132,7 +134,10 @@ def _read_key_allowing_stale(key: str, _value: Any) -> OperationScript:
 
 
 def _read_pair(pair: str, _value: Any) -> OperationScript:
-    """Returns the common value of both keys of a pair. Different values are returned as a list, which is invalid."""
+    """Reads two keys that are always written together, and returns their common value.
+
+    If the values differ, returns both as a list, which the checker rejects.
+    """
     response = yield HttpRequest("GET", f"/kv?prefix={quote(pair, safe='')}.")
     values = [item["value"] for item in response["items"]]
     if len(values) == 2 and values[0] == values[1]:
@@ -168,7 +173,7 @@ def _append_twice(key: str, element: Any) -> OperationScript:
 
 
 def _take_element_script(index: int) -> ScriptFactory:
-    """Returns the script that pops the first (0) or last (-1) element of a list. An empty list gives None."""
+    """Returns a generator function that pops the first (0) or last (-1) element of a list, or None if it is empty."""
 
     def take_element(key: str, _value: Any) -> OperationScript:
         for _ in range(MAX_CAS_RETRIES):
@@ -219,7 +224,7 @@ def _acquire_fenced_lock(key: str, _value: Any) -> OperationScript:
 
 
 def _reentrant_lock_script(depth_change: int) -> ScriptFactory:
-    """Returns the script that acquires (+1) or releases (-1) a reentrant lock, which is stored as [holder, depth]."""
+    """Returns a generator function that acquires (+1) or releases (-1) a reentrant lock, stored as [holder, depth]."""
 
     def change_lock_depth(key: str, holder: Any) -> OperationScript:
         old_state = yield from _read_key(key)
@@ -296,7 +301,7 @@ REQUESTS: dict[str, ScriptFactory] = {
 OPERATIONS = frozenset(REQUESTS)
 
 
-# --- Running a script ---
+# --- Sending an operation's requests ---
 
 
 def parse_response(node: str, status: int, content: bytes) -> Got:
@@ -308,7 +313,7 @@ def parse_response(node: str, status: int, content: bytes) -> Got:
 
 
 def _mark_as_without_effect(attempts: Sequence[Got]) -> list[Got]:
-    """Marks the attempts of a preparatory request, such as opening a session. They cannot have performed the update."""
+    """Marks attempts as unable to have applied the update, because they only prepared it (opened a session, say)."""
     return [msgspec.structs.replace(attempt, sent=False, definite=attempt.status > 0) for attempt in attempts]
 
 
@@ -320,12 +325,15 @@ def _to_operation_attempts(attempts: Sequence[Got]) -> tuple[OperationAttempt, .
 
 
 def _has_regular_result(attempts: Sequence[Got], *, is_get: bool) -> bool:
-    """Returns whether a request has ended with a result from which its script can continue."""
+    """Returns whether a request has succeeded, or has certainly failed only because of the stored data.
+
+    A compare-and-set mismatch is such a failure. In both cases, the operation can go on to its next step.
+    """
     if not attempts:
         return False
     if attempts[-1].status == STATUS_OK:
         return True
-    # A mismatch does not count for an update if an earlier attempt of that same update may have taken effect.
+    # A mismatch proves nothing if an earlier attempt of the same update may have changed the value itself.
     return attempts[-1].error in STATE_MISMATCH_ERRORS and (is_get or all(attempt.harmless for attempt in attempts))
 
 
@@ -333,7 +341,7 @@ class StoreSession(Asker):
     """One client of the built-in store, with its known leader, its session, and the highest log index it has seen."""
 
     def __init__(self, nodes: KnownNodes, home: str, clock: Callable[[], int]) -> None:
-        """Creates a client that sends its reads to `home`, and also its updates while no leader is known."""
+        """Creates a client. Reads go to the node `home`. Updates go to the leader, or to `home` if none is known."""
         super().__init__(nodes, clock)
         self._home = home
         self._session_id = ""
@@ -341,7 +349,10 @@ class StoreSession(Asker):
         self._highest_seen_index = 1
 
     def plan_operation(self, request: OperationRequest) -> Plan[tuple[OperationAttempt, ...]]:
-        """Runs the script of an operation, and returns its attempts. The last attempt carries the result."""
+        """Returns a generator that sends an operation's requests, and finally returns the attempts that it made.
+
+        The last attempt carries the operation's result.
+        """
         deadline_ns = self.clock() + request.deadline_ns
         is_update = request.f not in READ_OPERATIONS
         attempts: list[Got] = []

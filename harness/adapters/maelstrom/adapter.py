@@ -203,7 +203,7 @@ class Maelstrom(System):
         response = self.call(node, "txn", "txn", list, txn=request)
         if json.dumps([step[:2] for step in response]) != json.dumps([step[:2] for step in request]):
             raise ValueError(
-                f"{node.name} answered the transaction {json.dumps(request)} with {json.dumps(response)[:200]}"
+                f"{node.name} responded to the transaction {json.dumps(request)} with {json.dumps(response)[:200]}"
             )
         return [[f, key, json_to_scalars(result[2])] for (f, key, _), result in zip(steps, response, strict=True)]
 
@@ -266,7 +266,7 @@ class Maelstrom(System):
                 expected += f" with {result_field}"
             if types:
                 expected += f" ({types[0].__name__})"
-            raise ValueError(f"{node.name} answered {json.dumps(response)[:200]} instead of {expected}")
+            raise ValueError(f"{node.name} responded with {json.dumps(response)[:200]} instead of {expected}")
         return result
 
 
@@ -292,7 +292,10 @@ def json_to_scalars(value: Any) -> Any:
 
 
 def key_number(key: str) -> int:
-    """Returns the integer key that Maelstrom uses: 12 for r12. The prefix is redundant, as a run has one workload."""
+    """Converts a key to the integer that Maelstrom programs expect, such as "r12" to 12.
+
+    The letters only identify the workload, and a run has just one workload.
+    """
     return int(key.lstrip(ascii_lowercase))
 
 
@@ -306,7 +309,7 @@ def grid_topology(names: Sequence[str]) -> dict[str, list[str]]:
     }
 
 
-# Subclasses that were written for earlier releases may import these names.
+# The following aliases keep subclasses working that were written for earlier releases.
 diary_at = open_client_message_log
 elements = json_to_scalars
 grid = grid_topology

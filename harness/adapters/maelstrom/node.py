@@ -19,7 +19,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from functools import partial
 from typing import Any
 
-# The time to live is shorter than a partition, but longer than the delays on a busy machine.
+# MESSAGE_TTL_SECONDS is shorter than a partition, but longer than the message delays on a busy machine.
 MESSAGE_TTL_SECONDS = 1.5
 RECONNECT_INTERVAL_SECONDS = 0.05
 SLOW_INIT_WARNING_SECONDS = 10.0
@@ -68,7 +68,7 @@ class MessageLog:
         if self._remaining_bytes > 0:
             os.write(self._fd, line)
 
-    # Copies of the adapter from earlier releases call these names.
+    # The following aliases keep users' copies of the adapter from earlier releases working.
     sent = record_sent
     arrived = record_arrival
 
@@ -170,7 +170,7 @@ class MaelstromRelay:
         try:
             await asyncio.wait_for(self._is_initialized.wait(), SLOW_INIT_WARNING_SECONDS)
         except TimeoutError:
-            print_error(f"{self._name} has not answered `init` in {SLOW_INIT_WARNING_SECONDS:g} s; still waiting")
+            print_error(f"{self._name} has not responded to `init` in {SLOW_INIT_WARNING_SECONDS:g} s; still waiting")
             await self._is_initialized.wait()
         if settings["topology"]:
             self._send_as_harness({"type": "topology", "msg_id": TOPOLOGY_MSG_ID, "topology": settings["topology"]})
@@ -223,7 +223,7 @@ class MaelstromRelay:
         if recipient == HARNESS_CLIENT and not self._is_initialized.is_set():
             if (body.get("type"), body.get("in_reply_to")) != ("init_ok", INIT_MSG_ID):
                 expected = f'expected the type init_ok and "in_reply_to": {INIT_MSG_ID}'
-                raise ValueError(f"{self._name} answered `init` with {json.dumps(body)}; {expected}")
+                raise ValueError(f"{self._name} responded to `init` with {json.dumps(body)}; {expected}")
             self._is_initialized.set()
             return
         if recipient == HARNESS_CLIENT and body.get("in_reply_to") == TOPOLOGY_MSG_ID:
@@ -302,7 +302,7 @@ async def main() -> None:
     os._exit(await run_program(json.loads(sys.argv[1])))
 
 
-# Copies of the adapter from earlier releases import these names.
+# The following aliases keep users' copies of the adapter from earlier releases working.
 Diary = MessageLog
 HARNESS = HARNESS_CLIENT
 TOPOLOGY = TOPOLOGY_MSG_ID

@@ -61,10 +61,11 @@ def _error_body(code: int, text: str) -> Body:
 
 
 class SequentialKv:
-    """The service `seq-kv`, or `lin-kv` if it keeps only one state.
+    """Maelstrom's sequentially consistent key-value service `seq-kv`. With only one state, it is `lin-kv`.
 
-    A request that changes nothing may be served from an old state, but never from one that is older than a state that
-    its sender has seen. That includes a write of the value that the old state has already.
+    The service keeps several recent states. A request that changes nothing, such as a read, may be served from an old
+    state. But a sender never sees an older state than it has seen before. A write also changes nothing if the old state
+    already has the written value.
     """
 
     def __init__(self, rng: Random, state_count: int = SEQ_KV_STATE_COUNT) -> None:

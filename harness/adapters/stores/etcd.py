@@ -75,7 +75,10 @@ class Etcd(System):
     maintenance: Sequence[str] = ("compact", "defragment", "download_snapshot", "move_leader")
 
     def __init_subclass__(cls) -> None:
-        """Turns off varied settings if a subclass replaces `prepare` or `environment`, which pass them to etcd."""
+        """Stops randomizing etcd's settings in a subclass that overrides `prepare` or `environment`.
+
+        Those two members pass the settings to etcd, so the random values might have no effect.
+        """
         super().__init_subclass__()
         if "varied" not in vars(cls) and ("prepare" in vars(cls) or callable(cls.environment)):
             cls.varied = {}
@@ -138,7 +141,10 @@ class Etcd(System):
         return list(json.loads(value)) if value else []
 
     def local_state(self, node: Node) -> dict[str, Any]:
-        """Leaves out keys with a lease, which may expire between the reads of two nodes."""
+        """Returns the keys and values that one node holds.
+
+        Keys with a lease are left out, because they may expire between the reads of two nodes.
+        """
         everything = {"key": to_base64("\0"), "range_end": to_base64("\0"), "serializable": True}
         state = {}
         for entry in self.call(node, "kv/range", everything).get("kvs", ()):
@@ -178,7 +184,7 @@ class Etcd(System):
         return True
 
     def swap(self, node: Node, key: str, met: Mapping[str, str], value: str) -> bool:
-        """Writes the value in a transaction if the comparison `met` holds for the key. Returns whether it did."""
+        """Writes the value if the etcd comparison in `met` is true for the key. Returns whether the write happened."""
         compare = {"key": to_base64(key), "result": "EQUAL", **met}
         put = {"requestPut": {"key": to_base64(key), "value": to_base64(value)}}
         return bool(self.call(node, "kv/txn", {"compare": [compare], "success": [put]}).get("succeeded"))
@@ -200,7 +206,8 @@ class EtcdSerializable(Etcd):
 class EtcdLock(Etcd):
     """Updates lists under etcd's lock without a fencing token, although a lease may expire while its holder pauses."""
 
-    time_scale = 2.5  # With this factor, a pause lasts longer than a lease.
+    # Faults last this many times longer than usual, so that a paused node outlasts the lease of a lock.
+    time_scale = 2.5
 
     def append(self, node: Node, key: str, element: str) -> None:
         node = replace(node, seconds=LOCK_SECONDS)

@@ -24,9 +24,9 @@ PROVIDER = "/usr/lib/galera/libgalera_smm.so"
 CONFLICTS = {ER.LOCK_DEADLOCK, ER.CHECKREAD}
 JOIN_SECONDS = 90
 
-# At the first start, all nodes get the same empty state and the same last view, as if they had been killed together.
-# So no node needs a state transfer. After a kill, the script recovers the replication position from InnoDB, as
-# Debian's service does.
+# At the first start, all nodes get the same empty data and the same saved Galera membership ("view").
+# The nodes then behave as if they had been killed together, so none needs a state transfer.
+# After a kill, the script recovers the replication position from InnoDB, as Debian's service does.
 START = r"""
 server="mariadbd --defaults-file=$PWD/my.cnf"
 if [ ! -e started ]; then
@@ -52,7 +52,7 @@ def uuid(number: int) -> str:
 
 
 class MariaDB(System):
-    """MariaDB documents "a distributed variant of Snapshot Isolation" for Galera.
+    """The adapter for a Galera cluster, for which MariaDB documents "a distributed variant of Snapshot Isolation".
 
     The source is mariadb.com/docs, "Known Limitations". That page also lists lost updates, which snapshot isolation
     forbids, as a known anomaly.

@@ -126,7 +126,10 @@ class Connected(NamedTuple):
 
 
 class Nats(System):
-    """NATS documents linearizable writes, but does not guarantee read-your-writes: docs.nats.io, "JetStream"."""
+    """The base of the NATS adapters.
+
+    NATS documents linearizable writes, but does not guarantee read-your-writes: docs.nats.io, "JetStream".
+    """
 
     port = 4222
     packages = ("nats-server",)
@@ -147,8 +150,8 @@ class Nats(System):
             self.survives_power_cuts = True
         if self.settings.get("node_count") == 1:
             self.time_scale = 1.0  # A single node never has to elect a leader.
-            # There is no other node to ask, and all clients share one process. On a busy machine, their reconnects
-            # after short timeouts would leave no time for anything else.
+            # With one node, all clients share one process, and have no other node to try.
+            # On a busy machine, short timeouts would make that process spend all its time on reconnecting.
             self.client_timeout_seconds = 3.0
         return resolve_program(self.settings)
 
@@ -225,8 +228,8 @@ class Nats(System):
             await call_api(connection, f"STREAM.PURGE.{self.stream_name}", {"filter": self.filler_subject})
 
     async def dial(self, node: Node) -> Client:
-        # Despite `allow_reconnect=False`, nats-py retries the first connect for two minutes. It takes 0 attempts to
-        # mean "unlimited", so 1 is the lowest limit.
+        # Despite `allow_reconnect=False`, nats-py retries the first connect for two minutes.
+        # The lowest limit for those retries is 1, because nats-py treats 0 as "unlimited".
         return await nats.connect(
             f"nats://{node.address}", allow_reconnect=False, max_reconnect_attempts=1, reconnect_time_wait=0
         )
@@ -281,7 +284,7 @@ class NatsStream(Nats):
 
     @cached_property
     def last_starts(self) -> dict[str, list[int]]:
-        """Maps each key to the sequence numbers from which its last read asked for a message."""
+        """Maps each key to the sequence numbers that its last read requested. The next read requests them together."""
         return {}
 
     async def create(self, stream: JetStreamContext, replicas: int) -> None:

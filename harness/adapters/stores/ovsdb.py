@@ -36,7 +36,7 @@ class OvsdbConnection:
         ):  # A request from the server is a keep-alive, which needs an echo.
             self.send(result=message["params"], error=None, id=message["id"])
         if message.get("error"):
-            raise OSError(f"the server answered {json.dumps(message['error'])}")
+            raise OSError(f"the server responded with {json.dumps(message['error'])}")
         return list(message["result"])
 
     def send(self, **message: object) -> None:
@@ -61,7 +61,7 @@ class OvsdbConnection:
                 raise NotDone(result["error"], final=True)
 
     def says(self, what: str) -> bool:
-        """Returns a flag of the server's status: "leader", or "connected" to a majority."""
+        """Returns a boolean from the server's status: whether it is the "leader", or is "connected" to a majority."""
         rows = self.select("_Server", table="Database", where=[["name", "==", "Test"]], columns=[what])
         return any(row[what] for row in rows)
 
@@ -176,12 +176,12 @@ class Ovsdb(System):
 
 
 def rows_with_key(key: str) -> dict[str, object]:
-    """Returns the fields of a step that select all rows of a key."""
+    """Returns the part of an OVSDB operation that selects all rows of a key."""
     return {"table": "Pair", "where": [["key", "==", key]]}
 
 
 def insert_step(key: str, value: str) -> dict[str, object]:
-    """Returns a step that inserts a row."""
+    """Returns the OVSDB operation that inserts a row with this key and value."""
     return {"op": "insert", "table": "Pair", "row": {"key": key, "value": value}}
 
 

@@ -32,7 +32,9 @@ APPEND_STATEMENT = (
 
 
 class Patroni(System):
-    """In PostgreSQL, a statement sees everything that was committed before it began, and a transaction one snapshot.
+    """The adapter for PostgreSQL with Patroni's automatic failover.
+
+    In PostgreSQL, a statement sees everything that was committed before it began. A transaction sees one snapshot.
 
     In both synchronous modes, a failover loses no acknowledged commit. In asynchronous mode it may, so a
     violation with `--set synchronous=off` shows what that mode costs, not a bug.

@@ -33,9 +33,8 @@ class PySyncObj(System):
     survives_power_cuts = False  # PySyncObj syncs neither its journal nor its snapshots.
     # The nodes run this same file, so they need the adapter's libraries too.
     environment: Mapping[str, str] = {"PYTHONPATH": os.pathsep.join(sys.path)}
-    settings: Mapping[str, Any] = {
-        "snapshot_entries": SNAPSHOT_ENTRIES
-    }  # PySyncObj calls this logCompactionMinEntries.
+    # `snapshot_entries` sets PySyncObj's option logCompactionMinEntries.
+    settings: Mapping[str, Any] = {"snapshot_entries": SNAPSHOT_ENTRIES}
     varied: Mapping[str, Sequence[Any]] = {"snapshot_entries": (10, 50, 200, SNAPSHOT_ENTRIES)}
     maintenance: Sequence[str] = ("compact",)
     reads = "GET"
@@ -96,7 +95,7 @@ class Store(SyncObjConsumer):  # type: ignore[misc]
     """
 
     def __init__(self) -> None:
-        # Snapshots leave out all attributes that exist when the base constructor runs, so the state comes second.
+        # PySyncObj's snapshots include only attributes that are created after the base constructor has run.
         super().__init__()
         self.values: dict[str, Any] = {}
 

@@ -36,7 +36,10 @@ def dial(host: str, port: int) -> redis.Redis:
 
 
 class RedisSentinel(System):
-    """Redis acknowledges a write before it replicates it, so it may lose writes. It is checked for linearizability."""
+    """The adapter for Redis with Sentinel failover. Its histories are checked for linearizability.
+
+    Violations are expected: Redis acknowledges a write before it replicates it, so it may lose writes.
+    """
 
     port = 6379
     packages = ("redis-server", "redis-sentinel")

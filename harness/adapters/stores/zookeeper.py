@@ -41,14 +41,16 @@ PROBE_LOCKS: defaultdict[str, threading.Lock] = defaultdict(threading.Lock)  # E
 DELETIONS = "/deletions"
 DEFAULTS: Mapping[str, Any] = {
     "home": "",  # This is the folder of an unpacked release or Debian package. "" selects the installed ZooKeeper.
-    # A server takes a snapshot and starts a new log after between half and all of this number of transactions.
+    # A server takes a snapshot and starts a new log every `snap_count` / 2 to `snap_count` transactions.
     "snap_count": 100_000,
     "prealloc_kb": 65_536,  # A transaction log grows in steps of this size.
-    # A follower gets a snapshot if the log that it lacks is larger than this share of a snapshot. -1 always sends one.
+    # A follower gets a snapshot if its missing log entries exceed this fraction of the snapshot's size.
+    # With -1, the leader always sends a snapshot.
     "snapshot_size_factor": 0.33,
     "snapshot_compression": ("none", "gz"),
-    # Above 0, a server also removes all but three snapshots, and their logs, when it starts. Chaos leaves this off:
-    # ZooKeeper does not sync its periodic snapshots, so with a small `snap_count` a power cut can take all three.
+    # If `purge_hours` is above 0, a starting server also removes all but three snapshots, and their logs.
+    # Chaos runs do not turn purging on, because ZooKeeper does not sync its periodic snapshots.
+    # With a small `snap_count`, a power cut could then destroy all three remaining snapshots.
     "purge_hours": 0,
 }
 CONFIG_KEYS = {
@@ -72,7 +74,7 @@ def class_path_of(home: Path) -> str:
 
 
 def read_status(node: Node) -> dict[str, str]:
-    """Returns the fields of `srvr`. A server that is not part of a quorum reports none."""
+    """Returns the fields that ZooKeeper's status command `srvr` prints. A server outside a quorum reports none."""
     with socket.create_connection((node.host, node.port), node.seconds) as connection:
         connection.sendall(b"srvr")
         return dict(line.rstrip("\n").split(": ", 1) for line in connection.makefile() if ": " in line)
@@ -112,7 +114,9 @@ def count_deletions(client: KazooClient, key: str) -> int:
 
 
 class ZooKeeperClient(KazooClient):  # type: ignore[misc]
-    """A client that shares its highest zxid with all clients of this process. Servers behind that zxid refuse it.
+    """A client that never goes back to an older state than any client in this process has seen.
+
+    The clients share their highest transaction id (zxid), and a server that is behind that id refuses them.
 
     kazoo keeps the zxid when it reconnects by itself, but the harness creates a new client after each failure.
     """
@@ -214,7 +218,11 @@ class ZooKeeper(System):
             commit(transaction)
 
     def cas(self, client: KazooClient, key: str, expected: str, value: str) -> bool:
-        """Also checks that the number of deletions is unchanged, since a recreated znode starts at version 0 again."""
+        """Compares and sets a register, using the version of its znode.
+
+        A znode that is deleted and recreated starts at version 0 again. So the write also requires that the register's
+        count of deletions is unchanged.
+        """
         try:
             client.sync(f"/{key}")  # Without a sync, a lagging server could report a false mismatch.
             deletions = count_deletions(client, key)

@@ -95,7 +95,7 @@ def test_source_folder_without_raftnode_is_reported_clearly(tmp_path: Path) -> N
 @pytest.mark.filterwarnings("ignore:unclosed:ResourceWarning")
 def test_unreachable_engine_is_reported_with_advice(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("DOCKER_HOST", f"unix://{tmp_path}/nobody.sock")
-    with pytest.raises(ClusterError, match=r"no Docker engine answers at unix://.*start it, or use --cluster local"):
+    with pytest.raises(ClusterError, match=r"no Docker engine responds at unix://.*start it, or use --cluster local"):
         connect_to_engine()
     gc.collect()  # The unclosed socket must be collected while its warning is still ignored.
 

@@ -148,7 +148,7 @@ def test_event_options_are_passed_only_from_cli_version_two(tree: Path) -> None:
 def test_node_without_formats_option_is_a_cluster_error(tree: Path) -> None:
     (tree / "raftnode" / "__main__.py").write_text("import sys; sys.exit('unknown option')")
     run_git(tree, "commit", "-q", "-am", "old")
-    with pytest.raises(ClusterError, match="does not answer --formats"):
+    with pytest.raises(ClusterError, match="does not support --formats"):
         resolve_build("git:HEAD", "local")
 
 
@@ -257,8 +257,8 @@ def test_image_build_needs_docker_and_is_pinned_by_its_id(monkeypatch: pytest.Mo
             '{"cli": 1, "http": 2, "events": 1}',
             "image:mine:7 speaks version 2 of the http format, this Splitbrain version 1",
         ),
-        ("", "image:mine:7 does not answer --formats"),
-        ("hello", "image:mine:7 does not answer --formats"),
+        ("", "image:mine:7 does not support --formats"),
+        ("hello", "image:mine:7 does not support --formats"),
     ],
 )
 def test_image_with_unsupported_formats_is_a_cluster_error(

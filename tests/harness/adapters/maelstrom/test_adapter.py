@@ -264,7 +264,7 @@ def test_a_malformed_response_raises_an_error_that_names_the_node(
 ) -> None:
     cluster = start_cluster("register", "answering", 1).await_listening()
     cluster.adapter.call(cluster.nodes[0], "write", value=response)
-    with pytest.raises((ValueError, OSError), match=r"n1 answered .* instead of read_ok|error \[11\]"):
+    with pytest.raises((ValueError, OSError), match=r"n1 responded with .* instead of read_ok|error \[11\]"):
         getattr(cluster.adapter, method)(cluster.nodes[0], "r1")
 
 
@@ -330,7 +330,7 @@ def test_begin_refuses_a_workload_that_the_program_does_not_support(start_cluste
         (
             """/bin/echo '{"src": "n1", "dest": "c0", "body": {"type": "init_ok"}}'""",
             1,
-            """n1 answered `init` with {"type": "init_ok"}; expected the type init_ok and "in_reply_to": 1""",
+            """n1 responded to `init` with {"type": "init_ok"}; expected the type init_ok and "in_reply_to": 1""",
         ),
         ("/bin/echo [1]", 1, "n1 wrote JSON that is not a message: [1]; expected an object with src, dest and body"),
         ("/bin/sh -c 'echo broken >&2; exit 7'", 7, "broken\nthe program of n1 exited unexpectedly (exit status 7)"),
