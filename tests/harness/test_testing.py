@@ -170,6 +170,7 @@ def make_mock_cluster(*, intercepts_disks: bool) -> MagicMock:
     """Returns a cluster that reports every fault type as supported, as a real one does on a capable machine."""
     cluster = MagicMock(node_ids=("n1", "n2", "n3"))
     cluster.poll.side_effect = lambda _until_ns: time.sleep(0.001) or []
+    cluster.adapter.capabilities.time_scale = 1.0
     cluster.check_fault_support.return_value = None
     cluster.inject.side_effect = FaultInjectedError
     if not intercepts_disks:
