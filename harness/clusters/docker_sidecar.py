@@ -100,7 +100,9 @@ class SidecarNetwork(RemoteNetwork):
         partial_line = b""
         for stream, payload in read_stream_frames(stream_fd):
             if stream != STREAM_STDOUT:
-                last_error_line = payload.decode(errors="replace").strip().splitlines()[-1]
+                # A frame may hold only whitespace, such as a newline that was written separately from its line.
+                if error_lines := payload.decode(errors="replace").strip().splitlines():
+                    last_error_line = error_lines[-1]
                 continue
             *lines, partial_line = (partial_line + payload).split(b"\n")
             for line in lines:
