@@ -32,8 +32,8 @@ STAMP_FILE = "splitbrain-stamp"
 UNFINISHED_STAMP = "unfinished\n"
 INSTALLER_LOCK_FILE = "installer.lock"
 BASE_LOCK_FILE = "run.lock"
-# Only the base environment contains pip and uv. They install into the other environments too, and those environments
-# import the packages of the base environment.
+# Only the base virtual environment contains pip and uv, which also install the packages of the other environments.
+# The other environments can import the packages of the base environment.
 BASE_VENV = ".venv"
 INDEX_UNREACHABLE_PATTERN = re.compile(
     r"connection broken|NewConnectionError|ConnectTimeout|ReadTimeout|Max retries|error sending request|dns error"
@@ -47,7 +47,7 @@ UV_VARIABLE_BY_PIP_SETTING = {
     "find-links": "UV_FIND_LINKS",
     "cert": "SSL_CERT_FILE",
 }
-# The other variables of uv separate their values with spaces.
+# The values of these uv variables are separated by commas. All other uv variables use spaces.
 COMMA_SEPARATED_UV_VARIABLES = {"UV_FIND_LINKS"}
 # Every run imports these modules, so the setup compiles them to bytecode, in two groups that use one CPU each.
 PRECOMPILED_IMPORTS = (
@@ -301,7 +301,7 @@ def _precompile_run_imports(venv: Path) -> None:
 
 
 def _precompile_checker_search(venv: Path) -> None:
-    """Compiles the checker's search once, so that parallel test processes do not all compile it at the same time."""
+    """Compiles the linearizability checker's search code once, so that parallel test processes do not all do so."""
     with _print_timed_step("compiling the checker's search"):
         process = _run_tool([str(_venv_python(venv)), "-P", "-m", "splitbrain.checker.search.precompile"])
     if process.returncode != 0:

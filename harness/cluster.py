@@ -21,8 +21,9 @@ import msgspec
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.util.units import SECOND
 
-# Attempts use these HTTP status codes for every store, whichever protocol the store speaks. They are part of the trace
-# hash of a simulated run. The run loop uses the properties of `OperationAttempt` instead.
+# The result of a request is expressed with these HTTP status codes, even if the store does not speak HTTP.
+# The numbers must not change, because they are part of the hash that identifies a simulated run.
+# The run loop does not read them, and uses the properties of `OperationAttempt` instead.
 STATUS_NO_RESPONSE = 0
 STATUS_OK = 200
 STATUS_REDIRECT = 307
@@ -40,17 +41,20 @@ class OperationRequest(msgspec.Struct, frozen=True):
     idempotency key.
     """
 
-    worker: int  # The worker's home node is node_ids[worker % len(node_ids)].
+    worker: int  # Worker number i is assigned to node_ids[i % len(node_ids)], which is called its home node.
     op: str  # `op` is the id of the operation in the history.
     f: str  # `f` is the kind of operation, such as read, write, cas or append.
     key: str
     value: Any  # The operation's argument is a value to write, [expected, new] for cas, or None for a read.
-    # The client tries this node first. With ANY_NODE, reads go to the home node and updates to the last known leader.
+    # The client tries `preferred_node` first.
+    # With ANY_NODE, reads go to the worker's assigned node, and updates go to the last known leader.
     preferred_node: str = msgspec.field(name="prefer")
     deadline_ns: int = msgspec.field(name="deadline")  # The deadline is relative to the time of submission.
     attempt_timeout_ns: int = msgspec.field(name="attempt_timeout")
-    keys_hold_lists: bool = msgspec.field(default=False, name="lists")  # This matters only for transactions.
-    stop_at_refusal: bool = False  # The adapter check sets this so that no other node is tried after a NotDone.
+    # `keys_hold_lists` is True for a transaction whose keys hold lists rather than single values.
+    keys_hold_lists: bool = msgspec.field(default=False, name="lists")
+    # If `stop_at_refusal` is set, the client tries no other node after a definite failure. Tests of adapters use this.
+    stop_at_refusal: bool = False
 
 
 class OperationAttempt(msgspec.Struct, frozen=True):
@@ -60,10 +64,10 @@ class OperationAttempt(msgspec.Struct, frozen=True):
     status: int = STATUS_NO_RESPONSE
     # The error is the store's error code, or a transport error such as connect-failed. It is empty on success.
     error: str = ""
-    sent: bool = True  # This is False only if the request certainly never left, as when the connection was refused.
+    sent: bool = True  # `sent` is False only if the request certainly never left, as after a refused connection.
     definite: bool = False  # True means that the node has declared that the operation did not happen.
     body: Any = None  # `body` is the decoded JSON body of the response.
-    # Some client libraries find the leader by themselves. This field names the responding node if it is not `node`.
+    # Some client libraries find the leader by themselves. If another node than `node` responded, `served_by` names it.
     served_by: str = msgspec.field(default="", name="by")
 
     @property
@@ -81,7 +85,7 @@ class OperationAttempt(msgspec.Struct, frozen=True):
 
     @property
     def was_redirected(self) -> bool:
-        """Returns whether the node sent the client to another node, even if the adapter misread that response."""
+        """Returns whether the node redirected the client, even if the adapter then raised an exception."""
         if self.definite:
             return self.status in {STATUS_NO_RESPONSE, STATUS_REDIRECT}
         return self._status_before_adapter_error in REDIRECT_AND_CLIENT_ERROR_STATUSES
@@ -100,9 +104,9 @@ class OperationAttempt(msgspec.Struct, frozen=True):
 
     @property
     def adapter_error(self) -> str | None:
-        """Returns the programming error that the adapter raised, with its file and line.
+        """Returns the programming error that the adapter raised, with its file and line, or None if there was none.
 
-        The error is stored in the body, because a new field would change the trace hash of every simulated run.
+        The error is stored in `body`, because a new field would change the hashes that identify simulated runs.
         """
         if self.has_response or not isinstance(self.body, dict):
             return None
@@ -132,7 +136,8 @@ class Trigger(msgspec.Struct, frozen=True):
     on: str
     nth: int = 1  # The trigger fires at this occurrence of the event, counted from 1.
     after: int = 0  # `after` is the delay after the event, in nanoseconds.
-    within: int = 0  # The event must happen within this many nanoseconds of the run; 0 allows the whole fault period.
+    # `within` is the deadline for the event, in nanoseconds of the run. With 0, it is the end of the fault phase.
+    within: int = 0
     node: str = ""  # Only this node's events are counted; "" counts the events of all nodes.
 
 
@@ -164,11 +169,12 @@ class Fault(msgspec.Struct, frozen=True):
 
     id: str
     family: str  # `family` is the name of the fault type in `harness/faults/catalog.py`.
-    # The kind is a variant of the fault type, such as a partition's shape. It equals `family` if there is only one.
+    # `kind` names a variant of the fault type, such as a partition's shape. Without variants, it equals `family`.
     kind: str
-    # Targets are node ids, or symbolic names that `harness/faults/targets.py` resolves: leader, one, $<fault id>, ...
+    # Each target is a node id or a symbolic name such as "leader", which `harness/faults/targets.py` resolves.
     targets: tuple[str, ...]
-    parameters: dict[str, Any]  # The key "order" is always present: a permutation of the node ids, drawn from the seed.
+    # `parameters["order"]` always exists. It lists the node ids in a random order that depends on the seed.
+    parameters: dict[str, Any]
     at: FaultTime
     until: FaultTime
 
@@ -192,7 +198,7 @@ class FaultProgress(msgspec.Struct, frozen=True):
     fault: str  # `fault` is the id of the fault.
     phase: FaultPhase
     at: int  # The time is in nanoseconds by the cluster's clock. In the run log, it counts from the start of the run.
-    resolved: dict[str, Any] = {}  # `resolved` holds the nodes and edges that the symbolic targets were resolved to.
+    resolved: dict[str, Any] = {}  # `resolved` holds the actual nodes and links behind targets such as "leader".
     evidence: dict[str, Any] = {}  # The evidence consists of measurements and reasons, which the report shows.
 
 
@@ -229,19 +235,20 @@ class ClusterError(Exception):
 class ClusterTiming(msgspec.Struct, frozen=True):
     """Tells the run loop how to adapt the load and the fault schedule to the speed of a cluster."""
 
-    # Faults are delayed until the cluster has recovered, and prolonged until an isolated leader has been replaced.
+    # If set, a fault waits until the cluster has recovered, and lasts until an isolated leader has been replaced.
     paces_faults: bool
     # A fault that kills the leader is delayed while there is no leader.
     waits_for_leader_to_kill: bool
-    # An exclusive fault, such as a series of crashes, takes an unknown time. Other faults must not overlap it.
+    # If set, no other fault starts during a fault of unknown duration, such as a sequence of crashes.
     serializes_exclusive_faults: bool
-    # Timeouts grow with the longest failover of the run, unless the adapter declares a time scale.
+    # If set, timeouts grow with the longest failover of the run, unless the adapter declares how slow the store is.
     measures_time_scale: bool
     # Some clients wait much longer than the others, so that they receive responses that the store has delayed.
     has_long_timeout_clients: bool
     # One client for each node only reads, so that reads continue while updates are blocked.
     has_read_only_clients: bool
-    # After the last planned fault, the cluster may be silent this long (times the time scale) to elect a leader.
+    # After the last planned fault, the cluster gets this long to elect a leader before it counts as unresponsive.
+    # For a slow store, the time is multiplied by the same factor as the other timeouts.
     election_grace_ns: int
 
 
@@ -277,7 +284,7 @@ class ClusterCapabilities(msgspec.Struct, frozen=True):
 
     # The same scenario always gives the same run, on every machine.
     is_deterministic: bool = False
-    # Chaos can choose the number of nodes, the load, and the behavior of links, disks and clocks.
+    # If set, `--faults chaos` also chooses the number of nodes, the load, and the behavior of links, disks and clocks.
     controls_environment: bool = False
     # The host can kill a node, for example when it runs out of memory. An exit then proves nothing about the store.
     host_can_kill_nodes: bool = True
@@ -325,7 +332,8 @@ class Cluster(Protocol):
 
     node_ids: tuple[str, ...]
     timing: ClusterTiming
-    event_latency_ns: int  # A node's event is usually reported after this delay, so no trigger can fire sooner.
+    # `event_latency_ns` is the usual delay until the harness sees a node's event. No fault can react sooner.
+    event_latency_ns: int
 
     def now(self) -> int:
         """Returns the time on the cluster's clock."""

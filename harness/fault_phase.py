@@ -6,8 +6,9 @@ from enum import StrEnum
 class FaultPhase(StrEnum):
     """A step in the lifecycle of a fault, in the order in which the steps occur. `faults.jsonl` stores the values."""
 
-    # The main loop reports whether the trigger that starts or ends a fault occurred in time. A fault that finds no
-    # opportunity to act, such as a crash point that the node never passes, is also NOT_REACHED.
+    # TRIGGERED means that the event which starts a fault has occurred in time, and NOT_REACHED that it has not.
+    # NOT_REACHED is also used if a fault never gets a chance, as when a node never makes the awaited system call.
+    # END_NOT_REACHED means that the event which should end the fault has not occurred in time.
     TRIGGERED = "triggered"
     NOT_REACHED = "not-reached"
     END_NOT_REACHED = "end-not-reached"
@@ -17,7 +18,7 @@ class FaultPhase(StrEnum):
     UNSUPPORTED = "refused"
     FAILED = "failed"
 
-    # A compound fault reports each of its actions as a step.
+    # A fault that consists of several actions reports each action as a STEP.
     STEP = "step"
 
     TOOK_EFFECT = "bitten"

@@ -4,7 +4,7 @@ from enum import StrEnum
 
 
 class Outcome(StrEnum):
-    """The result of a run or a campaign. The members are ordered from worst to best, and the worst one counts."""
+    """The result of one run or of a batch of runs. The members go from worst to best, and the worst one counts."""
 
     VIOLATION = "violation"  # The run has proved that the store is wrong.
     INFRASTRUCTURE = "infrastructure"  # The host, the adapter or the harness failed.
@@ -13,7 +13,7 @@ class Outcome(StrEnum):
 
 
 class Check(StrEnum):
-    """The check that produced a finding. Stored runs and lists of known failures contain these values."""
+    """Names the check that a finding (one reason for a run's outcome) comes from. These values are stored in files."""
 
     HISTORY = "history"  # A workload's history breaks the consistency model of the store.
     INVARIANT = "invariant"  # A node broke an invariant of Raft.
@@ -32,5 +32,6 @@ class Check(StrEnum):
     STOPPED = "stopped"  # The run stopped at its first violation, as `--stop-at-violation` requests.
     ENDED = "ended"  # The run ended early for another reason.
     CONTROL = "control"  # The violation follows a fault that a correct store need not survive, such as a lying fsync.
-    GUARANTEE_HELD = "kept"  # The run passed. This is the only finding of such a run.
-    MESSAGE_ONLY = "said"  # The result has only a message, as when a run could not start or a history was imported.
+    GUARANTEE_HELD = "kept"  # The run passed, and no check found a problem.
+    # No check ran, and there is only a message, as for a run that could not start or an imported history.
+    MESSAGE_ONLY = "said"

@@ -30,8 +30,8 @@ MIB = 2**20
 MIN_FREE_BYTES = 200 * MIB
 MAX_NODE_FILES_BYTES = 50 * MIB  # The files of all nodes of a run are pruned to this total size.
 MAX_LOG_BYTES = 4 * MIB
-LEFT_OUT_FILE = "left-out.txt"  # This file in nodes/ lists the pruned files.
-NODE_EVENTS_FILE = "events.jsonl"  # This file is never pruned, because reports are generated from it.
+LEFT_OUT_FILE = "left-out.txt"  # This file in a run's nodes/ folder lists the files that were pruned to save space.
+NODE_EVENTS_FILE = "events.jsonl"  # A node's event file is never pruned, because reports are generated from it.
 FAILURE_WINDOW_SECONDS = 5
 TEXT_SNIFF_BYTES = 4096
 DISK_FULL_ERRNOS = {errno.ENOSPC, errno.EDQUOT, errno.EFBIG}
@@ -223,7 +223,7 @@ def find_run_folder(out: Path, text: str) -> Path:
     for candidate in (Path(text), out / text):
         if (candidate / "run.json").is_file():
             return candidate.resolve()
-    # A run of a campaign is also found through the link to that campaign. Resolving the paths counts it only once.
+    # A run may be found twice: directly, and through a symlink. Resolving the paths removes the duplicate.
     with_prefix = {path.parent.resolve() for path in out.glob("*/*/run.json") if path.parent.name.startswith(text)}
     matches = [path for path in with_prefix if path.name == text] or sorted(with_prefix)
     if len(matches) == 1:

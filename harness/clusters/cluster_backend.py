@@ -1,4 +1,4 @@
-"""Defines the base class for the parts in which local, Docker and external clusters differ."""
+"""Defines `ClusterBackend`, the base class for the code that is specific to local, Docker or external clusters."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ class ClusterBackend:
         raise NotImplementedError
 
     def wrap_program(self, program: NodeProgram) -> NodeProgram:
-        """Returns the program with the launchers and environment variables that this backend needs to start it."""
+        """Returns a node's program with this backend's wrapper commands and environment variables added."""
         return program
 
     def create_runtime(self, program: NodeProgram) -> NodeRuntime:

@@ -40,8 +40,8 @@ from splitbrain.harness.util.errors import HostError
 # A shell exits with this status if a command is missing, and the dynamic loader does so if a library is missing.
 EXIT_STATUS_NOT_FOUND = 127
 MISSING_PACKAGE_HINT = (
-    "the image {} lacks what is named above: add its Debian package to `packages` of the adapter,"
-    " or name another image\n"
+    "the image {} lacks the program or library named above: add its Debian package to `packages` of the"
+    " adapter, or name another image\n"
 )
 OUT_OF_MEMORY_MESSAGE = "the kernel killed it for lack of memory\n"
 
@@ -59,7 +59,7 @@ class ContainerSpec(msgspec.Struct, frozen=True):
     image: Image
     network: DockerNetwork
     program: NodeProgram
-    # If the node's syncs are intercepted, this host folder is mounted at `CONTAINER_LAUNCHER_FOLDER`.
+    # If the node's fsync calls are intercepted, this host folder is mounted at `CONTAINER_LAUNCHER_FOLDER`.
     disk_socket_folder: Path | None = None
 
 
@@ -77,7 +77,7 @@ class ContainerNodeRuntime:
         self.spec = spec
         self.node = spec.program.name
         self.address = spec.program.address
-        # This is the pid on Docker's host, or 0 before the first start.
+        # `pid` is the process id of the container's main process on Docker's host, or 0 before the first start.
         self.pid = 0
         self._engine = engine
         self._on_error = on_error
@@ -183,11 +183,12 @@ class ContainerNodeRuntime:
         if self._process:
             try:
                 self._process.send_signal(number)
-                # The other processes of a container die with its main process, but do not stop or continue with it.
+                # Killing a container's main process kills its other processes too.
+                # SIGSTOP and SIGCONT do not spread in that way, so they must be sent to the other processes as well.
                 if number in {signal.SIGSTOP, signal.SIGCONT}:
                     tree.signal_tree(self.pid, number)
             except (HostError, PermissionError):
-                # This user may not signal the process, so Docker sends this signal and all later ones.
+                # The current user may not signal the process directly, so from now on all signals go through Docker.
                 self._close_process_handle()
             else:
                 return
@@ -204,8 +205,9 @@ class ContainerNodeRuntime:
             elif self.is_stopped():
                 api.unpause(container_id)
         except APIError as error:
-            # The container may have just exited. For a kill, Docker and Podman then use different messages, but both
-            # respond with 409. For a pause they use the same message, but Podman responds with 500.
+            # The call may have failed only because the container has just exited.
+            # For a kill, Docker and Podman then both respond with HTTP 409, but with different messages.
+            # For a pause, they use the same message, but Podman responds with HTTP 500.
             is_kill_conflict = uses_kill and error.status_code == HTTPStatus.CONFLICT
             if not is_kill_conflict and "is not running" not in str(error):
                 raise

@@ -1,6 +1,7 @@
-"""Runs the dev cluster of `splitbrain node`: local node processes without faults, for trying out the built-in store.
+"""Runs the development cluster of `splitbrain node`, for trying out the built-in store.
 
-The cluster writes its addresses to an access file, where `splitbrain kv` finds them.
+The nodes are local processes, and no faults are injected. The cluster writes its addresses to an access file, where
+`splitbrain kv` finds them.
 """
 
 from __future__ import annotations
@@ -84,7 +85,10 @@ class DevNodeConfig(msgspec.Struct, frozen=True):
 
 
 class _AccessFile(msgspec.Struct, frozen=True):
-    """Holds the access data and its owner. If the owner is killed, the cluster dies but the stale file remains."""
+    """Holds the content of the access file: the cluster's URLs and credentials, and the process that wrote them.
+
+    If that process is killed, the cluster dies but the file remains. Readers therefore check that the process lives.
+    """
 
     access: DevClusterAccess
     owner: RecordedProcess
@@ -95,7 +99,7 @@ def access_file_path() -> Path:
 
 
 def read_dev_cluster_access() -> DevClusterAccess:
-    """Returns the access data of the running dev cluster. The result has no URLs if no dev cluster is running."""
+    """Returns the URLs and credentials of the running development cluster. If none runs, the result has no URLs."""
     try:
         content = msgspec.json.decode(access_file_path().read_bytes(), type=_AccessFile)
     except (FileNotFoundError, msgspec.DecodeError):
@@ -105,7 +109,7 @@ def read_dev_cluster_access() -> DevClusterAccess:
 
 
 def write_access_file(access: DevClusterAccess) -> None:
-    """Publishes the access data of a dev cluster, which stays valid for as long as this process lives."""
+    """Writes a development cluster's URLs and credentials to a file. They are valid while this process lives."""
     path = access_file_path()
     path.parent.mkdir(parents=True, exist_ok=True)
     # The access file contains the token, so only its owner may read it.
@@ -134,7 +138,7 @@ def find_joining_nodes(folder: Path, node_count: int) -> list[str]:
         return []
     empty_nodes = [node for node in _make_node_ids(node_count) if not any((folder / node / "data").glob("*"))]
     if len(empty_nodes) == node_count:
-        # No node has data of the earlier cluster, so all nodes found a new cluster together.
+        # All data of the earlier cluster is gone, so all nodes become the initial members of a new cluster.
         return []
     return empty_nodes
 
@@ -149,7 +153,9 @@ def run_dev_cluster(
     *,
     secure: bool = False,
 ) -> Iterator[tuple[DevClusterAccess, list[ClusterNode]]]:
-    """Runs a cluster with its data in `folder`, and yields its access data and nodes. `secure` enables TLS and a token.
+    """Runs a development cluster with its data in `folder`, and yields its URLs and credentials, and its nodes.
+
+    `secure` enables TLS and an authentication token.
 
     Raises:
         ClusterError: The cluster does not start.
@@ -209,7 +215,7 @@ def _build_node_configs(
 
 
 def _create_credentials(secrets_folder: Path, urls: dict[str, str]) -> DevClusterAccess:
-    """Creates new certificates and a new token, and returns the access data that refers to them."""
+    """Creates new TLS certificates and a new authentication token, and returns what clients need to use them."""
     secrets_folder.mkdir(parents=True, exist_ok=True, mode=0o700)
     authority = create_certificate_authority(secrets_folder)
     for node in urls:

@@ -51,7 +51,7 @@ from splitbrain.harness.util.signals import defer_interrupts
 from splitbrain.harness.util.threads import map_in_threads
 
 PYTHON_PROBE_TIMEOUT_SECONDS = 20.0
-# A store's image does not contain the harness, so these two launchers are passed to `python -c` as source code.
+# A store's image does not contain the harness, so init.py and setuid.py are passed to `python -c` as source code.
 INIT_SOURCE = Path(init.__file__).read_text(encoding="utf-8")
 SETUID_SOURCE = Path(setuid.__file__).read_text(encoding="utf-8")
 BIND_SOURCE_MODULE = "splitbrain.harness.net.proxy.bind_source"
@@ -99,7 +99,10 @@ class DockerBackend(ClusterBackend):
             self._take_control_of_bridge(client_addresses)
 
     def _take_control_of_bridge(self, client_addresses: list[str]) -> None:
-        """Controls the bridge from this process or else through a sidecar, and records why if both ways fail."""
+        """Gets the ability to partition the Docker bridge: directly, or else through a privileged sidecar container.
+
+        If both ways fail, `no_network_reason` records why.
+        """
         try:
             self.network = BridgeNetwork(f"{NAME_PREFIX}{self.run_id}", self.bridge.interface, client_addresses)
         except HostError as direct_error:
@@ -145,7 +148,7 @@ class DockerBackend(ClusterBackend):
         return container
 
     def _update_probe_address(self, address: str, pid: int) -> None:
-        """Tells the network which process has the address now, because probes need a socket in that process's netns."""
+        """Records which process now has an IP address, so that probes can be sent from its network namespace."""
         if self.network is None:
             return
         if not pid:
@@ -154,14 +157,14 @@ class DockerBackend(ClusterBackend):
         try:
             self.network.register_address(address, pid)
         except HostError:
-            # The process has already exited again. The end of the container's streams reports that exit.
+            # The container has already exited. The harness will notice the exit when the container's output ends.
             self.network.unregister_address(address)
 
     def start_client_process(
         self, address: str, python_arguments: Sequence[str], streams: tuple[int, int, int]
     ) -> ProcessHandle:
         *arguments, client_module = python_arguments
-        # Without control of the bridge, the host does not have the client addresses, so clients cannot bind to them.
+        # The clients' IP addresses exist only if the harness controls the bridge. Otherwise clients cannot use them.
         if self.network:
             arguments += [BIND_SOURCE_MODULE, address, self.bridge.subnet]
         return super().start_client_process(address, (*arguments, client_module), streams)
@@ -193,7 +196,10 @@ class DockerBackend(ClusterBackend):
         self.network = None
 
     def _delete_ledger_if_clean(self) -> None:
-        """Deletes the run's ledger unless a resource is left. The ledger makes a later run remove the leftovers."""
+        """Deletes the file that lists this run's processes, unless a container or a network could not be removed.
+
+        If the file remains, a later run finds it and removes the leftovers.
+        """
         has_containers = any(container.is_created for container in self.containers)
         if not (self._docker_network_exists or self.network or has_containers):
             self._ledger.delete_file()

@@ -1,4 +1,4 @@
-"""Tests a cluster that is already running on other hosts, which the user has confirmed to own.
+"""Tests a cluster that is already running on other hosts. The user must confirm that the cluster is theirs.
 
 Splitbrain neither starts nor stops such a cluster. It injects only the faults for which the adapter has methods: kill
 and start, pause and resume, and cut and heal with a reachability probe. All faults are undone at the end. Clients run
@@ -38,7 +38,10 @@ AdapterCaller = Callable[[str, str, Sequence[Any], float], Any]
 
 
 class ExternalNodeRuntime:
-    """Implements `NodeRuntime` by calling the adapter. `pid` is only a counter that distinguishes the node's starts."""
+    """Kills, restarts, pauses and resumes an already running node by calling the user's adapter.
+
+    The real process id is unknown, so `pid` is only a counter that distinguishes the node's starts.
+    """
 
     is_pid_visible = False
 
@@ -47,7 +50,7 @@ class ExternalNodeRuntime:
         self._node = node
         self._host_and_port = host_and_port
         self._call_adapter = call_adapter
-        # These flags are set before the adapter is called, because a call can take effect even if it then fails.
+        # Each flag is set before the adapter kills or pauses the node, because even a failed call may have worked.
         self._kill_requested = False
         self._pause_requested = False
         self._is_detached = False
@@ -95,7 +98,7 @@ class ExternalNodeRuntime:
         return set()
 
     def exit_status(self) -> int | None:
-        """Reports a kill only once the node's port is closed, because the adapter's success alone proves nothing."""
+        """Reports a killed node as exited only once its port is closed, in case the kill has silently failed."""
         if self._kill_requested and not is_port_open(self._host_and_port, PROBE_TIMEOUT_SECONDS):
             return -signal.SIGKILL
         return None
@@ -128,12 +131,15 @@ class ExternalNetwork:
         return [pair for pair in pairs if all(address in self._nodes_by_address for address in pair)]
 
     def _call_adapter_for_pair(self, method: str, pair: AddressPair, timeout_seconds: float) -> Any:
-        """Calls the adapter's method on the pair's target node, with the name of the source node as the argument."""
+        """Calls an adapter method such as `cut` for one link: on the target node, with the source node as argument."""
         source, target = (self._nodes_by_address[address] for address in pair)
         return self._call_adapter(target, method, (source,), timeout_seconds)
 
     def _cut_or_heal_pairs(self, method: str, pairs: Collection[AddressPair]) -> None:
-        """Calls "cut" or "heal" for every pair, even if some calls fail. Raises `HostError` with all the errors."""
+        """Blocks ("cut") or unblocks ("heal") every link through the adapter, even if some of the calls fail.
+
+        Raises `HostError` with all the errors.
+        """
         errors = []
         for pair in self._select_node_pairs(pairs):
             # A call that fails may still have taken effect, so a pair counts as blocked until a heal succeeds.

@@ -1,10 +1,13 @@
-"""Kills a node at a crash point during its very first start, before the cluster has formed.
+"""Kills a node in the middle of its very first start, to test whether the node can start again afterwards.
 
-The crash happens while the cluster is being opened, so the main loop cannot inject it. Afterwards the crash is added to
-the schedule as a fault with the phase `first-start`. The loop only reports that fault, and a replay finds it there.
+The node is killed at a crash point, which is a file system call such as a certain fsync or rename.
 
-If the node cannot start after the crash, that counts as a failure of the store. So a search first lets one first start
-finish undisturbed. That run reveals the crash points, and shows that the node starts when it is not crashed.
+The crash happens before the cluster has formed, so the main loop cannot inject it. Afterwards the crash is added to the
+schedule as a fault with the phase `first-start`. The loop only reports that fault, and a replay finds it there.
+
+If the node cannot start after the crash, that counts as a failure of the store. So a search over many runs begins with
+one run in which the first start is undisturbed. That run reveals the crash points, and shows that the node starts when
+it is not crashed.
 """
 
 from __future__ import annotations
@@ -36,14 +39,14 @@ from splitbrain.harness.outcome import Check
 from splitbrain.harness.util.errors import HostError
 
 FAULT_ID = f"{CRASH.name}-0"
-# The crash is a kill rather than a power cut, because the files of a first start, which the adapter's scripts may
-# write, do not have to be synced.
+# The node is only killed, and keeps its unsynced data, unlike in a simulated power cut.
+# The reason is that the adapter's set-up scripts may write files at the first start, and need not sync them.
 CRASH_KIND = "kill"
-# Once every crash point of the first start has been tried, only this share of the runs crashes a first start.
+# This fraction of runs still crashes a node's first start after all of its crash points have been tried.
 REPEAT_SHARE = 1 / 4
 POLL_INTERVAL_SECONDS = 0.05
 START_TIMEOUT_SECONDS = 20.0
-# A node has finished starting if it accepts connections and has reached no new crash point for this long.
+# A node has finished starting if it accepts connections and has made no new kind of file system call for this long.
 QUIET_SECONDS = 1.0
 # After the crash, a node may clean up, exit, and rely on its supervisor to start it again.
 MAX_START_ATTEMPTS = 3
@@ -52,37 +55,37 @@ MAX_SHEBANG_BYTES = 256
 
 
 class FirstStart:
-    """Provides the hooks around a cluster's first start. This base class does nothing, so no node is crashed.
+    """Defines the callbacks through which a node can be crashed during its first start. This base class crashes none.
 
     The cluster calls `inspect_program` and `arm_crash_trap` before it starts its nodes, and `crash_and_restart_node`
     while the nodes are starting.
     """
 
     def __init__(self) -> None:
-        # The crash faults of the rest of the run continue with the same coverage.
+        # `crash_coverage` records which crash points were tried. Later crash faults of the run add to the same record.
         self.crash_coverage = CrashCoverage()
 
     def inspect_program(self, program: NodeProgram) -> None:
-        """Decides from a node's program whether the crash should be skipped."""
+        """Looks at a node's command line, and decides whether crashing this node should be skipped."""
 
     def arm_crash_trap(self, disks: Disks | None) -> None:
-        """Arms the trap that stops the node at the chosen crash point."""
+        """Tells the interceptor of file system calls to stop the node when it makes the chosen call."""
 
     def crash_and_restart_node(self, context: FaultContext) -> None:
         """Waits until the node reaches the crash point, kills the node there, and starts it again."""
 
     def add_to_schedule(self, log: RunLog) -> None:
-        """Adds the crash to the run's schedule, as a fault that names the crash point."""
+        """Adds the crash that has happened to the run's fault schedule, so that a replay repeats it."""
 
     def record_failed_opening(self, log: RunLog) -> None:
-        """Records the crash if the run has ended before the main loop could report the crash."""
+        """Records the crash in the run log if the run ended too early for the main loop to do so."""
 
 
 class FirstStartCrash(FirstStart):
-    """Watches the first start of one node, and kills the node if it reaches a crash point of `choice`."""
+    """Kills one node during its first start, when the node makes one of the file system calls that `choice` names."""
 
     def __init__(self, fault: Fault, choice: CrashChoice, plan: Plan, *, is_scheduled: bool = False) -> None:
-        """Prepares the crash. `is_scheduled` means that the user or a replay requested it, rather than the search."""
+        """Prepares the crash. `is_scheduled` is True if the user or a replay has explicitly requested it."""
         super().__init__()
         self._fault = fault
         self._choice = choice
@@ -92,11 +95,14 @@ class FirstStartCrash(FirstStart):
         self._is_skipped = False
         self._is_armed = False
         self._crash: Crash | None = None
-        # If every start after the crash has failed, this is the exit of the last attempt.
+        # If the node never manages to start after the crash, `_failed_start` describes its last exit.
         self._failed_start: NodeExit | None = None
 
     def inspect_program(self, program: NodeProgram) -> None:
-        """Keeps a search from crashing a shell, whose set-up steps usually belong to the adapter, not the store."""
+        """Skips the crash if the node's command is a shell script, unless the crash was explicitly requested.
+
+        The set-up steps of such a script usually belong to the adapter, so a failure would not be the store's bug.
+        """
         if program.name == self._node and not self._is_scheduled:
             self._is_skipped = runs_shell(program.command, program.environment)
 
@@ -112,7 +118,7 @@ class FirstStartCrash(FirstStart):
         try:
             self._await_trap_or_startup(node, disks)
         except HostError:
-            # The kernel cannot intercept system calls here. The support check for crash faults reports that later.
+            # The kernel cannot intercept system calls here. A later check reports that crash faults are unsupported.
             return
         point = disks.close_trap(self._node)
         seen_points = disks.trap_state(self._node).seen
@@ -155,7 +161,7 @@ class FirstStartCrash(FirstStart):
     def _restart_after_crash(self, node: ClusterNode, context: FaultContext) -> None:
         node.allow_exit(self._fault.id, excuse_log=False)
         for _ in range(MAX_START_ATTEMPTS):
-            # This trap has no crash points, so it never fires. It only shows when the node's startup has finished.
+            # The node is not stopped again. Its file system calls are only watched, to see when its start is over.
             context.disks.arm_trap(self._node, build_crash_trap(CrashChoice(NodePhase.FIRST_START, {}), CRASH_KIND))
             node.start()
             self._await_trap_or_startup(node, context.disks)
@@ -168,7 +174,7 @@ class FirstStartCrash(FirstStart):
             context.on_unexpected_exit(node)
 
     def _await_trap_or_startup(self, node: ClusterNode, disks: Disks) -> None:
-        """Waits until the trap has fired, the node has exited, or the node has finished starting."""
+        """Waits until the node has stopped at the chosen file system call, has exited, or has finished starting."""
         point_count = 0
         last_activity = time.monotonic()
 
@@ -185,9 +191,12 @@ class FirstStartCrash(FirstStart):
 
 
 def plan_first_start(log: RunLog, earlier_runs: CoverageRecord | None) -> FirstStart:
-    """Returns the first-start crash that the schedule contains, or else the one that a search tries next, if any.
+    """Decides whether, and at which file system call, a node is killed during its very first start.
 
-    `earlier_runs` is given if the run is part of a search that may kill nodes at crash points. Raises `ClusterError`.
+    If the fault schedule contains such a crash, that crash is used. Otherwise a crash is generated only if
+    `earlier_runs` is given, which says where the earlier runs of the same search have crashed nodes.
+
+    Raises `ClusterError`.
     """
     for fault in log.schedule:
         if fault.family == CRASH.name and fault.parameters.get("phase") == NodePhase.FIRST_START:

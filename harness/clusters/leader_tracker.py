@@ -11,12 +11,12 @@ from splitbrain.harness.cluster import LEADER_POLL_FAILED, ClusterReport, Leader
 from splitbrain.harness.clusters.report_queue import ReportQueue
 
 POLL_INTERVAL_SECONDS = 0.02
-# Every event line has these keys. They are not copied into `NodeEvent.fields`.
+# Every JSON line in a node's event file has these keys. They are not copied into `NodeEvent.fields`.
 EVENT_HEADER_KEYS = frozenset({"v", "t", "node", "kind"})
 
 
 class LeaderTracker:
-    """Derives the leader from the events that nodes write, or from polling nodes that write no events.
+    """Finds out which node is the leader: from the nodes' event files or, if there are none, by polling the nodes.
 
     A polled node reports the term in which it leads, or 0 if it is not the leader. In a store without terms, the leader
     reports True, which arrives here as 1. For such a store the tracker numbers the terms itself.
@@ -26,7 +26,7 @@ class LeaderTracker:
         self.leaders = LeaderHistory()
         self._reports = reports
         self._claimed_terms: dict[str, int] = {}
-        # Only a term above 1 proves that the store has terms, because 1 may also stand for True.
+        # A leader of a store without terms reports True, which equals 1. Only a term above 1 proves that terms exist.
         self._store_has_terms = False
         self._unresponsive_nodes: set[str] = set()
 
@@ -72,16 +72,16 @@ class LeaderTracker:
         """Returns the term to record for a node that claims to be the leader."""
         if claimed_term > 1:
             return claimed_term
-        # The store may have no terms. A leader that only returns from a restart has not won a new election, so the
-        # term advances only if the leader changes.
+        # The store may have no terms, so the tracker counts them itself: each change of leader starts a new term.
+        # A leader that merely comes back after a restart has not won a new election.
         if node == self.leaders.current:
             return self.leaders.term
         return self.leaders.term + 1
 
     def _record_resignation(self, node: str, at_ns: int, *, was_unresponsive: bool) -> None:
         self._reports.add(NodeEvent(node=node, kind="resigned", at=at_ns, fields={"term": self.leaders.term}))
-        # In a store without terms, another node may have claimed leadership all along, and is now the only leader.
-        # That does not count as an election if the resigning node has just returned from a kill or a pause.
+        # In a store without terms, two nodes may claim to lead. When one resigns, the other counts as elected.
+        # No election is counted if the resigning node has just come back from a kill or a pause.
         other_claimants = [
             other for other, term in self._claimed_terms.items() if term and other not in self._unresponsive_nodes
         ]

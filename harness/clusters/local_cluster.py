@@ -75,7 +75,7 @@ class LocalBackend(ClusterBackend):
             return NamespaceNetwork(daemon_log, self._on_error)
         except HostError as namespace_error:
             self._print_message(f"connections between nodes go through relays, since {namespace_error}")
-            # A process can have only one seccomp listener. The proxy needs it for connect(), so none is left for syncs.
+            # Linux allows one seccomp listener per process. The proxy uses it for connect(), so fsync goes unseen.
             self.no_disks_reason = f"disk faults need namespaces, and {namespace_error}"
             try:
                 return ProxyNetwork(daemon_log, self._on_error)
@@ -84,7 +84,7 @@ class LocalBackend(ClusterBackend):
                 raise HostError(message) from proxy_error
 
     def create_data_folder(self, node: str) -> Path:
-        """Creates the node's data folder, in a temporary folder if the node could not reach the run's folder.
+        """Creates the node's data folder, in a temporary folder if the node may lack access to the run's folder.
 
         A store that refuses to run as root switches to another user, who may not be able to traverse the run's folder.
         The run's folder then has a symlink to the data, until the data is moved there at the end of the run.
@@ -124,8 +124,8 @@ class LocalBackend(ClusterBackend):
 
     def wrap_program(self, program: NodeProgram) -> NodeProgram:
         environment = {**os.environ, **program.environment}
-        # Python nodes restart often, so they need cached bytecode. If the user forbids bytecode in the source tree,
-        # the bytecode goes into Splitbrain's cache folder instead.
+        # Python nodes restart often, so they need cached bytecode.
+        # If the user forbids bytecode in the source tree, it goes into Splitbrain's cache folder instead.
         if environment.pop("PYTHONDONTWRITEBYTECODE", ""):
             environment["PYTHONPYCACHEPREFIX"] = str(cache_folder() / "bytecode")
         command = program.command
@@ -134,8 +134,8 @@ class LocalBackend(ClusterBackend):
         return msgspec.structs.replace(program, environment=environment, command=command)
 
     def create_runtime(self, program: NodeProgram) -> NodeRuntime:
-        # All addresses exist before any node starts. Otherwise an early node's connections to its peers would time out
-        # slowly instead of being refused at once.
+        # All IP addresses are created before any node starts, so that connections to unstarted peers are refused.
+        # A connection to an address that does not exist yet would time out slowly instead.
         self._local_network.add_address(program.address)
         return ProcessNodeRuntime(program, self._local_network, self._ledger, self.disks)
 
@@ -162,7 +162,7 @@ def open_local_cluster(
         reports,
         say,
         needs_sync_tracking=any_needs_sync_tracking(families),
-        # Only the built-in store writes protocol events, and that store never switches to another user.
+        # A store that writes Raft events is the built-in store, which never switches from root to another user.
         nodes_may_drop_root=not adapter.capabilities.events,
     )
     backend.run_as = adapter.capabilities.run_as

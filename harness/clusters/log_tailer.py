@@ -20,19 +20,22 @@ from splitbrain.harness.clusters.report_queue import ReportQueue
 from splitbrain.harness.nodes.cluster_node import ClusterNode
 from splitbrain.harness.nodes.log_timestamps import LOG_TIMES_START_EVENT, LogSizeRecorder
 
-# Event files are polled this often because fault triggers react to the events.
+# The nodes' event files are polled this often, because some faults must start right after an event.
 EVENT_POLL_SECONDS = 0.001
 # The tailer checks at this interval whether logs have grown and whether nodes have been started.
 LOG_POLL_SECONDS = 0.05
 # A thread that waits for a node's exit wakes up at this interval, to check whether the tailer was closed.
 EXIT_WAIT_SECONDS = 10.0
 READ_BYTES = 1 << 18
-# Half of all events are appends, and few runs need them, so the tailer normally skips their lines without decoding.
+# This text marks the event for a Raft log append. Few runs need these frequent events, so they are usually skipped.
 APPEND_EVENT_MARKER = b'"kind":"appended"'
 
 
 class LogTailer:
-    """Reads the nodes' output in one thread. One more thread per node wakes that thread when the node exits."""
+    """Reads the logs and event files of all nodes in a background thread, and notices when a node exits.
+
+    Each node has an additional thread, which waits for the node's exit and then wakes up the reading thread.
+    """
 
     def __init__(
         self,
@@ -50,9 +53,9 @@ class LogTailer:
         self._on_events = on_events
         self._on_unexpected_exit = on_unexpected_exit
         self._on_error = reports.report_error
-        # If nodes write protocol events, the log files in their data folders are Raft logs rather than text logs.
+        # Only a store without Raft events may have text logs in its data folder. Otherwise those are Raft logs.
         self._log_sizes = LogSizeRecorder([node.folder for node in self._nodes], reports.now, with_data=not event_files)
-        # Log timestamps use the cluster's clock, but the run's clock starts later. This event relates the two clocks.
+        # Log lines are timed from the cluster's start, not the run's. This event lets readers compute the offset.
         now_ns = reports.now()
         reports.add(NodeEvent(node="", kind=LOG_TIMES_START_EVENT, at=now_ns, fields={"clock": now_ns}))
         self._decoder = msgspec.json.Decoder(dict[str, Any])
@@ -68,7 +71,7 @@ class LogTailer:
             threading.Thread(target=self._watch_for_exits, args=(node,), name=f"exits-{node.name}", daemon=True).start()
 
     def include_append_events(self) -> None:
-        """Delivers the frequent `appended` events from now on, too."""
+        """Stops skipping the events that report Raft log appends. These frequent events are skipped by default."""
         self._skips_append_events = False
 
     def _tail_until_closed(self) -> None:

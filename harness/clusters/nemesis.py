@@ -66,7 +66,7 @@ class Nemesis:
             return format_engine_error(error)
 
     def preparation_steps(self, fault_types: Collection[str]) -> list[Callable[[FaultContext], None]]:
-        """Returns the steps that these fault types need just before the load starts. Shared steps appear once."""
+        """Returns the set-up steps that these fault types need just before clients start, without duplicates."""
         implementations = [FAULT_TYPES[name].real for name in fault_types]
         return list(dict.fromkeys(real.before_load for real in implementations if real and real.before_load))
 
@@ -101,7 +101,7 @@ class Nemesis:
         available_nodes = [name for name in ordered_nodes if is_available(nodes[name])]
         leader = leaders.current
         if available_nodes and leader not in available_nodes:
-            # The last known leader is down, so another node takes the place of the leader that is yet to be elected.
+            # The last known leader is down and its successor is unknown, so the fault targets an available node.
             leader = available_nodes[0]
             lifecycle.resolved["stands_in_for_leader"] = leader
         edges = resolve_edges(fault, leader, tuple(nodes), leaders.previous)

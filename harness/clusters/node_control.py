@@ -1,4 +1,7 @@
-"""Lets a test kill and start one node, and hold it at a crash point. docs/pytest.md describes the API."""
+"""Lets a pytest test kill and start one node, or pause it at a chosen file system call (a "crash point").
+
+docs/pytest.md describes the API.
+"""
 
 from __future__ import annotations
 
@@ -19,16 +22,20 @@ from splitbrain.harness.util.text import escape_for_terminal
 
 POLL_INTERVAL_SECONDS = 0.01
 CRASH_POINT_TIMEOUT_SECONDS = 20.0
-# An open() counts as a create or a truncate. Plain writes are not intercepted, because that slows down every request.
+# A test can pause a node at these kinds of file system calls. An open() counts as a create or a truncate.
+# Plain writes are not intercepted, because that would slow down every request.
 CALL_KINDS = {signature.kind for signature in SYSCALL_SIGNATURES.values()} - {"open", WRITE_CALL}
-# No crash point has an empty name, so this trap never fires and only records the points that the node passes.
+# An empty name matches no file system call, so this setting never stops the node and only records its calls.
 RECORD_ONLY_TRAP = TrapSpec(TrapMode.BEFORE, only="")
-# A node may exit after `Hold.fail`. This text takes the place of the id of the fault that excuses the exit.
+# A node is allowed to exit after a test has made one of its system calls fail. This text is recorded as the reason.
 FAILED_CALL_EXCUSE = "a call that the test has failed"
 
 
 class ObservedNode:
-    """Manages a node's crash trap, which records crash points all the time but fires only while a test holds it."""
+    """Records the file system calls of one node, and stops the node at one of them when a test requests that.
+
+    Each distinct call, such as `sync wal/*.wal`, is a crash point. A trap says at which point the node is stopped.
+    """
 
     def __init__(self, cluster: RealCluster, name: str, raise_if_cluster_failed: Callable[[], None]) -> None:
         """Wraps a node. `raise_if_cluster_failed` raises `ClusterError` once any node has exited unexpectedly."""
@@ -37,7 +44,7 @@ class ObservedNode:
         self.time_scale = max(1.0, cluster.adapter.capabilities.time_scale)
         self.raise_if_cluster_failed = raise_if_cluster_failed
         self._context = cluster.context
-        # The trap is set from the start of a hold until the node is released or killed.
+        # `_trap` says at which call the node must stop. It is reset to None when the node is released or killed.
         self._trap: TrapSpec | None = None
         self._is_in_hold_block = False
         # The keys of this dict serve as a set that keeps the order of insertion.
@@ -59,7 +66,7 @@ class ObservedNode:
         return self.process.is_up and not self.is_trapped and not self.process.may_exit
 
     def start_recording(self) -> None:
-        """Starts recording the node's syncs and crash points. The trap of an active hold stays in place."""
+        """Starts recording the node's fsyncs and other file system calls. A pending `hold` stays in effect."""
         self.disks.prepare_power_cut(self.name)
         if not self._is_in_hold_block:
             self._arm_trap(RECORD_ONLY_TRAP)
@@ -100,7 +107,7 @@ class ObservedNode:
             self.process.mark_down()
         if self.process.await_exit() is None:
             raise ClusterError(f"{self.name} did not exit after SIGKILL")
-        # A system call that failed before the kill does not excuse a crash during the node's recovery.
+        # A failed system call allowed the node to exit, but after this kill any further exit is an error again.
         self.process.forbid_exit(FAILED_CALL_EXCUSE)
         if self.is_held():
             self.release()
@@ -123,7 +130,7 @@ class ObservedNode:
             time.sleep(POLL_INTERVAL_SECONDS)
 
     def _arm_trap(self, trap: TrapSpec) -> None:
-        # Arming a trap discards the crash points that the previous trap has seen, so they are saved first.
+        # Setting a new stop condition clears the list of file system calls seen so far, so the list is saved first.
         self.collect_crash_points()
         self.disks.arm_trap(self.name, trap)
 
@@ -137,7 +144,10 @@ class NodeControl:
         self._node, self._await_recovery = node, await_recovery
 
     def crash_points(self) -> list[str]:
-        """Returns the crash points that the node has passed since the test began, in the order of their first call."""
+        """Returns the distinct file system calls that the node has made in this test, such as `sync wal/*.wal`.
+
+        Each of them is a crash point that `hold` accepts. They are in the order of their first occurrence.
+        """
         return self._node.collect_crash_points()
 
     def kill(self) -> None:
@@ -149,7 +159,10 @@ class NodeControl:
         self._node.cut_power(seed)
 
     def start(self) -> None:
-        """Starts the node if it is down, and returns when it serves or is held. Raises `ClusterError` otherwise."""
+        """Starts the node if it is down, and waits until it accepts connections or is stopped by a `hold`.
+
+        Raises `ClusterError` if neither happens in time.
+        """
         __tracebackhide__ = True
         node, process = self._node, self._node.process
         process.start()
@@ -167,10 +180,11 @@ class NodeControl:
 
     @contextmanager
     def hold(self, *, before: str | None = None, after: str | None = None) -> Iterator[Hold]:
-        """Holds the node when it next comes to a crash point, such as `before="sync wal/*.wal"`.
+        """Stops the node at its next matching file system call (a crash point), such as `before="sync wal/*.wal"`.
 
-        The block starts at once, so that it can make the node reach the point. At its end the node is released, or
-        started again if it is down. Raises `AssertionError` if the node never reached the point.
+        The body of the `with` statement runs at once, so that it can send the requests that cause the call. When the
+        body ends, the node continues, or is started again if it is down. Raises `AssertionError` if the node never made
+        the call.
         """
         __tracebackhide__ = True
         trap = _build_hold_trap(before, after)
@@ -185,14 +199,20 @@ class NodeControl:
 
 
 class Hold:
-    """Controls a node that is stopped at a crash point. Every method first waits until the node has reached it."""
+    """Lets a test resume or kill a node that is stopped at a file system call, or make the call fail.
+
+    Every method first waits until the node has reached that call.
+    """
 
     def __init__(self, node: ObservedNode, trap: TrapSpec) -> None:
         self._node, self._trap = node, trap
         self._point: str | None = None
 
     def wait(self, seconds: float | None = None) -> str:
-        """Returns the full name of the point. Raises `AssertionError` if the node does not reach it in time."""
+        """Waits until the node has stopped at the chosen file system call, and returns the full name of that call.
+
+        Raises `AssertionError` if the node does not make the call in time.
+        """
         __tracebackhide__ = True
         if self._point is not None:
             return self._point
@@ -215,7 +235,10 @@ class Hold:
         self._node.release()
 
     def fail(self) -> None:
-        """Fails the held call with EIO, or with ENOSPC if it needs space. The node may exit then."""
+        """Makes the node's pending system call fail with EIO, or with ENOSPC if the call needs disk space.
+
+        The node is allowed to exit afterwards.
+        """
         __tracebackhide__ = True
         node = self._node
         if self._trap.mode is TrapMode.AFTER:
@@ -228,13 +251,13 @@ class Hold:
         node.release()
 
     def kill(self) -> None:
-        """Kills the node at the point."""
+        """Kills the node while it is stopped at the chosen file system call."""
         __tracebackhide__ = True
         self.wait()
         self._node.kill()
 
     def cut_power(self, seed: int = 0) -> None:
-        """Cuts the node's power at the point; see `NodeControl.cut_power`."""
+        """Kills the stopped node and discards its unsynced data; see `NodeControl.cut_power`."""
         __tracebackhide__ = True
         self.wait()
         self._node.cut_power(seed)
@@ -255,7 +278,7 @@ class Hold:
 
 
 def _build_hold_trap(before: str | None, after: str | None) -> TrapSpec:
-    """Returns the trap that the arguments of `NodeControl.hold` describe. Raises `UsageError`."""
+    """Converts the arguments of `NodeControl.hold` into the condition that stops the node. Raises `UsageError`."""
     point = before or after
     if not isinstance(point, str) or (before and after):
         raise UsageError('hold() takes either before or after, as in hold(before="sync wal/*.wal")')
@@ -264,5 +287,5 @@ def _build_hold_trap(before: str | None, after: str | None) -> TrapSpec:
         raise UsageError(f"a crash point is a call and a path in the data folder, like 'sync wal/*.wal', not {point!r}")
     require_known_name("kind of call", kind, CALL_KINDS)
     mode = TrapMode.BEFORE if before else TrapMode.AFTER
-    # The names of crash points have `*` in place of numbers, so a path copied from the data folder needs that too.
+    # Numbers in the path are replaced with `*`, because intercepted calls are named like `sync wal/*.wal`.
     return TrapSpec(mode, pattern=f"{kind} {generalize_path(path)}")

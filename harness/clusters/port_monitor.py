@@ -14,12 +14,12 @@ from splitbrain.harness.process import tree
 POLL_INTERVAL_SECONDS = 0.02
 # While no node is starting, the monitor polls less often.
 IDLE_POLL_INTERVAL_SECONDS = 0.25
-# If a node's program has exited and this many probes of its port fail, the remaining processes are not the store.
+# A node whose main program has exited counts as dead, not daemonized, after this many failed probes of its port.
 MAX_FAILED_PROBES = 50
 
 
 class PortMonitor:
-    """Marks nodes as serving once they accept connections, and ends nodes of which only helper processes remain."""
+    """Marks nodes as serving once they accept connections, and kills the leftover processes of nodes that have died."""
 
     def __init__(
         self,
@@ -45,7 +45,7 @@ class PortMonitor:
                 if self._probe_nodes() or time.monotonic() < poll_fast_until:
                     continue
                 if self._node_starting.wait(IDLE_POLL_INTERVAL_SECONDS):
-                    # A starting node counts as down until its process exists, so the next probes may not notice it yet.
+                    # A node is about to start, but may have no process yet. So the monitor polls fast for a while.
                     self._node_starting.clear()
                     poll_fast_until = time.monotonic() + IDLE_POLL_INTERVAL_SECONDS
         except BaseException as error:  # noqa: BLE001 - The main loop raises the error.
@@ -53,7 +53,7 @@ class PortMonitor:
                 self._on_error(error)
 
     def _probe_nodes(self) -> bool:
-        """Probes the nodes once, and returns whether the state of any node is still undecided."""
+        """Probes the nodes once. Returns True if any node is still starting, or may have either daemonized or died."""
         self._context.update_serving_nodes()
         nodes = self._context.nodes.values()
         is_undecided = any(not node.is_down and not node.is_serving for node in nodes)

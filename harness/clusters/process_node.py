@@ -149,8 +149,8 @@ class ChildProcessStarter:
     """Implements `ProcessStarter` with children that use the host's network and die with this process."""
 
     def __init__(self) -> None:
-        # PR_SET_PDEATHSIG kills a child when the thread that started it ends, not when the parent process ends.
-        # So one long-lived thread starts all children.
+        # PR_SET_PDEATHSIG kills a child as soon as the thread that started it ends, even if the process lives on.
+        # All children are therefore started by one long-lived thread.
         self._spawn_thread = ThreadPoolExecutor(1, thread_name_prefix="starter")
 
     def start(

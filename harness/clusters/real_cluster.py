@@ -74,11 +74,11 @@ STOP_GRACE_SECONDS = 1.0
 STRAGGLER_GRACE_SECONDS = 0.15
 STOP_POLL_SECONDS = 0.01
 
-# The harness learns of an event after about this delay, if it reads the nodes' event files or if it polls the nodes.
+# These are the typical delays until the harness sees an event: in a node's event file, or by polling for the leader.
 EVENT_FILE_LATENCY_NS = MILLISECOND
 LEADER_POLL_LATENCY_NS = 200 * MILLISECOND
 
-# The load counts as stopped after this time without a request, which is longer than clients wait for a response.
+# Clients count as idle after sending no request for this long. The time exceeds a client's timeout for a response.
 LOAD_IDLE_AFTER_NS = 2 * SECOND
 
 
@@ -112,7 +112,7 @@ class RealCluster:
         self._timeout_scale = max(1.0, adapter.capabilities.time_scale)
         self._leader_tracker = LeaderTracker(reports)
         self._unexpected_exit_statuses: dict[str, int | None] = {}
-        # The adapter has already supplied the command line for the next start of these nodes.
+        # This set holds the nodes whose command line for their next start was already requested from the adapter.
         self._nodes_with_fresh_command: set[str] = set()
         self._is_update_by_worker: dict[int, bool] = {}
         self._acknowledged_updates = 0
@@ -120,7 +120,7 @@ class RealCluster:
         self._supervisor: NodeSupervisor | None = None
         self._closed = threading.Event()
         self._node_starting = threading.Event()
-        # These steps stop everything except the nodes and the backend. They run in reverse order.
+        # At shutdown these steps run in reverse order. They stop the helpers, but not the nodes or the backend.
         self._cleanup_stack: list[CleanupStep] = []
         try:
             backend.set_up_infrastructure(len(node_ids))
@@ -245,11 +245,14 @@ class RealCluster:
     # --- Starting nodes ---
 
     def build_program(self, node: str, variant: str) -> NodeProgram:
-        """Returns the node's program for a variant such as `PRIMARY_BUILD`, ready to start. Raises `ClusterError`."""
+        """Returns the command line and environment with which a node is started. Raises `ClusterError`.
+
+        `variant` selects the main build of the store, the run's second build, or the command that joins a cluster.
+        """
         return self.backend.wrap_program(self._request_program_from_adapter(node, variant))
 
     def _request_program_from_adapter(self, node: str, variant: str) -> NodeProgram:
-        """Returns the program as the adapter specifies it, before the backend wraps it. Raises `ClusterError`."""
+        """Requests a node's command line and environment from the adapter. Raises `ClusterError`."""
         adapter = self.adapter.other_build if variant == OTHER_BUILD else self.adapter
         if adapter is None:
             raise ClusterError("this run has no other build: name one with --other-build")
@@ -416,9 +419,10 @@ class RealCluster:
 
 
 def await_graceful_stop(runtimes: Collection[NodeRuntime]) -> None:
-    """Gives nodes a moment to stop after SIGTERM.
+    """Waits briefly for the nodes to exit after SIGTERM.
 
-    A node that outlasts the majority gets less time, because it is usually a leader that waits in vain for a successor.
+    Once a majority has exited, the wait is cut short. A node that still runs then is usually a leader that is trying to
+    hand over its leadership, and no node is left to take it.
     """
     deadline = time.monotonic() + STOP_GRACE_SECONDS
     while time.monotonic() < deadline:

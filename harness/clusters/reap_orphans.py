@@ -1,7 +1,7 @@
 """Removes the processes, containers, networks and nftables tables of runs whose harness was killed.
 
-Every cluster does this when it starts. Docker is contacted only if the ledger of a dead run says that the run used
-containers, or if the new run uses Docker itself.
+Every cluster does this when it starts. Each run keeps a ledger file, which lists its processes and says whether it uses
+containers. Docker is contacted only if a dead run used containers, or if the new run uses Docker itself.
 """
 
 from __future__ import annotations
@@ -26,7 +26,8 @@ from splitbrain.harness.process.orphans import kill_orphaned_processes, remove_l
 def reap_all_orphans() -> list[str]:
     """Removes everything that dead runs have left behind, and returns a description of each removed item.
 
-    If Docker is unreachable or refuses, the ledgers of the container runs are kept, so that a later run tries again.
+    If Docker is unreachable or refuses, the records of the runs that used containers are kept, so that a later run
+    tries again.
     """
     removed, container_ledgers = kill_orphaned_processes()
     removed += remove_orphaned_temp_folders()

@@ -1,6 +1,6 @@
-"""Collects a real cluster's reports from many threads and pipes, for the single thread that polls the cluster.
+"""Passes operation results, fault progress and node events from many threads and pipes to the main loop.
 
-The queue also provides the cluster's clock, which all timestamps of reports refer to.
+These items are called reports. The queue also provides the cluster's clock, which their timestamps refer to.
 """
 
 from __future__ import annotations

@@ -8,9 +8,10 @@ from splitbrain.workloads.generator import is_read
 
 
 def is_update(request: OperationRequest) -> bool:
-    """Returns whether the request may change the store.
+    """Returns whether the request may change the store's data.
 
-    A request is named after the adapter's method, so the read of a list is called `elements` here instead of `read`.
+    Requests use the names of the adapter's methods, which can differ from the names in the history. For example, the
+    `read` of a list is requested as `elements`.
     """
     if request.f.replace("-", "_") in {*READ_OPERATIONS, "peek"}:
         return False

@@ -18,7 +18,7 @@ class ErrorTracker:
     def __init__(self, log: RunLog) -> None:
         self._log = log
         self._detector = PersistentErrorDetector(round(log.plan.time_scale * SECOND))
-        # This maps a final read and a node to the adapter's latest error.
+        # The key is (final read, node). The value is the exception that the adapter raised in the latest such read.
         self._final_read_errors: dict[tuple[Hashable, str], str] = {}
 
     def record_completion(self, op: Op, completion: Completion, now_ns: int) -> None:
@@ -39,7 +39,7 @@ class ErrorTracker:
             )
 
     def record_final_read(self, read: Hashable, completion: Completion) -> None:
-        """Remembers whether the latest attempt of a final read at each node ended in a programming error."""
+        """Records for each node whether the adapter raised a programming error during a read at the end of the run."""
         for attempt in completion.attempts:
             if attempt.adapter_error:
                 self._final_read_errors[read, attempt.node] = attempt.adapter_error
@@ -47,7 +47,10 @@ class ErrorTracker:
                 self._final_read_errors.pop((read, attempt.node), None)
 
     def final_read_error(self, read: Hashable, node: str) -> str | None:
-        """Returns the programming error with which a final read last failed at `node`, which may be ANY_NODE."""
+        """Returns the adapter's programming error from the latest final read at `node`, or None if there was none.
+
+        With ANY_NODE, an error at any node counts.
+        """
         for (failed_read, failed_node), error in self._final_read_errors.items():
             if failed_read == read and node in {ANY_NODE, failed_node}:
                 return error

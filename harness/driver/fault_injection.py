@@ -25,8 +25,8 @@ def run_due_fault_actions(loop: LoopState, now_ns: int) -> None:
             loop.cluster.inject(fault)
         loop.kills_awaiting_leader.clear()
     if loop.fault_timing.must_hold(scheduler, loop.unrecovered_faults, now_ns):
-        # The delay counts from the time when the faults were due. If it counted from now and the loop were late, the
-        # faults would be shifted too little and still be due.
+        # The schedule is shifted from the time at which the next fault was due, and not from the current time.
+        # Otherwise, if the loop were running late, the shift would be too small and the fault would still be due.
         scheduler.suspend_schedule(min(now_ns, scheduler.next_due_ns), now_ns + RETRY_INTERVAL_NS)
         loop.log.faults_delayed = True
     for action in scheduler.pop_due_actions(now_ns):
@@ -59,7 +59,7 @@ def _apply_scheduler_action(loop: LoopState, action: SchedulerAction, now_ns: in
         case StartFault():
             _start_fault(loop, action)
         case EndFault():
-            # The cluster can heal only a fault that it has injected, so a kill that still waits is injected first.
+            # A kill that is still waiting for a leader is injected now, because only injected faults can be healed.
             if waiting_kill := loop.kills_awaiting_leader.pop(action.fault_id, None):
                 loop.cluster.inject(waiting_kill)
             loop.cluster.heal(action.fault_id)
@@ -80,9 +80,10 @@ def _start_fault(loop: LoopState, action: StartFault) -> None:
 
 
 def _must_wait_for_leader(loop: LoopState, fault: Fault) -> bool:
-    """Returns whether a kill of the leader has to wait until there is one. Killing another node forces no election.
+    """Returns whether a fault that kills the leader must be postponed, because there is no leader right now.
 
-    A fault that is triggered by an event never waits, because its exact timing is what it tests.
+    Killing another node instead would force no election. A fault that is triggered by an event is never postponed,
+    because its exact timing is what it tests.
     """
     is_timed_leader_kill = (
         fault.family in NODE_KILLING_TYPES and "leader" in fault.targets and isinstance(fault.at, int)
@@ -91,10 +92,10 @@ def _must_wait_for_leader(loop: LoopState, fault: Fault) -> bool:
 
 
 def handle_fault_progress(loop: LoopState, step: FaultProgress) -> None:
-    """Records a step that the cluster has reported for a fault, and passes it on to the triggers of other faults."""
+    """Records that a fault has reached a new phase, such as installed or healed. That may trigger other faults."""
     step = msgspec.structs.replace(step, at=step.at - loop.start_ns)
     if chosen_parameters := step.resolved.get("parameters"):
-        # A replay needs the parameters that the fault chose while it ran, such as its crash point.
+        # A replay needs the choices that the fault made while it ran, such as the system call at which it killed.
         loop.log.schedule = with_chosen_parameters(loop.log.schedule, step.fault, chosen_parameters)
     _record_fault_step(loop, step)
     loop.fault_scheduler.record_fault_progress(step)
@@ -103,7 +104,7 @@ def handle_fault_progress(loop: LoopState, step: FaultProgress) -> None:
 
 
 def _record_fault_step(loop: LoopState, step: FaultProgress) -> None:
-    """Appends a step to the run log and to faults.jsonl. The time of the step must be relative to the run's start."""
+    """Appends a fault's new phase to the run log and to faults.jsonl. Its time must count from the start of the run."""
     loop.log.fault_steps.append(step)
     fault = loop.log.fault_by_id(step.fault)
     line = {
@@ -120,7 +121,10 @@ def _record_fault_step(loop: LoopState, step: FaultProgress) -> None:
 
 
 def list_active_faults(loop: LoopState) -> list[Fault]:
-    """Returns the faults that are in effect. An exclusive fault may still be running long after its planned end."""
+    """Returns the faults that are in effect.
+
+    These include a sequential fault (one that never overlaps another) that is still running after its planned end.
+    """
     faults_by_id = dict(loop.fault_scheduler.active_faults)
     for fault in loop.fault_timing.active_exclusive_faults(loop.unrecovered_faults):
         faults_by_id.setdefault(fault.id, fault)

@@ -21,7 +21,7 @@ REPLICA_POLL_INTERVAL_NS = 500 * MILLISECOND
 
 
 class PendingFinalRead(NamedTuple):
-    """A read that has yet to be sent to a node, or to ANY_NODE."""
+    """A read at the end of the run that has yet to be sent. With ANY_NODE, the client chooses the node."""
 
     op: Op
     node: str
@@ -41,8 +41,8 @@ def await_convergence(loop: LoopState) -> None:
     stable_since_ns = loop.cluster.now()
     previous_results: dict[ReadId, set[str]] = {}
     while loop.can_wait_until(min(deadline_ns, stable_since_ns + CONVERGED_AFTER_NS)):
-        # Each round starts afresh and ignores which node returned a result. Old results and the set of responding nodes
-        # change with every failover, and would keep the rounds from ever being equal.
+        # Only the values that were read in this round are compared, and not which node returned them.
+        # Otherwise every failover would look like a change, and two rounds might never be equal.
         results = loop.convergence_results = {}
         _send_to_every_node(loop, reads, deadline_ns)
         if results != previous_results or any(len(values) > 1 for values in results.values()):
@@ -95,10 +95,10 @@ def _invoke_next_read(loop: LoopState, pending: list[PendingFinalRead], timeout_
 
 
 def _find_idle_worker_for_node(loop: LoopState, node: str) -> int | None:
-    """Returns an idle worker that may read at `node`.
+    """Returns an idle client worker that may send a read to `node`, or None if there is none.
 
-    If the store is not linearizable, the worker's home node must be `node`. A node need not be as up to date as another
-    node from which the client has read before, so moving a client could break its session guarantees.
+    If the store is not linearizable, only the workers that normally use `node` qualify. Another worker may have read
+    newer data from its own node, so moving it could break its session guarantees, such as monotonic reads.
     """
     candidates = loop.idle_workers
     if node != ANY_NODE and loop.plan.promises != LINEARIZABLE and len(loop.workers) >= loop.plan.nodes:
@@ -130,7 +130,10 @@ def run_final_reads(loop: LoopState) -> None:
 
 
 def _list_missing_reads(loop: LoopState, reads: list[Op]) -> list[PendingFinalRead]:
-    """Returns the reads that a pass still needs: every key from any node, and one read per workload from each node."""
+    """Returns the final reads that must still succeed for the run to pass.
+
+    Every key must be read from at least one node, and every node must serve at least one read of each workload.
+    """
     served_ids = {read_id for read_id, _ in loop.served_final_reads}
     served_workloads = {(read_id.workload, node) for read_id, node in loop.served_final_reads}
     missing = [PendingFinalRead(op, ANY_NODE) for op in reads if ReadId.from_op(op) not in served_ids]
@@ -145,8 +148,8 @@ def _list_missing_reads(loop: LoopState, reads: list[Op]) -> list[PendingFinalRe
 def _record_missing_reads(loop: LoopState, missing: list[PendingFinalRead]) -> None:
     loop.log.unread_keys = [op.key for op, node in missing if node == ANY_NODE]
     loop.log.unresponsive_nodes = [(op.workload, node) for op, node in missing if node != ANY_NODE]
-    # The adapter is blamed only if all reads failed with programming errors. A single read that failed in another way
-    # is enough to show that the store does not serve.
+    # The adapter is blamed only if all missing reads failed with programming errors.
+    # If even one read failed in another way, the store itself is not serving.
     adapter_errors = [loop.error_tracker.final_read_error(ReadId.from_op(op), node) for op, node in missing]
     if adapter_errors and all(adapter_errors):
         loop.log.final_adapter_error = adapter_errors[0]

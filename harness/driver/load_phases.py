@@ -1,8 +1,11 @@
-"""Runs the phases in which clients generate load: the baseline, the load under faults, and the extension of a run.
+"""Runs the phases in which clients send operations: first without faults (the baseline), and then with faults.
 
-If a pass criterion is unmet and more time can meet it, the run is extended to at most twice its planned length: either
-the baseline lasts longer, or extra faults follow the planned ones. Replays and chaos runs are not extended. They end as
-planned, or when the exclusive fault that is active at that time has finished.
+A run passes only if it has tested enough, for example if enough operations have succeeded. If more time can meet such a
+pass criterion, the run is extended to at most twice its planned length: either the baseline lasts longer, or extra
+faults follow the planned ones.
+
+Replays and chaos runs are not extended. They end as planned, unless a sequential fault (one that never overlaps
+another) is active at that time. Then they end when that fault has finished.
 """
 
 from __future__ import annotations
@@ -25,7 +28,8 @@ from splitbrain.harness.faults.triggers import FaultScheduler
 from splitbrain.harness.util.text import format_count
 from splitbrain.harness.util.units import SECOND
 
-UNRESPONSIVE_AFTER_NS = 2 * SECOND  # The extension ends if no operation succeeds this soon after an extra fault.
+# A prolonged run stops adding faults if no operation succeeds within this time after an extra fault.
+UNRESPONSIVE_AFTER_NS = 2 * SECOND
 PROGRESS_UPDATES_PER_SECOND = 4
 OPS_PER_PROGRESS_UPDATE = 1_000
 
@@ -69,7 +73,11 @@ def run_baseline(loop: LoopState) -> None:
 
 
 def finish_exclusive_fault(loop: LoopState) -> None:
-    """Keeps the load going until the active exclusive fault has finished, because its steps wait for updates."""
+    """Keeps the clients running past the planned end, until a multi-step fault that is still active has finished.
+
+    This applies to sequential faults (those that never overlap another), such as a sequence of crashes. Their steps
+    wait for acknowledged writes, so they could not finish without clients.
+    """
     deadline_ns = loop.end_ns + loop.recovery_timeout_ns
     while (
         loop.fault_timing.active_exclusive_faults(loop.unrecovered_faults)
@@ -81,12 +89,12 @@ def finish_exclusive_fault(loop: LoopState) -> None:
 
 
 def extend_until_covered(loop: LoopState) -> None:
-    """Injects extra faults after the planned ones, one at a time, while they can meet an unmet pass criterion."""
+    """Prolongs the run with extra faults, one at a time, if it has tested too little to count as a pass."""
     log = loop.log
     if not _can_extend_run(loop):
         return
     if log.faults_delayed:
-        # A fault that was delayed beyond the end of the run counts as missing only once it has been given up.
+        # Faults that were postponed past the end of the run are cancelled first, so that they count as missing.
         finish_fault_schedule(loop)
     unmet = unmet_attainable_criteria(log)
     if not unmet:
@@ -95,7 +103,7 @@ def extend_until_covered(loop: LoopState) -> None:
     _announce_extension(loop, unmet)
     finish_fault_schedule(loop)
     loop.end_ns = loop.latest_end_ns
-    # Each evaluation of the criteria scans the whole run, so a long run evaluates them less often.
+    # Checking whether enough was tested scans the whole run, so a long run checks less often.
     check_interval_ns = max(RETRY_INTERVAL_NS, loop.plan.end_ns // 100)
     while unmet or loop.fault_scheduler.active_faults:
         if loop.elapsed_ns() >= loop.latest_end_ns or loop.should_stop_load():
@@ -112,9 +120,9 @@ def extend_until_covered(loop: LoopState) -> None:
 
 
 def _can_extend_run(loop: LoopState) -> bool:
-    """Returns whether the run may be extended.
+    """Returns whether the run may last longer than planned.
 
-    An unresponsive cluster gets no extension, because that would give it more than the recovery timeout.
+    A run with an unresponsive cluster may not, because the cluster would get more time to recover than is allowed.
     """
     if loop.end_ns >= loop.latest_end_ns or loop.should_stop_load():
         return False
@@ -123,13 +131,13 @@ def _can_extend_run(loop: LoopState) -> bool:
 
 
 def _announce_extension(loop: LoopState, unmet: Collection[PassCriterion]) -> None:
-    """Prints and records the criteria for which the run lasts longer than planned."""
+    """Prints and records the unmet requirements for a pass that make the run last longer than planned."""
     loop.log.extended_for += [criterion.name for criterion in unmet]
     details = "; ".join(
         f"{criterion.name} (required {criterion.required}, observed {criterion.observed})" for criterion in unmet
     )
     seconds = (loop.latest_end_ns - loop.end_ns) / SECOND
-    loop.progress.print_message(f"still missing for a pass: {details}; going on for at most {seconds:.3g} s")
+    loop.progress.print_message(f"still missing for a pass: {details}; extending the run by at most {seconds:.3g} s")
 
 
 def update_progress_line(loop: LoopState, now_ns: int) -> None:

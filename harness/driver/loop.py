@@ -62,8 +62,10 @@ def create_loop(
         load = _create_generated_load(plan, cluster.timing, timeouts)
     else:
         load = ScriptedLoad(operations, timeouts)
-    # A run may be extended to twice its length, with three exceptions. A replay ends with its recorded operations.
-    # A run without a baseline is one of thousands in a search. And a run is extended only once.
+    # A run that has tested too little may be extended to twice its length, with three exceptions.
+    # A replay is not extended, because it ends with its recorded operations.
+    # A run without an initial fault-free phase is not extended, because it is one of thousands in a search.
+    # The scenario of a run that was extended already is not extended again.
     may_extend = not is_replay and log.baseline_end_ns > 0 and not log.planned_faults_end_ns
     latest_end_ns = plan.end_ns * 2 if may_extend else plan.end_ns
     return LoopState(
@@ -95,12 +97,12 @@ def _create_generated_load(plan: Plan, timing: ClusterTiming, timeouts: TimeoutS
     has_reads = any(is_read(f, ()) for name in plan.workloads for f in WORKLOADS[name].kinds)
     read_only_clients = range(0)
     if timing.has_read_only_clients and has_reads and plan.concurrency >= 2 * plan.nodes:
-        # Consecutive workers have different home nodes, so each node gets exactly one read-only client.
+        # Workers are assigned to nodes round-robin, so each node gets exactly one read-only client.
         read_only_clients = range(plan.concurrency - plan.nodes, plan.concurrency)
     load = GeneratedLoad(mix, timeouts, plan.rate, plan.seed, plan.concurrency, read_only_clients)
     if not plan.side:
         return load
-    # During the baseline of a comparison, the two builds take turns at running as fast as they can.
+    # When two builds are compared, they take turns at running at full speed before the first fault.
     closed_loop_load = GeneratedLoad(mix, timeouts, 0, plan.seed, plan.concurrency)
     return AlternatingLoad(
         closed_loop_load,
@@ -114,7 +116,10 @@ def _create_generated_load(plan: Plan, timing: ClusterTiming, timeouts: TimeoutS
 
 
 def run_loop(loop: LoopState) -> None:
-    """Runs all phases of a test. Raises `ClusterError` if no leader appears and the store may not be at fault."""
+    """Runs all phases of a test, from the first election to the final reads.
+
+    Raises `ClusterError` if no first leader is elected and the cause could be the machine or the adapter.
+    """
     if warning := trigger_latency_warning(loop.log.schedule, loop.cluster.event_latency_ns):
         loop.progress.print_message(warning)
     try:
@@ -145,7 +150,7 @@ def _start_run(loop: LoopState) -> bool:
     early_events, is_ready = _await_first_leader(loop)
     loop.before_load()
     loop.start_ns = loop.log.start_ns = loop.cluster.now()
-    # Events from before the start get negative times, so they could not be recorded until the start time was known.
+    # Events from before the start of the run are recorded only now, because their times are relative to that start.
     for event in early_events:
         handle_node_event(loop, event)
     if not is_ready:
@@ -168,9 +173,10 @@ def _await_first_leader(loop: LoopState) -> tuple[list[NodeEvent], bool]:
 
 
 def _report_missing_first_leader(loop: LoopState, events: Sequence[NodeEvent]) -> None:
-    """Records a liveness violation if introspection proves that there is no leader, or else raises `ClusterError`.
+    """Reports that no first leader was elected: as a liveness violation, or else by raising `ClusterError`.
 
-    Without introspection, a slow machine or a wrong adapter would look the same as a store that cannot elect a leader.
+    It is a violation only if the harness can inspect the nodes' internal state, as in the simulator. Otherwise a slow
+    machine or a wrong adapter would look the same as a store that cannot elect a leader.
     """
     message = f"no leader was elected within {FIRST_LEADER_TIMEOUT_SECONDS * loop.plan.time_scale:g} s of the start"
     if loop.introspection is not None:

@@ -21,14 +21,15 @@ from splitbrain.workloads.arrivals import Load
 from splitbrain.workloads.generator import Op
 
 RETRY_INTERVAL_NS = 100 * MILLISECOND
-CRASH_LOOP_WINDOW_NS = 10 * SECOND  # Repeated crashes of a node end the load only if they fall within this window.
+# Repeated crashes of a node count as a crash loop, which stops the clients, only if they fall within this time.
+CRASH_LOOP_WINDOW_NS = 10 * SECOND
 RECOVERY_PROBE_KEY = "healed"  # The loop updates this key to test that a healed cluster commits. No workload uses it.
 FINAL_ATTEMPT_TIMEOUT_MS = 1000
 FINAL_TIMEOUT_FACTOR = 4  # Operations on the healed cluster may take this many times the usual timeout.
 
 
 class ReadId(NamedTuple):
-    """Identifies what a read requests, so that its repetitions and its results at different nodes can be matched."""
+    """Identifies a read by its workload, key and argument, so that results of the same read can be compared."""
 
     workload: str
     key: str
@@ -51,7 +52,7 @@ class LoopState:
     log: RunLog
     progress: ProgressReporter
     workers: list[Worker]
-    idle_workers: list[int]  # This lists the numbers of the workers that have no open operation.
+    idle_workers: list[int]  # `idle_workers` holds the numbers of the workers without an operation in flight.
     load: Load
     fault_scheduler: FaultScheduler
     end_ns: int  # The load ends at this time, which moves if the run is extended.
@@ -68,22 +69,23 @@ class LoopState:
     start_ns: int = 0  # `start_ns` is the time on the cluster's clock at which the run started.
     # `unrecovered_faults` holds the ids of started faults that are not over yet.
     unrecovered_faults: set[str] = field(default_factory=set)
-    # These kills of the leader wait until there is one. The key is the fault id.
+    # This maps fault ids to faults that will kill the leader as soon as one is elected.
     kills_awaiting_leader: dict[str, Fault] = field(default_factory=dict)
     leader_by_term: dict[int, str] = field(default_factory=dict)
     baseline_read_nodes: set[str] = field(default_factory=set)  # These nodes served reads before the first fault.
-    # For the workload and key of each queue, these are the elements that were enqueued and not dequeued yet.
+    # This maps (workload, key) of each queue to the elements that were enqueued and not dequeued yet.
     queued_elements: dict[tuple[str, str], set[Any]] = field(default_factory=dict)
-    # While the loop waits for the nodes to converge, this holds the distinct results of each read in the current round.
+    # While the loop waits for the nodes to converge, this maps each read to the values that the nodes last returned.
     convergence_results: dict[ReadId, set[str]] | None = None
 
     is_final_phase: bool = False  # All faults have ended, and the operations now test the healed cluster.
-    unhealed_nodes: frozenset[str] = frozenset()  # These nodes may lag, because a fault on them did not provably heal.
-    # Each entry is a final read and a node that has served it.
+    # `unhealed_nodes` may lag behind, because the harness could not confirm that their faults were healed.
+    unhealed_nodes: frozenset[str] = frozenset()
+    # This set holds a (read, node) pair for each read that a node has served at the end of the run.
     served_final_reads: set[tuple[ReadId, str]] = field(default_factory=set)
     has_committed_probe: bool = False  # The healed cluster has acknowledged an update of RECOVERY_PROBE_KEY.
 
-    # This holds the latest unwritten commit event of each node.
+    # This maps each node to its latest commit event that has not been written to cluster.jsonl yet.
     pending_commit_samples: dict[str, dict[str, Any]] = field(default_factory=dict)
     next_commit_sample_ns: int = 0
     last_progress_tick: int = -1
@@ -118,7 +120,7 @@ class LoopState:
         return len(self.idle_workers) < len(self.workers)
 
     def home_node_of(self, worker: Worker) -> str:
-        """Returns the node on whose side of every partition the worker's client is."""
+        """Returns the node that a worker is assigned to. Both are always on the same side of a partition."""
         return self.cluster.node_ids[worker.number % len(self.cluster.node_ids)]
 
     def nodes_expected_to_serve(self) -> list[str]:

@@ -23,7 +23,7 @@ SESSION_LOST_ERROR = ("session-lost", "the client had to reconnect before it got
 def invoke_operation(loop: LoopState, invocation: Invocation, preferred_node: str = ANY_NODE) -> None:
     """Assigns an operation to a worker, records its invocation, and submits it to the cluster."""
     if invocation.op.process not in {ASKED_BY_ANYBODY, loop.workers[invocation.worker].process}:
-        return  # The operation is meant for a process that was retired after an indeterminate result.
+        return  # The operation is skipped, because its logical process ended with an `info` result, as in Jepsen.
     if invocation.worker < 0:
         worker = loop.workers[loop.idle_workers.pop(0)]
     else:
@@ -33,8 +33,8 @@ def invoke_operation(loop: LoopState, invocation: Invocation, preferred_node: st
     details: dict[str, Any] = {"patience": [invocation.deadline_ms, invocation.attempt_ms]}
     if loop.is_final_phase and _is_known_to_be_healed(loop, preferred_node):
         details["final"] = True
-    # The invocation is timestamped and flushed before the request is sent. A recorded interval that is too wide is
-    # harmless, but one that is too narrow could make the checker accuse a correct store.
+    # The invocation is timestamped and flushed before the request is sent, so the recorded interval is never too short.
+    # An interval that is too long is harmless, but a short one could make the checker accuse a correct store.
     _append_history_event(loop, worker, op, loop.elapsed_ns(), details)
     deadline_ns, attempt_timeout_ns = invocation.deadline_ms * MILLISECOND, invocation.attempt_ms * MILLISECOND
     loop.cluster.submit(build_request(worker, preferred_node, deadline_ns, attempt_timeout_ns))
@@ -106,9 +106,10 @@ def _completion_details(completion: Completion, error: list[Any] | None) -> dict
 
 
 def _has_lost_session(loop: LoopState, op: Op, completion: Completion) -> bool:
-    """Returns whether the store has given the client session guarantees that no longer apply.
+    """Returns whether the client lost its session during an operation, in a store that offers session guarantees.
 
-    A client closes a connection that has failed, and its session with the store ends with that connection.
+    A client closes a connection that has failed. Its session ends with that connection, and so do guarantees such as
+    read-your-writes.
     """
     if loop.plan.promises not in SESSION_CONSISTENCY_LEVELS or WORKLOADS[op.workload].owned:
         return False
@@ -141,11 +142,11 @@ def _order_independent_repr(value: Any) -> str:
 
 
 def _track_final_operation(loop: LoopState, invoked: Op, completed: Op, completion: Completion) -> None:
-    """Records whether the healed cluster has committed the probe update, and which nodes have served a final read."""
+    """Records whether a test write on the healed cluster has succeeded, and which nodes have served the final reads."""
     workload = WORKLOADS[completed.workload]
     if completed.f == workload.final:
         loop.error_tracker.record_final_read(ReadId.from_op(invoked), completion)
-    # In a workload such as a lock, a rejection is a regular response, which also shows that the cluster works.
+    # In some workloads a rejection, such as "the lock is taken", is a normal response and shows that the store works.
     is_regular_rejection = workload.refuses and completion.attempts and completion.attempts[-1].was_rejected
     if completed.type != "ok" and not is_regular_rejection:
         return
@@ -157,10 +158,10 @@ def _track_final_operation(loop: LoopState, invoked: Op, completed: Op, completi
 
 
 def _nodes_that_served_read(loop: LoopState, completion: Completion) -> list[str]:
-    """Returns the node that responded to a read, and the nodes that redirected the client. Those work correctly too.
+    """Returns the nodes that handled a read correctly: the one that responded, and those that redirected the client.
 
     In some stores only the leader serves reads, and followers respond "unavailable". That counts as a redirect, unless
-    every node has served reads itself during the baseline.
+    every node has served reads itself before the first fault.
     """
     unavailable_means_redirect = len(loop.baseline_read_nodes) < len(loop.plan.node_ids)
     redirecting_nodes = [

@@ -1,4 +1,4 @@
-"""Waits for the cluster, and dispatches each of its reports to the part of the run loop that handles it."""
+"""Waits for operation results, fault progress and node events from the cluster, and passes each to its handler."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from splitbrain.harness.driver.operations import handle_completion
 
 
 def poll_cluster(loop: LoopState, deadline_ns: int) -> None:
-    """Handles the next reports of the cluster. Returns at `deadline_ns` on the cluster's clock if there are none."""
+    """Waits until `deadline_ns` at most for operation results, fault progress or node events, and handles them."""
     for report in loop.cluster.poll(deadline_ns):
         match report:
             case Completion():
@@ -26,7 +26,7 @@ def poll_cluster(loop: LoopState, deadline_ns: int) -> None:
 
 
 def wait_before_retry(loop: LoopState, deadline_ns: int, delay_ns: int = RETRY_INTERVAL_NS) -> None:
-    """Keeps handling reports for `delay_ns`, but not beyond the deadline on the cluster's clock."""
+    """Waits for `delay_ns`, but not beyond the deadline, and meanwhile handles results and events from the cluster."""
     wake_at_ns = min(deadline_ns, loop.cluster.now() + delay_ns)
     while loop.can_wait_until(wake_at_ns):
         poll_cluster(loop, wake_at_ns)

@@ -1,4 +1,4 @@
-"""Records the history and the timeline of a run: in the run's folder, or in memory for searches over many runs."""
+"""Records the operations and cluster events of a run: in files, or in memory when many simulated runs are needed."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from splitbrain.harness.analysis.resource_growth import needs_resource_check
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.run_dir import RunFolder
 
-# These kinds of node events make up the timeline in cluster.jsonl. Frequent events, such as appended and vote-granted,
-# are stored only in nodes/<node>/events.jsonl.
+# These kinds of node events are written to the run's timeline, cluster.jsonl.
+# Frequent events, such as appended and vote-granted, are stored only in nodes/<node>/events.jsonl.
 TIMELINE_EVENT_KINDS = frozenset(
     {
         "leader-elected",
@@ -61,7 +61,7 @@ def load_recorded_files(folder: RunFolder, log: RunLog) -> None:
 class Recording(Protocol):
     """Stores the events of a run in the order in which they happen."""
 
-    event_kinds: frozenset[str]  # The loop subscribes to these kinds of node events for the recording.
+    event_kinds: frozenset[str]  # `event_kinds` names the kinds of node events that this recording stores.
 
     def append_history_event(self, event: dict[str, Any]) -> None:
         """Gives an invocation or completion its index in the history, and stores it before returning."""

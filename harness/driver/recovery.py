@@ -1,8 +1,9 @@
-"""Heals all faults at the end of the load, and checks step by step that the cluster recovers.
+"""Heals all faults after the clients have finished, and checks step by step that the cluster recovers.
 
-If the cluster offers introspection, its nodes must elect a leader, commit an update and converge to the same state,
-each within the recovery timeout. A liveness violation names the first step that did not happen: `election`, `commit` or
-`converge`. Every cluster must then also serve the final reads (`final_reads.py`); that step is named `reads`.
+If the harness can inspect the nodes' internal state, they must elect a leader, commit an update and converge to the
+same state, each within the recovery timeout. A liveness violation names the first step that did not happen: `election`,
+`commit` or `converge`. Every cluster must then also serve the final reads (`final_reads.py`); that step is named
+`reads`.
 """
 
 from __future__ import annotations
@@ -35,9 +36,10 @@ def heal_all_faults(loop: LoopState) -> None:
 
 
 def check_recovery(loop: LoopState) -> bool:
-    """Returns False, and records a liveness violation, if introspection shows that the cluster does not recover.
+    """Checks that the healed cluster elects a leader, commits and converges. Returns False if it does not.
 
-    Recovery is not required while a fault is still active, or if corrupted disks have left no majority of nodes.
+    A failure is recorded as a liveness violation. The check needs access to the nodes' internal state, and is skipped
+    without it. It is also skipped while a fault is still active, or if corrupted disks have left no majority of nodes.
     """
     has_majority = 2 * len(loop.nodes_expected_to_serve()) > len(loop.plan.node_ids)
     if loop.introspection is None or not has_majority or loop.unrecovered_faults:
@@ -65,7 +67,7 @@ def _find_failed_recovery_step(loop: LoopState, nodes: Introspection) -> tuple[s
 
 
 def record_liveness_failure(loop: LoopState, step: str, evidence: str) -> None:
-    """Records a liveness violation, unless a node has failed. That failure is the cause, and has its own finding."""
+    """Records a liveness violation, unless a node has failed. That failure is the cause, and is reported instead."""
     if not loop.log.has_node_failure:
         loop.log.findings.append(Finding(Outcome.VIOLATION, Check.LIVENESS, step, evidence=evidence))
 

@@ -33,7 +33,7 @@ from splitbrain.workloads.scripted import PlannedOp, planned_ops_from_events
 
 MAX_KEY_BYTES = KEY_LIMIT
 DEFAULT_PLAN = Plan()
-# Chaos chooses these fields of a plan at random, unless the user has set them.
+# With `--faults chaos`, the simulator chooses these settings at random, unless the user has set them.
 FIELDS_DRAWN_BY_CHAOS = ("nodes", "seconds", "rate", "concurrency", "workloads")
 
 
@@ -44,24 +44,27 @@ class Scenario(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     conditions: Conditions
     faults: tuple[Fault, ...]
     operations: tuple[PlannedOp, ...] | None = None  # With None, the workloads generate the operations during the run.
-    strategy: str = ""  # `strategy` is the chaos strategy that generated the faults, if any.
-    # A different salt gives the same operations and faults different delays, disks, clocks and timeouts.
+    strategy: str = ""  # `strategy` names the method by which `--faults chaos` generated the faults, or is empty.
+    # The salt is an extra random seed. It varies delays, disks, clocks and timeouts, but not operations or faults.
     salt: int = 0
-    # A black-box run is checked like a real cluster: by its history and the nodes' events, without introspection.
+    # If `black_box` is set, the checks use only the history and the nodes' events, and not the nodes' internal state.
     black_box: bool = msgspec.field(default=False, name="by_lines")
     failure: Failure | None = None  # `failure` is the failure that this scenario is known to produce.
-    # This is (failed runs, all runs), counted in fresh runs that played no part in choosing this scenario.
+    # `recurrence` is (failed runs, all runs): how often the failure came back when the scenario was run again.
+    # The runs that were used to choose this scenario are not counted.
     recurrence: tuple[int, int] = msgspec.field(default=(0, 0), name="recurs")
     # The lines of the summary explain how the failure happens.
     summary: tuple[str, ...] = msgspec.field(default=(), name="story")
-    # A run that was extended stores (baseline_end_ns, faults_end_ns, planned_faults_end_ns) of its run log here.
+    # For a run that lasted longer than planned, `periods` holds three times from its run log.
+    # They are (baseline_end_ns, faults_end_ns, planned_faults_end_ns).
     periods: tuple[int, int, int] = (0, 0, 0)
 
 
 def generate_scenario(plan: Plan, memory: SearchMemory | None = None) -> Scenario:
     """Generates the scenario for a plan from its seed.
 
-    On real nodes, chaos prefers the faults that were tried least according to `memory`.
+    `memory` is the search history: the faults that earlier runs have tried. With `--faults chaos` on real nodes, the
+    faults that were tried least are preferred.
     """
     if CHAOS not in plan.faults:
         faults = plan.scheduled_faults or generate_schedule(
@@ -74,7 +77,7 @@ def generate_scenario(plan: Plan, memory: SearchMemory | None = None) -> Scenari
 
 
 def _generate_chaos_with_environment(plan: Plan) -> Scenario:
-    """Draws the faults, the environment, and the fields of the plan that the user has left at their defaults."""
+    """Generates a random simulated scenario: faults, network, disk and clock parameters, and unset run settings."""
     overrides = {
         name: getattr(plan, name)
         for name in FIELDS_DRAWN_BY_CHAOS
@@ -95,7 +98,11 @@ def _generate_chaos_with_environment(plan: Plan) -> Scenario:
 
 
 def default_conditions(plan: Plan) -> Conditions:
-    """Returns the default environment, adjusted where one of the plan's faults would otherwise have no effect."""
+    """Returns the default parameters of the simulated network, disks, clocks and nodes.
+
+    They are adjusted if one of the plan's faults would otherwise have no effect. For example, snapshot faults need a
+    short Raft log.
+    """
     fault_types = set() if CHAOS in plan.faults else {fault_type_of(name) for name in plan.faults}
     limits = msgspec.convert(SHORT_LOG_LIMITS, Limits) if SNAPSHOT.name in fault_types else Limits()
     return Conditions(limits=limits, host=HostConditions(incarnations=REPLACE.name in fault_types))

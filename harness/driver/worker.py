@@ -29,7 +29,7 @@ class Worker:
         self._operation_count = 0
 
     def begin_operation(self, op: Op) -> Op:
-        """Makes `op` the worker's open operation, and returns it with the worker's process number."""
+        """Marks `op` as this worker's operation in flight, and returns it with the worker's process number."""
         assert self.open_op is None, "a worker has one operation at a time"
         self._operation_count += 1
         self.op_id = f"c{self.number}-{self._operation_count}"
@@ -37,20 +37,20 @@ class Worker:
         return self.open_op
 
     def end_operation(self, completed: Op, *, session_lost: bool = False) -> None:
-        """Closes the open operation. After `info` or a lost session, the worker continues as a new process."""
+        """Marks the worker as idle. After an `info` result or a lost session, it gets a new process number."""
         self.open_op = None
         if completed.type == "info" or session_lost:
             self.process += self._concurrency
 
 
 def build_request(worker: Worker, preferred_node: str, deadline_ns: int, attempt_timeout_ns: int) -> OperationRequest:
-    """Builds the request for the worker's open operation."""
+    """Builds the request to the cluster for the operation that the worker has just begun."""
     op = worker.open_op
     assert op is not None, "begin_operation must be called first"
     workload = WORKLOADS[op.workload]
     if op.f not in {*workload.kinds, workload.final}:
         raise ValueError(
-            f"workload {op.workload!r} asked {op.f!r}, which is not among its kinds: {', '.join(workload.kinds)}"
+            f"workload {op.workload!r} generated {op.f!r}, which is not among its `kinds`: {', '.join(workload.kinds)}"
         )
     return OperationRequest(
         worker=worker.number,
@@ -86,7 +86,7 @@ def classify_completion(op: Op, completion: Completion) -> tuple[Op, list[Any] |
     if is_read(op.f, op.value) or not indeterminate:
         type_, code = "fail", last.error
     elif _certainly_had_no_effect(last):
-        # A rejection of the last attempt does not undo an earlier attempt with an unknown result, so that one is named.
+        # The last attempt was rejected, but an earlier one may have worked. The earlier attempt's error is reported.
         type_, code = "info", indeterminate[0].error
     else:
         type_, code = "info", last.error
@@ -122,12 +122,12 @@ def _certainly_had_no_effect(attempt: OperationAttempt) -> bool:
 
 
 def _error_detail(code: str, attempt: OperationAttempt) -> Any:
-    """Returns a message, or for a failed compare-and-set the actual value, from which the checker learns the state."""
+    """Returns the detail of an error: a message or, for a failed compare-and-set, the value that the store held."""
     if code == "cas-mismatch":
         return attempt.body["actual"]
     if not attempt.has_response:
         return f"{attempt.node}: {attempt.error}"
-    detail = f"{attempt.node} answered {attempt.status} {attempt.error}"
+    detail = f"{attempt.node} responded {attempt.status} {attempt.error}"
     if isinstance(attempt.body, dict) and (message := attempt.body.get("message")):
         detail += f": {message}"
     return detail

@@ -1,4 +1,4 @@
-"""Chooses which of the connections between two nodes a fault delays."""
+"""Chooses one of the TCP connections between two nodes, for a fault that delays only that connection."""
 
 from __future__ import annotations
 

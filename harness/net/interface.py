@@ -1,4 +1,4 @@
-"""The protocols through which faults control a run's network, and through which clusters start processes on it.
+"""Defines the interfaces for partitioning and slowing down a run's network, and for starting processes on it.
 
 Each node has its own IP address. The clients of a node share another address, which is on the node's side of every
 partition.
@@ -54,15 +54,18 @@ class Network(Protocol):
         ...
 
     def dropped_packet_counts(self) -> dict[AddressPair, int]:
-        """Returns the number of blocked packets or stream chunks for each blocked pair, or {} without counters."""
+        """Returns how much traffic was blocked for each partitioned address pair, or {} if the kernel cannot count it.
+
+        The unit is packets or, in the TCP proxy, chunks of a stream.
+        """
         ...
 
     def add_impairment(self, pairs: Collection[AddressPair], impairment: Impairment) -> None:
-        """Applies an impairment to these pairs, in addition to any that they have already."""
+        """Adds a packet fault, such as delay or loss, to these address pairs. Faults that they have already remain."""
         ...
 
     def remove_impairment(self, pairs: Collection[AddressPair], impairment: Impairment) -> None:
-        """Undoes one call of `add_impairment` with an equal impairment."""
+        """Removes a packet fault, such as delay or loss, that `add_impairment` has added with the same parameters."""
         ...
 
     def probe_reachability(self, pairs: Collection[AddressPair]) -> dict[AddressPair, bool]:
@@ -92,7 +95,7 @@ class LossyNetwork(Network, Protocol):
     def stop_dropping_responses(self) -> dict[AddressPair, int]:
         """Ends `drop_responses`, after which TCP retransmits the dropped data.
 
-        Returns the number of payload packets that each pair sent in the meantime, or {} without counters.
+        Returns the number of data packets that each address pair sent in the meantime, or {} if they are not counted.
         """
         ...
 

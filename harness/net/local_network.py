@@ -71,7 +71,10 @@ class LocalNetwork(DaemonProcess):
         return f"{self._subnet_prefix}.{last_octet}"
 
     def add_address(self, address: str) -> None:
-        """Makes an address refuse connections until a program listens there. Loopback addresses do so already."""
+        """Creates an IP address, which refuses connections until a program listens there.
+
+        Loopback addresses always exist, so this method does nothing for them.
+        """
 
     def start(
         self,

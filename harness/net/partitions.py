@@ -23,7 +23,9 @@ class PartitionTracker:
     def __init__(
         self, node_addresses: Mapping[str, str], client_addresses: Mapping[str, str], port: int, network: Network
     ) -> None:
-        """Probes all pairs while there is no partition. Both mappings are by node name, and nodes listen at `port`.
+        """Probes which address pairs can reach each other before any partition is installed.
+
+        Both address mappings are keyed by node name, and the nodes listen at `port`.
 
         Only a pair that is reachable now can later prove that a partition took effect. Not all pairs are: a firewall
         on this machine may stop nodes from contacting clients, which they never need to do.
@@ -63,7 +65,7 @@ class PartitionTracker:
             try:
                 self.network.install_partition(new_pairs)
             except HostError:
-                # The call may have worked and only its reply may be lost. Nothing else would heal that partition.
+                # The partition may be installed even though the call failed, so it is removed here to be safe.
                 with suppress(HostError):
                     self.network.heal_partition(new_pairs)
                 raise
@@ -97,9 +99,9 @@ class PartitionTracker:
         finally:
             self.heal_partition([pair])
         if is_reachable is not False:
-            return f"packets from {source} to {target} still pass after: {self.network.mechanism}"
+            return f"packets from {source} to {target} still pass despite the partition ({self.network.mechanism})"
         if not any(self.network.probe_reachability([pair]).get(pair) for _ in range(MAX_PROBE_ATTEMPTS)):
-            return f"packets from {source} to {target} do not pass again after the end of: {self.network.mechanism}"
+            return f"packets from {source} to {target} do not pass again after the heal ({self.network.mechanism})"
         return None
 
     def check_delay_support(self) -> str | None:

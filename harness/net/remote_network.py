@@ -19,7 +19,7 @@ class RemoteNetwork:
     def _call_with_pairs(
         self, method: str, pairs: Collection[AddressPair], *arguments: Any, extra_seconds: float = 0.0
     ) -> Any:
-        # The pairs are sent as the keys of a map, because msgspec decodes arrays as tuples only in that position.
+        # The pairs are sent as dict keys, because msgspec would otherwise decode each tuple as a list.
         return self.rpc.call_method(method, dict.fromkeys(pairs), *arguments, extra_seconds=extra_seconds)
 
     def install_partition(self, pairs: Collection[AddressPair]) -> None:

@@ -39,7 +39,7 @@ CLOCK_CODE = bytes.fromhex(
 SKEWS_OFFSET = 256
 REPLACEMENT_OFFSETS = {"__vdso_clock_gettime": 0, "__vdso_gettimeofday": 0x82, "__vdso_time": 0xC5}
 SYSCALL_INSTRUCTION = b"\x0f\x05"
-# A thread that is stopped at this offset has read the kernel's clock, but has not read the skew yet.
+# At this offset in the injected code, a thread has read the true time but has not yet read the skew to apply.
 AFTER_SYSCALL_OFFSET = CLOCK_CODE.index(SYSCALL_INSTRUCTION) + len(SYSCALL_INSTRUCTION)
 
 CODE_ALIGNMENT_BYTES = 64
@@ -133,7 +133,7 @@ class ProcessClocks:
             self._write_memory(vdso_start + symbol_offsets[symbol], JMP_REL32_OPCODE + struct.pack("<i", distance))
 
     def _require_no_clock_readers(self, allowed_address: int | None = None) -> None:
-        """Raises `ClockBusyError` if a thread is inside a clock function, where it could mix old and new values."""
+        """Raises `ClockBusyError` if a thread is reading a clock right now, so that changing the skew is unsafe."""
         if self._program_counters_in_vdso - {allowed_address}:
             raise ClockBusyError(f"process {self._pid} is reading a clock")
 
@@ -180,8 +180,9 @@ class ProcessClocks:
         A monotonic clock must never go back, so one that is ahead is only frozen. In that case this method returns the
         nanoseconds until the true time has caught up, and must then be called again. Otherwise it returns 0.
         """
-        # While a clock is behind, timed waits end at once. Threads then spin, so some thread is always in the system
-        # call. Such a thread may return the true time that it has just read, unless the clock has shown a later time.
+        # While a clock is behind, timed waits end at once, so some thread is always busy reading the clock.
+        # A thread that has just read the true time is therefore tolerated here.
+        # That is safe only if the fake clock has never been ahead, because otherwise the time would go back.
         allowed_address = None
         if self.read_skew(CLOCK_MONOTONIC).is_never_ahead:
             allowed_address = self._code_address + AFTER_SYSCALL_OFFSET

@@ -36,7 +36,7 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 
 def find_forkable_main(command: Sequence[bytes]) -> MainFunction | None:
-    """Returns a function that does the same as the command, or None if the command has to be executed."""
+    """Returns a function that a forked child can call instead of executing the command, or None if there is none."""
     match [os.fsdecode(argument) for argument in command]:
         case [sys.executable, "-P", "-m", client_daemon.__name__]:
             return partial(run_module_main, client_daemon)

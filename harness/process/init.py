@@ -19,7 +19,9 @@ import _signal as signal  # type: ignore[import-not-found]
 import ctypes
 import os
 import sys
-from _collections_abc import Callable, Sequence  # This import is free, because `os` has loaded the module.
+
+# Importing `_collections_abc` takes no time, because `os` has loaded it already.
+from _collections_abc import Callable, Sequence
 
 # These options of prctl(2) are from linux/prctl.h.
 PR_SET_PDEATHSIG = 1
@@ -81,7 +83,7 @@ def exec_node_program(command: Sequence[str], parent_pid: int, exec_command: Exe
 
 
 def list_children(proc_name: str = "self") -> list[str]:
-    """Returns the names in /proc of the children of the process /proc/`proc_name`."""
+    """Returns the ids of a process's children, as /proc shows them. `proc_name` is a process id or "self"."""
     children: list[str] = []
     with Suppress(FileNotFoundError, ProcessLookupError):
         for thread in os.listdir(f"/proc/{proc_name}/task"):  # noqa: PTH208 - pathlib is slow to import.
@@ -91,7 +93,7 @@ def list_children(proc_name: str = "self") -> list[str]:
 
 
 def list_descendants(proc_name: str = "self") -> list[str]:
-    """Returns the names in /proc of all descendants of the process /proc/`proc_name`."""
+    """Returns the ids of all descendants of a process, as /proc shows them. `proc_name` is a process id or "self"."""
     descendants = list_children(proc_name)
     for descendant in descendants:
         descendants += list_children(descendant)
@@ -99,7 +101,7 @@ def list_descendants(proc_name: str = "self") -> list[str]:
 
 
 def pid_in_current_namespace(proc_name: str) -> int:
-    """Translates a name in /proc to a process id that kill(2) accepts here.
+    """Translates a process id that /proc shows into the id that kill(2) accepts in the current PID namespace.
 
     Some containers forbid mounting /proc, so /proc still shows the process ids of the outer PID namespace.
     """
@@ -116,12 +118,15 @@ def forward_signal_to_descendants(signal_number: int, _frame: object) -> None:
 
 
 def stop_waiting_for_children(_signal_number: int, _frame: object) -> None:
-    """Interrupts `os.wait` with the error that it raises when no child is left."""
+    """Handles SIGHUP by raising `ChildProcessError`, so that `os.wait` ends as if no child were left."""
     raise ChildProcessError
 
 
 def await_node_exit(program_pid: int) -> int:
-    """Returns the node's exit status: that of the program, or of the last of its leftover processes that failed."""
+    """Waits for the node's program and, if it exited with status 0 or got SIGTERM, for the remaining processes.
+
+    Returns the exit status of the last process that failed, or 0 if none did.
+    """
     exited_pid, wait_status = os.wait()
     while exited_pid != program_pid:
         exited_pid, wait_status = os.wait()

@@ -36,7 +36,7 @@ class RecordedProcess(msgspec.Struct, frozen=True):
 
 
 class LedgerRecord(msgspec.Struct):
-    """Holds the content of the ledger file of one run."""
+    """Holds the content of a run's ledger file, which lists the run's processes for a clean-up after a crash."""
 
     run: str
     # Machines and containers may share a home folder, but process ids are valid in only one PID namespace.
@@ -93,7 +93,10 @@ def ledger_folder() -> Path:
 
 
 class ProcessLedger:
-    """Keeps the ledger file of one run up to date. Methods may be called from any thread."""
+    """Lists the processes of one run in a file (the ledger), so that a later run can kill any that are left over.
+
+    Methods may be called from any thread.
+    """
 
     def __init__(self, run: str, *, uses_containers: bool = False) -> None:
         """Creates the ledger file. Raises `ClusterError` if the file cannot be written."""
@@ -128,10 +131,11 @@ class ProcessLedger:
 
 
 def kill_orphaned_processes() -> tuple[list[str], list[str]]:
-    """Kills the processes of all runs in this PID namespace whose harness has died, and deletes their ledgers.
+    """Kills the leftover processes of all runs in this PID namespace whose harness has died.
 
-    Returns descriptions of the killed processes, and the dead runs that used containers. The ledgers of those runs stay
-    until the caller has removed their containers and calls `remove_ledgers`.
+    Each run lists its processes in a ledger file, which is deleted afterwards. Returns descriptions of the killed
+    processes, and the dead runs that used containers. The ledgers of those runs stay until the caller has removed their
+    containers and calls `remove_ledgers`.
     """
     killed: list[str] = []
     runs_with_containers: list[str] = []
@@ -139,7 +143,7 @@ def kill_orphaned_processes() -> tuple[list[str], list[str]]:
         try:
             record = msgspec.json.decode(path.read_bytes(), type=LedgerRecord)
         except FileNotFoundError:
-            continue  # The run has just ended and deleted its ledger.
+            continue  # The run has just ended and deleted its list of processes.
         except msgspec.DecodeError:
             path.unlink(missing_ok=True)
             continue
@@ -159,7 +163,7 @@ def kill_orphaned_processes() -> tuple[list[str], list[str]]:
 
 
 def remove_ledgers(runs: Iterable[str]) -> None:
-    """Deletes the ledger files of runs that have been cleaned up completely."""
+    """Deletes the files that list the processes of these runs, once the runs have been cleaned up completely."""
     for run in runs:
         (ledger_folder() / f"{run}.json").unlink(missing_ok=True)
 

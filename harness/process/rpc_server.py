@@ -51,7 +51,7 @@ class RpcReply(msgspec.Struct):
     call_id: int
     result: Any = None
     error: str | None = None
-    # If this process id is set, the client uses it as the result, after translating it to its own PID namespace.
+    # A reply can carry a process id as its result. The kernel translates the id into the client's PID namespace.
     result_pid: int | None = None
 
 
@@ -117,7 +117,7 @@ class RpcServer:
 
     def send_reply(self, reply: RpcReply) -> None:
         credentials = UCRED.pack(reply.result_pid or os.getpid(), os.getuid(), os.getgid())
-        # If the harness has exited, `serve_calls` is about to read the end of the socket and return.
+        # Sending fails if the harness has exited. `serve_calls` will then read EOF from the socket and return.
         with suppress(ConnectionError):
             self._control_socket.sendmsg(
                 [msgspec.msgpack.encode(reply)], [(socket.SOL_SOCKET, socket.SCM_CREDENTIALS, credentials)]

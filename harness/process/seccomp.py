@@ -78,9 +78,9 @@ SYNC_SYSCALLS: dict[str, FlagCondition | None] = {
     "open": FlagCondition(1, O_DSYNC),
     "openat": FlagCondition(2, O_DSYNC),
 }
-# These calls change the names and sizes of files, and `harness/disk/file_syscalls.py` derives crash points from them.
-# They are rare, unlike writes, which the filter cannot distinguish from writes to sockets. The conditions for open and
-# openat include O_DSYNC, because they replace the conditions of `SYNC_SYSCALLS` when both tables are merged.
+# These calls change the names and sizes of files. Crash faults stop a node at them (`harness/disk/file_syscalls.py`).
+# They are cheap to intercept, unlike writes, which the filter cannot distinguish from writes to sockets.
+# The entries for open and openat repeat O_DSYNC, because they override those of `SYNC_SYSCALLS` in a merged table.
 FILE_CHANGE_SYSCALLS: dict[str, FlagCondition | None] = {
     **dict.fromkeys(("creat", "mkdir", "mkdirat", "link", "linkat", "rename", "renameat", "renameat2")),
     **dict.fromkeys(("unlink", "unlinkat", "rmdir", "truncate", "ftruncate", "fallocate")),

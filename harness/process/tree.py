@@ -14,8 +14,8 @@ from pathlib import Path
 
 from splitbrain.harness.process.init import PROGRAM_ENDED_NAME, list_descendants
 
-# No program can handle these signals, so they go to every descendant. All other signals go only to the root's process
-# group, whose programs forward them as they see fit.
+# A program that is killed or stopped cannot forward a signal, so these signals are sent to every descendant.
+# All other signals go only to the root's process group, whose programs forward them as they see fit.
 SIGNALS_FOR_WHOLE_TREE = {signal.SIGSTOP, signal.SIGCONT, signal.SIGKILL}
 
 # The letters are the thread states of proc_pid_stat(5). None means that the thread no longer exists.
@@ -59,7 +59,7 @@ def descendant_pids(root_pid: int) -> set[int]:
 
 
 def has_program_ended(init_pid: int) -> bool:
-    """Returns whether a node's program has exited, while its init still waits for the processes that it left."""
+    """Returns whether a node's main program has exited while processes that it started are still running."""
     try:
         with open(f"/proc/{init_pid}/comm", "rb", buffering=0) as file:
             return file.read() == f"{PROGRAM_ENDED_NAME}\n".encode()

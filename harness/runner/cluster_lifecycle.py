@@ -1,4 +1,4 @@
-"""Checks the adapter of a run, and opens, drives and closes its cluster.
+"""Tests the adapter before a run, and then starts the cluster, runs the test on it, and shuts it down.
 
 Every failure in these steps is recorded in the run log as an infrastructure error. The history that was recorded until
 then is still analyzed, because it may contain a violation.
@@ -48,16 +48,18 @@ from splitbrain.harness.util.threads import wait_at_file_barrier
 CLUSTER_OPENERS: dict[str, ClusterOpener] = {"local": open_local_cluster, "docker": open_docker_cluster}
 """These kinds of clusters start real nodes themselves, unlike an external cluster and the simulator."""
 
-OTHER_BUILD_STARTUP_TIMEOUT_SECONDS = 30.0  # In a comparison, each run waits this long for the other run's cluster.
+# When two builds are compared side by side, each run waits this long for the other run's cluster to start.
+OTHER_BUILD_STARTUP_TIMEOUT_SECONDS = 30.0
 
 logger = logging.getLogger("splitbrain")
 
 
 def check_adapter(adapter: PreparedAdapter, log: RunLog, progress: ProgressReporter) -> dict[str, Any] | None:
-    """Runs the adapter check, and records each of its failures in `log` as an infrastructure error.
+    """Tests that a user's adapter works correctly, and records each problem in `log` as an infrastructure error.
 
-    Returns the entry for run.json, or None if the adapter is a shipped one or its nodes run already. Raises
-    `ClusterError` if this machine does not allow enough open files for the run.
+    Returns the test's result for run.json. Returns None if nothing was tested, because the adapter comes with
+    Splitbrain or the nodes are already running. Raises `ClusterError` if this machine does not allow enough open files
+    for the run.
     """
     plan = log.plan
     require_file_descriptors(plan)
@@ -89,9 +91,10 @@ def drive_scenario(
     progress: ProgressReporter,
     memory: SearchMemory | None = None,
 ) -> CoverageRecord:
-    """Opens the cluster, runs the load and the faults, and closes the cluster. All observations go into `log`.
+    """Starts the cluster, runs the clients and the faults, and shuts the cluster down. All observations go into `log`.
 
-    `memory` is given if the run is part of a search. Returns the crash points that are known after the run.
+    `memory` is the search history (what earlier runs have tried), if there is one. Returns the known crash points: the
+    file system calls at which a node of this store can be killed.
     """
     plan = scenario.plan
     cluster: Cluster | None = None
@@ -146,7 +149,7 @@ def _plan_first_start_crash(adapter: PreparedAdapter, log: RunLog, memory: Searc
     """Decides whether a node is crashed during its very first start."""
     if log.plan.cluster not in CLUSTER_OPENERS:
         return FirstStart()
-    # If the adapter has a special command for the first start, it is unclear which command is right after such a crash.
+    # A crash is not generated if first starts have their own command, because the right restart command is unknown.
     if memory is None or adapter.capabilities.uses_first_start:
         return plan_first_start(log, None)
     may_crash_nodes = "crash:kill" in allowed_fault_kinds(log.plan).get("crash", ())
@@ -193,8 +196,11 @@ def _check_requested_faults_are_supported(cluster: Cluster, log: RunLog) -> bool
 def _drop_unsupported_chaos_faults(
     cluster: Cluster, log: RunLog, progress: ProgressReporter, memory: SearchMemory | None
 ) -> None:
-    """Removes the faults that do not work on this machine from a chaos schedule. A search plans others instead."""
-    # Compound faults are made of other fault types, so a search has to probe all types and not only the scheduled ones.
+    """Removes the faults that do not work on this machine from a randomly generated schedule.
+
+    If there is a search history (`memory`), the schedule is instead generated again without those fault types.
+    """
+    # With a search history, all fault types are probed, because the schedule may be generated again with other types.
     fault_types = log.fault_types if memory is None else allowed_fault_kinds(log.plan)
     unsupported_faults = _find_unsupported_faults(cluster, fault_types)
     if not unsupported_faults:
@@ -231,7 +237,7 @@ def _prepare_for_load(scenario: Scenario, cluster: Cluster, folder: RunFolder, l
 
 
 def _run_loop_on_cluster(loop: LoopState, cluster: Cluster, scenario: Scenario) -> None:
-    """Gives the loop the optional capabilities of this kind of cluster, and runs the loop."""
+    """Runs the main loop, with the extras that this kind of cluster supports, such as reading each node's replica."""
     if isinstance(cluster, SimulatedCluster):
         drive_simulated_run(loop, cluster, scenario)
         return

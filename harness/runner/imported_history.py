@@ -28,7 +28,7 @@ IMPORTED_RUNS_FOLDER = "checked"
 HISTORY_FILE = "history.jsonl"
 OUTCOME_BY_VERDICT = {"valid": Outcome.PASS, "invalid": Outcome.VIOLATION, "unknown": Outcome.INCONCLUSIVE}
 DEFAULT_EVENT_INTERVAL_NS = MILLISECOND  # The events of a history without timestamps are shown this far apart.
-# If the first timestamp is later than ten days, the timestamps count from 1970 and not from the start of the history.
+# A first timestamp above ten days is taken to be Unix time, and not the time since the start of the history.
 MAX_RELATIVE_START_NS = 10 * 86_400 * SECOND
 
 
@@ -60,14 +60,14 @@ def import_history(file: Path, out: Path, format_: str | None, *, allow_torn_tai
     return folder, copy
 
 
-def write_imported_report(folder: RunFolder, file: Path, verdict: Verdict, promise: str, command: str) -> Path:
+def write_imported_report(folder: RunFolder, file: Path, verdict: Verdict, guarantee: str, command: str) -> Path:
     """Writes the result files and the report for an imported history. Returns the report's path. Raises `OSError`."""
     events = read_json_lines(folder.path / HISTORY_FILE)
     _normalize_timestamps(events)
     _write_history_file(folder, events)
     count_by_type = Counter(event["type"] for event in events)
     outcome = OUTCOME_BY_VERDICT[verdict.verdict]
-    evidence = verdict.explanation or verdict.reason or promise
+    evidence = verdict.explanation or verdict.reason or guarantee
     if outcome == Outcome.VIOLATION:
         check, reason = Check.HISTORY, f"safety: {evidence}"
     else:
@@ -79,7 +79,7 @@ def write_imported_report(folder: RunFolder, file: Path, verdict: Verdict, promi
             "history_of": str(file),
             "outcome": outcome,
             "reasons": [reason],
-            "findings": [Finding(outcome, check, verdict.rule, promise=promise, evidence=evidence)],
+            "findings": [Finding(outcome, check, verdict.rule, promise=guarantee, evidence=evidence)],
             "explanation": verdict.explanation,
             "workload": [verdict.model],
             "plan": {"workloads": [verdict.model]},

@@ -30,17 +30,20 @@ NODE_PACKAGE = "raftnode"
 
 
 def is_other_revision(build: str) -> bool:
-    """Returns whether a build names a git revision of the node other than the one that this process has imported."""
+    """Returns whether `build` names a git revision of the built-in store other than the one that is imported here."""
     return build.startswith("git:") and os.environ.get(LOADED_REVISION_VARIABLE) != build
 
 
 def needs_revision_subprocess(plan: Plan) -> bool:
-    """Returns whether a plan simulates a revision of the node that this process cannot import."""
+    """Returns whether a plan simulates another git revision of the built-in store, which needs a separate process."""
     return plan.cluster == "sim" and is_other_revision(plan.build)
 
 
 def run_plan_in_revision(plan: Plan, command: str) -> RunResult:
-    """Performs a simulated run in a subprocess. A non-empty `command` replaces the result's own command."""
+    """Performs a simulated run in a subprocess that uses another git revision of the built-in store.
+
+    If `command` is not empty, the result names it as the command line that repeats the run.
+    """
     require_compatible_revision(plan.build)
     run_command = format_run_command(plan)
     _program, *arguments = shlex.split(run_command)
@@ -49,9 +52,10 @@ def run_plan_in_revision(plan: Plan, command: str) -> RunResult:
 
 
 def run_json_command_in_revision(build: str, arguments: Sequence[str], *, quiet: bool = False) -> Any:
-    """Runs a Splitbrain command with `--json` and the node of `build`, and returns the decoded output.
+    """Runs a Splitbrain command with `--json` in a subprocess, and returns the decoded output.
 
-    The command's progress messages go to standard error, unless `quiet` is set.
+    The subprocess uses the built-in store of the git revision that `build` names. Its progress messages go to standard
+    error, unless `quiet` is set.
 
     Raises:
         UsageError: There is no such revision.
@@ -69,7 +73,10 @@ def run_json_command_in_revision(build: str, arguments: Sequence[str], *, quiet:
 
 
 def delegate_to_revision(build: str, arguments: Sequence[str]) -> int:
-    """Runs a Splitbrain command with the node of `build` on this process's terminal, and returns its exit status."""
+    """Runs a Splitbrain command with another git revision of the built-in store, and returns its exit status.
+
+    The command runs in a subprocess that shares this process's terminal.
+    """
     require_compatible_revision(build)
     # The child has its own process group, so it gets each interrupt exactly once: from this process.
     with (
@@ -85,7 +92,7 @@ def delegate_to_revision(build: str, arguments: Sequence[str]) -> int:
 
 @functools.cache
 def require_compatible_revision(build: str) -> None:
-    """Raises `ClusterError` unless the simulator can be imported together with the node of `build`."""
+    """Raises `ClusterError` if the current simulator cannot import the built-in store of the given git revision."""
     with _python_with_revision(build) as (python, environment):
         argv = [*python, "-c", "import splitbrain.harness.runner.run"]
         process = subprocess.run(argv, env=environment, capture_output=True, text=True, check=False)
@@ -102,11 +109,14 @@ def _last_output_line(output: str) -> str:
 
 @contextmanager
 def _python_with_revision(build: str) -> Iterator[tuple[list[str], dict[str, str]]]:
-    """Yields the argv and environment of a Python that imports the node of `build`, and dies with this process."""
+    """Yields the argv and environment for a Python process that imports the built-in store of another git revision.
+
+    That process is killed when this process dies.
+    """
     source = resolve_build(build, "sim").source
     assert source is not None, "a git revision is always unpacked into a folder"
     with tempfile.TemporaryDirectory(prefix="splitbrain-") as folder:
-        # This copy of the `splitbrain` package consists of links. Only its link `raftnode` leads to the other revision.
+        # The temporary `splitbrain` package consists of symlinks. Only `raftnode` points to the other git revision.
         package = Path(folder, "splitbrain")
         package.mkdir()
         for entry in (PROJECT_ROOT / "packaging" / "splitbrain").iterdir():

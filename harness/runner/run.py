@@ -55,8 +55,10 @@ def run_plan(
 ) -> RunResult:
     """Performs and analyzes one run, and stores everything in a new run folder.
 
-    `command` is recorded as the command that repeats the run. By default it is derived from the plan. Without
-    `use_search_memory`, chaos on real nodes depends on the seed alone, and later runs do not learn what it has tried.
+    `command` is recorded as the command that repeats the run. By default it is derived from the plan.
+
+    `use_search_memory` lets `--faults chaos` on real nodes read and update the search history, which records the faults
+    that earlier runs have tried. Without it, the faults depend on the seed alone.
 
     Raises:
         UsageError: The plan is invalid, or its build does not exist.
@@ -89,7 +91,10 @@ def run_scenario(
     report: ReportPolicy = True,
     memory: SearchMemory | None = None,
 ) -> RunResult:
-    """Works like `run_plan`, for a scenario that exists already. With `memory`, the run continues that search."""
+    """Performs and analyzes one run like `run_plan`, but with a given scenario instead of a newly generated one.
+
+    If `memory`, the search history, is given, the faults that this run has tried are added to it.
+    """
     plan = scenario.plan
     adapter = adapter or _prepare_plan_adapter(plan, scenario.conditions, progress)
     adapter = adapter.with_settings(workloads=list(plan.workloads))
@@ -109,12 +114,14 @@ def run_scenario(
     load_recorded_files(folder, log)
     analysis = analyze_run(log, progress.print_message)
     if analysis.findings_of_checks(Check.INTERRUPTED):
-        log.interrupted = True  # The search must also ignore a run that was interrupted during its analysis.
+        # Ctrl-C during the analysis also marks the whole run as interrupted, so that the search history ignores it.
+        log.interrupted = True
 
     coverage = None
     if memory is not None and log.fault_steps:
         memory, coverage = _add_run_to_search(log, analysis, metadata, memory, folder, progress)
-        crash_points = memory.crash_points  # These include the run's own crashes only if it reached the final checks.
+        # The search history includes this run's crashes only if the run reached its final checks.
+        crash_points = memory.crash_points
     log.crash_points = summarize_crash_points(crash_points, log.crash_visits)
     if report == "unless-pass":
         report = analysis.outcome != Outcome.PASS
@@ -124,7 +131,10 @@ def run_scenario(
 def _prepare_plan_adapter(
     plan: Plan, conditions: Conditions, progress: ProgressReporter, *, is_new_run: bool = False
 ) -> PreparedAdapter:
-    """Returns the plan's adapter with its builds prepared. A new run may choose the adapter's varied settings."""
+    """Loads the plan's adapter, and prepares the builds of the store that the run needs.
+
+    If the plan varies the store's settings, a new run chooses them from its seed. Other runs reuse the plan's choice.
+    """
     settings = {
         "cluster": plan.cluster,
         "seed": plan.seed,
@@ -162,9 +172,10 @@ def _add_run_to_search(
     folder: RunFolder,
     progress: ProgressReporter,
 ) -> tuple[SearchMemory, SearchCoverage]:
-    """Saves the run in the search memory, and returns the updated memory and its coverage.
+    """Adds this run to the search history, which records the faults that runs have tried so far.
 
-    If saving fails, only later runs are affected. The outcome of this run is still valid.
+    Returns the updated history, and a summary of how much has been tried. If the history cannot be saved, only later
+    runs are affected. The outcome of this run is still valid.
     """
     record = build_search_run_record(log, analysis, store_fingerprint(metadata))
     try:

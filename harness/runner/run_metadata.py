@@ -31,7 +31,7 @@ class RunMetadata(TypedDict):
     host: dict[str, str]
     simulator: NotRequired[str]  # A replay compares this digest to find out whether the simulator has changed.
     command: str
-    trial: NotRequired[dict[str, Any] | None]  # `trial` is the result of the adapter check.
+    trial: NotRequired[dict[str, Any] | None]  # `trial` is the result of testing the adapter before the run.
 
 
 def collect_run_metadata(
@@ -61,6 +61,6 @@ def collect_run_metadata(
 
 
 def store_fingerprint(metadata: RunMetadata) -> str:
-    """Returns a text that changes with the adapter's code, the store's version and the digest of its build."""
+    """Returns a string that identifies the tested code: the adapter's digest, and the store's version and digest."""
     system = metadata["system"]
     return " ".join([system["digest"], system["version"], str(metadata["build"].get("digest", ""))]).strip()

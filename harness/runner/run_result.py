@@ -1,4 +1,4 @@
-"""Defines the result of a run as commands, campaigns and `run --json` see it, and builds it from the analysis."""
+"""Defines `RunResult`, the summary of a run that commands use and `run --json` prints, and builds it."""
 
 from __future__ import annotations
 
@@ -36,20 +36,23 @@ class RunResult(msgspec.Struct):
     explanation: str | None
     command: str
     extended_seconds: float = 0.0  # The load lasted this much longer than planned.
-    extended_for: list[str] = []  # `extended_for` holds the pass criteria for which the run was extended.
-    strategy: str = ""  # This names the chaos strategy, and is empty for other runs.
+    # `extended_for` names the unmet requirements for a pass that made the run last longer than planned.
+    extended_for: list[str] = []
+    strategy: str = ""  # `strategy` names the method by which `--faults chaos` generated the faults, or is empty.
     simulated_seconds: float | None = None  # This field and `trace_hash` are set only for simulated runs.
     trace_hash: str | None = None
     failure: Failure | None = None  # A replay reproduces this run if it ends with the same failure.
-    # `promises` holds the evidence that the run gives for each property of consensus.
+    # `promises` lists the properties of consensus, each with the evidence that this run gives for it.
     promises: list[ConsensusProperty] = []
     findings: list[Finding] = []
     adapter_check_skipped: bool = False
-    adapter_warnings: list[str] = []  # The adapter check could not tell whether the adapter or the store caused these.
+    # `adapter_warnings` lists problems seen while testing the adapter. Either it or the store may be to blame.
+    adapter_warnings: list[str] = []
     client_errors: list[ClientError] = []  # Only the most frequent client errors are listed.
-    # `crash_points` holds all known crash points of the store, and how often each was tried.
+    # `crash_points` lists the file system calls at which a node can be killed, and how often each was tried.
     crash_points: list[PointSummary] = []
-    coverage: SearchCoverage | None = None  # This field is set only for a search on real nodes.
+    # `coverage` summarizes the faults that all runs so far have tried. It is set only for chaos on real nodes.
+    coverage: SearchCoverage | None = None
 
     @property
     def is_interrupted(self) -> bool:

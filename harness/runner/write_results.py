@@ -94,7 +94,7 @@ def write_results(
 
 
 def _mark_result_interrupted(result: RunResult) -> None:
-    """Records Ctrl-C in the result, so that a caller who makes many runs stops too. A violation remains a violation."""
+    """Marks the result as interrupted by Ctrl-C, so that a caller does not start further runs. A violation is kept."""
     if result.outcome == Outcome.VIOLATION:
         reasons = [*result.reasons, INTERRUPTED_MESSAGE]
     else:
@@ -133,11 +133,14 @@ def _write_check_files(
 
 
 def _timeline_lines_for_violations(log: RunLog, analysis: RunAnalysis) -> Iterator[dict[str, Any]]:
-    """Yields a line of cluster.jsonl for each violation in the nodes' logs, replicas or events whose time is known."""
+    """Yields a timeline entry (a line of cluster.jsonl) for each violation that has a known time.
+
+    These are the violations that were found in the nodes' logs, replicas or Raft events.
+    """
     for finding in analysis.findings_of_checks(Check.LOG, Check.REPLICAS):
         evidence = ": ".join(finding.lines[:2])
         yield _violation_timeline_line(max(0, finding.at_ns or 0), finding.node, finding.check, evidence)
-    # Nodes timestamp their events by the host's clock. The first election is known by both clocks, and relates them.
+    # Node events use the host's clock. The first election has a time on both clocks, which gives their offset.
     election = analysis.raft.first_election
     run_time_by_election = {(node, str(term)): at_ns for at_ns, node, term in log.elections}
     if election is None or (election.node, election.message) not in run_time_by_election:
@@ -236,7 +239,7 @@ def _unix_time_of_failure(folder: Path) -> float:
         failure_ns = run.broken_invariant.at_ns
     else:
         failure_ns = end_ns
-    # The history was last modified when its last operation ended, which relates run time to wall-clock time.
+    # The history file's modification time is the wall-clock time of the last operation, which gives the clock offset.
     history = folder / "history.jsonl"
     end_unix_time = (history if history.exists() else folder).stat().st_mtime
     return end_unix_time - (end_ns - failure_ns) / SECOND

@@ -1,4 +1,4 @@
-"""Defines Splitbrain's name and version, and the command that printed instructions use to start Splitbrain."""
+"""Defines Splitbrain's name and version, and the shell command that messages show for starting Splitbrain."""
 
 from __future__ import annotations
 

@@ -15,9 +15,9 @@ from rich.text import Text
 
 from splitbrain.harness.util.text import escape_for_terminal
 
-# A log gets a progress line at this interval of the run's clock.
+# If the output is not a terminal, a progress line is printed at this interval of (possibly simulated) time.
 LINE_INTERVAL_SECONDS = 5.0
-# A simulated clock can be much slower than real time, so a log also gets a line after this much wall-clock time.
+# A simulation can be much slower than real time, so a progress line is also printed after this much real time.
 MAX_SILENCE_SECONDS = 10.0
 SECONDS_BAR_FORMAT = "{task.completed:4.1f} of {task.total:g} s {task.description}"
 

@@ -8,7 +8,8 @@ import msgspec
 
 Z_95 = 1.959963984540054  # This is the 0.975 quantile of the standard normal distribution.
 
-# `is_frequent_failure` decides between these two failure rates, which a few runs are enough to tell apart.
+# A failure counts as frequent or rare, depending on which of these two rates fits the observed runs better.
+# The rates are far apart, so a few runs are enough to decide.
 FREQUENT_FAILURE_RATE = 0.8
 RARE_FAILURE_RATE = 0.4
 MAX_DECISION_ERROR_RATE = 0.15
@@ -69,16 +70,17 @@ def is_frequent_failure(failures: int, runs: int) -> bool | None:
     return log_likelihood_ratio > 0
 
 
-def runs_needed_to_reproduce(failures: int, runs: int, error: float = 0.01) -> int:
-    """Returns how many further runs reproduce a failure with a probability of at least `1 - error`.
+def runs_needed_to_reproduce(failures: int, runs: int, miss_probability: float = 0.01) -> int:
+    """Returns how many further runs reproduce a failure with a probability of at least `1 - miss_probability`.
 
-    The failure occurred in `failures` of `runs` runs. So few runs give only a rough rate. The chance of a streak of
-    passes is therefore averaged over all rates that fit the observations, by Laplace's rule of succession.
+    The failure occurred in `failures` of `runs` runs. A few runs give only a rough estimate of the failure rate, so
+    this function uses Laplace's rule of succession: the next run fails with probability (failures + 1) / (runs + 2). It
+    adds imagined passes one by one, until so long a streak of passes is unlikely enough.
     """
     assert 0 < failures <= runs, "the rate of a failure that never occurred is unknown"
     chance_of_only_passes = 1.0
     further_runs = 0
-    while chance_of_only_passes > error:
+    while chance_of_only_passes > miss_probability:
         chance_of_only_passes *= (runs - failures + 1 + further_runs) / (runs + 2 + further_runs)
         further_runs += 1
     return further_runs

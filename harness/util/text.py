@@ -9,12 +9,12 @@ from typing import Any
 
 from splitbrain.checker.printable import escape_controls
 
-# This matches the characters that Markdown reads as inline markup. An underscore or a closing bracket only matches
-# where it could start or end markup, so that names such as `read_round` stay readable.
+# This pattern matches the characters that Markdown reads as inline markup.
+# An underscore or a closing bracket matches only where it could be markup, so that `read_round` stays readable.
 MARKDOWN_MARKUP = re.compile(r"[\\`*<&|~]|(?<![^\W_])_|_(?![^\W_])|\](?=[(\[:])")
 
-# GitHub Actions executes output lines such as `::error::text`, and `##[error]text` anywhere in a line. Rich's markup
-# may have a backslash before the bracket.
+# GitHub Actions executes output lines such as `::error::text`, and `##[error]text` anywhere in a line.
+# The pattern allows a backslash before the bracket, because text that is escaped for the rich library has one.
 GITHUB_WORKFLOW_COMMAND = re.compile(r"^[^\S\n]*:(?=:[A-Za-z][\w-]*(?: .*)?::)|#(?=#\\*\[)", re.MULTILINE)
 
 PROPERTY_STATUS_LABELS = {True: "kept", False: "broken", None: "not seen"}

@@ -32,9 +32,10 @@ from splitbrain.harness.net.netns.nftables_expressions import (
 IP_PROTOCOL_OFFSET = 9
 TCP_FLAGS_OFFSET = 20 + 13
 TH_PUSH = 0x08
-MAX_ALLOWED_PACKETS = 10_000  # No operation needs this many packets.
+# This is an upper limit on the packets that pass before dropping starts. No operation needs so many.
+MAX_ALLOWED_PACKETS = 10_000
 
-# TCP sets the PSH flag on the last segment of each write, so no complete message can pass without such a segment.
+# The rule matches only segments with the PSH flag, which ends each write. Without them no message arrives complete.
 MATCH_TCP_PUSH = (
     load_packet_bytes(IP_PROTOCOL_OFFSET, 1),
     match_register_value(bytes([socket.IPPROTO_TCP])),

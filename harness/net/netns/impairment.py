@@ -46,9 +46,9 @@ PACKET_IGNORE_OUTGOING = 23
 SOL_PACKET = 263
 SO_RCVBUFFORCE = 33
 
-# The daemon's end of the veth pair has this name, and the name of the bridge's end starts with it.
+# This is the name of the daemon's end of the veth pair, and the prefix of the name of the bridge's end.
 DAEMON_INTERFACE_NAME = "wire"
-# An unprivileged user usually gets at most 208 kB. Bursts then overflow the buffer, and TCP retransmits the lost data.
+# Without privileges, Linux usually caps this socket buffer at 208 kB. TCP retransmits whatever overflows it.
 RECEIVE_BUFFER_BYTES = 8 << 20
 REPLY_TIMEOUT_SECONDS = 5.0
 EXIT_TIMEOUT_SECONDS = 1.0
@@ -57,10 +57,16 @@ IDLE_POLL_INTERVAL_SECONDS = 0.25
 
 
 class ImpairmentController:
-    """Manages the impaired links of one bridge. Methods may be called from any thread, and raise `HostError`."""
+    """Adds and removes packet faults, such as delay, loss and corruption, on the links of one Linux bridge.
+
+    Methods may be called from any thread, and raise `HostError`.
+    """
 
     def __init__(self, table_name: str, bridge: str, *, has_host_addresses: bool) -> None:
-        """Creates nothing yet. `has_host_addresses` says whether the host itself sends packets over the bridge."""
+        """Only stores the settings. The daemon and the nftables table are created when the first fault needs them.
+
+        `has_host_addresses` says whether the host itself sends packets over the bridge.
+        """
         self._table_name = table_name
         self._bridge = bridge
         self._has_host_addresses = has_host_addresses
@@ -68,11 +74,11 @@ class ImpairmentController:
         self._port_numbers = itertools.count(1)
         # The daemon keeps running after the first impairment, so that later faults need not wait for it to start.
         self._daemon: subprocess.Popen[bytes] | None = None
-        # The table exists only while a pair is diverted, because it slows down all packets a little.
+        # The nftables table slows down all packets a little, so it exists only while some link needs the daemon.
         self._table: AddressPairTable | None = None
         self._hooked_ports: set[str] = set()
         self._impairments: dict[AddressPair, list[Impairment]] = {}
-        # After its last impairment has ended, a pair stays diverted until the daemon has sent all of its packets.
+        # These links are routed through the daemon. After a fault ends, a link stays here until its queue is empty.
         self._diverted_pairs: set[AddressPair] = set()
         self._has_draining_pairs = threading.Event()
         self._lock = threading.RLock()
@@ -101,7 +107,7 @@ class ImpairmentController:
     def _discard_impairment(self, pairs: Collection[AddressPair], impairment: Impairment) -> None:
         for pair in pairs:
             impairments = self._impairments.get(pair, [])
-            # The impairment is missing if `add_impairment` failed, and its caller now removes it just to be safe.
+            # After a failed `add_impairment`, the caller may try to remove an impairment that was never added.
             if impairment in impairments:
                 impairments.remove(impairment)
             if not impairments:
@@ -130,7 +136,10 @@ class ImpairmentController:
         threading.Thread(target=self._poll_drained_pairs, args=(self._daemon,), name="impairment", daemon=True).start()
 
     def _update_daemon_and_table(self) -> None:
-        """Diverts new pairs, sends all impairments to the daemon, and returns drained pairs to the direct path."""
+        """Sends the current packet faults to the daemon, and updates which links nftables routes through the daemon.
+
+        A link with a new fault is added. A link is removed once it has neither faults nor queued packets.
+        """
         if new_pairs := self._impairments.keys() - self._diverted_pairs:
             table = self._table or self._create_table()
             table.add_pairs(new_pairs)
@@ -144,7 +153,7 @@ class ImpairmentController:
             self._table = None
 
     def _send_impairments_to_daemon(self) -> set[AddressPair]:
-        """Returns the daemon's reply: the pairs that have neither impairments nor queued packets."""
+        """Sends all packet faults to the daemon. Returns the links that have neither faults nor queued packets."""
         links = [(*pair, self._impairments.get(pair, [])) for pair in self._diverted_pairs]
         try:
             self._control_stream.write(json.dumps(links).encode() + b"\n")
@@ -158,7 +167,10 @@ class ImpairmentController:
         return {(source, target) for source, target in json.loads(reply)}
 
     def _poll_drained_pairs(self, daemon: subprocess.Popen[bytes]) -> None:
-        """Keeps returning drained pairs to the direct path. If the daemon has died, all pairs return to that path."""
+        """Periodically stops routing links through the daemon once they have neither faults nor queued packets.
+
+        If the daemon has died, all links bypass it again.
+        """
         while self._daemon is daemon:
             self._has_draining_pairs.wait(IDLE_POLL_INTERVAL_SECONDS)
             time.sleep(DRAIN_POLL_INTERVAL_SECONDS)
@@ -188,7 +200,7 @@ class ImpairmentController:
             ports = {port for port in all_ports if not port.startswith(DAEMON_INTERFACE_NAME)}
             new_ports = sorted(ports - self._hooked_ports)
             self._table.add_chains([NftablesChain(port, NF_NETDEV_INGRESS, port) for port in new_ports])
-            # The kernel deletes the chain of a port that disappears, so such a port no longer counts as hooked.
+            # Ports that have disappeared are forgotten, because the kernel has deleted their nftables chains.
             self._hooked_ports = ports
 
     def max_delay_seconds(self, pairs: Iterable[AddressPair]) -> float:
@@ -198,7 +210,7 @@ class ImpairmentController:
         return max(delays, default=0.0)
 
     def _stop_daemon(self) -> None:
-        """Returns all pairs to the direct path and stops the daemon. Packets that the daemon has queued are lost."""
+        """Stops routing packets through the daemon, and stops the daemon. Packets that it has queued are lost."""
         if self._table:
             self._table.close()
         if self._daemon:

@@ -50,7 +50,7 @@ MAX_FRAMES_PER_READ = 64  # This limit keeps a flood of incoming frames from del
 MAX_CONTROL_READ_BYTES = 1 << 16
 REORDER_DELAY_SECONDS = 0.02
 MAX_QUEUE_SECONDS = 1.0  # A rate-limited link drops new packets while its backlog takes longer than this to send.
-# A link without impairments counts as drained after a short pause in its traffic, or after a timeout if it has none.
+# After its faults end, a link may bypass this daemon at the next short pause in its traffic, or after a timeout.
 DRAIN_PAUSE_SECONDS = 0.002
 DRAIN_TIMEOUT_SECONDS = 1.0
 
@@ -62,7 +62,7 @@ Impairment = dict[str, float]
 
 
 class ImpairedLink:
-    """Decides whether and when each packet from one address to another is sent on. Times are `time.monotonic`."""
+    """Applies delay, loss and other packet faults to one direction of a link. Times come from `time.monotonic`."""
 
     def __init__(self) -> None:
         self._impairments: list[Impairment] = []
@@ -92,7 +92,8 @@ class ImpairedLink:
     def schedule_frame(self, frame: bytes, now: float, rng: Random) -> Iterator[tuple[float, bytes]]:
         """Applies the impairments to a frame, and yields the departure time and content of each copy to send.
 
-        Jitter alone never reorders frames. Only the frames that the impairment `late` selects are overtaken.
+        Jitter alone never reorders frames. Reordering comes only from the parameter `late`, which is the probability
+        that a frame gets an extra delay, so that later frames overtake it.
         """
         self._last_arrival_time = now
         departure_time = now
@@ -126,7 +127,11 @@ class ImpairedLink:
         return self._picker.is_picked_connection(ports)
 
     def _should_drop_frame(self, impairment: Impairment, rng: Random) -> bool:
-        """Draws from Gilbert's two-state loss model. Longer bursts start less often, so the loss rate is unchanged."""
+        """Decides at random whether a frame is lost. Losses can come in bursts, following Gilbert's two-state model.
+
+        In a burst every frame is lost, and outside a burst none is. Longer bursts start less often, so that the overall
+        loss rate does not depend on the length of the bursts.
+        """
         loss_rate = impairment.get("loss", 0.0)
         burst_length = max(1.0, impairment.get("burst", 1.0))
         if not loss_rate:
@@ -148,7 +153,7 @@ class ImpairedLink:
         return True
 
     def is_drained(self, now: float) -> bool:
-        """Returns whether new packets can take the direct path without overtaking packets that were diverted."""
+        """Returns whether new packets can bypass this daemon without overtaking packets that are still queued here."""
         if self._impairments or now <= self._last_departure_time:
             return False
         has_paused = now - max(self._last_departure_time, self._last_arrival_time) > DRAIN_PAUSE_SECONDS
@@ -172,7 +177,7 @@ def corrupt_frame(frame: bytes, rng: Random) -> bytes:
         offset = len(frame) - 1
     corrupted = bytearray(frame)
     corrupted[offset] ^= 0xFF
-    # The virtio header says that the checksum is not computed yet. If it stayed, the receiver would skip its check.
+    # The virtio header is cleared, because its flag "checksum not computed yet" makes the receiver skip the check.
     corrupted[:VIRTIO_NET_HDR_BYTES] = bytes(VIRTIO_NET_HDR_BYTES)
     return bytes(corrupted)
 
@@ -189,7 +194,7 @@ class FrameScheduler:
         self._rng = Random()  # noqa: S311 - The random numbers are not used for security.
 
     def update_links(self, links: list[tuple[str, str, list[Impairment]]], now: float) -> list[tuple[str, str]]:
-        """Replaces the diverted address pairs and their impairments. Returns the pairs that are drained."""
+        """Sets the links that pass through this daemon, and their faults. Returns the links that no longer need it."""
         previous_links, self._links_by_packed_pair = self._links_by_packed_pair, {}
         drained_pairs = []
         for source, target, impairments in links:
@@ -252,7 +257,7 @@ def forward_frames_until_eof(packet_socket: socket.socket) -> None:
             except ConnectionResetError:  # The controller has exited without reading the last reply.
                 data = b""
             if not data:
-                # Frames of pairs that are no longer diverted may still wait in the socket. This call sends them back.
+                # This call forwards frames that still wait in the socket although their link now bypasses the daemon.
                 scheduler.receive_frames()
                 return
             *lines, partial_line = (partial_line + data).split(b"\n")

@@ -161,8 +161,8 @@ class AddressPairTable:
         except NetlinkError as error:
             if error.code not in {errno.EINVAL, errno.EOPNOTSUPP}:
                 raise
-            # Kernels before 5.12 do not support NFT_TABLE_F_OWNER. There the table survives a SIGKILL of this process,
-            # until the next run calls `remove_orphaned_tables`.
+            # Kernels before 5.12 do not support NFT_TABLE_F_OWNER, so there the table survives a SIGKILL.
+            # The next run then deletes the table with `remove_orphaned_tables`.
             self._commit_transaction([*self._build_table_requests(0), *chain_requests])
 
     def _build_table_requests(self, table_flags: int) -> list[NetlinkMessage]:

@@ -69,7 +69,10 @@ class NetworkProber:
     def probe_reachability(
         self, pairs: Collection[AddressPair], link_delay_seconds: float = 0.0
     ) -> dict[AddressPair, bool]:
-        """Implements `Network.probe_reachability`. The last attempt waits `link_delay_seconds` longer."""
+        """Sends UDP probes over each address pair, and returns whether one arrived; see `Network.probe_reachability`.
+
+        The last attempt waits `link_delay_seconds` longer, in case a fault delays the link.
+        """
         with self._lock, selectors.DefaultSelector() as selector:
             pairs_by_token = _assign_probe_tokens(pairs, self._sockets)
             missing_probes = dict(pairs_by_token)
@@ -152,7 +155,7 @@ def _bind_probe_socket(address: str, netns_path: str) -> socket.socket:
 def _assign_probe_tokens(
     pairs: Collection[AddressPair], sockets: Mapping[str, socket.socket]
 ) -> dict[bytes, AddressPair]:
-    """Returns the pairs whose addresses both have a socket, each under a new random token."""
+    """Maps a new random token to each address pair that can be probed. The token identifies the pair's probes."""
     return {os.urandom(TOKEN_BYTES): pair for pair in pairs if pair[0] in sockets and pair[1] in sockets}
 
 

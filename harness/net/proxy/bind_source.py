@@ -89,7 +89,7 @@ def main(source_address: str, subnet: str, module: str) -> int:
     if not listener_fds:
         print(f"the connections of clients cannot be intercepted: {error_message.decode()}", file=sys.stderr)
         return 1
-    # Only the child may keep these pipes open. Otherwise the harness would not see their end when the child exits.
+    # The parent closes its copies of these pipes, so that the harness reads EOF as soon as the child exits.
     os.close(STDIN_FILENO)
     os.close(STDOUT_FILENO)
     _bind_sockets_until_exit(ConnectListener(listener_fds[0]), source_address, ipaddress.IPv4Network(subnet))

@@ -21,8 +21,8 @@ from splitbrain.harness.process.seccomp import InterceptedSyscalls, SeccompListe
 
 CONNECT_SYSCALLS: InterceptedSyscalls = {"connect": None}
 
-# With this option of linux/in.h, the kernel chooses the local port in connect() instead of in bind(). Connections to
-# different targets can then share a port, so the ports do not run out.
+# With this option of linux/in.h, the kernel chooses the local port in connect() instead of in bind().
+# Connections to different targets can then share a local port, so the ports do not run out.
 IP_BIND_ADDRESS_NO_PORT = 24
 
 SOCKADDR_IN_BYTES = 16
@@ -62,7 +62,7 @@ class ConnectListener(SeccompListener):
             if address is None or b"TCP" not in os.getxattr(f"/proc/{call.thread_id}/fd/{fd}", "system.sockprotoname"):
                 return ConnectCall(call)
         except PermissionError:
-            # The address cannot be read, but its size shows whether the call might bypass a partition.
+            # The target address cannot be read, but its length shows whether it may be an IP address.
             if sockaddr_bytes not in {SOCKADDR_IN_BYTES, SOCKADDR_IN6_BYTES, SOCKADDR_STORAGE_BYTES}:
                 return ConnectCall(call)
             self.fail_call(call, errno.EACCES)

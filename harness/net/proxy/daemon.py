@@ -50,7 +50,7 @@ def claim_loopback_subnet() -> tuple[str, socket.socket]:
         subnet_prefix = f"127.0.{subnet_number}"
         reservation = socket.socket(socket.AF_UNIX)
         try:
-            # Abstract socket names have the same scope as loopback addresses: one network namespace.
+            # An abstract Unix socket serves as the lock: like loopback addresses, it is local to a network namespace.
             reservation.bind(f"\0splitbrain-{subnet_prefix}")
         except OSError:
             reservation.close()
@@ -68,7 +68,7 @@ class ProxyDaemon(ReapingRpcServer):
         self._relays = RelayNetwork(self.loop)
         self._subnet_prefix = subnet_prefix
         self._open_file_limits = open_file_limits
-        # For probes, an address exists once a program has been started there.
+        # Only addresses at which a program has been started can be probed.
         self._existing_addresses: set[str] = set()
 
     def self_test_and_serve(self) -> None:
@@ -215,7 +215,7 @@ def main() -> int:
             os.kill(os.getpid(), -exit_status)
         return exit_status
     die_with_parent(parent_pid)
-    # Yama lets a process write only to the memory of its descendants, so nodes that daemonize must remain descendants.
+    # Linux's Yama lets a process write only to its descendants' memory, so this process adopts daemonized nodes.
     become_subreaper()
     raise_file_limit()
     ProxyDaemon(control_socket, subnet_prefix, open_file_limits).self_test_and_serve()

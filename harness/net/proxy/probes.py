@@ -45,7 +45,7 @@ class LinkProbe:
 
     def close(self) -> None:
         """Stops waiting for the byte, and closes the probe's sockets."""
-        # On a busy machine, the daemon may not have run since it sent the byte. So the byte gets one last chance.
+        # On a busy machine, the probe may have arrived without being noticed yet, so the socket is read once more.
         if self.latency_ms is None:
             self._stream.read_from_source()
             self._stream.deliver_due_chunks()

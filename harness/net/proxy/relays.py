@@ -66,11 +66,12 @@ class TcpRelay:
         self._target = target
         self._forward_link = forward_link
         self._return_link = return_link
-        # These connections to the target wait for their clients. Each is stored with the time at which it was opened.
+        # The relay connects to the target before it accepts the client. This queue holds (time opened, socket).
         self._prepared_connections: deque[tuple[float, socket.socket]] = deque()
         self._is_partitioned = False
         self._has_waiting_clients = False
-        # The relay fills its accept queue with a connection to itself during a partition. The keys are local addresses.
+        # During a partition, the relay fills its accept queue by connecting to itself, so that new SYNs are dropped.
+        # This dict holds those sockets by their local address.
         self._queue_fillers: dict[SocketAddress, socket.socket] = {}
         self._listener = socket.create_server((target[0], 0), backlog=LISTEN_BACKLOG, reuse_port=True)
         self._listener.setblocking(False)
@@ -79,7 +80,10 @@ class TcpRelay:
         self.update_partition_state()
 
     def update_partition_state(self) -> bool:
-        """Stops or resumes accepting connections, depending on the links. Returns whether clients may be waiting."""
+        """Stops accepting connections while the link is partitioned, and resumes after the heal.
+
+        Returns whether clients may still be waiting in connect() for this relay.
+        """
         is_partitioned = self._forward_link.is_partitioned or self._return_link.is_partitioned
         if is_partitioned == self._is_partitioned:
             return False
@@ -125,7 +129,10 @@ class TcpRelay:
         return connection, _start_connecting(connection, self._target)
 
     def _close_unused_connections(self) -> None:
-        """Closes prepared connections whose client never arrived, because a signal or a partition intervened."""
+        """Closes connections to the target that were opened in advance for a client that then never connected.
+
+        That happens if a signal interrupts the client's connect(), or if a partition starts in between.
+        """
         cutoff_time = time.monotonic() - UNUSED_CONNECTION_TIMEOUT_SECONDS
         while self._prepared_connections and self._prepared_connections[0][0] <= cutoff_time:
             _, connection = self._prepared_connections.popleft()
@@ -260,10 +267,12 @@ class RelayNetwork:
         return {pair: link.blocked_count for pair, link in self._links.items() if link.is_partitioned}
 
     def prepare_relay_port(self, source: str, target: str, port: int) -> int:
-        """Returns the relay port to which a program must connect instead. Raises `OSError` if the target refuses.
+        """Returns the port of the relay to which a program's connect() is redirected.
 
-        The rewritten port stays in the program's memory, and the program may reuse it or pass it to other nodes. So
-        `port` may be the port of a relay, which then stands for that relay's target port.
+        Raises `OSError` if the real target refuses connections.
+
+        The redirection overwrites the port in the program's memory, and the program may reuse that port or pass it to
+        other nodes. So `port` may itself be the port of a relay, which then stands for that relay's target port.
         """
         port = self._target_ports_by_relay_address.get((target, port), port)
         relay = self._relays.get((source, target, port))

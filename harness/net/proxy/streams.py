@@ -27,7 +27,7 @@ LINGER_WITH_ZERO_TIMEOUT = struct.pack("=ii", 1, 0)
 
 
 class ResponseDropper:
-    """Withholds all data chunks after the first few. Several links can share one dropper and its allowance."""
+    """Lets a fixed number of data chunks pass, and withholds all later ones. Several links can share one count."""
 
     def __init__(self, allowed_chunks: int) -> None:
         self._remaining_chunks = allowed_chunks
@@ -47,7 +47,7 @@ class ProxyLink:
         self.is_partitioned = False
         self.is_fault_free = True  # This flag is cached because each stream reads it for every chunk.
         self.blocked_count = 0  # Blocked chunks and connection attempts are counted from the start of a partition.
-        self.response_chunk_count = 0  # Response chunks are counted from the moment when a dropper is set.
+        self.response_chunk_count = 0  # This counts the chunks of data since the link began to withhold responses.
         self.open_streams: set[RelayStream] = set()
         self.stalled_streams: set[RelayStream] = set()
         self._picker: ConnectionPicker | None = None
@@ -69,7 +69,7 @@ class ProxyLink:
         self._resume_stalled_streams()
 
     def hold_largest_stream(self) -> None:
-        """Samples the next messages, and then holds back the stream that carried the largest one."""
+        """Holds back the data of one connection on this link: the one with the largest of the next few messages."""
         self._picker = ConnectionPicker()
         self._resume_stalled_streams()
 
@@ -189,8 +189,8 @@ class RelayStream:
         except BlockingIOError:
             return data
         except OSError:
-            # The target has closed the connection. The reset reaches the source through the reverse stream, so the
-            # faults of the return link apply to the reset as they do to the target's data.
+            # The target has closed the connection. The stream in the opposite direction passes the reset to the source.
+            # That way, partitions and delays apply to the reset as they do to the target's data.
             self.stop_forwarding()
             if self.reverse_stream is not None:
                 self.reverse_stream.mark_source_broken()

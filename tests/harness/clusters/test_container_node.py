@@ -156,7 +156,7 @@ def test_missing_library_adds_a_hint_about_packages_to_stderr(node: ContainerUnd
     node.engine.exit_with_output(encode_frame(2, b"store: error while loading shared libraries: libz.so.1\n"), 127)
     assert node.container.await_exit(10) == 127
     *_, last = (tmp_path / "stderr.log").read_text().splitlines()
-    assert last.startswith("the image store:7 lacks what is named above: add its Debian package to `packages`")
+    assert last.startswith("the image store:7 lacks the program or library named above: add its Debian package")
 
 
 @pytest.mark.parametrize(

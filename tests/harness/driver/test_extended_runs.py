@@ -75,7 +75,7 @@ def test_run_with_unmet_criterion_is_extended_until_it_is_met(
     assert (
         "still missing for a pass: elections after kills of the leader (required at least 1, observed none: no kill"
         " hit the leader);"
-        " going on for at most 12 s"
+        " extending the run by at most 12 s"
     ) in progress.messages
     assert 12 * SECOND < max(load_invocation_times(result)) < (12 + result.extended_seconds) * SECOND
     *_, (at, extra_fault) = cluster.injected

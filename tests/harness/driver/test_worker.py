@@ -155,5 +155,7 @@ def test_result_of_generate_and_txn_comes_from_the_response(workload: str, f: st
 def test_operation_that_its_workload_does_not_list_raises_value_error() -> None:
     worker = Worker(2, 10)
     worker.begin_operation(Op("append", "add", "a1", 5))
-    with pytest.raises(ValueError, match="workload 'append' asked 'add', which is not among its kinds: append, read"):
+    with pytest.raises(
+        ValueError, match="workload 'append' generated 'add', which is not among its `kinds`: append, read"
+    ):
         build_request(worker, "", 1, 1)
