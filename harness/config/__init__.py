@@ -1,1 +1,1 @@
-"""Defines the settings of a run: its plan, and the conditions and faults that simulated chaos draws."""
+"""Defines and validates the settings of a run, and randomly generates the settings of simulated chaos runs."""

@@ -28,7 +28,7 @@ from splitbrain.harness.util.text import join_with_and
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.workload import Workload
 
-# Each group lists the workloads for one kind of object, best first. A store gets the first one that it supports.
+# Each group lists the workloads for one data type, best first. A store gets the first workload that it supports.
 DEFAULT_WORKLOAD_GROUPS = (
     ("register", "read-write"),
     ("append", "set"),
@@ -115,10 +115,10 @@ def _choose_workloads(
 
 
 def _choose_default_workloads(supported: Sequence[str], consistency_model: str) -> tuple[str, ...]:
-    """Returns one workload for each kind of object that the adapter supports, and one that deletes keys."""
+    """Returns one workload for each data type that the adapter supports, and one workload that deletes keys."""
     groups = list(DEFAULT_WORKLOAD_GROUPS)
-    # Session guarantees can be checked only if each read identifies the update that it saw. All deletes look the same,
-    # so workloads with deletes are used only for the other consistency models.
+    # Session guarantees can be checked only if each read identifies the update that it saw.
+    # All deletes look the same, so workloads with deletes are used only for the other consistency models.
     delete_workload = WORKLOADS[WORKLOADS_WITH_DELETES[0]]
     if consistency_for_workload(consistency_model, delete_workload) in {LINEARIZABLE, STALE_READS}:
         groups.append(WORKLOADS_WITH_DELETES)
@@ -152,7 +152,10 @@ def _exclude_power_cuts_from_chaos(
 
 
 def _expand_compound_faults(plan: Plan, faults: tuple[str, ...], capabilities: AdapterCapabilities) -> tuple[str, ...]:
-    """Narrows `compound` to the compound faults that suit the store. Raises `UsageError` if one needs a leader."""
+    """Replaces `compound` in the list of faults with those compound (multi-step) faults that suit the store.
+
+    Raises `UsageError` if a requested fault needs a leader and the store has none.
+    """
     if not capabilities.has_leader and (names := compound_faults_needing_leader(faults)):
         raise UsageError(
             f"the adapter of {plan.system} has no method `is_leader`, which {join_with_and(names)} faults need"

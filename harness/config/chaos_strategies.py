@@ -1,7 +1,11 @@
-"""Names the strategies of simulated chaos, which `--strategy` selects. `sim_chaos.py` implements them."""
+"""Names the strategies for generating random faults in the simulator. `sim_chaos.py` implements them.
+
+Users select a strategy with `--strategy`.
+"""
 
 # A run without `--strategy` draws its strategy with these probabilities.
 STRATEGY_WEIGHTS = {"storm": 0.6, "swarm": 0.35, "uniform": 0.05}
-# The control strategy is never drawn at random. Its runs must end in a violation, which proves that the checks work.
+# This strategy is a positive control: its runs must end in a violation, which proves that the checks work.
+# It runs only on request, and is never chosen at random.
 CONTROL_STRATEGY = "lying-disk"
 STRATEGIES = (*STRATEGY_WEIGHTS, CONTROL_STRATEGY)

@@ -11,7 +11,7 @@ from splitbrain.harness.util.text import format_count
 
 # Every process needs some descriptors for libraries, pipes and logs.
 RESERVED_FDS_PER_PROCESS = 32
-# A built-in node reserves this many descriptors for its log and its peers, and gives only the rest to clients.
+# A node of the built-in store reserves this many file descriptors for its log and peers. Clients get the rest.
 RESERVED_FDS_PER_NODE = 400
 
 

@@ -26,7 +26,7 @@ CLUSTER_OPTION_VALUES = ("local", "docker", "sim", EXTERNAL_CLUSTER_OPTION)
 # With `--faults chaos`, the seed chooses among all fault types that the cluster supports.
 CHAOS = "chaos"
 FIELDS_DRAWN_BY_CHAOS = ("nodes", "seconds", "rate", "concurrency")
-# Maps each fault kind, such as "isolate", to its full names, such as "partition:isolate".
+# Maps each short fault name, such as "isolate", to its full names, such as "partition:isolate".
 FAULT_NAMES_BY_KIND = {
     kind: [f"{fault_type}:{kind}" for fault_type in SCHEDULABLE_TYPES if kind in all_variants_of(fault_type)]
     for owning_type in SCHEDULABLE_TYPES
@@ -36,11 +36,13 @@ FAULT_NAMES_BY_KIND = {
 MIN_RUN_SECONDS = 10.0
 MAX_NODES = 25
 MAX_CONCURRENCY = 500
-MAX_SEEDS = 2**63 - 1  # A Python range cannot report a greater length.
+# `len()` of a Python range cannot exceed this number.
+MAX_SEEDS = 2**63 - 1
 FOLDER_NAME_PATTERN = re.compile(r"[^/.\x00-\x1f\ud800-\udfff][^/\x00-\x1f\ud800-\udfff]{0,199}")
 
 COMPARISON_SIDES = ("a", "b")
-# Two compared builds alternate in short turns, because the speed of a busy machine changes within 100 ms.
+# When two builds are benchmarked against each other, the load switches between them after this many milliseconds.
+# The turns are short, because the speed of a busy machine changes within 100 ms.
 COMPARISON_TURNS_MS = (20, 50, 100)
 COMPARISON_BASELINE_SHARE = 0.6
 MAX_COMPARISON_BASELINE_SECONDS = 9.0
@@ -137,7 +139,10 @@ class Plan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     @property
     def target_name(self) -> str:
-        """Returns a short name for what is tested: the built-in store's build, or a store with build and settings."""
+        """Returns a short name for the store under test, made of its name, build and changed settings.
+
+        For the built-in store, this is only the name of the build.
+        """
         if self.system == BUILTIN:
             return self.build
         parts = [self.system.partition(".py")[0].rpartition("/")[2]]
@@ -146,7 +151,7 @@ class Plan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return " ".join([*parts, *self.options])
 
     def as_requested(self) -> Plan:
-        """Returns the plan as it was before `fit_plan_to_adapter`, and without the location of its results."""
+        """Returns the plan as the user requested it: not yet adapted to the store, and without its output folder."""
         defaults = Plan()
         reset_fields = {
             name: getattr(defaults, name) for name in FIELDS_SET_BY_ADAPTER if name not in self.explicit_fields
@@ -162,12 +167,18 @@ class Plan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     @property
     def varies_settings(self) -> bool:
-        """Returns whether a new run of this plan lets its seed choose the values of the adapter's varied settings."""
+        """Returns whether the seed randomly chooses some of the store's settings.
+
+        That is the case for `--faults chaos` on real nodes, unless the schedule comes from a file.
+        """
         return CHAOS in self.faults and self.cluster != "sim" and not self.schedule
 
     @property
     def baseline_ns(self) -> int:
-        """Returns the length of the fault-free start, against which the pass criteria are measured. Chaos has none."""
+        """Returns the length of the fault-free period at the start of the run, which is 0 with `--faults chaos`.
+
+        The pass criteria compare the rest of the run with this period.
+        """
         if CHAOS in self.faults:
             return 0
         if not self.side:
@@ -210,10 +221,11 @@ def parse_seed_range(text: str, option: str = "--seeds") -> range:
     return range(int(first), int(last) + 1)
 
 
-def mark_explicit_fields(plan: Plan, named: Collection[str]) -> Plan:
-    """Records which fields the user has named, so that they stay as they are even if they equal their defaults.
+def mark_explicit_fields(plan: Plan, fields_set_by_user: Collection[str]) -> Plan:
+    """Records which settings the user has given explicitly, so that they are kept even if they equal their defaults.
 
-    Otherwise chaos draws the number of nodes and the load, and workloads and faults are adapted to the store.
+    Other settings may still change: `--faults chaos` chooses the number of nodes and the load at random, and the
+    workloads and faults are adapted to the store.
     """
     changeable = list(FIELDS_DRAWN_BY_CHAOS) if CHAOS in plan.faults else []
     if plan.system != BUILTIN and CHAOS not in plan.faults:
@@ -221,7 +233,9 @@ def mark_explicit_fields(plan: Plan, named: Collection[str]) -> Plan:
     changeable.append("promises")
     if plan.system != BUILTIN or CHAOS in plan.faults:
         changeable.append("workloads")
-    return msgspec.structs.replace(plan, explicit_fields=tuple(name for name in changeable if name in named))
+    return msgspec.structs.replace(
+        plan, explicit_fields=tuple(name for name in changeable if name in fields_set_by_user)
+    )
 
 
 def with_workloads(plan: Plan, names: Sequence[str]) -> Plan:

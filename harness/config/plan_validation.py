@@ -44,7 +44,7 @@ from splitbrain.workloads.workload import Workload
 
 
 def validate_plan(plan: Plan) -> Plan:
-    """Checks all settings, and returns the plan with its cluster type in the form that is stored.
+    """Checks all settings, and returns the plan with the name of its cluster type normalized.
 
     Raises:
         UsageError: A name is unknown, a value is out of range, or two settings contradict each other.
@@ -121,7 +121,7 @@ def _validate_builtin_store_requests(workload: Workload) -> None:
 
 
 def _validate_named_faults(plan: Plan) -> None:
-    """Checks the faults of a plan without chaos, each of which is TYPE or TYPE:KIND."""
+    """Checks an explicit list of faults, in which each name is a type (`kill`) or a variant of one (`kill:leader`)."""
     suggestions = (*SCHEDULABLE_TYPES, CHAOS)
     for name in plan.faults:
         fault_type, colon, kind = name.partition(":")
@@ -130,7 +130,7 @@ def _validate_named_faults(plan: Plan) -> None:
             require_known_name(f"kind of {fault_type} fault", kind, all_variants_of(fault_type))
             continue
         require_known_name("fault", name, (*suggestions, *FAULT_NAMES_BY_KIND), suggestions)
-        # The command line has already expanded every kind that belongs to only one type, so this kind is ambiguous.
+        # The command line has already expanded every unambiguous short name, so several fault types share this one.
         if name not in SCHEDULABLE_TYPES:
             choices = " or ".join(FAULT_NAMES_BY_KIND[name])
             raise UsageError(f"several fault types have the kind {name!r}; choose {choices}")
@@ -145,7 +145,7 @@ def _validate_named_faults(plan: Plan) -> None:
 
 
 def _validate_chaos_faults(plan: Plan) -> None:
-    """Checks the faults of a plan with chaos. Besides chaos, they can name exclusions (`-kill`) and opt-in variants."""
+    """Checks `--faults chaos,...`, whose other names must exclude a fault (`-kill`) or enable an opt-in fault."""
     if plan.cluster == EXTERNAL_CLUSTER:
         raise UsageError(f"--faults {CHAOS} needs nodes that Splitbrain starts; name faults that your adapter can do")
     if plan.cluster == "sim":

@@ -31,7 +31,7 @@ COMMAND_FIELDS = (
     "name",
 )
 RENAMED_OPTIONS = {"promises": "consistency", "workloads": "workload", "seconds": "time"}
-# `describe_non_default_fields` skips these fields, because the name of a run shows them or the user did not set them.
+# The description of a run omits these fields, because its name already shows them or the user did not set them.
 FIELDS_OMITTED_FROM_DESCRIPTION = frozenset(
     {
         *FIELDS_SET_BY_ADAPTER,
@@ -49,7 +49,7 @@ def format_run_command(plan: Plan) -> str:
         if value is not None:
             argv += [f"--{RENAMED_OPTIONS.get(field, field).replace('_', '-')}", value]
     settings = plan.options
-    # If the seed chooses the varied settings, it will choose the same values again, so they need not be pinned.
+    # Store settings that the seed chooses need no `--set`, because the same seed chooses the same values again.
     if not plan.varies_settings:
         settings += plan.varied_options
     for setting in settings:
@@ -66,7 +66,7 @@ def format_run_command(plan: Plan) -> str:
 
 
 def format_standalone_command(plan: Plan) -> str:
-    """Returns the command that repeats a run of a campaign or comparison without writing into that one's folder."""
+    """Returns the command that repeats one run of a campaign or comparison in the default results folder."""
     return format_run_command(msgspec.structs.replace(plan, out=Plan().out, name=Plan().name))
 
 

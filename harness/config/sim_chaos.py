@@ -1,4 +1,6 @@
-"""Draws a simulated chaos run from its seed: first a strategy, and then the cluster, load, conditions and faults.
+"""Generates a random simulated run from a seed: the cluster, the load, the environment parameters and the faults.
+
+The seed first selects one of the following strategies, which then generates the rest.
 
 - **storm** makes short runs with few operations. One to three series of faults each follow a protocol event, such as an
   election, a vote or an append. This strategy finds the most bugs. It finds the bug of the paper's figure 8 in a third
@@ -49,7 +51,7 @@ from splitbrain.harness.util.units import MILLISECOND
 TRANSFER_EVENT = "transfer-begun"
 SNAPSHOT_EVENTS = ("snapshot-begun", "snapshot-taken", "snapshot-installed")
 
-# Only these strategies get membership changes, snapshot faults, small apply batches and mixed limits.
+# Only these strategies also get membership changes, snapshot faults, small apply batches and per-node Raft settings.
 STRATEGIES_WITH_EXTRAS = ("storm", "swarm")
 MEMBERSHIP_CHANGE_PROBABILITY = 0.25
 SMALL_APPLY_BATCH_PROBABILITY = 0.25
@@ -59,13 +61,13 @@ STORM_TRANSFER_PROBABILITY = 0.3
 # These two probabilities apply to runs in which logs are compacted.
 OUTAGE_UNTIL_SNAPSHOT_PROBABILITY = 0.3
 FAULT_AFTER_SNAPSHOT_PROBABILITY = 0.3
-# These two probabilities apply to runs with mixed limits.
+# The next two probabilities apply to runs in which the nodes have different Raft settings.
 LIMITS_CHANGE_AT_RESTART_PROBABILITY = 0.4
 QUORUM_LOSS_PROBABILITY = 0.4
 # In a run with leases, each host gets a different clock rate for the whole run with this probability.
 CLOCK_RATE_FAULT_PROBABILITY = 0.5
-# Maps each lease drift bound to the clock rates that faults may set, in parts per million. Any two of these rates stay
-# within the bound, even with the hosts' own drift added.
+# Maps each clock drift that leases tolerate to the clock rates that faults may set, both in parts per million.
+# Any two of these rates differ by less than the tolerated drift, even with the hosts' own drift added.
 CLOCK_RATES_BY_LEASE_DRIFT = {110_000: (-50_000, 50_000), 600_000: (-500_000, -500_000, -50_000, 50_000)}
 
 ChaosOverrides = Mapping[str, Any]
@@ -73,12 +75,16 @@ ChaosOverrides = Mapping[str, Any]
 
 
 class ChaosConfig(msgspec.Struct, frozen=True):
-    """Holds everything that the seed decides about a chaos run, except the operations that its workloads generate."""
+    """Holds the randomly generated settings of a simulated run: its cluster size, load, environment and faults.
+
+    The seed also decides the clients' operations, but the workloads generate those.
+    """
 
     strategy: str
     nodes: int
     seconds: float
-    rate: float  # The rate is in operations per simulated second.
+    # `rate` is the number of operations per simulated second.
+    rate: float
     concurrency: int
     conditions: Conditions
     faults: tuple[Fault, ...]
@@ -86,13 +92,16 @@ class ChaosConfig(msgspec.Struct, frozen=True):
 
 
 def draw_chaos(seed: int, strategy: str = "", overrides: ChaosOverrides | None = None) -> ChaosConfig:
-    """Returns the chaos run of a seed. An empty `strategy` is drawn too, and `overrides` replace drawn values."""
+    """Generates the settings and faults of a simulated run from a seed.
+
+    If `strategy` is empty, the seed also chooses the strategy. Values in `overrides` replace the generated ones.
+    """
     overrides = overrides or {}
     rng = _create_rng(seed, "chaos")
     strategy = strategy or rng.choices(list(STRATEGY_WEIGHTS), list(STRATEGY_WEIGHTS.values()))[0]
     chaos = _STRATEGY_FUNCTIONS[strategy](rng, overrides)
     has_extras = strategy in STRATEGIES_WITH_EXTRAS
-    # Each extra has its own random stream, so that adding or skipping one does not change the rest of the run.
+    # Each optional feature below has its own random generator, so adding one does not change the rest of the run.
     if has_extras:
         members_rng = _create_rng(seed, "members")
         if chaos.nodes > 1 and members_rng.random() < MEMBERSHIP_CHANGE_PROBABILITY:
@@ -140,7 +149,7 @@ def _draw_storm_run(rng: Random, overrides: ChaosOverrides) -> ChaosConfig:
     events = [event for event in TRIGGER_EVENT_STRIDES if event not in {"configured", *SNAPSHOT_EVENTS}]
     if rng.random() < STORM_TRANSFER_PROBABILITY and node_count > 1:
         faults += draw_timed_faults(rng, node_ids, seconds, ("transfer",), rng.uniform(0.5, 3.0))
-        # With three more copies of this event, about a quarter of the series follow a leadership transfer.
+        # The transfer event is listed three more times, so that it triggers about a quarter of the fault sequences.
         events += [TRANSFER_EVENT] * 3
     else:
         events.remove(TRANSFER_EVENT)
@@ -220,7 +229,7 @@ _STRATEGY_FUNCTIONS: dict[str, Callable[[Random, ChaosOverrides], ChaosConfig]] 
 
 
 def _add_membership_changes(rng: Random, chaos: ChaosConfig) -> ChaosConfig:
-    """Adds membership changes at random times, and faults that follow new configurations.
+    """Adds membership changes at random times, and faults that start when a node adopts a new configuration.
 
     A removed node keeps running. Pre-vote and leader stickiness are therefore turned on, because that node would
     otherwise disrupt the cluster forever (thesis 4.2.3). Bit rot is left out, because it could permanently take out a
@@ -274,7 +283,7 @@ def _adapt_faults_to_leases(rng: Random, chaos: ChaosConfig, lease_drift: int) -
 
 
 def _add_mixed_limits(seed: int, rng: Random, chaos: ChaosConfig) -> ChaosConfig:
-    """Gives the nodes different limits, and sometimes lets a majority lose their disks after the run."""
+    """Gives each node its own Raft settings, and sometimes makes a majority lose their disks after the run."""
     shared = chaos.conditions.limits
     has_membership_changes = any(fault.family == MEMBERS.name for fault in chaos.faults)
     node_limits = tuple(

@@ -1,4 +1,7 @@
-"""Draws the conditions of a simulated chaos run: extreme node limits, and networks and disks from fast to slow.
+"""Randomly chooses the Raft settings and the network, disk and clock parameters of a simulated run.
+
+The Raft settings (`Limits`) are timeouts, batch sizes and thresholds, and get extreme values. Networks and disks range
+from fast to slow.
 
 The order of the random draws in this module must not change, because that would change the run of every seed.
 """
@@ -13,13 +16,14 @@ from splitbrain.harness.sim.env.config import Conditions, DiskConditions, HostCo
 from splitbrain.harness.util.units import MICROSECOND, MILLISECOND
 from splitbrain.raftnode.messages import Limits
 
-# Maps each clock drift bound for lease reads, in parts per million, to its probability. A bound of 0 means no leases.
+# Maps each clock drift that lease reads tolerate, in parts per million, to its probability. 0 turns leases off.
 LEASE_DRIFT_WEIGHTS = {0: 0.8, 110_000: 0.1, 600_000: 0.1}
 COMPACTION_PROBABILITY = 0.5
-# The mean duration of a late sync is capped. A longer stall must be a fault, so that it ends before the liveness check.
+# A simulated disk occasionally syncs slowly, and the mean duration of those slow syncs is capped at this value.
+# A longer stall must be injected as a fault, so that it ends before the liveness check.
 MAX_MEAN_LATE_SYNC_NS = 200 * MILLISECOND
-# In a cluster with mixed limits, a node either keeps the shared limits or draws its own. A node with its own limits may
-# also be disruptive, which means that it runs without pre-vote and leader stickiness.
+# If the nodes may have different Raft settings, each node either keeps the shared settings or gets its own.
+# A node with its own settings may also be disruptive, which means that it has no pre-vote and no leader stickiness.
 SHARED_LIMITS_PROBABILITY = 0.3
 DISRUPTIVE_NODE_PROBABILITY = 0.2
 
@@ -45,32 +49,33 @@ def draw_conditions(rng: Random) -> Conditions:
     return Conditions(limits=limits, network=network, disk=disk, host=host)
 
 
-def draw_node_limits(rng: Random, shared: Limits, *, has_membership_changes: bool) -> Limits:
-    """Returns the limits of one node in a cluster with mixed limits.
+def draw_node_limits(rng: Random, cluster_limits: Limits, *, has_membership_changes: bool) -> Limits:
+    """Returns random Raft settings for one node, in a cluster whose nodes may have different settings.
 
-    No node is disruptive if the membership changes, because a removed node would then disrupt the cluster forever.
+    Some nodes run without pre-vote and leader stickiness. That never happens if the membership changes, because a
+    removed node would then disrupt the cluster forever.
     """
     limits = _draw_limits(rng)
-    if compacts_in_short_run(shared):
+    if compacts_in_short_run(cluster_limits):
         limits = _draw_compaction_limits(rng, limits)
     is_disruptive = rng.random() < DISRUPTIVE_NODE_PROBABILITY and not has_membership_changes
     limits = replace(
         limits,
-        pre_vote=shared.pre_vote and not is_disruptive,
-        sticky=shared.sticky and not is_disruptive,
-        lease_drift=0 if is_disruptive else shared.lease_drift,
-        apply_entries=rng.choice((1, 3, shared.apply_entries)),
+        pre_vote=cluster_limits.pre_vote and not is_disruptive,
+        sticky=cluster_limits.sticky and not is_disruptive,
+        lease_drift=0 if is_disruptive else cluster_limits.lease_drift,
+        apply_entries=rng.choice((1, 3, cluster_limits.apply_entries)),
     )
-    return shared if rng.random() < SHARED_LIMITS_PROBABILITY else limits
+    return cluster_limits if rng.random() < SHARED_LIMITS_PROBABILITY else limits
 
 
 def compacts_in_short_run(limits: Limits) -> bool:
-    """Returns whether nodes with these limits take snapshots more often than by default."""
+    """Returns whether nodes with these Raft settings take snapshots more often than by default."""
     return limits.snapshot_entries < Limits().snapshot_entries
 
 
 def _draw_limits(rng: Random) -> Limits:
-    """Draws extreme values for all limits except those of snapshots."""
+    """Randomly chooses extreme Raft timeouts, batch sizes and windows. The snapshot settings keep their defaults."""
     election_timeout_ns = rng.choice((150, 150, 300)) * MILLISECOND
     is_sticky = rng.random() < 0.6
     lease_drift = rng.choices(list(LEASE_DRIFT_WEIGHTS), list(LEASE_DRIFT_WEIGHTS.values()))[0]
@@ -94,7 +99,7 @@ def _draw_limits(rng: Random) -> Limits:
 
 
 def _draw_compaction_limits(rng: Random, limits: Limits) -> Limits:
-    """Returns the limits with snapshot thresholds so low that a short run reaches them many times."""
+    """Returns the Raft settings with snapshot thresholds so low that a short run reaches them many times."""
     return replace(
         limits,
         snapshot_entries=rng.choice((3, 10, 20, 50)),

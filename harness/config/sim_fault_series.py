@@ -1,4 +1,4 @@
-"""Draws series of faults for simulated chaos, which start either at random times or after protocol events.
+"""Generates random sequences of faults for the simulator, which start at random times or after Raft events.
 
 The order of the random draws in this module must not change, because that would change the run of every seed.
 """
@@ -20,8 +20,8 @@ FaultSpec = tuple[str, str | None, tuple[str, ...], dict[str, Any]]
 """A fault spec holds the type, kind, targets and parameters of a fault. The kind is empty if the type has only one."""
 FaultSampler = Callable[[Random, NodeIds], FaultSpec]
 
-# Maps each event that can trigger a fault to the largest number of such events between two faults of a series. Frequent
-# events get larger strides.
+# A sequence of faults injects a fault after every n-th event of one kind, for example after every third vote.
+# This table maps each kind of event to the largest such n. Frequent events get a larger n.
 TRIGGER_EVENT_STRIDES = {
     "leader-elected": 1,
     "vote-granted": 2,
@@ -44,7 +44,8 @@ FAULTS_PER_SERIES = 10
 FAULT_FREE_END_NS = SECOND
 TRIGGER_DELAYS_NS = (0, 200 * MICROSECOND, MILLISECOND, 5 * MILLISECOND, 40 * MILLISECOND, 300 * MILLISECOND)
 FAULT_DURATIONS_NS = tuple(ms * MILLISECOND for ms in (5, 20, 100, 400, 1_000, 2_000))
-# A node needs 20 ms to start, so these delays after a heal hit it either during its recovery or just after it.
+# A second fault may follow this long after the first is healed, and so hit a node during or just after its restart.
+# A simulated node needs 20 ms to start.
 FOLLOW_UP_DELAYS_NS = tuple(ms * MILLISECOND for ms in (10, 25, 40, 70, 150))
 BACK_TO_BACK_PROBABILITY = 0.25
 FOLLOW_UP_PROBABILITY = 0.2
@@ -116,11 +117,13 @@ def draw_triggered_series(
     events: Sequence[str],
     fault_type: str | None = None,
 ) -> list[Fault]:
-    """Draws one of `events` and one fault, and repeats that fault after the event with similar delays.
+    """Generates a sequence of similar faults, each of which starts shortly after an event such as an election.
 
-    A series can be back to back, which means that each fault lasts until the next one starts. An isolated leader then
-    returns at the very moment at which its successor is cut off. A series can also have follow-up faults, which hit the
-    same node again as soon as it is back. `fault_type` restricts the series to that type.
+    The event is chosen at random from `events`. The fault is random too, unless `fault_type` is given.
+
+    In some sequences, each fault lasts until the next one starts. An isolated leader then returns at the very moment at
+    which its successor is cut off. Some sequences also have follow-up faults, which hit the same node again as soon as
+    it is back.
     """
     event = rng.choice(events)
     sampler_name = fault_type or rng.choice(list(TRIGGERED_FAULT_SAMPLERS))
@@ -162,7 +165,10 @@ def _draw_end_trigger(rng: Random, duration_ns: int, jitter_ratio: float) -> Tri
 
 
 def draw_outages_until_snapshot(rng: Random, node_ids: NodeIds) -> list[Fault]:
-    """Draws faults that keep a node away until a snapshot is taken, so that it needs InstallSnapshot (section 7)."""
+    """Generates faults that isolate or kill a node until a snapshot is taken, so that it needs InstallSnapshot.
+
+    See section 7 of the Raft paper.
+    """
     fault_type = rng.choice(("partition", "partition", "partition", "kill"))
     kind = "isolate" if fault_type == "partition" else "kill"
     target = rng.choice(("leader", "leader", "one"))
@@ -206,8 +212,8 @@ def draw_timed_faults(
     while at_ns < end_ns:
         until_ns = min(end_ns, at_ns + rng.choice((100, 500, 1_500, 3_000)) * rng.uniform(0.5, 1.5) * MILLISECOND)
         fault_type = rng.choice(fault_types)
-        # Bit rot takes a node out for the rest of the run. It is therefore limited to one node, in a cluster that keeps
-        # its majority without that node.
+        # Bit rot takes a node out for the rest of the run.
+        # It is therefore limited to one node, in a cluster that keeps its majority without that node.
         if fault_type == "rot" and (len(node_ids) < 3 or any(fault.family == "rot" for fault in faults)):
             fault_type = "power"
         sampler = partial(_sample_fault_of_type, fault_type)

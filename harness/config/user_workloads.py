@@ -84,7 +84,7 @@ def _validate_user_workload(workload: Workload, path: Path, file: str) -> None:
 
 
 def _sample_operation_kinds(workload: Workload) -> set[str]:
-    """Returns the kinds of the workload's first operation and of its final reads."""
+    """Returns the operation names, such as "read", that occur in the workload's first operation and its final reads."""
     # An exception in the user's generator is ignored here, because the run reports it with its file and line.
     with contextlib.suppress(Exception):
         first_operation = workload.make(1).next_op(0, 1)
@@ -93,7 +93,7 @@ def _sample_operation_kinds(workload: Workload) -> set[str]:
 
 
 def _resolve_model_reference(model: str, module: ModuleType, path: Path) -> str:
-    """Turns a model that is relative to the workload's file into a reference that works from any directory."""
+    """Converts a workload's `model`, which is relative to the workload's file, to a reference that works anywhere."""
     if is_file_reference(model):
         return str(path.parent / model)
     if isinstance(vars(module).get(model), type):

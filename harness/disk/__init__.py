@@ -1,1 +1,1 @@
-"""Intercepts fsync and other file system calls, for power cuts, failing disks and crash points."""
+"""Intercepts fsync and other file system calls, to inject power cuts, disk errors and crashes at exact calls."""

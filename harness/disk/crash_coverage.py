@@ -1,12 +1,13 @@
-"""Records which crash points a store has and which of them were tried, and chooses the next one to try.
+"""Records at which file system calls a store has been crashed so far, and chooses the next call to crash it at.
 
-A crash point is a kind of file system call with a path pattern, such as `sync wal/*.wal`. A method says what is done at
-that point, such as "kill before". The same call can be harmless while a node serves and fatal while it catches up, so
-each point is tracked separately for each phase of a node's life.
+This module uses three terms. A crash point is a kind of file system call with a path pattern, such as `sync wal/*.wal`.
+A method says what is done at that point, such as "kill before". A phase says what the node is doing, such as
+restarting. The same call can be harmless while a node serves and fatal while it catches up, so each point is tracked
+separately for each phase.
 
 A search has time for only a few dozen crashes, so their order matters. Every pair of a point and a method has a cost,
-and the cheapest pairs come first. The cost is low for a crash between the updates of two files, because that is where
-a store must keep several files consistent, and it rises with every try. It rises most after a violation: the rest of
+and the cheapest pairs come first. The cost is low for a crash between the updates of two files, because that is where a
+store must keep several files consistent. The cost rises with every try. It rises most after a violation: the rest of
 such a run is lost, so a search that kept returning to one bug would have no time for others.
 """
 
@@ -42,8 +43,10 @@ KILLING_FAULT_KINDS = frozenset({"kill", "power"})
 WRITE_CALL = "write"
 CALL_KINDS = ("rename", "create", "unlink", "truncate", "allocate", "sync", WRITE_CALL)
 
-# This table holds the base cost of each method at each kind of call. A rename or an unlink completes the update of one
-# file, and a create begins the update of the next. A sync matters only for a power cut, not for a killed process.
+# Crashes are tried in order of their cost, lowest first.
+# This table holds the base cost of each way to crash a node, with one column for each system call in `CALL_KINDS`.
+# A rename or an unlink completes the update of one file, and a create begins the update of the next.
+# A crash at a sync matters only if it is a power cut, because a killed process loses no written data.
 METHOD_COSTS = {
     method: dict(zip(CALL_KINDS, costs, strict=True))
     for method, costs in {
@@ -55,88 +58,100 @@ METHOD_COSTS = {
         "error in": (1, 1, 2, 2, 1, 0, 0),
     }.items()
 }
-# A point costs more if it is also typical of a simpler phase, where it can be tried more cheaply.
+# A system call is tried later (costs more) if it also occurs in a state that is easier to reach, such as serving.
 INHERITED_POINT_COST = 2
-# A point costs more if its file is removed right after its creation, like a file that tests for write permission.
+# A system call is tried later (costs more) if its file is removed right after creation, as in a permission test.
 SCRATCH_FILE_COST = 3
-# A point costs more if the node has already been killed there with another method.
+# A system call is tried later (costs more) if a node has already been killed at that call in another way.
 OTHER_METHOD_TRIED_COST = 5
-# Each earlier crash at the same point with the same method adds this cost.
+# Each earlier crash of the same kind at the same system call adds this cost, so that untried crashes come first.
 REPEAT_COST = 12
-# Each violation that followed a crash at the point adds this cost.
+# Each violation that followed a crash at a system call adds this cost, so that a known bug is rarely repeated.
 VIOLATION_COST = 4 * REPEAT_COST
-# One bug usually also shows at the neighbouring points and in other phases, so a violation adds this cost to those.
+# One bug usually also shows at the adjacent system calls, and at the same call in other states of the node.
+# A violation therefore adds this cost to those crashes, so that they are tried later.
 RELATED_VIOLATION_COST = REPEAT_COST
-# Each attempt that has waited for the point in vain since it was last seen adds this cost.
+# A system call is tried later (costs this much more) for each time that it was awaited but did not occur.
+# The count restarts whenever the call is seen again.
 MISS_COST = 6
-# While a serving phase has a known point of at most this cost, that point is tried before looking for new points.
+# On a serving node, a known system call of at most this cost is tried before time is spent on discovering new calls.
 PROMISING_COST = 2
-# An attempt that explores a phase crashes only at the very cheapest calls, and lets all other points pass to discover
-# them. Maintenance is repeated after a crash, which reveals its points anyway, so it may crash at costlier calls.
+# To discover new system calls, some attempts let most calls pass, and crash the node only at the cheapest ones.
+# This table raises that cost limit for maintenance, which is repeated after a crash and so shows all calls anyway.
 EXPLORATION_COST_LIMITS = {NodePhase.MAINTENANCE: 1}
-# In a serving phase, one in this many attempts explores.
+# On a serving node, one in this many crash attempts lets most system calls pass, in order to discover rare ones.
 ATTEMPTS_PER_EXPLORATION = 4
-# A point is typical of a phase if at least this fraction of the attempts in that phase saw it.
+# A system call is typical of a phase, such as restarting, if at least this fraction of the attempts there saw it.
 TYPICAL_POINT_FRACTION = 1 / 4
 
-# Phases are selected by weighted round robin: the higher its weight, the less often a phase is selected. Code that runs
-# rarely has the most bugs. Most crashes are followed by others during the restart, so that phase rarely needs to be
-# selected itself. Selecting the phase `quorum` yields only one crash, while selecting `catch-up` yields several.
+# The phase in which a node is crashed, such as restarting or catching up, is selected by weighted round robin.
+# A phase with a higher weight is selected less often. Code that runs rarely has the most bugs, so it gets low weights.
+# `restart` rarely needs to be selected, because most faults crash the node again while it restarts.
+# `quorum` is selected more often than `catch-up`, because it yields one crash per fault instead of several.
 PHASE_WEIGHTS = {NodePhase.CATCH_UP: 0.7, NodePhase.QUORUM: 0.45, NodePhase.FOLLOWER: 3.0, NodePhase.RESTART: 3.0}
 DEFAULT_PHASE_WEIGHT = 1.5
-# Reaching these phases takes long, so kills and power cuts get them first, before stalls, errors and plain writes.
+# Bringing a node into these states takes long, so they are mostly used for kills and power cuts.
+# Stalls, I/O errors and crashes at plain writes select them less often, by the following factor.
 SLOW_PHASES = frozenset({NodePhase.CATCH_UP, NodePhase.QUORUM})
 SLOW_PHASE_WEIGHT_FACTOR = 8
-# The weight of a phase rises by this factor once all its points have been tried.
+# A phase, such as restarting, is selected this many times less often once all its system calls have been tried.
 EXHAUSTED_PHASE_WEIGHT_FACTOR = 2
-# The weight of a phase rises by this factor if any crash in it would probably repeat a known violation.
+# A phase is selected this many times less often if every crash in it would probably repeat a known violation.
 FAILING_PHASE_WEIGHT_FACTOR = 8
-# An attempt in which the node did not crash counts as this many selections of its phase.
+# In the round robin over phases, an attempt that failed to crash the node counts as this many turns.
 SELECTIONS_PER_ATTEMPT_WITHOUT_CRASH = 3
 
 
 def call_kind_of_point(point: str) -> str:
-    """Returns the kind of call of a crash point, for example "sync" for `sync wal/*.wal`."""
+    """Returns the system call of a crash point, for example "sync" for `sync wal/*.wal`."""
     return point.partition(" ")[0]
 
 
 def fault_kind_of_method(method: str) -> str:
-    """Returns the kind of fault of a crash method, for example "power" for `power cut before`."""
+    """Returns the first word of a crash method, which names the fault: for example "power" for `power cut before`."""
     return method.partition(" ")[0]
 
 
 class CrashAttempt(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Records one attempt to crash a node in a phase."""
+    """Records one attempt to crash a node at a file system call, in a phase such as restarting or leading."""
 
     phase: NodePhase
     method: str
-    fired_at: str | None  # `fired_at` is the point at which the node crashed, or None if it did not crash.
-    seen: tuple[str, ...]  # `seen` lists the crash points that the node passed, in order.
-    missed: tuple[str, ...] = ()  # `missed` lists the known points that the attempt waited for in vain.
-    late: bool = False  # An attempt is late if no wanted point came in time, so the node crashed at another point.
-    follow_up: bool = False  # A follow-up attempt happens during the recovery from another crash.
-    failed: bool = False  # `failed` marks a crash that was part of the last fault before a violation.
+    # `fired_at` is the system call at which the node crashed, such as `sync wal/*.wal`, or None if it did not crash.
+    fired_at: str | None
+    # `seen` lists the distinct file system calls that the node made, in order.
+    seen: tuple[str, ...]
+    # `missed` lists the file system calls that the attempt waited for, but that the node did not make.
+    missed: tuple[str, ...] = ()
+    # `late` is True if none of the chosen calls came in time, so that the node was crashed at a later call.
+    late: bool = False
+    # `follow_up` is True if the attempt was made while the node was recovering from another crash.
+    follow_up: bool = False
+    # `failed` is True if this crash was part of the last fault before a violation.
+    failed: bool = False
 
 
 class PointRecord(msgspec.Struct, omit_defaults=True):
-    """Holds the history of one crash point in one phase."""
+    """Counts how often one file system call was seen, missed and crashed at, in one phase such as restarting."""
 
-    tries: dict[str, int] = {}  # `tries` maps each method to the number of crashes with that method.
-    # `miss_count` counts the attempts that have waited for the point in vain since it was last seen.
+    # `tries` maps each way to crash the node, such as "kill before", to the number of such crashes at this call.
+    tries: dict[str, int] = {}
+    # `miss_count` counts the attempts that have waited in vain for this call since it was last seen.
     miss_count: int = msgspec.field(default=0, name="misses")
     seen_count: int = msgspec.field(default=0, name="passes")
     previous_point: str | None = msgspec.field(default=None, name="follows")
-    # A violation counts if it followed a crash at the point, and the store's code has not changed since.
+    # `violation_count` counts the violations that followed a crash at this call, since the store last changed.
     violation_count: int = msgspec.field(default=0, name="failures")
 
 
 class PhaseRecord(msgspec.Struct):
-    """Holds the history of all crash points in one phase."""
+    """Holds the crash statistics of all file system calls that nodes make in one phase, such as restarting."""
 
     attempt_count: int = msgspec.field(default=0, name="visits")
-    # An attempt is an exploration if the node reached no wanted point, and so revealed all points of the phase.
+    # `exploration_count` counts the attempts in which a node went through the whole phase and so showed all its calls.
     exploration_count: int = msgspec.field(default=0, name="empty_visits")
-    # Selections of the phase are counted for each kind of fault. Faults at plain writes are a separate kind.
+    # `selection_counts` says how often each kind of fault, such as "kill" or "power", has selected this phase.
+    # Crashes at plain writes are counted separately, under "write".
     selection_counts: dict[str, int] = msgspec.field(default_factory=dict, name="turns")
     points: dict[str, PointRecord] = {}
 
@@ -151,7 +166,7 @@ class PhaseRecord(msgspec.Struct):
 
     @property
     def scratch_file_points(self) -> set[str]:
-        """Returns the create and unlink points of all files that are removed right after their creation."""
+        """Returns the `create` and `unlink` calls of all files that are removed right after their creation."""
         scratch_points = set()
         for point, record in self.points.items():
             create_point = point.replace("unlink", "create", 1)
@@ -160,14 +175,14 @@ class PhaseRecord(msgspec.Struct):
         return scratch_points
 
     def neighbouring_points(self, point: str) -> set[str]:
-        """Returns the points directly before and after the given one."""
+        """Returns the file system calls that a node makes directly before and after the given call."""
         previous_point = self.points[point].previous_point
         return {
             other for other, record in self.points.items() if other == previous_point or record.previous_point == point
         }
 
     def count_selection(self, attempt: CrashAttempt) -> None:
-        """Charges an attempt to this phase in the weighted round robin of the attempt's kind of fault."""
+        """Counts that a fault has selected this phase, so that the next such fault is more likely to select another."""
         fault_kind = fault_kind_of_method(attempt.method)
         if any(call_kind_of_point(point) == WRITE_CALL for point in attempt.seen):
             fault_kind = WRITE_CALL
@@ -176,7 +191,7 @@ class PhaseRecord(msgspec.Struct):
 
 
 class CoverageRecord(msgspec.Struct):
-    """Holds the crash point coverage of one store, in the form in which it is saved between runs."""
+    """Records at which file system calls a store has been crashed so far. This record is saved between runs."""
 
     version: int = 1
     phases: dict[NodePhase, PhaseRecord] = {}
@@ -202,13 +217,13 @@ class CoverageRecord(msgspec.Struct):
                 record.violation_count += 1
 
     def forget_failures(self) -> None:
-        """Resets the violation counts of all points, because the store has changed and its bugs may be fixed."""
+        """Forgets which crashes have led to violations, because the store has changed and its bugs may be fixed."""
         for phase in self.phases.values():
             for record in phase.points.values():
                 record.violation_count = 0
 
     def violation_costs(self, phase: NodePhase) -> Counter[str]:
-        """Returns an extra cost for each point at which a crash in this phase would probably repeat a violation."""
+        """Returns a penalty for each file system call at which a crash would probably repeat a known violation."""
         costs: Counter[str] = Counter()
         for failed_phase, phase_record in self.phases.items():
             for point, record in phase_record.points.items():
@@ -224,22 +239,26 @@ class CoverageRecord(msgspec.Struct):
 
 
 class CrashChoice(msgspec.Struct, frozen=True):
-    """Says where to crash next: at the first point in the phase for which `method_at` returns a method."""
+    """Says at which file system calls a node is to be crashed next, and how. The first such call triggers the crash."""
 
     phase: NodePhase
-    methods: dict[str, str]  # Each key is a known point, or a kind of call that stands for the unknown points.
-    avoid: frozenset[str] = frozenset()  # `avoid` holds the known points that were not chosen.
-    wanted: tuple[str, ...] = ()  # `wanted` holds the chosen points that the node is expected to reach.
+    # `methods` maps a call, such as `sync wal/*.wal`, to the way to crash the node there, such as "kill before".
+    # A key without a path, such as "sync", applies to all such calls that have not been seen before.
+    methods: dict[str, str]
+    # `avoid` holds the known file system calls at which the node must not be crashed this time.
+    avoid: frozenset[str] = frozenset()
+    # `wanted` holds the chosen file system calls that the node is expected to make.
+    wanted: tuple[str, ...] = ()
 
     def method_at(self, point: str) -> str | None:
-        """Returns the crash method for a point, or None if the node should pass the point."""
+        """Returns how to crash the node at this call, for example "kill before", or None if the call is to proceed."""
         if point in self.avoid:
             return None
         return self.methods.get(point) or self.methods.get(call_kind_of_point(point))
 
 
 def choose_any_point(phase: NodePhase, methods: Sequence[str]) -> CrashChoice:
-    """Returns the choice that crashes a node at its next call, with the method that suits the call best."""
+    """Returns a choice that crashes a node at its very next file system call, in the way that suits that call best."""
     return CrashChoice(phase, {call: _find_cheapest_method(call, None, methods).method for call in CALL_KINDS})
 
 
@@ -249,17 +268,17 @@ class PricedMethod(NamedTuple):
 
 
 class CrashCoverage:
-    """Chooses crash points during one run, and records the run's attempts. Methods may be called from any thread."""
+    """Chooses the file system calls at which one run crashes nodes, and records the attempts. Is thread-safe."""
 
     def __init__(self) -> None:
         self.attempts: list[CrashAttempt] = []
         self._record = CoverageRecord()
-        # Earlier runs may have configured the store differently, so this run may be unable to reach some known points.
+        # A run may never make some system calls that earlier runs saw, because those may have had other settings.
         self._unreachable_points: dict[NodePhase, set[str]] = defaultdict(set)
         self._lock = threading.Lock()
 
     def resume_from(self, earlier_runs: CoverageRecord) -> None:
-        """Continues with the coverage that earlier runs of the same store have reached."""
+        """Loads the crashes that earlier runs against the same store have tried, so that this run tries other ones."""
         self._record = earlier_runs
 
     def add_attempt(self, attempt: CrashAttempt) -> None:
@@ -278,9 +297,10 @@ class CrashCoverage:
     def choose_next_crash(
         self, phases: Sequence[NodePhase], methods: Sequence[str], *, writes: bool = False
     ) -> CrashChoice:
-        """Selects a phase by weighted round robin, and returns its cheapest points. On a tie, the first phase wins.
+        """Chooses in which phase, such as restarting, and at which file system calls a node is crashed next.
 
-        With `writes`, only plain writes are considered; otherwise only the other calls are.
+        The phase is selected by weighted round robin, and the first phase wins a tie. Within the phase, the calls with
+        the lowest cost are chosen. With `writes`, only plain writes are considered; otherwise only the other calls are.
         """
         call_kinds = [call for call in CALL_KINDS if (call == WRITE_CALL) == writes]
         fault_kind = WRITE_CALL if writes else fault_kind_of_method(methods[0])
@@ -298,7 +318,7 @@ class CrashCoverage:
             extra_costs[point] += INHERITED_POINT_COST
         for point in self._phase_record(phase).scratch_file_points.intersection(candidates):
             extra_costs[point] += SCRATCH_FILE_COST
-        # A bare kind of call, such as "sync", stands for all points of that kind that are not known yet.
+        # A name without a path, such as "sync", stands for all such calls that have not been seen yet.
         cheapest = {
             point: _find_cheapest_method(point, known_points.get(point), methods, extra_costs[point])
             for point in (*candidates, *call_kinds)
@@ -317,10 +337,12 @@ class CrashCoverage:
         return CrashChoice(phase, chosen_methods, frozenset(candidates) - chosen_methods.keys(), wanted_points)
 
     def _weighted_selection_count(self, phase: NodePhase, fault_kind: str) -> float:
-        """Returns a phase's position in the weighted round robin of one kind of fault. The lowest value goes next.
+        """Returns how often a kind of fault has crashed nodes in this phase, multiplied by the weight of the phase.
 
-        A phase is still selected sometimes after all its points were tried, because a crash at a busy point, such as
-        the sync of the log, meets different operations each time.
+        The phase with the lowest value is selected next.
+
+        A phase is still selected sometimes after all its calls were tried. A crash at a frequent call, such as the sync
+        of the log, interrupts different operations each time.
         """
         record = self._phase_record(phase)
         weight = PHASE_WEIGHTS.get(phase, DEFAULT_PHASE_WEIGHT)
@@ -334,12 +356,13 @@ class CrashCoverage:
         return (record.selection_counts.get(fault_kind, 0) + 0.5) * weight
 
     def _should_explore_phase(self, phase: NodePhase, cheapest_known_cost: int) -> bool:
-        """Returns whether to wait for a point that is not known yet.
+        """Returns whether the next attempt should let the known file system calls pass, in order to discover new ones.
 
-        A crash hides the points that would have come after it, so a phase is unknown until a node has passed all of it.
+        A crash hides the calls that would have come after it. So the calls of a phase, such as restarting, are unknown
+        until a node has gone through the whole phase without a crash.
 
-        A serving node syncs its log all the time. Unless a trap lets all known points pass, it fires there long before
-        a rare call comes, such as one of a compaction. So a share of the attempts keeps looking for such calls.
+        A serving node syncs its log all the time. It would always be crashed at that sync, long before a rare call
+        comes, such as one of a compaction. So a share of the attempts keeps looking for rare calls.
         """
         record = self._phase_record(phase)
         if not record.exploration_count:
@@ -351,17 +374,19 @@ class CrashCoverage:
         return self._record.phases.get(phase) or PhaseRecord()
 
     def _find_inherited_points(self, phase: NodePhase) -> set[str]:
-        """Returns the points that a node passes in this phase although they are typical of a simpler one.
+        """Returns the file system calls of this phase that a node also makes in a phase that is easier to reach.
 
-        A node restarts before it catches up, it goes on to serve after a start, and it serves during maintenance. A
-        point that directly follows a point specific to this phase is part of the same work, so it is not inherited.
+        For example, a node restarts before it catches up, so the calls of a restart also appear in the catch-up phase.
+        Likewise, a node serves after a start and during maintenance.
+
+        A call that directly follows a call specific to this phase belongs to the same work, so it is not returned.
         """
         if phase in SERVING_PHASES or phase == NodePhase.FIRST_START:
             return set()
         typical_points = {point for serving in SERVING_PHASES for point in self._phase_record(serving).typical_points}
         if phase == NodePhase.CATCH_UP:
-            # A node that catches up stores the missed updates with the same calls that it makes while it serves, so
-            # those calls are part of the catch-up itself.
+            # A node that catches up stores the missed updates with the same calls that it makes while it serves.
+            # Those calls are therefore part of the catch-up itself.
             typical_points = self._phase_record(NodePhase.RESTART).typical_points - typical_points
         known_points = self._phase_record(phase).points
         specific_points = known_points.keys() - typical_points
@@ -375,7 +400,10 @@ class CrashCoverage:
 def _find_cheapest_method(
     point: str, record: PointRecord | None, methods: Sequence[str], extra_cost: int = 0
 ) -> PricedMethod:
-    """Returns the cheapest of the methods for a crash point, given the point's history."""
+    """Returns the most promising way to crash a node at a system call, such as "kill before", and its cost.
+
+    Methods that were already tried at this call cost more.
+    """
     tries = record.tries if record else {}
 
     def price_method(method: str) -> PricedMethod:
@@ -388,17 +416,23 @@ def _find_cheapest_method(
 
 
 class PointSummary(msgspec.Struct, frozen=True):
-    """Summarizes one crash point in one phase, for results and reports."""
+    """Says how often nodes were crashed at one file system call in one phase, for results and reports."""
 
     phase: NodePhase
     point: str
-    tries: int  # `tries` counts the crashes at the point in the current run.
-    total_tries: int  # `total_tries` counts the crashes at the point in all runs of the store so far.
-    methods: dict[str, int] = {}  # `methods` splits `total_tries` by method, such as "kill before".
+    # `tries` counts the crashes at this call in the current run.
+    tries: int
+    # `total_tries` counts the crashes at this call in all runs against the store so far.
+    total_tries: int
+    # `methods` breaks `total_tries` down by the way in which the node was crashed, such as "kill before".
+    methods: dict[str, int] = {}
 
 
 def summarize_crash_points(record: CoverageRecord, attempts: Iterable[CrashAttempt]) -> list[PointSummary]:
-    """Lists all known crash points. `attempts` are those of the current run, and `record` must include them."""
+    """Lists all known file system calls of the store, each with the number of crashes at that call.
+
+    `attempts` are those of the current run, and `record` must already include them.
+    """
     tries_in_run = Counter((attempt.phase, attempt.fired_at) for attempt in attempts)
     return [
         PointSummary(phase, point, tries_in_run[phase, point], sum(history.tries.values()), dict(history.tries))

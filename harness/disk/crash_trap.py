@@ -1,4 +1,7 @@
-"""Stops a node at a crash point. This code runs in the disk daemon, which receives the node's system calls."""
+"""Stops a node at a chosen file system call, such as the sync of its log, so that it can be crashed exactly there.
+
+This code runs in the disk daemon, which receives the node's intercepted system calls.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,10 @@ CALL_KINDS_THAT_NEED_SPACE = ("create", "allocate", "write")
 
 
 class CrashTrap:
-    """Watches the calls of one node from `arm` until `disarm`, also across restarts, and fires at most once."""
+    """Works like a breakpoint on a node's file system calls: blocks or fails the first call that matches.
+
+    The trap watches the node from `arm` until `disarm`, also across restarts, and fires at most once.
+    """
 
     def __init__(self, data_folder: Path, pass_call: Callable[[SeccompListener, SystemCall], None]) -> None:
         """Creates a trap that is not armed. `pass_call` handles each call that the trap neither blocks nor fails."""
@@ -27,7 +33,7 @@ class CrashTrap:
         self._seen_points: dict[str, None] = {}  # This dict serves as an ordered set.
         self._calls_since_new_point = 0
         self._fired_at: str | None = None
-        # Each start of the node has its own listener, so this one identifies the process in which the trap fired.
+        # Each start of the node has its own seccomp listener, so the listener identifies the process that was stopped.
         self._fired_listener: SeccompListener | None = None
         self._stopping_thread_id: int | None = None
         self._blocked_calls: list[tuple[SeccompListener, SystemCall]] = []
@@ -46,12 +52,12 @@ class CrashTrap:
         return TrapState(self._fired_at, tuple(self._seen_points), self._calls_since_new_point, has_stopped)
 
     def prevent_firing(self) -> str | None:
-        """Keeps the trap from firing from now on, and returns the point at which it has fired, if any."""
+        """Keeps the trap from stopping any further call, and returns the call at which it stopped the node, if any."""
         self._can_fire = False
         return self._fired_at
 
     def release_blocked_calls(self) -> None:
-        """Lets the blocked calls continue. The trap cannot fire afterwards, but it still records crash points."""
+        """Lets the blocked system calls continue. Later calls are still recorded, but are no longer blocked."""
         self.prevent_firing()
         self._fired_listener = None
         blocked_calls, self._blocked_calls = self._blocked_calls, []
@@ -59,7 +65,7 @@ class CrashTrap:
             self._pass_call(listener, call)
 
     def fail_blocked_call(self) -> None:
-        """Fails the call at which the trap has fired, and lets the later blocked calls continue."""
+        """Returns an error from the call at which the node was stopped, and lets later blocked calls continue."""
         if self._blocked_calls and self._fired_at is not None:
             listener, call = self._blocked_calls.pop(0)
             self._fire_at_call(TrapMode.FAIL, self._fired_at, listener, call)
@@ -78,7 +84,7 @@ class CrashTrap:
         self._blocked_calls = [(owner, call) for owner, call in self._blocked_calls if owner is not listener]
 
     def handle_syscall(self, listener: SeccompListener, call: SystemCall) -> None:
-        """Records the crash point of a call, and then passes the call on, blocks it or fails it."""
+        """Records an intercepted file system call, and then lets it continue, blocks it or fails it."""
         spec = self._spec
         point = self._namer.crash_point_of_call(listener, call) if spec else None
         if spec is None or point is None or (point in self._ignored_points and not self._blocked_calls):
@@ -95,7 +101,7 @@ class CrashTrap:
             self._fired_listener = listener
             self._fire_at_call(mode, point, listener, call)
         elif self._fired_listener is listener and self._blocked_calls:
-            # If other threads could go on changing files, the crash would no longer be at the chosen point.
+            # Later calls are blocked too, because other threads could otherwise change files after the chosen call.
             self._blocked_calls.append((listener, call))
         else:
             self._pass_call(listener, call)

@@ -62,7 +62,10 @@ class NodeDisk:
         self._trap = CrashTrap(data_folder, self._handle_untrapped_call)
 
     def attach_launcher(self, launcher_socket: socket.socket, pending_trap: dict[str, Any] | None) -> None:
-        """Waits for the launcher of a node that is about to start. `pending_trap` was armed before the daemon ran."""
+        """Waits for the seccomp listener of a node that is about to start, which the node's launcher process sends.
+
+        `pending_trap` is a breakpoint on the node's file system calls that was requested before this daemon started.
+        """
         if pending_trap is not None:
             self.arm_trap(pending_trap)
         self._loop.set_reader(launcher_socket.fileno(), partial(self._receive_listener, launcher_socket))
@@ -102,7 +105,7 @@ class NodeDisk:
         listener.close()
 
     def _handle_untrapped_call(self, listener: SeccompListener, call: SystemCall) -> None:
-        """Responds to a call that the crash trap lets pass. Active faults may delay or fail a sync."""
+        """Responds to a system call at which no crash is planned. Active faults may delay or fail a sync."""
         if self._try_fsync_fast_path(call):
             listener.continue_call(call)
             return
@@ -124,7 +127,10 @@ class NodeDisk:
             self._record_and_continue_sync(sync)
 
     def _try_fsync_fast_path(self, call: SystemCall) -> bool:
-        """Records a plain fsync of a busy file, the most common call, cheaply. Returns False for all other calls."""
+        """Cheaply handles an fsync of a file that is synced very often. Returns False for any other call.
+
+        Such an fsync is the most common intercepted call.
+        """
         if call.name not in FSYNC_SYSCALLS or self._sync_faults:
             return False
         try:
@@ -172,7 +178,8 @@ class NodeDisk:
         continued_at = time.monotonic()
         sync.listener.continue_call(sync.call)
         for effect in effects_on_new_files:
-            # If the file never appears, the node has probably renamed it already, so any new file could be that file.
+            # If the file never appears, the node has probably renamed it already.
+            # Every new file is then treated as if it had been opened with O_DSYNC.
             if not self._record_effect_after_creation(effect):
                 self._durable_state.assume_sync_writes_for_new_files(continued_at)
 
@@ -186,7 +193,7 @@ class NodeDisk:
         return True
 
     def _try_record_effect(self, effect: SyncEffect) -> bool:
-        """Updates the durable state. Returns False if the effect is a synchronous write to a file that is missing."""
+        """Records the data that a call makes durable. Returns False for a synchronous write to a missing file."""
         try:
             if effect.path is None:
                 self._durable_state.record_sync_of_all_files()

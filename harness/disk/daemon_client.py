@@ -32,21 +32,24 @@ DATA_COPY_TIMEOUT_SECONDS = 60.0
 
 
 class DiskDaemonClient:
-    """Implements `Disks`. Each node has its own daemon, so no node waits while the data of another one is copied."""
+    """Controls the nodes' disks through one daemon per node, which intercepts the node's file system calls.
+
+    This class implements `Disks`. With separate daemons, no node waits while the data of another node is copied.
+    """
 
     def __init__(self, error_log: IO[bytes], on_error: Callable[[BaseException], None]) -> None:
         """Starts no daemon yet. `on_error` is called if a daemon exits before `close`."""
-        # Daemons start later, when the caller may have closed its file, so this object keeps a duplicate until `close`.
+        # The file descriptor is duplicated, because daemons start later, when the caller may have closed its file.
         self._error_log = open(error_log.name, "ab", opener=lambda *_: os.dup(error_log.fileno()))  # noqa: SIM115
         self._on_error = on_error
         self._daemons: dict[str, DaemonProcess] = {}
         self._servers_by_launcher_folder: dict[Path, socket.socket] = {}
         self._nodes_with_intercepted_writes: set[str] = set()
-        # A node has no daemon before its first start, so a trap that is armed earlier waits here.
+        # A node has no daemon before its first start, so a crash that is requested earlier is kept here until then.
         self._pending_traps: dict[str, TrapSpec] = {}
 
     def _attach_launcher(self, node: str, data_folder: Path, launcher_socket: socket.socket) -> None:
-        """Sends the seccomp filter to a node's launcher, and passes the socket on to the node's daemon."""
+        """Sends the seccomp filter to the process that launches a node, and hands the socket to the disk daemon."""
         if node not in self._daemons:
             name = f"the disk daemon of {node}"
             self._daemons[node] = DaemonProcess(name, DISK_DAEMON_MODULE, self._error_log, self._on_error)
@@ -70,7 +73,10 @@ class DiskDaemonClient:
 
     @contextmanager
     def open_launcher_socket(self, node: str, data_folder: Path) -> Iterator[socket.socket]:
-        """Yields the standard input for a node that starts now with a command from `wrap_in_seccomp_launcher`."""
+        """Yields a socket through which a starting node receives its seccomp filter.
+
+        The socket must be the standard input of a command from `wrap_in_seccomp_launcher`.
+        """
         daemon_end, launcher_end = socket.socketpair()
         with daemon_end, launcher_end:
             self._attach_launcher(node, data_folder, daemon_end)

@@ -22,19 +22,19 @@ from splitbrain.harness.disk.sparse_files import (
     open_or_create_file,
 )
 
-# The copies of one file may take at most this fraction of the time.
+# Copying a file after its syncs may take at most this fraction of the wall-clock time.
 MAX_COPY_TIME_FRACTION = 0.01
 # Even a small file is copied at most once in this interval, on average.
 MIN_COPY_INTERVAL_SECONDS = 0.25
-# A file may save up its allowance of copies for this long, so a file that is rarely synced is copied at every sync.
+# The rate limit on copies allows a burst of this many seconds, so a rarely synced file is copied at every sync.
 COPY_BURST_SECONDS = 2.0
-# After a deferred sync, the next copy waits for a pause of this length, because an earlier copy would be stale at once.
+# Once a copy was skipped, the next copy waits until the syncs pause for this long, or it would be stale at once.
 MIN_SYNC_PAUSE_SECONDS = 0.1
 CHANGE_SURVIVAL_PROBABILITY = 0.5
 
 
 class DurableFile:
-    """Tracks the durable content of one file. The copy does not exist before the file's first sync."""
+    """Keeps a copy of one file as of its last sync. The copy does not exist before the file's first sync."""
 
     def __init__(self, path: str | Path, copies_folder: Path) -> None:
         """Opens the file. Raises `OSError`."""
@@ -49,14 +49,17 @@ class DurableFile:
         self._next_copy_time = -math.inf
 
     def record_sync(self, *, copy_now: bool) -> None:
-        """Copies the file, or defers the sync if the file is busy and `copy_now` is false. Raises `OSError`."""
+        """Records a sync by copying the file. Raises `OSError`.
+
+        If the file is synced very often, the copy is postponed unless `copy_now` is true.
+        """
         # The flag is set first, so that a copy that fails is repeated before the next power cut.
         self.has_deferred_sync = True
         if copy_now or not self.try_defer_sync():
             self.update_copy()
 
     def try_defer_sync(self) -> bool:
-        """Records a sync without copying the file. Returns False, and does nothing, if a copy is due."""
+        """Records a sync, but postpones the copy of the file. Returns False, and does nothing, if a copy is due now."""
         now = time.monotonic()
         if now >= self._next_copy_time:
             return False
@@ -75,7 +78,7 @@ class DurableFile:
         self._next_copy_time = allowance_start_time + interval_seconds
 
     def apply_power_cut_to_copy(self, rng: Random | None) -> int:
-        """Adds the unsynced changes that survive to the copy, and returns the number of lost blocks.
+        """Turns the copy into the file as it would be after a power cut, and returns the number of lost blocks.
 
         Without `rng`, only synchronous writes survive.
         """
@@ -110,7 +113,10 @@ class DurableFile:
         return lost_blocks
 
     def _copy_surviving_appends(self, copy_fd: int, synced_size: int, current_size: int, rng: Random | None) -> int:
-        """Lets a prefix of the appended data survive that includes all synchronous writes. Returns the lost blocks."""
+        """Keeps a random prefix of the unsynced appended data, and returns the number of lost blocks.
+
+        The prefix always includes all synchronous writes.
+        """
         random_size = rng.randint(synced_size, current_size) if rng else synced_size
         sync_written_size = (max(self.sync_written_blocks, default=-1) + 1) * BLOCK_BYTES
         surviving_size = max(random_size, min(current_size, sync_written_size))

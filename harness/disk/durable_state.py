@@ -42,7 +42,7 @@ class PowerCutLosses(msgspec.Struct, frozen=True):
     lost_block_count: int = msgspec.field(name="blocks")
     # `sync_count` counts the syncs of files since the tracking started.
     sync_count: int = msgspec.field(name="synced")
-    # A name counts as reverted if the power cut has undone its creation, rename or removal.
+    # `reverted_name_count` counts the paths whose creation, rename or removal the power cut has undone.
     reverted_name_count: int = msgspec.field(name="names")
     # Only the first `MAX_LOST_PATHS` damaged files are listed. Files that still exist come first.
     damaged_paths: list[str] = msgspec.field(name="paths")
@@ -52,17 +52,17 @@ class DurableState:
     """Tracks the durable names and contents of all files in one data folder."""
 
     def __init__(self, data_folder: Path) -> None:
-        """Creates an empty folder for the copies. Nothing is copied before `start_tracking`."""
+        """Creates an empty folder for the copies of synced files. Nothing is copied before `start_tracking`."""
         self._data_folder = data_folder
         # The copies must be on the same file system as the data, so that a power cut can rename them into place.
         self._copies_folder = data_folder.with_name("synced")
-        # The journaled names are the paths that a journaling file system such as ext4 would have made durable.
+        # `_journaled_names` holds the paths that a journaling file system such as ext4 would have made durable.
         self._journaled_names: dict[Path, os.stat_result] = {}
         self._symlink_targets: dict[Path, Path] = {}
-        # A time of 0 means that the directory may have changed since it was listed.
+        # A modification time of 0 means that the directory may have changed since it was listed.
         self._directory_mtimes_ns: dict[str, int] = {}
         self._strict_names = DurableNames(data_folder)
-        # The tracked files include removed files that a power cut with strict names would bring back.
+        # `_files` includes removed files, which a power cut can bring back if their directory was not synced.
         self._files: dict[Inode, DurableFile] = {}
         # A store may sync a file while it is outside the data folder, and move the file into the folder later.
         self._synced_unnamed_inodes: set[Inode] = set()
@@ -83,7 +83,7 @@ class DurableState:
             file.record_sync(copy_now=True)
 
     def prepare_power_cut(self) -> None:
-        """Completes all deferred syncs, and defers no more syncs from now on."""
+        """Brings the copies of all synced files up to date, and from now on copies a file at every sync."""
         if not self.is_tracking:
             self.start_tracking()
         self._is_power_cut_expected = True
@@ -93,11 +93,11 @@ class DurableState:
                 file.update_copy()
 
     def cancel_power_cut(self) -> None:
-        """Allows syncs to be deferred again."""
+        """Undoes `prepare_power_cut`, so that files which are synced very often are again copied only now and then."""
         self._is_power_cut_expected = False
 
     def try_defer_sync(self, inode: Inode) -> bool:
-        """Records the sync of a busy file without any system call. Returns False if `record_sync` is needed instead."""
+        """Records an fsync cheaply, without copying the file. Returns False if the caller must use `record_sync`."""
         file = self._files.get(inode)
         if file is None or self._is_power_cut_expected or not file.try_defer_sync():
             return False
@@ -106,12 +106,18 @@ class DurableState:
         return True
 
     def record_deferred_names(self) -> None:
-        """Lists the names that a deferred sync has made durable. A name that changes before this call counts, too."""
+        """Records the current file names as durable, if an earlier fsync skipped that step to save time.
+
+        A name that has changed between that fsync and this call therefore counts as durable too.
+        """
         if self._has_deferred_names:
             self._update_journaled_names()
 
     def record_sync(self, path: str | Path) -> None:
-        """Records an fsync of a file or a directory. Its content becomes durable, and so do all journaled names."""
+        """Records an fsync of a file or a directory, which makes its content durable.
+
+        As on ext4, all creations, renames and removals so far become durable too.
+        """
         if not self.is_tracking:
             return
         self._update_journaled_names()
@@ -155,7 +161,7 @@ class DurableState:
     def assume_sync_writes_for_new_files(self, since_time: float) -> None:
         """Treats all files that have appeared since a `time.monotonic` value as opened with O_DSYNC.
 
-        One of them really was, but it was renamed before the daemon could identify it.
+        This is the fallback for a file that was opened with O_DSYNC, but renamed before the daemon could identify it.
         """
         self._update_journaled_names()
         for file in self._files.values():
@@ -220,8 +226,8 @@ class DurableState:
         while True:
             listed_at_ns = time.time_ns()
             names = dict(_walk_folder(self._data_folder))
-            # A listing can miss a file that is renamed at that moment. So a known file counts as removed only once two
-            # listings in a row have the same names.
+            # A directory listing can miss a file that is being renamed at that moment.
+            # A known file therefore counts as removed only once two listings in a row have the same names.
             listed_inodes = {inode_of_status(status) for status in names.values()}
             if expected_inodes <= listed_inodes or names.keys() == previous_names.keys():
                 return listed_at_ns, names
@@ -269,7 +275,11 @@ class DurableState:
         )
 
     def _choose_journaled_names(self, rng: Random | None) -> FileTree:
-        """Returns either the names as of the last sync or the current names, because a journal keeps their order."""
+        """Returns the directory tree that survives a power cut on a journaling file system such as ext4.
+
+        The result is either the whole tree as of the last sync or the whole current tree, because a journal keeps
+        creations, renames and removals in order.
+        """
         # A synchronous write may have committed the journal, and with it all current names.
         has_sync_writes = any(
             file.are_all_writes_synchronous or file.sync_written_blocks for file in self._files.values()
@@ -279,7 +289,10 @@ class DurableState:
         return self._journaled_tree()
 
     def _choose_strict_names(self, rng: Random | None) -> FileTree:
-        """Returns for each directory either the names as of its last sync or the current names."""
+        """Returns the directory tree that survives a power cut under strict POSIX rules.
+
+        Each directory independently keeps either its entries as of its last fsync or its current entries.
+        """
         self._update_journaled_names()
         current_tree = self._journaled_tree()
         for entry in current_tree.values():
@@ -288,7 +301,10 @@ class DurableState:
         return self._strict_names.durable_tree()
 
     def _rebuild_data_folder(self, tree: FileTree) -> None:
-        """Replaces the content of the data folder with the copies. The folder stays, as a container may mount it."""
+        """Replaces the content of the data folder with the saved copies of the synced files.
+
+        The folder itself is not replaced, because a container may have mounted it.
+        """
         for child in list(os.scandir(self._data_folder)):
             if child.is_dir(follow_symlinks=False):
                 shutil.rmtree(child.path)

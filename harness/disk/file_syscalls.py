@@ -1,4 +1,4 @@
-"""Derives a crash point from an intercepted system call: the kind of call, and a pattern of the file that it changes.
+"""Gives each intercepted file system call a stable name, called a crash point, at which a node can be crashed.
 
 A crash point reads like `create snap/*.snap`. Counters and random parts of names are replaced by `*`, so that a store
 has only a few dozen points, and the same ones in every run and on every node.
@@ -53,7 +53,7 @@ SYSCALL_SIGNATURES = {
 
 
 class CrashPointNamer:
-    """Derives the crash points of the calls that change the data folder of one node."""
+    """Gives a name such as `create snap/*.snap` to each system call that changes the data folder of one node."""
 
     def __init__(self, data_folder: Path) -> None:
         self._data_folder = data_folder
@@ -63,7 +63,7 @@ class CrashPointNamer:
         self._cached_points: dict[tuple[str, str], str] = {}
 
     def crash_point_of_call(self, listener: SeccompListener, call: SystemCall) -> str | None:
-        """Returns the crash point of a call, or None if the call changes nothing in the data folder."""
+        """Returns the call's name, such as `create snap/*.snap`, or None if it changes nothing in the data folder."""
         signature = SYSCALL_SIGNATURES.get(call.name)
         if signature is None:
             return None
@@ -85,7 +85,10 @@ class CrashPointNamer:
         return f"{kind} {generalize_path(str(relative_path))}"
 
     def _crash_point_of_fd_call(self, call: SystemCall, kind: str) -> str | None:
-        """Returns the crash point of a call on a file descriptor. Such calls are very frequent, so this is cached."""
+        """Returns the name, such as `sync wal/*.wal`, of a call on a file descriptor.
+
+        Such calls are very frequent, so the result is cached.
+        """
         target = os.readlink(proc_link_of_fd(call, call.arguments[0]))  # noqa: PTH115 - pathlib is slow.
         if not target.startswith("/"):  # The descriptor is a socket or a pipe.
             return None
@@ -99,7 +102,7 @@ class CrashPointNamer:
         return self._cached_points[kind, target]
 
     def _path_in_data_folder(self, call: SystemCall, path: PurePosixPath) -> PurePosixPath | None:
-        """Returns a path of the caller relative to the data folder, or None if it is not in that folder."""
+        """Converts a path as the node sees it to one relative to its data folder. Returns None if it lies outside."""
         if not path.is_absolute():  # The descriptor is a socket or a pipe.
             return None
         if self._data_folder_of_caller is not None and path.is_relative_to(self._data_folder_of_caller):

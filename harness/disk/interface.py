@@ -1,7 +1,7 @@
-"""The protocol through which faults control the disks of real nodes: slow or failing syncs, power cuts, crash traps.
+"""Defines how faults control the disks of real nodes: slow or failing syncs, power cuts, and crashes at exact calls.
 
 A crash point is a kind of file system call together with a path pattern, such as `sync wal/*.wal` (`file_syscalls.py`).
-A trap stops a node when the node reaches a chosen crash point.
+A trap works like a breakpoint: it fires, and stops the node, when the node reaches a chosen crash point.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ class SyncCounts(msgspec.Struct, frozen=True):
 
 
 class TrapMode(enum.StrEnum):
-    """Says what happens to the system call at which a trap fires."""
+    """Says what happens to the system call at which a node is to be crashed: it is blocked, completed or failed."""
 
     BEFORE = "before"  # The call is blocked, and so are all later calls on the node's files.
     AFTER = "after"  # The call is executed, and then the process stops.
@@ -40,17 +40,22 @@ class TrapMode(enum.StrEnum):
 
 
 class TrapSpec(msgspec.Struct, frozen=True):
-    """Says at which crash points a trap fires, and in which mode."""
+    """Describes a breakpoint (trap) on file system calls: at which calls it stops the node, and in which way."""
 
-    mode: TrapMode | None  # `mode` applies to all points that `modes` does not cover. None lets those points pass.
+    # `mode` is the default for all calls that `modes` does not list. If it is None, those calls proceed normally.
+    mode: TrapMode | None
     avoid: frozenset[str] = frozenset()
     only: str | None = None
-    pattern: str | None = None  # Users' tests select crash points with a glob; see `point_matches_pattern`.
-    modes: dict[str, TrapMode] = {}  # Each key is a crash point or a kind of call.
-    startup: frozenset[str] = frozenset()  # The trap ignores the `startup` points until `Disks.end_startup`.
+    # `pattern` restricts the trap to the calls that match a glob, such as `sync wal/*.wal`.
+    # Users' tests select calls in this way; see `point_matches_pattern`.
+    pattern: str | None = None
+    # Each key of `modes` is a call with a path, such as `sync wal/*.wal`, or a call on any path, such as "sync".
+    modes: dict[str, TrapMode] = {}
+    # The calls in `startup` are ignored while the node is starting, which is until `Disks.end_startup` is called.
+    startup: frozenset[str] = frozenset()
 
     def mode_at(self, point: str) -> TrapMode | None:
-        """Returns the mode in which the trap fires at a crash point, or None if the trap lets the point pass."""
+        """Returns how the node is stopped at this file system call, or None if the call is to proceed normally."""
         if self.pattern is not None and not point_matches_pattern(point, self.pattern):
             return None
         if point in self.avoid or self.only not in {None, point}:
@@ -59,7 +64,7 @@ class TrapSpec(msgspec.Struct, frozen=True):
 
 
 def point_matches_pattern(point: str, pattern: str) -> bool:
-    """Returns whether the kinds of call are equal, and the end of the point's path matches the pattern's glob.
+    """Returns whether a file system call matches a pattern: the same call, on a path whose end matches the glob.
 
     For example, the pattern `sync wal/*.wal` matches the point `sync member/wal/*-*.wal`.
     """
@@ -71,12 +76,15 @@ def point_matches_pattern(point: str, pattern: str) -> bool:
 
 
 class TrapState(msgspec.Struct, frozen=True):
-    """Reports what has happened at a node's trap since it was armed."""
+    """Reports which file system calls a node has made since a trap was set, and at which call it was stopped."""
 
     fired_at: str | None
-    seen: tuple[str, ...]  # `seen` lists the distinct crash points that the node has passed, in order.
-    repeats: int = 0  # `repeats` counts the calls since the node last reached a new crash point.
-    has_stopped: bool = False  # `has_stopped` becomes true once a trap in the mode AFTER has stopped the process.
+    # `seen` lists the distinct file system calls that the node has made, in order.
+    seen: tuple[str, ...]
+    # `repeats` counts the calls since the node last made a call that was not yet in `seen`.
+    repeats: int = 0
+    # `has_stopped` becomes True once the chosen call has completed and the process is stopped (`TrapMode.AFTER`).
+    has_stopped: bool = False
 
 
 class Disks(Protocol):
@@ -101,7 +109,10 @@ class Disks(Protocol):
         ...
 
     def prepare_power_cut(self, node: str) -> None:
-        """Copies each synced file at every sync until the power cut, even if that slows the node down."""
+        """Makes the tracking of synced data exact until the power cut, by copying a file at each of its syncs.
+
+        This slows the node down.
+        """
         ...
 
     def cancel_power_cut(self, node: str) -> None:
@@ -117,34 +128,37 @@ class Disks(Protocol):
         ...
 
     def intercept_writes(self, node: str, *, enabled: bool) -> None:
-        """Sets whether plain writes are crash points from the node's next start on. That slows down every write."""
+        """Sets whether the node can also be crashed at plain write calls, from its next start on. This slows writes."""
         ...
 
     def arm_trap(self, node: str, trap: TrapSpec) -> None:
-        """Starts to record the node's crash points, and stops the node at the first one that matches.
+        """Sets a breakpoint (trap): records the node's file system calls, and stops the node at the first that matches.
 
         A trap may be armed before the node's first start.
         """
         ...
 
     def end_startup(self, node: str) -> None:
-        """Makes the trap treat its `startup` points like all other points from now on."""
+        """Declares that the node has started, so that it may now also be stopped at the `TrapSpec.startup` calls."""
         ...
 
     def trap_state(self, node: str) -> TrapState: ...
 
     def close_trap(self, node: str) -> str | None:
-        """Keeps the trap from firing from now on, and returns the point at which it has fired, if any."""
+        """Keeps the trap from stopping any further call, and returns the call at which it stopped the node, if any."""
         ...
 
     def release_trap(self, node: str) -> None:
-        """Closes the trap, and lets the calls that it has blocked continue."""
+        """Lets the node's blocked system calls continue, and blocks no further calls."""
         ...
 
     def fail_trap(self, node: str) -> None:
-        """Fails the call that a trap in the mode BEFORE has blocked at its point, and releases the trap."""
+        """Makes the system call at which the node is blocked return an error, and lets its other calls continue.
+
+        The call must have been blocked in `TrapMode.BEFORE`. No further calls are blocked.
+        """
         ...
 
     def disarm_trap(self, node: str) -> None:
-        """Releases the trap, and stops recording crash points."""
+        """Lets the node's blocked system calls continue, and stops recording its calls."""
         ...

@@ -43,7 +43,8 @@ FIRST_NEGATIVE_OFFSET = 1 << 63
 class SyncEffect(msgspec.Struct, frozen=True):
     """Describes the data that a call makes durable: the current content of a file, or data that will be written."""
 
-    path: str | None = None  # This path leads to the file through /proc. None stands for all files.
+    # `path` leads to the file through /proc. It is None if the call syncs all files.
+    path: str | None = None
     is_sync_write: bool = False
     # A synchronous write covers this range of bytes. If the end is 0, all future writes to the file count as synced.
     start_offset: int = 0

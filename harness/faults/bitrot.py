@@ -44,7 +44,7 @@ from splitbrain.harness.util.units import MILLISECOND
 
 MIN_FILE_BYTES = 4096
 READ_CHUNK_BYTES = 1 << 16
-# This many bytes on each side of the flipped one are compared in order to detect that the store rewrote the file.
+# To detect that the store has rewritten the file, this many bytes on each side of the damaged byte are compared.
 CONTEXT_BYTES = 32
 # The bit flips at this fraction of the file's size, unless the fault's parameter `place` gives another fraction.
 DEFAULT_POSITION = 0.3
@@ -84,12 +84,15 @@ class BitFlip(msgspec.Struct):
 
     path: Path
     offset: int
-    # After the flip, this holds the damaged byte together with the bytes around it.
+    # After the flip, this attribute holds the damaged byte together with the bytes around it.
     damaged_bytes: bytes = b""
 
     @classmethod
     def locate_in_largest_file(cls, folder: Path, position: float) -> BitFlip | None:
-        """Selects the byte at this fraction of the folder's largest file. Returns None if all files are too small."""
+        """Selects a byte in the folder's largest file, at the given fraction of its size.
+
+        Returns None if all files are too small.
+        """
         files = [path for path in folder.rglob("*") if path.is_file() and not path.is_symlink()]
         sizes = {path: size_without_padding(path) for path in files}
         largest = max(sizes, key=sizes.__getitem__, default=None)
@@ -130,7 +133,7 @@ def _run_real_bit_rot(lifecycle: FaultLifecycle, ctx: FaultContext, targets: Fau
                 lifecycle.sleep_ns(START_POLL_INTERVAL_NS)
             bit_flip.restore_bit()
             _mark_files_durable(ctx, node.name)
-            # If the node has exited because of the damage, this call marks it as down, so that it is started below.
+            # A node that has exited because of the damage is marked as down here, so that the code below restarts it.
             node.claim_unexpected_exit()
         node.forbid_exit(lifecycle.fault.id)
         node.start()
@@ -197,7 +200,7 @@ BIT_ROT = FaultType(
     real=RealImplementation(_run_real_bit_rot, can_target=lambda node: not node.is_down),
     simulated=SimulatedImplementation(_inject_simulated_bit_rot, _heal_simulated_bit_rot),
     schedule_policy=SchedulePolicy(
-        # The gap of one day ensures that a run damages only one node.
+        # The gap between two of these faults is one day, so that a run damages only one node.
         FaultTimeRanges(
             duration_seconds=(2.0, 3.0),
             gap_seconds=(86_400, 86_400),

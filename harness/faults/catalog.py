@@ -1,7 +1,7 @@
-"""Lists all fault types, and looks up their variants, links and labels by name.
+"""Lists all fault types, and looks up a fault's variants, affected links and label by its name.
 
-Simulated chaos samples from the fault types in the order of this catalogue. Adding a type that it samples, or changing
-the order, therefore changes the run that every recorded seed produces.
+The simulator picks random faults from this list by position. Adding a type that it can pick, or changing the order,
+therefore changes the run that every recorded seed produces.
 """
 
 from __future__ import annotations
@@ -113,7 +113,7 @@ def qualify_fault_name(name: str) -> str:
 
 
 def default_variants_of(fault_type: str) -> tuple[str, ...]:
-    """Returns the variants that a schedule uses if the user names only the fault type."""
+    """Returns the variants, such as the `leader` of `kill:leader`, that run if the user names only the fault type."""
     policy = FAULT_TYPES[fault_type].schedule_policy
     if policy is None:
         return ()
@@ -129,12 +129,12 @@ def all_variants_of(fault_type: str) -> tuple[str, ...]:
 
 
 def schedule_policy_for(fault_type: str, fault_names: Iterable[str]) -> SchedulePolicy:
-    """Returns the schedule policy of a fault type, adjusted to the variants that the names from `--faults` request."""
+    """Returns the rules for scheduling a fault type, limited to the variants that the user has named in `--faults`."""
     policy = FAULT_TYPES[fault_type].schedule_policy
     assert policy is not None, f"{fault_type} faults cannot be scheduled"
     requested = [name.partition(":")[2] for name in fault_names if fault_type_of(name) == fault_type]
     if not requested or "" in requested:
-        # The plain name of the fault type selects all default variants. Opt-in variants that are named come first.
+        # A bare type name such as `kill` selects all default variants. Explicitly enabled variants are scheduled first.
         opted_in = tuple(variant for variant in policy.opt_in_variants if variant in requested)
         return msgspec.structs.replace(
             policy, variants=(*opted_in, *policy.variants), opening_variants=(*opted_in, *policy.opening_variants)
@@ -148,8 +148,8 @@ def schedule_policy_for(fault_type: str, fault_names: Iterable[str]) -> Schedule
 def any_needs_sync_tracking(fault_types: Collection[str]) -> bool:
     """Returns whether any of the fault types needs the nodes' fsync calls to be intercepted from their first start."""
     if COMPOUND.name in fault_types:
-        # Some compound faults use the disks. The type does not declare this, so that the others still run on machines
-        # that cannot intercept fsync.
+        # Only some compound faults need fsync to be intercepted.
+        # The type does not set `needs_sync_tracking`, so that the other compound faults can run without interception.
         return True
     implementations = [FAULT_TYPES[name].real for name in fault_types]
     return any(real and real.needs_sync_tracking for real in implementations)
@@ -158,7 +158,8 @@ def any_needs_sync_tracking(fault_types: Collection[str]) -> bool:
 def resolve_edges(fault: Fault, leader: str, node_ids: Sequence[str], previous_leader: str = "") -> list[Edge]:
     """Returns the sorted directed links that a fault affects, or an empty list if it is not a network fault.
 
-    If the leader or the previous leader is unknown (""), the first suitable node in the fault's order is used instead.
+    If the leader or the previous leader is unknown (""), the first suitable node of the fault's shuffled node list (the
+    parameter `order`) takes its place.
     """
     order = [node for node in fault.parameters["order"] if node in node_ids]
     select_edges = FAULT_TYPES[fault.family].select_edges

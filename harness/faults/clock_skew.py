@@ -44,7 +44,7 @@ from splitbrain.harness.util.units import MILLISECOND, SECOND
 
 SKEW_KINDS = ("rate", "jump", "freeze")
 STROBE = "strobe"
-# A strobing clock runs fast for this long, and is then frozen for this long.
+# A strobing clock alternates between running fast and standing still, and each state lasts this long.
 STROBE_PERIOD_NS = 100 * MILLISECOND
 CLOCK_TARGETS = ("leader", "one", "minority")
 # A clock whose rate is changed by this many parts per million does not advance at all.
@@ -52,7 +52,7 @@ FROZEN_RATE_PPM = -1_000_000
 DAY_SECONDS = 86_400
 # A process's clock functions cannot be patched while one of its threads is inside them, so the patch is retried.
 MAX_PATCH_RETRIES = 100
-# An active fault checks this often whether a target node has restarted, and so has correct clocks again.
+# A restart resets a node's clocks, so the fault checks this often whether it has to skew them again.
 RESTART_POLL_INTERVAL_NS = 50 * MILLISECOND
 
 Result = TypeVar("Result")
@@ -94,7 +94,7 @@ class _RealClockSkew:
         self.node_by_skewed_pid: dict[int, ClusterNode] = {}
         self._lifecycle = lifecycle
         self._nodes = nodes
-        # A strobe alternates between the directions 1 and -1. Every other kind keeps the direction 1.
+        # The direction is 1 while the skew is applied as configured. Only a strobing clock alternates it with -1.
         self._direction = 1
 
     def skew_new_processes(self) -> bool:
@@ -110,9 +110,9 @@ class _RealClockSkew:
             apply_to_node_clocks(node, self._skew_process)
 
     def reset_all_clocks(self) -> None:
-        """Corrects the clocks in two passes, because a monotonic clock must never go back.
+        """Returns the skewed clocks to the true time, without ever setting a monotonic clock back.
 
-        The first pass freezes a clock that is ahead. The second pass follows when the true time has caught up.
+        A clock that is ahead is first frozen. It is reset once the true time has caught up with it.
         """
         for _ in range(2):
             freeze_durations_ns: list[int] = []

@@ -1,4 +1,4 @@
-"""Clogs the links of some nodes: holds back all of their traffic, and then delivers it at once.
+"""Stalls the links of some nodes (the fault `clog`): holds back all their messages, and then delivers them at once.
 
 FoundationDB's simulator has the same fault. The outdated messages expose nodes that trust stale votes and leases.
 """
@@ -39,7 +39,7 @@ HOLD_ALL_PACKETS = {"held": 1.0}
 
 
 def _try_to_hold_packets(network: Network, pairs: Sequence[AddressPair]) -> bool:
-    """Holds back the packets of these pairs, and returns whether this network can do that."""
+    """Holds back the packets between these pairs of addresses. Returns False if this network cannot do that."""
     if not isinstance(network, LossyNetwork):
         return False
     try:
@@ -59,13 +59,13 @@ def _run_real_clog(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultT
         mechanism = "packets are held back until the fault is healed"
         unclog = partial(network.remove_impairment, pairs, HOLD_ALL_PACKETS)
     else:
-        # A partition is a good substitute, because the TCP proxy buffers the blocked data and delivers it at the heal.
+        # Without packet holding, a partition has the same effect: the TCP proxy buffers the data until it is healed.
         partitions.install_partition(pairs)
         mechanism = network.mechanism
         unclog = partial(partitions.heal_partition, pairs)
 
     def probe_links_clogged() -> Evidence | None:
-        # A probe that another fault's partition blocks would not prove that packets are being held.
+        # Links that another fault has partitioned are skipped, because a lost probe would prove nothing there.
         testable_pairs = partitions.filter_unpartitioned(probed_pairs) if holds_packets else probed_pairs
         reachable = network.probe_reachability(testable_pairs)
         if not reachable or any(reachable.values()):

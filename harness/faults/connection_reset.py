@@ -56,7 +56,7 @@ def _run_real_reset(lifecycle: FaultLifecycle, ctx: FaultContext, targets: Fault
         return {"listening": serving}
 
     def probe_other_nodes_if_targets_down() -> Evidence | None:
-        """Lets the other nodes confirm the recovery if all target nodes are down for an unrelated reason."""
+        """Confirms the recovery by probing the other nodes, if all target nodes are down for an unrelated reason."""
         if any(ctx.nodes[name].is_serving for name in targets.nodes):
             return None
         return probe_nodes_listening(ctx.nodes)
@@ -82,7 +82,7 @@ def _inject_simulated_reset(ctx: SimulatedFaultContext, active: SimulatedFault) 
 
 
 def _count_simulated_resets(_ctx: SimulatedFaultContext, active: SimulatedFault) -> Evidence:
-    """Returns the evidence. There is nothing to heal, because nodes and clients reconnect by themselves."""
+    """Returns how many connections were reset. There is nothing to heal, because nodes and clients reconnect."""
     return {"connections": len(active.saved_state)}
 
 

@@ -25,25 +25,25 @@ class FaultContext(msgspec.Struct, frozen=True):
     nodes: dict[str, ClusterNode]
     # Each node listens for its clients on this port.
     port: int
-    # The partition tracker is None if Splitbrain cannot control this cluster's network. The next field says why.
+    # `optional_partitions` is None if the network cannot be controlled, and `no_network_reason` then says why.
     optional_partitions: PartitionTracker | None
     no_network_reason: str | None
-    # The disks are None if the nodes' fsync calls cannot be intercepted. The next field says why.
+    # `optional_disks` is None if fsync cannot be intercepted, and `no_disks_reason` then says why.
     optional_disks: Disks | None
     no_disks_reason: str | None
     admin: ClusterOperator
-    # A fault calls this function when it discovers that a node has exited by itself.
+    # A fault calls this function when it discovers that a node has exited unexpectedly.
     on_unexpected_exit: Callable[[ClusterNode], None]
-    # This function takes a node's name and a program variant, such as `OTHER_BUILD`, and returns what to start.
+    # `get_program` returns the program to start, given a node's name and a build such as `OTHER_BUILD`.
     get_program: Callable[[str, str], NodeProgram]
     # This function returns how many updates the store has acknowledged to clients so far.
     acknowledged_updates: Callable[[], int] = lambda: 0
     # This function returns False once the clients have stopped sending updates.
     is_under_load: Callable[[], bool] = lambda: True
     crash_coverage: CrashCoverage = msgspec.field(default_factory=CrashCoverage)
-    # Compound faults append the duration of each failover that they observe.
+    # This list holds the duration of each leader failover that compound faults have observed so far.
     failover_seconds: list[float] = msgspec.field(default_factory=list)
-    # The waiters are notified whenever an update is acknowledged or a node starts to serve.
+    # Threads that wait on `waiters` are woken whenever an update is acknowledged or a node starts to serve.
     waiters: Waiters = msgspec.field(default_factory=Waiters)
 
     @property

@@ -49,21 +49,24 @@ from splitbrain.harness.faults.kill import KILL, heal_simulated_kill, inject_sim
 from splitbrain.harness.faults.lifecycle import FaultLifecycle, await_serving
 from splitbrain.harness.faults.power_cut import check_node_files_readable, mark_all_data_durable, sample_survival_seed
 
-# Each kind of crash uses the mechanisms of these fault types, and so is excluded together with them.
+# Maps each kind of crash to the fault types that it relies on. Excluding one of those types excludes the crash too.
 REQUIRED_TYPES_BY_KIND = {"kill": {"kill"}, "power": {"power"}, "stall": {"stall"}, "error": {"disk", "power"}}
 # A variant that is listed several times is scheduled that many times as often.
 WEIGHTED_CRASH_VARIANTS = ("kill",) * 9 + ("power",) * 4 + ("error", "stall")
-# This variant has only kills that never take a majority of the nodes down.
+# `crash:minority` only kills nodes, and never takes a majority of them down.
 MINORITY_VARIANT = "minority"
 NO_CRASH_POINT = "the node made no file system call in its data folder that was due to be tried"
 
 MAX_CRASHES_PER_FAULT = 4
-# For each kind, this share of the faults uses plain writes as crash points.
+# For each kind of crash, this share of the faults crashes the node at a plain write instead of another call.
 WRITE_POINT_SHARE_BY_KIND = {"kill": 0.1, "error": 0.5}
 
 
 def _run_real_crash(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> None:
-    """Runs one fault from its preparation to the recovery. It ends when that is done, not at its planned time."""
+    """Prepares a node, crashes it at a file system call, and waits for its recovery.
+
+    The fault ends when these steps are done, not at its planned time.
+    """
     fault = lifecycle.fault
     validate_crash_parameters(fault)
     if fault.parameters.get("phase") == NodePhase.FIRST_START:
@@ -83,10 +86,10 @@ def _run_real_crash(lifecycle: FaultLifecycle, ctx: FaultContext, targets: Fault
     series = CrashSeries(lifecycle, ctx, script)
     victim = script.victim
     lifecycle.resolved["nodes"] = [victim.name]
-    # The steps that lead into the phase may break the node before any crash point, so a replay has to repeat them.
+    # The phase is recorded for replays now, because preparing it may break the node even before the crash.
     lifecycle.resolved["parameters"] = {"phase": choice.phase.value}
     if "point" not in fault.parameters:
-        # The count stays 0 unless the node crashes. Without it, a replay would choose a crash point of its own.
+        # `crashes` stays 0 unless the node crashes, which keeps a replay from choosing a crash of its own.
         lifecycle.resolved["parameters"]["crashes"] = 0
     has_side_effects = choice.phase in {*RESTART_PHASES, NodePhase.MAINTENANCE} or _uses_write_points(fault)
 
@@ -120,7 +123,7 @@ def _disarm_traps_and_start_nodes(lifecycle: FaultLifecycle, ctx: FaultContext, 
 
 
 def _report_effect_without_crash(lifecycle: FaultLifecycle, script: CrashScript) -> None:
-    """Reports a fault that reached no crash point, but has restarted the victim or run its maintenance.
+    """Reports a fault that never crashed its node, but has restarted that node or run maintenance on it.
 
     The fault counts as having taken effect, because a replay has to repeat these actions too.
     """
@@ -144,9 +147,10 @@ def _report_first_start_crash(lifecycle: FaultLifecycle, ctx: FaultContext, targ
 
 
 def _choose_phase_and_points(lifecycle: FaultLifecycle, ctx: FaultContext) -> CrashChoice | None:
-    """Returns the phase and point that the fault's parameters name, or else those that have been tried least.
+    """Chooses when to crash the node: in which phase, such as restarting, and at which file system calls.
 
-    Returns None if the named phase is impossible in this cluster.
+    The fault's parameters may name both. Otherwise the least tried ones are chosen. Returns None if the named phase is
+    impossible in this cluster.
     """
     fault = lifecycle.fault
     parameters = fault.parameters
@@ -170,7 +174,7 @@ def _uses_write_points(fault: Fault) -> bool:
 
 
 def _prepare_victim(lifecycle: FaultLifecycle, ctx: FaultContext, script: CrashScript) -> None:
-    """Brings the victim into the state from which its first crash is attempted."""
+    """Prepares the node that is to crash: kills or restarts it, if the planned crash requires a new process."""
     uses_write_points = _uses_write_points(lifecycle.fault)
     ctx.disks.intercept_writes(script.victim.name, enabled=uses_write_points)
     if script.phase in RESTART_PHASES:
@@ -183,7 +187,10 @@ def _prepare_victim(lifecycle: FaultLifecycle, ctx: FaultContext, script: CrashS
 
 
 def _expose_damage_on_victim(lifecycle: FaultLifecycle, script: CrashScript, series: CrashSeries) -> None:
-    """Makes the victim use its files after the recovery, because some damage shows only at the next start."""
+    """Makes the crashed node use its files again, by maintenance, another restart, or making it the leader.
+
+    Some damage to the files shows only then, for example at the next start.
+    """
     parameters, in_maintenance = lifecycle.fault.parameters, script.phase is NodePhase.MAINTENANCE
     script.start_all_killed_nodes()
     if in_maintenance and script.is_worth_continuing():
@@ -210,9 +217,9 @@ def _sample_crash_variant(variant: str, rng: Random, _number: int) -> SampledFau
 
 
 def possible_crash_kinds(excluded_types: Collection[str]) -> list[str]:
-    """Returns the weighted list of `crash:KIND` names that do not need any of the excluded fault types."""
+    """Returns the `crash:KIND` names that need none of the excluded fault types. Common kinds are listed repeatedly."""
     if CRASH.name in excluded_types or KILL.name in excluded_types:
-        # Every kind of crash kills nodes in order to bring them into a phase.
+        # Every kind of crash also kills nodes, for example to make a node fall behind before it is crashed.
         return []
     return [
         f"{CRASH.name}:{kind}"

@@ -12,7 +12,7 @@ from splitbrain.harness.faults.crash_series import CRASH_METHODS
 # These three parameters together say exactly where a node crashes.
 LOCATION_PARAMETERS = ("phase", "method", "point")
 BOOLEAN_PARAMETERS = ("late", "listening", "promote", "restart_again", "spares_majority", "writes")
-# The further crashes in the parameter `again` happen while the node recovers, which is in one of these phases.
+# The parameter `again` lists further crashes during the node's recovery, which must be in one of these phases.
 RECOVERY_PHASES = (NodePhase.RESTART, NodePhase.CATCH_UP)
 
 
@@ -57,7 +57,7 @@ def _validate_further_crashes(fault: Fault) -> Iterator[InvalidCrashParameter]:
 
 
 def _why_no_crash_can_follow(fault: Fault) -> str | None:
-    """Returns a clause that says why the fault cannot have further crashes, or None if it can."""
+    """Returns why the node cannot be crashed again during its recovery from this fault, or None if it can."""
     phase = fault.parameters.get("phase")
     if fault.kind not in KILLING_FAULT_KINDS:
         return f"because no crash follows one of the kind {fault.kind}"

@@ -1,4 +1,6 @@
-"""Brings a node into a phase such as catching up before a crash, and makes the cluster depend on it afterwards.
+"""Brings a node into the state in which it is to crash, and afterwards makes the cluster depend on that node.
+
+Such a state is called a phase. Examples are restarting, and catching up with the leader.
 
 Damage to one node stays invisible as long as the other nodes can serve without it. So after the crash, that node has
 to complete a majority or to become the leader.
@@ -23,22 +25,21 @@ from splitbrain.harness.util.threads import map_in_threads
 POLL_INTERVAL_SECONDS = 0.02
 # The cluster counts as serving once it has acknowledged this many more updates.
 FEW_UPDATES = 5
-# A promoted node acknowledges this many updates, so that clients get to see its state.
+# Once the crashed node has become the leader, it acknowledges this many updates, so that clients see its state.
 UPDATES_AS_LEADER = 25
 # A store with a low snapshot threshold takes a snapshot within this many updates.
 MANY_UPDATES = 150
 MANY_UPDATES_TIMEOUT_SECONDS = 4.0
-# Before a crash, a node that the cluster's supervisor is restarting gets this long to come back.
+# Before a crash is injected, a node that is restarting after an unexpected exit gets this long to come back.
 HEALTH_TIMEOUT_SECONDS = 2.0
-# A node counts as healthy only this long after its last exit, because a node in a crash loop may listen briefly after
-# each start.
+# A node counts as healthy only this long after its last exit, since a crash-looping node may listen briefly.
 MIN_STABLE_SECONDS = 3.0
 # A script waits at most this long for a node to start or for an election to finish.
 STEP_TIMEOUT_SECONDS = 10.0
 
 
 def list_possible_phases(ctx: FaultContext, *, has_leader: bool, spares_majority: bool) -> list[NodePhase]:
-    """Returns the phases into which a node of a running cluster can be brought."""
+    """Returns the states, such as leading or catching up, in which a node of this cluster can be crashed."""
     node_count = len(ctx.nodes)
     phases = [NodePhase.LEADER if has_leader else NodePhase.SERVING]
     if node_count >= 3:
@@ -59,7 +60,7 @@ class CrashScript:
     """
 
     def __init__(self, lifecycle: FaultLifecycle, ctx: FaultContext, phase: NodePhase, preferred: str) -> None:
-        """Selects the node `preferred` as the victim, unless the phase requires a node with another role."""
+        """Selects the node to crash. That is `preferred`, unless the phase requires a leader or a follower instead."""
         self.phase = phase
         self._lifecycle, self._ctx = lifecycle, ctx
         self._ever_killed: dict[str, ClusterNode] = {}
@@ -68,15 +69,15 @@ class CrashScript:
         self._has_cluster_stalled = False
         leader = lifecycle.resolved["leader"]
         names = list(dict.fromkeys([preferred, *lifecycle.fault.parameters["order"]]))
-        # In the phase `leader`, the leader comes first and becomes the victim. Otherwise the leader comes last, so that
-        # it is neither the victim nor among the nodes that are kept down.
+        # The first node of the sorted list is crashed, so the leader comes first if the crash is meant for the leader.
+        # Otherwise the leader comes last, so that it is neither crashed nor among the nodes that are kept down.
         names.sort(key=lambda name: (name == leader) != (phase is NodePhase.LEADER))
         self.victim, *self._others = (ctx.nodes[name] for name in names)
         self._minority_size = len(self._others) // 2
 
     @property
     def affected_nodes(self) -> list[ClusterNode]:
-        """Returns the victim and all other nodes that this script has killed."""
+        """Returns the node that is crashed, and all other nodes that this script has killed."""
         return list({self.victim.name: self.victim, **self._ever_killed}.values())
 
     def await_healthy_cluster(self) -> bool:
@@ -88,14 +89,17 @@ class CrashScript:
         return not self._ctx.acknowledged_updates() or self.await_updates(1)
 
     def prepare_restart_phase(self) -> None:
-        """Kills the victim, and puts the other nodes into the state that the victim is to find when it restarts."""
+        """Kills the node that is to crash during its restart, and sets up the other nodes for that restart.
+
+        Depending on the phase, the others get far ahead of the node, or need the node for a majority.
+        """
         self.kill_nodes([self.victim])
         if not self._minority_size:
             return
         if self.phase is NodePhase.CATCH_UP:
             self.await_many_updates()
             if not self._lifecycle.fault.parameters.get("spares_majority"):
-                # Leaders keep recent entries in memory. Only after a restart do they have to send a snapshot instead.
+                # The other nodes are restarted so that the leader drops its cached entries and has to send a snapshot.
                 self.kill_nodes(self._others)
                 self.start_nodes(self._others)
             return
@@ -106,7 +110,7 @@ class CrashScript:
     def start_victim(
         self, unless: Callable[[], bool] = lambda: False, on_listening: Callable[[], None] = lambda: None
     ) -> None:
-        """Starts the victim, and waits until it listens and the cluster serves.
+        """Starts the node that this fault crashes (the victim), and waits until it listens and the cluster serves.
 
         The wait ends early if the victim exits or `unless` returns True.
         """
@@ -121,18 +125,19 @@ class CrashScript:
         self.start_victim()
 
     def swap_majority(self) -> None:
-        """Kills the nodes that were up during a crash in the phase `quorum`, and starts those that were down.
+        """Forces a new majority that depends on the crashed node for the latest updates.
 
-        The started nodes have missed the latest updates, so only the victim can contribute them to the new majority.
+        Kills the nodes that were up during the crash, and starts the crashed node and those that were down. The nodes
+        that were down have missed the latest updates. This is used in the phase `quorum`.
         """
         self.kill_nodes(self._others[-self._minority_size :])
         self.start_nodes([self.victim, *self._others[: self._minority_size]])
 
     def promote_victim(self) -> None:
-        """Makes the victim the leader, because in many stores clients see only the leader's state.
+        """Makes the crashed node the leader, because in many stores clients see only the leader's state.
 
-        One minority misses a few updates, and then another one, which includes the leader, is paused. Of the nodes that
-        can still vote, only the victim is up to date.
+        First, a minority is killed so that it misses a few updates. Then another minority, which includes the leader,
+        is paused, and the killed nodes restart. Of the nodes that can now vote, only the crashed node is up to date.
         """
         if not self._minority_size or not self._lifecycle.resolved["leader"] or not self.is_worth_continuing():
             return
@@ -155,7 +160,7 @@ class CrashScript:
         self.await_updates(UPDATES_AS_LEADER)
 
     def is_worth_continuing(self) -> bool:
-        """Returns False once the victim has exited by itself, the cluster has stalled, or the clients have stopped."""
+        """Returns False if the target node has exited unexpectedly, the cluster has stalled, or the load is over."""
         has_exited = self.victim.is_down and self.victim.name not in self._awaiting_start
         return not has_exited and not self._has_cluster_stalled and self._ctx.is_under_load()
 
@@ -198,7 +203,8 @@ class CrashScript:
     def wait_until(self, condition: Callable[[], bool], timeout_seconds: float, *, scaled: bool = True) -> bool:
         """Polls until the condition holds, and returns False if the timeout expires first.
 
-        With `scaled`, the timeout is multiplied by the store's time scale, which suits waits for the store's timers.
+        With `scaled`, the timeout is multiplied by `time_scale`, which is above 1 for a store that reacts slowly. Use
+        this for waits that depend on the store's timers.
         """
         if scaled:
             timeout_seconds *= self._lifecycle.time_scale

@@ -1,6 +1,7 @@
-"""Arms the traps of one crash fault: the first in the chosen phase, and further ones during the node's recovery.
+"""Crashes a node at a chosen file system call, and then possibly again while the node recovers.
 
-Bringing a node into a phase takes seconds, but another crash while it recovers costs only one more start.
+The node is stopped at the call by a trap, which works like a breakpoint. Preparing the first crash takes seconds, but
+another crash during the recovery costs only one more start.
 """
 
 from __future__ import annotations
@@ -32,46 +33,50 @@ CRASH_METHODS = {
 
 TRAP_MECHANISM = "a trap on the node's file system calls"
 
-# Before a kill, the node's disk is blocked for this long while its network still works. A node that acknowledges
-# updates before they are on disk thereby gets the time to do so.
+# Before a kill, the node's disk is blocked for this long while its network still works.
+# This gives a buggy node the time to acknowledge updates that are not on its disk.
 DISK_FREEZE_SECONDS = 0.3
 # A node that is to be killed after a system call gets at most this long to finish the call.
 SYSCALL_TIMEOUT_SECONDS = 2.0
 STALL_DURATION_SECONDS = 2.0
 # After a system call has failed, a node that ignores the error gets this long to act on its wrong assumption.
 ERROR_REACTION_SECONDS = 0.5
-# If none of the chosen crash points was reached, the fault waits this long for any other one.
+# If the node makes none of the chosen file system calls, the fault waits this long to crash it at any other call.
 ANY_POINT_TIMEOUT_SECONDS = 1.0
-# Maintenance may continue in the background after the adapter's action has returned, so the trap stays armed this long.
+# Maintenance may continue in the background after it was requested, so its system calls are watched this much longer.
 BACKGROUND_MAINTENANCE_SECONDS = 0.5
 
-# A restarted node counts as caught up in two cases. In the first, the node keeps repeating system calls that it has
-# made before, as it does when it appends to its log. The polls that see such repeats are counted instead of the calls,
-# because a starting node makes its calls in bursts.
+# Whether a restarted node has caught up is guessed from its file system calls: they become either steady or quiet.
+# The calls are steady once this many polls have seen only repeats of earlier calls, such as appends to the log.
+# Polls are counted instead of calls, because a starting node makes its calls in bursts.
 STEADY_STATE_POLL_COUNT = 15
-# A leader may take some time before it sends a snapshot, so a node that is catching up must be steady for this long.
+# A leader may wait before it sends a snapshot, so a lagging node must make no new kind of call for this long.
 MIN_STEADY_SECONDS_BY_PHASE = {NodePhase.CATCH_UP: 1.0}
-# In the second case, the restarted node reaches no new crash point for this long.
+# A restarted node also counts as caught up if it makes no new kind of file system call for this long.
 QUIET_PERIOD_SECONDS = 2.0
-# The wait for the first crash point is longer, because some stores listen long before they touch a file.
+# The wait for a node's first file system call is longer, because some stores listen long before they touch a file.
 FIRST_POINT_TIMEOUT_SECONDS = 5.0
 
 
 def build_crash_trap(choice: CrashChoice, kind: str, startup: frozenset[str] = frozenset()) -> TrapSpec:
-    """Returns a trap for the chosen crash points, which ignores the `startup` points until the node listens."""
+    """Returns a breakpoint (trap) that stops a node at the chosen file system calls.
+
+    The calls in `startup` are ignored until the node accepts connections.
+    """
     modes = {point: CRASH_METHODS[kind][method] for point, method in choice.methods.items()}
     return TrapSpec(None, choice.avoid, modes=modes, startup=startup)
 
 
 def _observe_without_crashing(phase: NodePhase) -> CrashChoice:
-    """Returns a choice without any crash point. Its trap never fires, and only records the points that it sees."""
+    """Returns a crash choice that selects no system call, so that the node's calls are only recorded."""
     return CrashChoice(phase, {})
 
 
 class CrashSeries:
-    """Crashes the victim of a `CrashScript` one or more times, and records each attempt in the crash coverage.
+    """Crashes one node at file system calls, one or more times, and records each attempt so that later ones differ.
 
-    A fault whose parameters name a crash point, as in a replay, is called pinned.
+    The node is the victim that `CrashScript` has selected. A fault is called pinned if its parameters already name the
+    call, as they do in a replay.
     """
 
     def __init__(self, lifecycle: FaultLifecycle, ctx: FaultContext, script: CrashScript) -> None:
@@ -82,13 +87,13 @@ class CrashSeries:
         self._is_pinned = "point" in self._parameters
         self._methods = list(CRASH_METHODS[self._kind])
         self._last_maintenance_action: str | None = None
-        # The latest trap ignores these points until the victim listens.
+        # The node is not crashed at these file system calls until it accepts connections.
         self._startup_points: frozenset[str] = frozenset()
 
     def run_first_crash(self, choice: CrashChoice) -> bool:
-        """Crashes the victim in the chosen phase, and returns whether it reached a crash point.
+        """Crashes the node at one of the chosen file system calls, and returns whether the crash happened.
 
-        In a restart phase, the victim must be down when this method is called.
+        If the crash is to happen during a restart, the node must be down when this method is called.
         """
         phase = choice.phase
         if not self._is_pinned and self._parameters.get("crashes") == 0:
@@ -103,7 +108,7 @@ class CrashSeries:
         missed_points = choice.wanted if point is None else ()
         is_late = point is None and self._script.is_worth_continuing()
         if is_late:
-            # The phase has already been prepared at some cost, and a crash just after its work is a useful test too.
+            # No chosen call came, but preparing the node was expensive, so it is crashed at a later call instead.
             if not self._is_pinned:
                 choice = choose_any_point(phase, self._methods)
             point = self._await_late_crash_point(choice)
@@ -120,7 +125,7 @@ class CrashSeries:
         return True
 
     def run_recovery_crashes(self) -> None:
-        """Restarts the victim after its first crash, and crashes it again as often as the fault requests."""
+        """Restarts the node after its first crash, and crashes it again as often as the fault requests."""
         script = self._script
         if self._kind == "stall":
             script.await_updates()
@@ -131,7 +136,7 @@ class CrashSeries:
             choice = self._choose_next_recovery_crash(phase)
             point, passed_points = self._run_phase_under_trap(choice, swap_majority=phase is NodePhase.QUORUM)
             method = choice.method_at(point) if point else None
-            # Only the points of a plain restart count as missed. An earlier start may have completed a catch-up.
+            # Absent calls count as missed only in a plain restart, since an earlier start may have finished a catch-up.
             missed_points = choice.wanted if point is None and phase is NodePhase.RESTART else ()
             attempt = CrashAttempt(
                 phase, method or self._methods[0], point, passed_points, missed_points, follow_up=True
@@ -148,16 +153,19 @@ class CrashSeries:
         self._ctx.crash_coverage.add_attempt(attempt)
 
     def _await_late_crash_point(self, choice: CrashChoice) -> str | None:
-        """Arms a trap after the work of the phase is done, and returns the point at which it fires, if any."""
+        """Waits for a chosen file system call after the node has finished its restart or other planned work.
+
+        Returns the call at which the node was stopped, or None if no such call came in time.
+        """
         self._disks.arm_trap(self._victim.name, build_crash_trap(choice, self._kind))
         timeout_seconds = MANY_UPDATES_TIMEOUT_SECONDS if self._is_pinned else ANY_POINT_TIMEOUT_SECONDS
         self._script.wait_until(self._has_trap_fired, timeout_seconds, scaled=False)
         return self._disks.close_trap(self._victim.name)
 
     def _choose_next_recovery_crash(self, phase: NodePhase) -> CrashChoice:
-        """Returns where to crash the victim during its next start."""
+        """Returns the file system calls at which the node is to be crashed during its next start."""
         crash_count = len(self.crashes)
-        # Another start beside the old leader would repair the damage that the phase `quorum` is meant to expose.
+        # In the phase `quorum`, another start next to the old leader would repair the damage that is being tested for.
         if phase is NodePhase.QUORUM or self._kind == "error" or not self._script.is_worth_continuing():
             return _observe_without_crashing(phase)
         if self._is_pinned:
@@ -172,7 +180,10 @@ class CrashSeries:
     def _run_phase_under_trap(
         self, choice: CrashChoice, *, swap_majority: bool = False
     ) -> tuple[str | None, tuple[str, ...]]:
-        """Lets the victim do the work of a phase. Returns the point where the trap fired, and all points passed."""
+        """Lets the node restart, serve or run maintenance, and stops it at the first of the chosen file system calls.
+
+        Returns the call at which the node was stopped, or None, and all distinct calls that the node has made.
+        """
         node, script = self._victim.name, self._script
         self._startup_points = self._list_startup_points(choice.phase)
         self._disks.arm_trap(node, build_crash_trap(choice, self._kind, self._startup_points))
@@ -189,10 +200,10 @@ class CrashSeries:
         return self._disks.close_trap(node), self._disks.trap_state(node).seen
 
     def _list_startup_points(self, phase: NodePhase) -> frozenset[str]:
-        """Returns the crash points that count only once the victim listens.
+        """Returns the file system calls at which the node must not be crashed until it accepts connections.
 
-        A node may rewrite its log when it starts, and again when it installs a snapshot. Only the second call belongs
-        to the catch-up, but a trap would always fire at the first.
+        For example, a node may rewrite its log when it starts, and again when it installs a snapshot. A crash during
+        the catch-up is meant for the second rewrite, but would otherwise always happen at the first.
         """
         if phase is not NodePhase.CATCH_UP:
             return frozenset()
@@ -202,7 +213,7 @@ class CrashSeries:
         return self._ctx.crash_coverage.typical_points(NodePhase.RESTART)
 
     def _await_victim_caught_up(self, phase: NodePhase) -> None:
-        """Waits until the victim's system calls suggest that it has caught up, or until it is trapped or exits."""
+        """Waits until the node's system calls suggest that it has caught up, or until it is stopped or exits."""
         previous_state = TrapState(None, ())
         polls_with_repeats = 0
         last_new_point_seconds = self._lifecycle.now_seconds()
@@ -228,11 +239,11 @@ class CrashSeries:
         self._script.wait_until(has_caught_up_or_stopped, STEP_TIMEOUT_SECONDS)
 
     def _run_maintenance_until_trapped(self) -> None:
-        """Calls the adapter's maintenance actions in their order, until the trap fires."""
+        """Calls the adapter's maintenance actions in order, until the node is stopped at a chosen file system call."""
         admin = self._ctx.admin
         for action in admin.maintenance_actions:
             self._last_maintenance_action = action
-            # The action needs a thread of its own, because it does not return while the trap blocks the node.
+            # The action runs in its own thread, because it does not return while the node is blocked in a system call.
             run_action = partial(admin.run_maintenance_action, self._victim.name, action)
             self._script.run_in_thread_until(run_action, self._has_trap_fired)
             if self._has_trap_fired():
@@ -243,7 +254,7 @@ class CrashSeries:
         return self._disks.trap_state(self._victim.name).fired_at is not None
 
     def _withdraw_error_excuse(self) -> None:
-        """Makes the victim's exit and logged errors count again, because the I/O error was never injected."""
+        """Stops tolerating an exit or logged errors of the node, because the planned I/O error was never injected."""
         if self._kind != "error":
             return
         victim = self._victim
@@ -253,7 +264,7 @@ class CrashSeries:
             self._ctx.on_unexpected_exit(victim)
 
     def _apply_and_report_crash(self, crash: Crash) -> None:
-        """Applies the fault to the victim, which is blocked at the crash point, and records the crash for replays."""
+        """Kills or stalls the node that is stopped at the chosen system call, and records the crash for replays."""
         self.crashes.append(crash)
         self._lifecycle.resolved["parameters"] = {**crashes_to_parameters(self.crashes), "crashes": len(self.crashes)}
         evidence: Evidence = {}
@@ -277,12 +288,12 @@ class CrashSeries:
         elif victim.is_serving:
             script.sleep(DISK_FREEZE_SECONDS, scaled=False)
         script.kill_nodes([victim])
-        # An injected I/O error excuses the exit of this process, but not an exit during the recovery.
+        # The injected I/O error allowed the old process to exit, but an exit during the recovery is unexpected.
         victim.forbid_exit(self._lifecycle.fault.id)
         self._disks.intercept_writes(victim.name, enabled=False)
 
     def _drop_unsynced_writes(self) -> Evidence | None:
-        """Applies a power cut to the files of the killed victim, and returns what it has lost."""
+        """Removes the unsynced writes from the killed node's files, as a power cut would, and returns what was lost."""
         victim = self._victim
         lost = victim.call_while_down(partial(self._disks.cut_power, victim.name, self._parameters.get("survives", 0)))
         if self._kind == "power":

@@ -16,11 +16,11 @@ class Crash(msgspec.Struct, frozen=True, omit_defaults=True):
     phase: NodePhase
     method: str
     point: str
-    # A late crash's trap was armed only after the node had finished the work of the phase.
+    # `late` is True if the crash came only after the node had finished its restart or other planned work.
     late: bool = False
-    # If this flag is set, the trap ignored the crash point until the node was listening.
+    # `listening` is True if the crash had to wait until the node accepted connections.
     listening: bool = False
-    # For a crash during maintenance, this names the adapter's action that was running.
+    # For a crash during maintenance, this field names the maintenance action that was running.
     action: str | None = None
 
 
@@ -50,7 +50,7 @@ FIRST_START_ADVICE = (
 
 
 def crashes_from_parameters(parameters: Mapping[str, Any]) -> list[Crash]:
-    """Returns the crashes that a fault's parameters name, in order. The list is empty until a point is chosen."""
+    """Returns the crashes that a fault's parameters describe, in order. The list is empty if none is chosen yet."""
     try:
         return msgspec.convert([dict(parameters), *parameters.get("again", ())], list[Crash])
     except (msgspec.ValidationError, TypeError):
@@ -66,7 +66,7 @@ def crashes_to_parameters(crashes: Sequence[Crash]) -> dict[str, Any]:
 def describe_crashes(node: str, parameters: Mapping[str, Any]) -> str | None:
     """Returns a clause such as "n2 was killed before creating `snap/*.snap` while it was catching up".
 
-    Returns None if the fault with these parameters has not reached a crash point.
+    Returns None if the fault with these parameters has not crashed the node.
     """
     crashes = crashes_from_parameters(parameters)
     if not crashes:

@@ -103,7 +103,7 @@ def _count_disk_errors(ctx: SimulatedFaultContext, active: SimulatedFault, node:
 
 
 def _heal_simulated_disk_error(ctx: SimulatedFaultContext, active: SimulatedFault) -> Evidence:
-    """Repairs each disk unless it has another fault of the same kind, and restarts the nodes that have stopped."""
+    """Ends the disk errors, except where another fault still causes them, and restarts the nodes that have stopped."""
     for node in active.nodes:
         host, remaining_kinds = ctx.hosts[node], ctx.disk_fault_kinds[node]
         remaining_kinds.remove(active.fault.kind)

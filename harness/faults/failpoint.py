@@ -32,7 +32,7 @@ from splitbrain.harness.sim.env.host import SimulatedFailpoint
 BEFORE_VOTE = "before-vote"
 SNAPSHOT_FAILPOINTS = ("in-snapshot", "after-snapshot")
 FAILPOINTS = ("after-sync", "before-write", BEFORE_VOTE, *SNAPSHOT_FAILPOINTS)
-# The values of this mapping are the verbs that reports use for the actions.
+# Maps each failpoint action to the verb with which reports describe it.
 FAILPOINT_ACTIONS = {"crash": "crashes", "stall": "stalls", "fail": "fails"}
 FAILPOINT_DESCRIPTIONS = {
     "after-sync": "after a write is on its disk, before others know",
@@ -42,9 +42,9 @@ FAILPOINT_DESCRIPTIONS = {
     "after-snapshot": "after a snapshot, before its log is shortened",
 }
 FAILPOINT_METHODS = frozenset({"arm_failpoint", "fired_failpoints", "transfer_leadership", "take_snapshot"})
-# A node writes many times a second, so a failpoint on writes fires at a random one of this many next writes.
+# A node writes many times a second, so a failpoint on writes fires at a random write among the next this many.
 MAX_WRITES_BEFORE_FIRING = 40
-# Votes and snapshots are rare, so the fault requests an election or a snapshot once in this many polls.
+# Votes and snapshots are rare, so the fault requests an election or a snapshot each time it has polled this often.
 POLLS_PER_REQUEST = 20
 
 
@@ -85,7 +85,7 @@ def _run_real_failpoint(lifecycle: FaultLifecycle, ctx: FaultContext, targets: F
         return {"sprung": failpoint} if has_stalled else None
 
     def disarm_failpoint() -> None:
-        # Only a restart clears a failpoint that has not fired. A stall that has fired leaves nothing to clear.
+        # A failpoint that has not fired can be disarmed only by a restart. A stall that has fired needs no restart.
         if not has_stalled:
             with node.kill_then_restart():
                 node.forbid_exit(lifecycle.fault.id)

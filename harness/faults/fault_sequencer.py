@@ -15,7 +15,10 @@ from splitbrain.harness.faults.catalog import FAULT_TYPES
 
 
 class FaultSequencer:
-    """Tracks how far each fault type is behind its schedule. Faults that start or end at a trigger never wait."""
+    """Delays a fault until the cluster has recovered from the previous fault of the same type.
+
+    Tracks how far each fault type is behind its schedule. Faults that start or end at an event are never delayed.
+    """
 
     def __init__(self) -> None:
         self.delay_ns_by_type: Counter[str] = Counter()
@@ -23,7 +26,7 @@ class FaultSequencer:
         self._waiting_by_type: dict[str, list[Fault]] = {}
 
     def start_time_or_enqueue(self, fault: Fault, now_ns: int) -> int | None:
-        """Returns the start time of a timed fault, including the delay of its type.
+        """Returns when a fault with a fixed start time can start, given how far its type is behind the schedule.
 
         If that time has come but the previous fault of the type is unfinished, queues the fault and returns None.
         `record_progress` returns the queued fault once the previous one has finished.
@@ -40,7 +43,7 @@ class FaultSequencer:
         return start_ns
 
     def postpone_all_types(self, duration_ns: int) -> None:
-        """Shifts all faults that have not started yet."""
+        """Postpones all faults that have not started yet."""
         for fault_type in FAULT_TYPES:
             self.delay_ns_by_type[fault_type] += duration_ns
 
@@ -49,11 +52,11 @@ class FaultSequencer:
             self._unfinished_by_type[fault.family] = fault
 
     def record_prolonged_fault(self, fault: Fault) -> None:
-        """Makes the next fault of the same type wait for this one, even if the type is not sequential."""
+        """Records that a fault lasts longer than planned, so that the next fault of the same type waits for it."""
         self._unfinished_by_type[fault.family] = fault
 
     def record_progress(self, progress: FaultProgress) -> list[Fault]:
-        """Records a fault's new phase. If the fault has finished, returns the faults that were waiting for it."""
+        """Records the progress of a fault. If the fault has finished, returns the faults that were waiting for it."""
         fault = next((fault for fault in self._unfinished_by_type.values() if fault.id == progress.fault), None)
         if fault is None or progress.phase not in FINAL_PHASES:
             return []

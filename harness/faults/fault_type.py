@@ -40,7 +40,8 @@ equivalent, returns None and the reason.
 class SampledFault(NamedTuple):
     """The randomly chosen parts of a fault."""
 
-    kind: str | None  # The kind is None if the fault type has only one, which is then named after the type.
+    # `kind` is the subtype, such as "halves" for a partition. It is None if the fault type has no subtypes.
+    kind: str | None
     targets: tuple[str, ...]
     parameters: dict[str, Any]
 
@@ -71,13 +72,14 @@ class SchedulePolicy(msgspec.Struct, frozen=True):
 
     timing: FaultTimeRanges
     variants: tuple[str, ...]
-    # This function receives a variant, a random generator, and the number of the fault within its type, starting at 1.
+    # `sample_variant` chooses the targets and parameters of one fault.
+    # Its arguments are a variant such as "leader", a random generator, and the fault's 1-based number within its type.
     sample_variant: Callable[[str, Random, int], SampledFault] = _use_variant_as_target
     # Every schedule starts with these variants, so that even the shortest run includes them.
     opening_variants: tuple[str, ...] = ("leader",)
     # This variant is used when a run needs a fault that affects the leader.
     leader_variant: str = "leader"
-    # A schedule adds these variants only after it has used all of `variants` once.
+    # These variants appear only in long runs, after the schedule has used each entry of `variants` once.
     long_run_variants: tuple[str, ...] = ()
     # Some correct stores do not survive these variants, so they are used only if the user names them.
     opt_in_variants: tuple[str, ...] = ()
@@ -118,20 +120,21 @@ class RealImplementation(msgspec.Struct, frozen=True):
     and never from the code that injected the fault.
     """
 
-    # This function injects the fault, heals it, and waits for the recovery. It may raise infrastructure errors and
-    # `FaultAbandonedError`.
+    # `run` injects the fault, heals it, and waits for the recovery.
+    # It may raise infrastructure errors and `FaultAbandonedError`.
     run: Callable[[FaultLifecycle, FaultContext, FaultTargets], None]
-    # This function tries the fault's mechanism. It returns why this cluster cannot have the fault, or None if it can.
+    # `unsupported_reason` tests whether the fault can be injected into this cluster. It returns why not, or None.
     unsupported_reason: Callable[[FaultContext], str | None] = lambda _ctx: None
-    # This hook is called once, just before the first client operation.
+    # `before_load` is called once, just before the first client operation.
     before_load: Callable[[FaultContext], None] | None = None
-    # The fault type works only if the nodes' fsync calls are intercepted.
+    # If `needs_sync_tracking` is set, the fault type works only if the nodes' fsync calls are intercepted.
     needs_sync_tracking: bool = False
     # This predicate selects the nodes that can be targets when the fault starts. None allows all nodes.
     can_target: Callable[[ClusterNode], bool] | None = None
     # The store's adapter must implement these methods for local and Docker clusters.
     adapter_methods: frozenset[str] = frozenset()
-    # The adapter must implement these methods for external clusters. None means that these cannot have the fault.
+    # For clusters that the user runs on other machines, the adapter must implement these methods.
+    # None means that the fault cannot be injected into such clusters.
     external_methods: frozenset[str] | None = None
 
 
@@ -152,29 +155,31 @@ class FaultType(msgspec.Struct, frozen=True, kw_only=True):
     # `splitbrain list faults` prints this description.
     description: str
     simulated: SimulatedImplementation
-    # The real implementation is None if only the simulator has this fault type.
+    # `real` injects the fault into processes and containers. It is None if only the simulator has this fault type.
     real: RealImplementation | None = None
     # The schedule policy is None if the fault type cannot be requested with `--faults`.
     schedule_policy: SchedulePolicy | None = None
-    # Simulated chaos calls this function with all node ids to sample one fault, and adds the parameter `order` if the
-    # result lacks it. If the function is None, simulated chaos does not sample this fault type.
+    # `sample_for_chaos` generates one random fault for `--faults chaos` in the simulator, given all node ids.
+    # The caller adds the parameter `order`, a shuffled list of the nodes, if the result lacks it.
+    # If the function is None, the simulator never picks this fault type at random.
     sample_for_chaos: Callable[[Random, tuple[str, ...]], SampledFault] | None = None
-    # The edge selector is None for fault types that do not affect the network.
+    # `select_edges` returns the network links that a fault affects. It is None if the fault leaves the network alone.
     select_edges: EdgeSelector | None = None
-    # This is True if the fault affects nodes or all of their traffic, and False if it affects selected links.
+    # `targets_nodes` is True if the fault affects whole nodes or all their traffic, and False for selected links.
     targets_nodes: bool = True
     parameters: tuple[NumberParameter | ChoiceParameter, ...] = ()
-    # If this tuple is not empty, a scenario with any other kind of this fault type is rejected.
+    # If `valid_kinds` is not empty, a scenario file may use only these subtypes of the fault.
     valid_kinds: tuple[str, ...] = ()
     kills_nodes: bool = False
-    # The fault type makes no sense in a cluster of one node.
+    # If `needs_other_nodes` is set, the fault type makes no sense in a cluster of one node.
     needs_other_nodes: bool = False
-    # The cluster must recover from one fault of this type before the next one starts.
+    # If `sequential` is set, the cluster must recover from one fault of this type before the next one starts.
     sequential: bool = False
-    # An exclusive fault runs alone on real nodes. It is a script that takes nodes down and waits for the others, so it
-    # ends when the script is done, and not at its planned time.
+    # If `exclusive` is set, a fault of this type never overlaps any other fault on real nodes.
+    # Such a fault is a script that takes nodes down and waits for the others to react.
+    # It ends when the script is done, and not at its planned time.
     exclusive: bool = False
-    # This function is used when a simulated failure is exported to real nodes.
+    # `to_real_fault` translates a simulated fault, so that a failure from the simulator can be tried on real nodes.
     to_real_fault: RealFaultTranslator = lambda fault: (fault, None)
     # The label appears in progress lines and in the report's timeline.
     format_label: Callable[[Fault], str] = lambda fault: fault.kind
@@ -192,14 +197,14 @@ class FaultType(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def shuffled_copy(rng: Random, names: Sequence[str]) -> tuple[str, ...]:
-    """Returns the names in random order. A fault's order of nodes decides which nodes a target such as `one` means."""
+    """Returns the names in random order. Faults use such a list to pick the nodes for a target such as `one`."""
     order = list(names)
     rng.shuffle(order)
     return tuple(order)
 
 
 def sample_targets(rng: Random) -> tuple[str, ...]:
-    """Samples the targets of a fault for simulated chaos. The leader is twice as likely as any other target."""
+    """Picks a random target for a simulated fault. The leader is twice as likely as any other target."""
     return (rng.choice(("leader", "leader", "one", "minority", "followers")),)
 
 

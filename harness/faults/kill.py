@@ -41,7 +41,7 @@ from splitbrain.harness.util.threads import map_in_threads
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 
 KILL_VARIANTS = ("leader", "all", "followers", "one", "majority", "leader", "minority")
-# The nodes of one fault are killed this far (minimum, maximum) apart.
+# When a fault kills several nodes, the delay between two kills is drawn from this (minimum, maximum) range.
 STAGGER_SECONDS = (0.0, 0.04)
 UNMANAGED_PROCESSES = "the store runs in processes that the adapter's command did not start"
 SIGKILL_EXIT_STATUS = -9
@@ -75,7 +75,7 @@ def kill_and_restart_nodes(
             [name for name, status in statuses.items() if status is not None and name not in survivors]
         )
         were_down = sorted(node.name for node in nodes if node.name not in killed_pids)
-        # A node may exit on its own just before the signal arrives. That is a crash unless another fault excuses it.
+        # A node that exits just before the signal has crashed unexpectedly, unless another fault allowed it to exit.
         crashed = {name for name, status in statuses.items() if status not in {SIGKILL_EXIT_STATUS, None}} - excused
         if not were_down and not survivors and not crashed and None not in statuses.values():
             descriptions = {name: _describe_exit_status(status) for name, status in statuses.items()}
@@ -132,7 +132,7 @@ def _describe_exit_status(status: int | None) -> str:
 def _await_new_processes(lifecycle: FaultLifecycle, killed: Sequence[ClusterNode], old_pids: dict[str, int]) -> None:
     """Reports that the kill was healed, and waits until a new process of each killed node has accepted connections."""
     new_pids = {node.name: node.pid for node in killed}
-    # A node counts as recovered once it has served, because the next kill may take it down before the others are up.
+    # Each node's recovery is remembered, because the next kill may take it down again before the others are up.
     serving_pids: dict[str, int] = {}
 
     def probe_all_restarted() -> Evidence | None:
@@ -151,7 +151,8 @@ def _await_new_processes(lifecycle: FaultLifecycle, killed: Sequence[ClusterNode
 
 def kill_nodes_in_script(lifecycle: FaultLifecycle, nodes: Sequence[ClusterNode]) -> list[ClusterNode]:
     """Kills nodes as one step of a scripted fault, and returns those that the script has to restart."""
-    # The cluster's supervisor restarts a node that has exited by itself, unless a fault allowed the exit.
+    # A node that has exited unexpectedly is restarted by the cluster's supervisor, and not by the script.
+    # If a fault allowed the exit, the script has to restart the node.
     killed = [node for node in nodes if node.kill_if_running() or node.may_exit]
     for node in killed:
         node.mark_down()
@@ -184,7 +185,11 @@ def _kill_unless_healed(ctx: SimulatedFaultContext, fault_and_node: tuple[Simula
 
 
 def _kill_now_or_mid_step(ctx: SimulatedFaultContext, active: SimulatedFault, node: str) -> None:
-    """Kills a simulated node at once or, if the fault has the parameter `effects`, during one of its next steps."""
+    """Kills a simulated node, either at once or in the middle of one of its next Raft steps.
+
+    A step has effects, such as sending a message or writing to disk. The parameter `effects` says at which of the
+    following effects the node dies.
+    """
     host = ctx.hosts[node]
     effects = active.fault.parameters.get("effects", 0)
     if host.up and effects:
@@ -199,7 +204,7 @@ def _kill_now_or_mid_step(ctx: SimulatedFaultContext, active: SimulatedFault, no
 
 
 def kill_after_last_effect(ctx: SimulatedFaultContext, node: str) -> None:
-    """Kills a simulated node that has performed all the effects that a pending mid-step crash allowed it."""
+    """Kills a simulated node in the middle of a Raft step, when the countdown to its planned crash has run out."""
     _kill_and_record_node(ctx, ctx.pending_crashes.pop(node), node)
 
 
@@ -234,7 +239,7 @@ def _sample_kill_for_chaos(rng: Random, _node_ids: tuple[str, ...]) -> SampledFa
 
 
 def _translate_kill_for_real_nodes(fault: Fault) -> tuple[Fault | None, str | None]:
-    """Drops the parameter `effects`, because a real process cannot be killed at a chosen effect of a step."""
+    """Turns a simulated kill in the middle of a Raft step into a plain kill, which is all that real nodes support."""
     if fault.parameters.get("effects"):
         return without_parameters(fault, "effects"), "kill during a step happens between two steps"
     return fault, None

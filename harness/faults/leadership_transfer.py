@@ -44,7 +44,7 @@ def _transfer_unsupported_reason(ctx: FaultContext) -> str | None:
 def _run_real_transfer(lifecycle: FaultLifecycle, ctx: FaultContext, _targets: FaultTargets) -> None:
     """Transfers the leadership once. The evidence is that another node leads, in a later term if there are terms."""
     admin = ctx.admin
-    # This is the leader that has accepted the request for a transfer.
+    # This variable remembers which leader has accepted the request for a transfer.
     old_leader: LeaderAndTerm | None = None
 
     def request_and_confirm_transfer() -> Evidence | None:
@@ -83,9 +83,10 @@ def _leader_to_evidence(leader: LeaderAndTerm) -> Evidence:
 
 
 def _request_simulated_transfer(ctx: SimulatedFaultContext, active: SimulatedFault) -> None:
-    """Sends a transfer request to each target node, and collects the evidence in `saved_state`.
+    """Asks each simulated target node to transfer its leadership, and records the new leader in `saved_state`.
 
-    Only a leader acts on the request. The parameter `heir` names the transferee, and "" lets the leader choose one.
+    Only a leader acts on the request. The parameter `heir` names the node that is to take over, and "" lets the leader
+    choose.
     """
 
     def record_new_leader(response: dict[str, Any]) -> None:

@@ -20,8 +20,8 @@ from splitbrain.harness.util.units import SECOND
 POLL_INTERVAL_SECONDS = 0.05
 # A restarted node needs about a second to recover, but up to ten seconds on a busy machine.
 RECOVERY_TIMEOUT_SECONDS = 18.0
-# A fault that has had no effect by its planned end stays active for up to this long, because other faults may have
-# kept its target nodes down.
+# A fault that has had no effect by its planned end stays active for up to this much longer.
+# The extra time is needed when other faults have kept its target nodes down.
 EFFECT_GRACE_SECONDS = 10.0
 
 ALL_TARGETS_DOWN = "all of its nodes were down until its end"
@@ -58,7 +58,7 @@ class FaultLifecycle:
     ) -> None:
         self.fault = fault
         self.time_scale = time_scale
-        # Each report includes this mapping, which says what the fault's symbolic targets were resolved to.
+        # `resolved` says which nodes a target such as `leader` turned out to be. Every progress report includes it.
         self.resolved: dict[str, Any] = {"leader": leader}
         self._heal_requested = threading.Event()
         self._is_abandoned = False
@@ -85,7 +85,7 @@ class FaultLifecycle:
     def wait_for_heal_request(self, timeout_seconds: float | None = None) -> bool:
         """Waits until the fault is asked to heal or the timeout expires, and returns whether it was asked."""
         if timeout_seconds == 0:
-            # Scripts check hundreds of times a second, and `Event.wait(0)` costs as much as a real wait.
+            # A wait with a zero timeout is skipped: it happens hundreds of times a second, and `Event.wait(0)` is slow.
             is_requested = self._heal_requested.is_set()
         else:
             is_requested = self._heal_requested.wait(timeout_seconds)
@@ -153,7 +153,7 @@ class FaultLifecycle:
 
     @contextlib.contextmanager
     def heal_on_exit(self, heal: Callable[[], object]) -> Iterator[None]:
-        """Calls `heal` when the block ends, even after an error. Only an abandoned fault is left unhealed."""
+        """Calls `heal` when the `with` block ends, even after an error, unless the cluster is shutting down."""
         try:
             yield
         except FaultAbandonedError:
@@ -178,7 +178,7 @@ class FaultLifecycle:
         format_error: Callable[[Exception], str],
         on_internal_error: Callable[[BaseException], None],
     ) -> None:
-        """Runs the fault, and reports an infrastructure error as the fault's last phase.
+        """Runs the fault. If an infrastructure error occurs, reports it as the final state of the fault.
 
         Any other exception is a bug in Splitbrain, and is passed to `on_internal_error`.
         """

@@ -25,7 +25,7 @@ def _inject_simulated_lying_fsync(ctx: SimulatedFaultContext, active: SimulatedF
 def _heal_simulated_lying_fsync(ctx: SimulatedFaultContext, active: SimulatedFault) -> Evidence:
     for node in active.nodes:
         ctx.disk_fault_kinds[node].remove(FAULT_NAME)
-        # The disk keeps ignoring syncs if another fault of this type is still active on it.
+        # The disk keeps ignoring syncs if another lying-fsync fault is still active on it.
         ctx.hosts[node].disk.files.ignores_syncs = FAULT_NAME in ctx.disk_fault_kinds[node]
     return {"syncs": count_syncs_during_fault(ctx, active)}
 

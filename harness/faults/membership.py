@@ -51,13 +51,13 @@ from splitbrain.harness.util.units import MILLISECOND
 
 REMOVAL_TARGETS = ("leader", "one", "minority")
 SHRINK, HASTY = "shrink", "hasty"
-# A `hasty` fault sends its second change this long after the first, so that the first is still in progress.
+# `members:hasty` requests a second membership change this long after the first, which is then still in progress.
 SECOND_CHANGE_DELAY_NS = 3 * MILLISECOND
 MEMBERSHIP_METHODS = frozenset({"cluster_members", "change_members"})
 MEMBERSHIP_CONTRACT = (
     "after change_members, cluster_members must return the new members as settled, with a higher index"
 )
-# Every configuration index is higher than this one, so a matching configuration of any age is accepted.
+# Every configuration has a higher index than this, so passing it accepts old configurations as well as new ones.
 ANY_CONFIGURATION_INDEX = -1
 
 
@@ -71,7 +71,7 @@ def membership_unsupported_reason(ctx: FaultContext) -> str | None:
 
 @contextmanager
 def exclusive_membership_change(lifecycle: FaultLifecycle, admin: ClusterOperator) -> Iterator[None]:
-    """Waits until no other fault is changing the membership, and makes all nodes voters again after the block."""
+    """Holds the lock on membership changes during the `with` block, and afterwards makes all nodes voters again."""
     restore_all_voters = partial(admin.reconcile_membership, admin.nodes, (), ANY_CONFIGURATION_INDEX)
     while not admin.membership_lock.acquire(timeout=OPERATOR_POLL_SECONDS):
         lifecycle.raise_if_abandoned()

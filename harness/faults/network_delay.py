@@ -33,7 +33,7 @@ from splitbrain.harness.net.interface import AddressPair
 from splitbrain.harness.net.partitions import PROBE_TIMEOUT_SECONDS, PartitionTracker
 
 DELAY_KINDS = ("slow-leader", "slow-one", "slow-all")
-# The largest delay plus the largest jitter is less than an election timeout.
+# These ranges are chosen so that the largest delay plus the largest jitter is less than an election timeout.
 DELAY_RANGE_MS = (60, 120)
 JITTER_RANGE_MS = (0, 40)
 # A link's baseline latency is the lowest of this many probes, because a busy machine can slow down any single probe.
@@ -60,10 +60,10 @@ class _DelayProber:
             self._update_lowest_latencies(self._lowest_before_ms)
 
     def probe_links_delayed(self) -> Evidence | None:
-        """Returns evidence if every probe takes at least as long as the delay.
+        """Returns evidence that the delay is in effect, if every probe takes at least as long as the delay.
 
-        A link that was already slow, for example because of another fault, counts too. The probes after the heal then
-        show that the link is not slow by itself.
+        A link that was already slow, for example because of another fault, counts too. The probes after the delay is
+        removed then show that the link is not permanently slow.
         """
         latencies_ms = self._measure_latencies()
         if not latencies_ms or min(latencies_ms.values()) < self._delay_ms:
@@ -85,14 +85,17 @@ class _DelayProber:
         return {"still_slow": self._list_unconfirmed_pairs()}
 
     def accept_if_only_down_endpoints_remain(self) -> Evidence | None:
-        """Confirms the heal if all measured links are fast. The other links have an endpoint that is down."""
+        """Accepts the delay as removed if every link is fast again, except for links to nodes that are down."""
         unconfirmed = self._list_unconfirmed_pairs()
         if not self._lowest_after_ms or any(pair in self._lowest_after_ms for pair in unconfirmed):
             return None
         return {**self._build_recovery_evidence(), "left_out_with_an_end_down": unconfirmed}
 
     def _list_unconfirmed_pairs(self) -> list[AddressPair]:
-        """Returns the unpartitioned pairs that no probe has crossed faster than the delay since the heal."""
+        """Returns the address pairs on which no probe has been fast since the delay was removed.
+
+        Pairs that another fault has partitioned are left out.
+        """
         pairs = self._partitions.filter_unpartitioned(self._probed_pairs)
         return sorted(pair for pair in pairs if self._lowest_after_ms.get(pair, self._delay_ms) >= self._delay_ms)
 

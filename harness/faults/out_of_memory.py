@@ -47,8 +47,9 @@ def _memory_fault_unsupported_reason(ctx: FaultContext) -> str | None:
 
 
 def restart_if_exited(node: ClusterNode, fault_id: str) -> None:
-    # Testing for the exit and marking the node as down must be one step. If another fault restarted the node in
-    # between, a second process would start beside the running one, and the store would be blamed for its failure.
+    # Testing for the exit and marking the node as down must be one atomic step.
+    # If another fault restarted the node in between, this fault would start a second process for the same node.
+    # The store would then be blamed for the failure of that process.
     node.claim_unexpected_exit()
     node.forbid_exit(fault_id)
     node.start()
@@ -106,7 +107,7 @@ def _run_real_out_of_memory(lifecycle: FaultLifecycle, ctx: FaultContext, target
 def _restore_memory_limits(node: ClusterNode, original_limits_by_pid: Mapping[int, MemoryLimits]) -> None:
     if not original_limits_by_pid:
         return
-    # A process that started during the fault has inherited the lowered limit, so it gets another process's original.
+    # A process that started during the fault has no saved limits, so it gets the original limits of another process.
     default_limits = next(iter(original_limits_by_pid.values()))
     for pid in node.runtime.process_ids():
         if address_space_bytes(pid):

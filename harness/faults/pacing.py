@@ -14,16 +14,17 @@ from __future__ import annotations
 from splitbrain.harness.util.units import SECOND
 
 MIN_AVAILABLE_TIME_SHARE = 1 / 3
-# This share of the fault-free throughput is twice what the pass criteria require.
+# New faults wait while throughput is below this share of the fault-free rate, which is twice what a pass requires.
 MIN_THROUGHPUT_SHARE = 0.2
-# The first outage may last this long without delaying any fault, so that the opening faults can overlap.
+# The cluster may be unavailable for this long at first without delaying any fault, so the first faults can overlap.
 INITIAL_GRACE_NS = 4 * SECOND
-# Schedules assume that an outage lasts about this long.
+# Fault schedules assume that the cluster is unavailable for about this long after a fault.
 EXPECTED_OUTAGE_NS = 2 * SECOND
-# The pacer keeps a reserve for several outages, because overlapping faults can cause several elections in a row.
+# A slow store must get far enough ahead of the minimum throughput to make up for this many more outages.
+# One outage would not be enough, because overlapping faults can cause several elections in a row.
 RESERVE_OUTAGE_COUNT = 3
-# A gap between two updates counts as an outage only if it is longer than `MIN_OUTAGE_NS`, and also this many times
-# longer than the usual gap. The second condition matters at low request rates.
+# A gap between two updates counts as an outage only if it exceeds `MIN_OUTAGE_NS` and this many usual gaps.
+# The comparison with the usual gap matters at low request rates.
 OUTAGE_GAP_FACTOR = 5
 MIN_OUTAGE_NS = SECOND // 4
 
@@ -60,7 +61,7 @@ class FaultPacer:
         elapsed_ns = now_ns - faults_start_ns - grace_ns
         if self._available_ns < MIN_AVAILABLE_TIME_SHARE * elapsed_ns:
             return True
-        # A store with long outages needs a reserve, because the run may end before it can make up for the next one.
+        # A store with long outages must serve extra updates in advance, as the run may end soon after the next outage.
         reserve_ns = RESERVE_OUTAGE_COUNT * max(0.0, self._longest_outage_ns - EXPECTED_OUTAGE_NS * time_scale)
         horizon_ns = min(elapsed_ns + reserve_ns, faults_end_ns - faults_start_ns - grace_ns)
         fault_free_updates = self._baseline_updates * horizon_ns / faults_start_ns

@@ -49,7 +49,7 @@ from splitbrain.harness.sim.env.network import SimulatedLink
 from splitbrain.harness.util.errors import HostError
 from splitbrain.harness.util.units import MILLISECOND
 
-# These parameters are probabilities per packet. The values of this mapping are the words that reports use for them.
+# Maps each parameter that is a per-packet probability to the word that reports use for the affected packets.
 PROBABILITY_PARAMETERS = {"loss": "lost", "double": "doubled", "late": "late"}
 OPTIONAL_PARAMETERS = ("burst", "corrupt", "rate")
 IMPAIRMENT_KINDS = ("loss", "burst-loss", "duplicate", "reorder", "corrupt", "bandwidth")
@@ -63,7 +63,8 @@ TOLERATED_LOSS_SHARE = 0.02
 
 TOTAL_LOSS = {"loss": 1.0}
 SUPPORT_CHECK_PROBE_COUNT = 10
-# Every run waits this long during the support check. A probe that is not lost arrives within a millisecond.
+# Every run waits this long for probes when it tests whether packets can be dropped.
+# The timeout can be short, because a probe that is not dropped arrives within a millisecond.
 SUPPORT_CHECK_TIMEOUT_SECONDS = 0.05
 
 # The simulator models a bandwidth limit as the delay that a message of this average size would have.
@@ -102,7 +103,7 @@ def add_impairment_or_roll_back(network: Network, pairs: Sequence[AddressPair], 
     try:
         network.add_impairment(pairs, impairment)
     except HostError:
-        # The impairment may be in place although the daemon's response timed out, and nothing else would remove it.
+        # The impairment is removed because it may be in place even if the request to the network daemon timed out.
         with suppress(HostError):
             network.remove_impairment(pairs, impairment)
         raise
@@ -134,7 +135,7 @@ class ProbeCounts(msgspec.Struct):
         self.slowest_ms = max([self.slowest_ms, *(latency_ms for _, latency_ms in arrivals)])
 
     def confirms_impairment(self, impairment: Impairment) -> bool:
-        """Returns whether the probes show one part of the impairment.
+        """Returns whether the probes show at least one of the requested effects, such as loss or duplication.
 
         Losses, duplicates and reorderings must occur at a quarter of the requested rate or more. A bandwidth limit must
         cause at least half of the expected queueing delay.
@@ -159,7 +160,10 @@ class ProbeCounts(msgspec.Struct):
 
 
 def _send_probe_bursts(ctx: FaultContext, pairs: Sequence[AddressPair]) -> tuple[ProbeCounts, list[AddressPair]]:
-    """Probes the pairs that no partition blocks. Returns the counts, and the pairs on which every probe was lost."""
+    """Sends bursts of probes between the address pairs that no partition blocks.
+
+    Returns the combined counts, and the pairs on which every probe was lost.
+    """
     unblocked = ctx.partitions.filter_unpartitioned(pairs)
     arrivals_by_pair = require_lossy_network(ctx).send_probe_burst(unblocked, PROBES_PER_BURST, BURST_TIMEOUT_SECONDS)
     # Another fault may have partitioned some pairs during the burst, which would make their results meaningless.
@@ -223,8 +227,8 @@ def _bandwidth_delay_ns(fault: Fault) -> int:
 
 def _count_affected_messages(active: SimulatedFault) -> int:
     """Returns how many messages on the fault's links have been affected by this kind of impairment so far."""
-    # Delays and bandwidth limits affect every message. Duplicates are counted in the same way, because a simulated
-    # stream discards them as TCP would, so that they never show up as disturbed messages.
+    # Delays and bandwidth limits affect every message, so all messages are counted.
+    # All messages are counted for duplication too, because a simulated stream silently discards duplicates, like TCP.
     if active.fault.family == "delay" or active.fault.kind in {"bandwidth", "duplicate"}:
         return sum(link.impaired_path_count for link in active.links)
     return sum(link.disturbed_count for link in active.links)
@@ -246,14 +250,14 @@ def heal_simulated_impairment(_ctx: SimulatedFaultContext, active: SimulatedFaul
 
 def _sample_impairment_variant(kind: str, rng: Random, number: int) -> SampledFault:
     target = "leader" if number == 1 else rng.choice(("leader", "one", "all"))
-    # The parameters of all kinds are sampled, although only one kind is used. Recorded seeds depend on that.
+    # Parameters are drawn for every impairment, although only one is used. Fewer draws would change old seeds' runs.
     parameters_by_kind: dict[str, dict[str, float]] = {
         "loss": {"loss": rng.uniform(0.05, 0.3)},
         "burst-loss": {"loss": rng.uniform(0.05, 0.2), "burst": rng.randint(3, 10)},
         "duplicate": {"double": rng.uniform(0.1, 0.5)},
         "reorder": {"late": rng.uniform(0.05, 0.3)},
         "corrupt": {"corrupt": rng.uniform(0.02, 0.1)},
-        # A burst of probes needs twice the higher of these bandwidths, so the probes always show the limit.
+        # A burst of probes needs twice as much bandwidth as the higher limit allows, so probes always detect the limit.
         "bandwidth": {"rate": rng.choice((30_000, 60_000))},
     }
     parameters = {name: round(value, 3) for name, value in parameters_by_kind[kind].items()}

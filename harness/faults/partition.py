@@ -81,7 +81,7 @@ SYMMETRIC_PARTITION_KINDS = frozenset(
 ONE_WAY_DIRECTIONS = ("deaf", "mute")
 # A flapping link changes its state after about an election timeout, so that elections start but do not complete.
 FLAP_PERIOD_RANGE_MS = (150, 600)
-# This share of `halves` partitions puts the leader into the minority.
+# In this share of the partitions that split the cluster into two halves, the leader is on the minority side.
 LEADER_IN_MINORITY_SHARE = 0.75
 DROPS_NOT_COUNTED = "not counted by this kernel: it is older than 5.7"
 EXTERNAL_PARTITION_METHODS = frozenset({"cut", "heal", "can_receive_from"})
@@ -91,7 +91,8 @@ def _select_blocked_edges(fault: Fault, leader: str, order: Sequence[str], previ
     half = len(order) // 2
     match fault.kind:
         case "halves" | "majority-minority":
-            # The first `half` nodes form the minority. It includes the fault's target, or else excludes the leader.
+            # The first `half` nodes form the minority. The fault's target, if it has one, is moved into the minority.
+            # Without a target, the leader is moved into the majority.
             if targets := resolve_targets(fault, leader, order):
                 order = _swap_node_to_index(order, targets[0], 0)
             else:
@@ -118,7 +119,7 @@ def _select_blocked_edges(fault: Fault, leader: str, order: Sequence[str], previ
                 previous_leader = next(node for node in order if node != leader)
             return edges_between([leader], [previous_leader])
         case "bridge":
-            # The node in the middle of the order is the bridge.
+            # The middle node of the list is the bridge, which stays connected to both sides.
             if order[half] == leader:
                 order = _swap_node_to_index(order, leader, 0)
             return edges_between(order[:half], order[half + 1 :])
@@ -130,7 +131,7 @@ def _select_blocked_edges(fault: Fault, leader: str, order: Sequence[str], previ
 
 
 def _swap_node_to_index(order: Sequence[str], node: str, index: int) -> list[str]:
-    """Returns the order with `node` swapped to `index`, or the same order if it does not contain the node."""
+    """Returns the node list with `node` swapped to position `index`. The list is unchanged if it lacks the node."""
     new_order = list(order)
     if node in new_order:
         old_index = new_order.index(node)
@@ -168,7 +169,7 @@ def partition_unsupported_reason(ctx: FaultContext) -> str | None:
 
 
 def select_probeable_pairs(partitions: PartitionTracker, pairs: Sequence[AddressPair]) -> list[AddressPair]:
-    """Returns the address pairs between which a probe passed before the first fault. Only these can give evidence."""
+    """Returns the address pairs that could reach each other before the first fault. Only these can confirm a fault."""
     return [pair for pair in pairs if pair in partitions.probeable_pairs]
 
 
@@ -257,7 +258,7 @@ def _await_links_restored(
     A pair cannot be probed while one of its endpoints is down. After the timeout, such pairs are left out and listed.
     """
     restored: set[AddressPair] = set()
-    # This list holds the pairs whose last probe was lost although both endpoints were up.
+    # This list holds the address pairs whose last probe was lost although both endpoints were up.
     still_blocked: list[AddressPair] = []
 
     def list_unconfirmed_pairs() -> list[AddressPair]:
@@ -353,7 +354,7 @@ def _sample_partition_for_chaos(rng: Random, node_ids: tuple[str, ...]) -> Sampl
 
 
 def _translate_partition_for_real_nodes(fault: Fault) -> tuple[Fault | None, str | None]:
-    """Drops the parameter `hold`. On real nodes, TCP retransmits the unacknowledged data after the heal anyway."""
+    """Drops the simulator's option to hold messages back. On real nodes, TCP retransmits them after the partition."""
     if fault.parameters.get("hold"):
         return without_parameters(fault, "hold"), "what the cut held back until its end is dropped"
     return fault, None
@@ -373,7 +374,7 @@ def _format_partition_label(fault: Fault) -> str:
 
 
 def describe_blocked_links(links: Sequence[Sequence[str]]) -> str:
-    """Describes directed links as two separated sides if they form such a split, and otherwise by their receivers."""
+    """Describes blocked links in words: as two separated groups if possible, and otherwise for each receiving node."""
     sources_by_receiver: dict[str, set[str]] = {}
     for source, receiver in links:
         sources_by_receiver.setdefault(receiver, set()).add(source)
@@ -415,7 +416,8 @@ PARTITION = FaultType(
     simulated=SimulatedImplementation(inject_simulated_partition, heal_simulated_partition),
     schedule_policy=SchedulePolicy(
         FaultTimeRanges(duration_seconds=(2.2, 3.2), gap_seconds=(0.9, 1.5)),
-        # Each round isolates the leader twice. One isolation heals at once, and `leaders-apart` follows the other.
+        # The leader is isolated twice in each pass through the variants. One isolation simply heals.
+        # After the other, `leaders-apart` keeps the old leader separated from only its successor.
         variants=(*COMMON_PARTITION_KINDS, "isolate-leader"),
         opening_variants=("halves", "isolate-leader", "leaders-apart", "isolate-one", "isolate-leader"),
         sample_variant=_sample_partition_variant,

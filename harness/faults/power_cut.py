@@ -45,7 +45,7 @@ from splitbrain.harness.util.threads import map_in_threads
 from splitbrain.harness.util.units import SECOND
 
 POWER_CUT_MECHANISM = "SIGKILL, then unsynced writes are removed from the data"
-# The disk daemon tracks every sync exactly for at least this long before the power is cut.
+# For at least this long before a power cut, files are copied at every sync, so that the synced data is known exactly.
 PREPARATION_NS = SECOND // 2
 MAX_SURVIVAL_SEED = 2**31
 UNSYNCED_NAMES = "unsynced-names"
@@ -58,7 +58,7 @@ def describe_power_loss(nodes: Sequence[str]) -> str:
 
 
 def sample_survival_seed(rng: Random) -> int:
-    """Returns a value for the parameter `survives`. Half of the values are 0, with which no unsynced write survives."""
+    """Returns the seed that decides which unsynced writes survive a power cut. Half of the time it is 0, for none."""
     return rng.choice((0, rng.randrange(1, MAX_SURVIVAL_SEED)))
 
 
@@ -117,11 +117,11 @@ def _sample_power_cut_for_chaos(rng: Random, node_ids: tuple[str, ...]) -> Sampl
 
 def _translate_power_cut_for_real_nodes(fault: Fault) -> tuple[Fault | None, str | None]:
     if isinstance(fault.at, Trigger):
-        # A triggered fault must happen at once, which leaves no time to find out first what a real node has synced.
+        # A fault that follows an event must start at once, which leaves no time to record what the node has synced.
         kill = msgspec.structs.replace(without_parameters(fault, "effects"), family="kill", kind="kill")
         return kill, "power failure becomes kill -9: unsynced data survives it"
     if fault.parameters.get("effects"):
-        # A real process cannot be killed at a chosen effect of a step.
+        # Only the simulator can kill a node in the middle of a Raft step, so the parameter for that is dropped.
         return without_parameters(fault, "effects"), "a power cut during a step happens between two steps"
     return fault, None
 

@@ -35,7 +35,7 @@ TARGET_BY_KIND = {"rolling": "all", "succession": "all", "crash-loop": "one"}
 RESTART_KINDS = tuple(TARGET_BY_KIND)
 DOWNTIME_NS = 100 * MILLISECOND
 POLL_INTERVAL_NS = 20 * MILLISECOND
-# A node in a crash loop runs for this long (minimum, maximum) before it is killed again.
+# A node in a crash loop is killed again after a time from this (minimum, maximum) range.
 CRASH_LOOP_UPTIME_SECONDS = (0.05, 0.6)
 
 

@@ -32,10 +32,10 @@ from splitbrain.harness.util.units import SECOND
 
 
 class KillDuringPartition(msgspec.Struct, frozen=True):
-    """Says which partitions a kill waits for, and when the kill starts. A kill at the wrong moment exposes no bug."""
+    """Says how a kill is timed relative to a partition, because only some combinations of the two expose bugs."""
 
     partition_kinds: tuple[str, ...]
-    # The kill starts this long (minimum, maximum) after the partition.
+    # The delay from the start of the partition to the kill is drawn from this (minimum, maximum) range.
     offset_seconds: tuple[float, float]
     # The partition must outlast the kill by this long. A negative value lets the kill outlast the partition.
     partition_margin_seconds: float
@@ -49,15 +49,15 @@ PARTITION_RULE_BY_KILL_VARIANT = {
     "majority": KILL_DURING_ISOLATION,
     "followers": KillDuringPartition(("leaders-apart",), (1.3, 1.6), -0.3),
 }
-# A kill waits for a suitable partition for at most this share of the fault period.
+# A kill is postponed until a suitable partition by at most this share of the time in which faults are injected.
 MAX_KILL_WAIT_SHARE = 0.25
 
 FIRST_FAULT_JITTER_SECONDS = (0.0, 0.5)
-# In fault periods shorter than these, the seed selects the variant of a type's last fault, or of its only fault.
-# Otherwise short runs would only ever include the opening variants.
+# Every schedule starts with the same few faults, so a short run would never include any others.
+# If faults are injected for less than these durations, the seed therefore picks the last (or only) fault of a type.
 VARY_LAST_FAULT_BELOW_NS = 9 * SECOND
 VARY_ONLY_FAULT_BELOW_NS = 12 * SECOND
-# The cluster gets this long for an election between the outages of two different fault types.
+# Node-killing faults of different types are at least this far apart, so that the cluster can elect a leader.
 GAP_BETWEEN_OUTAGES_NS = SECOND
 # These two partitions follow each other without a gap, so that the deposed leader never hears from its successor.
 BACK_TO_BACK_VARIANTS = ["isolate-leader", "leaders-apart"]
@@ -91,7 +91,7 @@ def generate_schedule(
         unscaled = generate_schedule(seed, fault_names, node_ids, 0, round((end_ns - start_ns) / time_scale))
         return _map_fault_times(unscaled, lambda time_ns: start_ns + round(time_ns * time_scale))
     settings = _ScheduleSettings(seed, fault_names, tuple(node_ids), start_ns, end_ns)
-    # The catalogue lists partitions first. They have to be generated before the kills that wait for them.
+    # The catalog lists partitions first, because kills are timed relative to partitions that are already generated.
     fault_types = sorted(dict.fromkeys(map(fault_type_of, fault_names)), key=SCHEDULABLE_TYPES.index)
     faults: list[Fault] = []
     for fault_type in fault_types:
@@ -101,7 +101,7 @@ def generate_schedule(
         faults.extend(_generate_timeline(settings, fault_type, _select_partitions(faults), outages))
     killing_types = [fault_type for fault_type in fault_types if fault_type in NODE_KILLING_TYPES]
     if not set(killing_types) <= {fault.family for fault in faults}:
-        # One node-killing fault type has left no time for another, so these types are generated again, in turns.
+        # One type of node-killing fault has left no time for another, so all of them are generated again, alternately.
         faults = [fault for fault in faults if fault.family not in NODE_KILLING_TYPES]
         faults += _generate_outages_round_robin(settings, killing_types, _select_partitions(faults))
     return tuple(sorted(faults, key=lambda fault: (_start_time_ns(fault), fault.id)))
@@ -116,7 +116,10 @@ def generate_extra_fault(
     at_ns: int,
     time_scale: float = 1.0,
 ) -> Fault:
-    """Returns one more fault for a run that has not met its pass criteria. Most criteria need a fault on the leader."""
+    """Returns one more fault for a run that has had too few effective faults to pass.
+
+    The fault targets the leader, because most pass criteria require that.
+    """
     rng = Random(f"{seed}/nemesis/{fault_type}/further/{number}")  # noqa: S311 - not used for security
     order = shuffled_copy(rng, node_ids)
     until_ns = at_ns + round(rng.uniform(*policy.timing.duration_seconds) * time_scale * SECOND)
@@ -128,10 +131,14 @@ def postpone_faults(faults: Sequence[Fault], delay_ns: int) -> tuple[Fault, ...]
     return _map_fault_times(faults, lambda time_ns: time_ns + delay_ns)
 
 
-def with_chosen_parameters(faults: Sequence[Fault], fault_id: str, chosen: Mapping[str, Any]) -> tuple[Fault, ...]:
+def with_chosen_parameters(
+    faults: Sequence[Fault], fault_id: str, chosen_parameters: Mapping[str, Any]
+) -> tuple[Fault, ...]:
     """Returns the schedule with the parameters that one fault chose while it ran, so that a replay repeats them."""
     return tuple(
-        msgspec.structs.replace(fault, parameters={**fault.parameters, **chosen}) if fault.id == fault_id else fault
+        msgspec.structs.replace(fault, parameters={**fault.parameters, **chosen_parameters})
+        if fault.id == fault_id
+        else fault
         for fault in faults
     )
 
@@ -164,7 +171,7 @@ def _generate_outages_round_robin(
     settings: _ScheduleSettings, killing_types: Sequence[str], partitions: Sequence[Fault]
 ) -> list[Fault]:
     """Generates one fault of each node-killing type in turn. The seed decides which type goes first."""
-    # All timelines share this list, so each of them avoids the outages that the others have produced so far.
+    # The generators of all fault types share this list, so that each avoids the kills that the others have planned.
     outages: list[Fault] = []
     first = (settings.seed - 1) % len(killing_types)
     timelines = [
@@ -227,13 +234,16 @@ def _generate_timeline(
 def _last_variant_of_short_run(
     settings: _ScheduleSettings, policy: SchedulePolicy, number: int, planned_variant: str
 ) -> str | None:
-    """Selects the last variant of a short run by the seed. Returns None if the run is long enough not to need that."""
+    """Picks the last fault variant of a short run by the seed, so that different seeds test different faults.
+
+    Returns None if the run is long enough not to need that.
+    """
     seed = settings.seed
     variants = list(dict.fromkeys((*policy.opening_variants, *policy.variants, *policy.long_run_variants)))
     if number > 1 and settings.period_ns < VARY_LAST_FAULT_BELOW_NS:
         return variants[(seed + number - 2) % len(variants)]
     if number == 1 and settings.period_ns < VARY_ONLY_FAULT_BELOW_NS:
-        # Two of three seeds get one of the variants that find the most bugs. The third cycles through all variants.
+        # Two out of three seeds get a variant that finds many bugs. The remaining seeds cycle through all variants.
         candidates = (policy.leader_variant, planned_variant, variants[(seed // 3 + 1) % len(variants)])
         return candidates[seed % 3]
     return None
@@ -262,7 +272,7 @@ def _align_kill_with_partition(
 
 
 def _shuffle_variants(rng: Random, policy: SchedulePolicy, *, is_first_round: bool) -> list[str]:
-    """Returns one round of variants in random order. The first round starts with the opening variants."""
+    """Returns the variants of a fault type in random order. In the first round, the `opening_variants` come first."""
     if is_first_round:
         opening, variants = policy.opening_variants, list(policy.variants)
     else:
@@ -273,7 +283,7 @@ def _shuffle_variants(rng: Random, policy: SchedulePolicy, *, is_first_round: bo
     if opening:
         return [*opening, *variants]
     if {"leaders-apart", "isolate-leader"} <= set(variants):
-        # `leaders-apart` separates a deposed leader from its successor, so it follows the isolation that deposes one.
+        # `leaders-apart` separates a deposed leader from its successor, so it must directly follow `isolate-leader`.
         variants.remove("leaders-apart")
         variants.insert(variants.index("isolate-leader") + 1, "leaders-apart")
     return variants

@@ -74,7 +74,7 @@ def _heal_simulated_slow_fsync(ctx: SimulatedFaultContext, active: SimulatedFaul
 
 
 def count_syncs_during_fault(ctx: SimulatedFaultContext, active: SimulatedFault) -> int:
-    """Returns how many syncs the simulated nodes have started since the counts in `saved_state` were taken."""
+    """Returns how many syncs the simulated target nodes have started since the fault was injected."""
     return sum(ctx.hosts[node].disk.sync_count - count_before for node, count_before in active.saved_state.items())
 
 

@@ -23,7 +23,7 @@ from splitbrain.harness.cluster import Edge, Fault
 def resolve_targets(fault: Fault, leader: str, node_ids: Sequence[str]) -> tuple[str, ...]:
     """Returns the nodes that a fault affects. If the leader is among them, it comes last.
 
-    If the leader is unknown (""), the first node in the fault's order is treated as the leader.
+    If the leader is unknown (""), the first node of the fault's shuffled node list is treated as the leader.
     """
     order = [node for node in fault.parameters["order"] if node in node_ids]
     minority_size = (len(order) - 1) // 2
@@ -60,10 +60,11 @@ def select_edges_of_targets(fault: Fault, leader: str, order: Sequence[str], _pr
 
 
 def bind_trigger_targets(fault: Fault, actor: str, nodes_by_fault: Mapping[str, Sequence[str]]) -> Fault | None:
-    """Replaces the targets `actor` and `$<fault id>` with node ids.
+    """Replaces the targets that are known only at run time, `actor` and `$<fault id>`, with node ids.
 
-    `actor` is the node whose event triggered the fault. If it is "", the first node in the fault's order is used.
-    Returns None if a target refers to a fault that has not affected any node yet.
+    `actor` is the node whose event triggered the fault. If it is "", the first node of the fault's shuffled node list
+    is used. A target such as `$f3` refers to what the fault `f3` has affected. Returns None if that fault has not
+    affected any node yet.
     """
     targets: list[str] = []
     for target in fault.targets:

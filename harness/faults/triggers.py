@@ -31,7 +31,7 @@ from splitbrain.harness.faults.targets import affected_nodes, bind_trigger_targe
 from splitbrain.harness.util.units import MILLISECOND, NEVER_NS, SECOND
 
 CLIENT_EVENT_KINDS = frozenset({"op-invoked", "op-ok"})
-# An end trigger with this event kind counts from the moment at which its own fault was installed.
+# A trigger on this event ends a fault a given time after that same fault was injected.
 OWN_START_EVENT = FaultPhase.INSTALLED.value
 # A trigger can wait for another fault to reach one of these phases, as in `f3:healed`.
 TRIGGERING_FAULT_PHASES = frozenset({FaultPhase.INSTALLED.value, FaultPhase.HEALED.value})
@@ -42,14 +42,16 @@ class TriggerEvent(msgspec.Struct, frozen=True):
     """The event that fired a trigger."""
 
     at: int
-    node: str  # For the event of a fault, this is the first node that the fault affected.
+    # `node` is where the event happened. If the event is a fault's start or end, it is the first affected node.
+    node: str
 
 
 class StartFault(msgspec.Struct, frozen=True):
-    """Tells the main loop to inject a fault. The targets `actor` and `$<fault id>` are already resolved."""
+    """Tells the main loop to inject a fault. Targets that depend on earlier events are already replaced by nodes."""
 
     fault: Fault
-    trigger_event: TriggerEvent | None = None  # The event is None if the fault starts at a fixed time.
+    # `trigger_event` is None if the fault starts at a fixed time.
+    trigger_event: TriggerEvent | None = None
 
 
 class EndFault(msgspec.Struct, frozen=True):
@@ -59,7 +61,7 @@ class EndFault(msgspec.Struct, frozen=True):
 
 
 class MissedFault(msgspec.Struct, frozen=True):
-    """Tells the main loop that a fault could not start in time, or that its end trigger never fired."""
+    """Tells the main loop that a fault could not start in time, or that the event which should end it never came."""
 
     fault_id: str
     reason: str
@@ -103,7 +105,7 @@ class FaultScheduler:
         self._start_heap: list[tuple[int, int, Fault, TriggerEvent | None]] = []
         self._end_heap: list[tuple[int, str]] = []
         self._deadline_heap: list[tuple[int, int, _PendingTrigger]] = []
-        # The keys are (event kind, node). The node "" counts the events of all nodes.
+        # The keys are (event kind, node). The counter with an empty node name counts the events of all nodes.
         self._event_counters: dict[tuple[str, str], _EventCounter] = {}
         for fault in schedule:
             for trigger in (fault.at, fault.until):
@@ -137,7 +139,7 @@ class FaultScheduler:
             self._count_event((kind, node), node, at_ns)
 
     def record_fault_progress(self, progress: FaultProgress) -> None:
-        """Records a fault's new phase, which may fire triggers or release the next fault of the same type."""
+        """Records the progress of a fault, which may fire triggers or let the next fault of the same type start."""
         if progress.resolved:
             self._nodes_by_fault[progress.fault] = affected_nodes(progress.resolved)
         if progress.phase in TRIGGERING_FAULT_PHASES:
@@ -193,7 +195,7 @@ class FaultScheduler:
         self._schedule_end(until_ns, fault.id)
 
     def end_all_faults(self, now_ns: int) -> Iterator[SchedulerAction]:
-        """Closes the fault period: ends all active faults, and reports the delayed ones that can no longer start."""
+        """Ends all active faults when the time for faults is over, and reports postponed ones as missed."""
         postponed = [
             fault
             for start_ns, _, fault, trigger_event in self._start_heap
@@ -254,7 +256,7 @@ class FaultScheduler:
         if bound_fault is None:
             return MissedFault(fault.id, f"{', '.join(fault.targets)} refers to a fault that has affected no node yet")
         delay_ns = 0 if trigger_event else self._sequencer.delay_ns_by_type[fault.family]
-        # An exclusive fault decides on its own end, so only its start has to be within the fault period.
+        # A scripted fault ends when its script is done, so only its start has to come before `faults_end_ns`.
         last_planned_time = fault.at if FAULT_TYPES[fault.family].exclusive else fault.until
         if delay_ns and isinstance(last_planned_time, int) and last_planned_time + delay_ns > self._faults_end_ns:
             return MissedFault(fault.id, NO_TIME_LEFT)
@@ -273,7 +275,7 @@ class FaultScheduler:
         return [EndFault(fault_id)]
 
     def _expire_trigger(self, pending: _PendingTrigger) -> list[SchedulerAction]:
-        """Reports a trigger that has not fired by its deadline. If it is an end trigger, its fault ends now."""
+        """Reports that an awaited event has not occurred by its deadline. If it was to end a fault, ends that fault."""
         fault_id = pending.fault.id
         has_fault_ended = pending.is_end_trigger and fault_id not in self.active_faults
         if pending.has_fired or has_fault_ended:
@@ -292,7 +294,7 @@ class FaultScheduler:
 
 
 def _awaited_event_kind(fault: Fault, trigger: Trigger) -> str:
-    """Returns the event kind that a trigger waits for. A fault's own start becomes `<fault id>:installed`."""
+    """Returns the name of the event that a trigger waits for, such as `leader-elected` or `f3:installed`."""
     if trigger.on == OWN_START_EVENT:
         return f"{fault.id}:{OWN_START_EVENT}"
     return trigger.on
@@ -322,7 +324,7 @@ def remove_dangling_references(faults: Sequence[Fault], faults_end_ns: int) -> t
 
 
 def awaited_fault_ids(fault_time: FaultTime) -> set[str]:
-    """Returns the id of the fault that a trigger such as `f3:healed` waits for. The set is otherwise empty."""
+    """Returns the id of the fault that a trigger waits for, such as {"f3"} for `f3:healed`, or an empty set."""
     if not isinstance(fault_time, Trigger) or ":" not in fault_time.on:
         return set()
     return {fault_time.on.rpartition(":")[0]}

@@ -1,5 +1,7 @@
-"""Plans `--faults chaos` on real nodes as a search that remembers earlier runs and tries the least tried faults first.
+"""Chooses the faults of `--faults chaos` on real nodes, and prefers those that earlier runs have tried least.
 
-`planner.py` makes a schedule from the memory. After the run, `run_record.py` extracts what was tried, `memory_file.py`
-adds that to the memory on disk, and `coverage.py` summarizes the memory for the user.
+The runs against one store thereby form a search for bugs. The search history records what those runs have tried.
+
+`planner.py` makes a schedule from the search history. After the run, `run_record.py` extracts what was tried,
+`memory_file.py` adds that to the history on disk, and `coverage.py` summarizes the history for the user.
 """

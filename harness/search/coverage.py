@@ -1,4 +1,4 @@
-"""Summarizes which faults a search has covered, and which it has never tried."""
+"""Summarizes which faults the runs against a store have tried so far, and which they have never tried."""
 
 from __future__ import annotations
 
@@ -20,12 +20,19 @@ from splitbrain.harness.search.memory import (
 
 
 class FaultKindSummary(msgspec.Struct, frozen=True):
-    """The coverage of one kind of fault. A try is a fault that took effect and, if it is a script, ran to its end."""
+    """Says how often one kind of fault, such as `kill:leader`, has been tried against a store.
 
-    kind: str  # The kind is named as in `--faults`, for example "kill:leader".
-    tries: int  # This field counts only the tries of the latest run.
-    total_tries: int  # This field counts the tries of all runs with this store.
-    failures: int  # A failure is a try that was the last fault before a violation.
+    A fault counts as tried if it took effect. A fault that consists of several steps must also have run to its end.
+    """
+
+    # `kind` is the fault's name as it is written in `--faults`, for example "kill:leader".
+    kind: str
+    # `tries` counts how often the fault took effect in the latest run.
+    tries: int
+    # `total_tries` counts how often the fault took effect in all runs against this store.
+    total_tries: int
+    # `failures` counts how often this was the last fault before a violation.
+    failures: int
 
     @property
     def fault_type(self) -> str:
@@ -33,14 +40,17 @@ class FaultKindSummary(msgspec.Struct, frozen=True):
 
 
 class SearchCoverage(msgspec.Struct, frozen=True):
-    """The coverage of a store after a run. The coverage of crash points is reported separately."""
+    """Says which faults have been tried against a store, in the latest run and in all runs so far.
+
+    Crashes at individual file system calls are summarized separately, by `summarize_crash_points`.
+    """
 
     this_run: SearchTotals
-    # The totals so far include this run.
+    # `so_far` is the sum over all runs against this store, including the latest run.
     so_far: SearchTotals
     # This list has every kind of fault that the run could choose from.
     kinds: list[FaultKindSummary]
-    # Chaos left out these fault types because of the user, the adapter or the machine.
+    # `--faults chaos` skipped these fault types, because the user, the adapter or the machine rules them out.
     ruled_out: list[str] = []
     failed_points: list[FailedCrashPoint] = []
     # If the store or its adapter has changed during the search, these totals cover the runs since the last change.
@@ -50,15 +60,15 @@ class SearchCoverage(msgspec.Struct, frozen=True):
 
 
 def summarize_search(
-    plan: Plan, memory: SearchMemory, run: SearchRunRecord, unavailable: Collection[str]
+    plan: Plan, search_history: SearchMemory, run: SearchRunRecord, unavailable_types: Collection[str]
 ) -> SearchCoverage:
-    """Returns the coverage after a run. The `memory` must already include that `run`."""
-    kinds_by_type = allowed_fault_kinds(plan, unavailable)
+    """Summarizes which faults have been tried so far. The search history must already include the latest `run`."""
+    kinds_by_type = allowed_fault_kinds(plan, unavailable_types)
     tries_in_run = Counter(attempt.kind for attempt in run.attempts if attempt.took_effect)
     summaries = []
     for kind in dict.fromkeys(kind for kinds in kinds_by_type.values() for kind in kinds):
         names = equivalent_kind_names(kind, plan.nodes)
-        all_stats = [memory.kinds.get(name, FaultKindStats()) for name in names]
+        all_stats = [search_history.kinds.get(name, FaultKindStats()) for name in names]
         summary = FaultKindSummary(
             kind,
             tries=sum(tries_in_run[name] for name in names),
@@ -69,8 +79,14 @@ def summarize_search(
     ruled_out = []
     if CHAOS in plan.faults:
         ruled_out = [fault_type for fault_type in SCHEDULABLE_TYPES if fault_type not in kinds_by_type]
-    since_change = memory.since_change if memory.since_change != memory.totals else None
-    opt_in_kinds = unrequested_opt_in_kinds(plan, unavailable)
+    since_change = search_history.since_change if search_history.since_change != search_history.totals else None
+    opt_in_kinds = unrequested_opt_in_kinds(plan, unavailable_types)
     return SearchCoverage(
-        run.totals, memory.totals, summaries, ruled_out, memory.failed_points, since_change, opt_in_kinds
+        run.totals,
+        search_history.totals,
+        summaries,
+        ruled_out,
+        search_history.failed_points,
+        since_change,
+        opt_in_kinds,
     )

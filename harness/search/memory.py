@@ -1,4 +1,7 @@
-"""Defines the search's memory, which counts the faults tried on one store, and the record that each run adds to it."""
+"""Defines the search history, which counts how often each fault was tried in all runs against one store.
+
+Each run adds one `SearchRunRecord` to the history.
+"""
 
 from __future__ import annotations
 
@@ -12,10 +15,11 @@ from splitbrain.harness.faults.catalog import fault_type_of
 
 
 class SearchTotals(msgspec.Struct, frozen=True):
-    """The amount of testing in one or more runs."""
+    """Counts the runs, seconds, faults, elections and restarts of one or more runs."""
 
     runs: int = 0
-    seconds: float = 0.0  # Only the time under load counts.
+    # `seconds` counts only the time during which clients were sending operations.
+    seconds: float = 0.0
     faults: int = 0  # Only faults that took effect count.
     elections: int = 0
     restarts: int = 0
@@ -33,44 +37,50 @@ class SearchTotals(msgspec.Struct, frozen=True):
 class FaultAttempt(msgspec.Struct, frozen=True):
     """A fault that a run has started, whether or not it took effect."""
 
-    kind: str  # The kind is named as in `--faults`, for example "kill:leader".
-    seconds: float  # The duration lasts from the fault's start until the cluster has recovered.
+    # `kind` is the fault's name as it is written in `--faults`, for example "kill:leader".
+    kind: str
+    # `seconds` is the time from the start of the fault until the cluster had recovered.
+    seconds: float
     took_effect: bool
-    failed: bool = False  # An attempt has failed if it was the last fault to take effect before a violation.
+    # `failed` is True if this was the last fault to take effect before a violation.
+    failed: bool = False
 
 
 class FailedCrashPoint(msgspec.Struct, frozen=True):
-    """A crash point that was the last fault before a violation."""
+    """A file system call at which a node was crashed, where that crash was the last fault before a violation."""
 
     phase: NodePhase
     point: str
 
 
 class SearchRunRecord(msgspec.Struct, frozen=True):
-    """The faults and crash points that one run has tried."""
+    """The faults that one run has tried, and the file system calls at which it has crashed nodes."""
 
     totals: SearchTotals
     attempts: list[FaultAttempt]
     crash_visits: list[CrashAttempt] = []
     failed_point: FailedCrashPoint | None = None
-    fingerprint: str = ""  # The fingerprint identifies the adapter's code and the store's version.
+    # `fingerprint` identifies the adapter's code and the store's version, so that a change to either is noticed.
+    fingerprint: str = ""
 
 
 class FaultKindStats(msgspec.Struct, omit_defaults=True):
-    """The accumulated attempts with one kind of fault."""
+    """Counts the attempts, failures and seconds of one kind of fault, such as `kill:leader`, over all runs."""
 
     attempts: int = 0
-    tries: int = 0  # A try is an attempt that took effect.
+    # `tries` counts the attempts in which the fault took effect.
+    tries: int = 0
     failures: int = 0
     seconds: float = 0.0
 
 
 class SearchMemory(msgspec.Struct):
-    """The accumulated records of all runs with one store."""
+    """The search history: the faults and crashes that all runs against one store have tried so far."""
 
     version: Literal[1] = 1
     totals: SearchTotals = SearchTotals()
-    # The memory keeps the store's fingerprint from the latest run, and the totals of the runs since it last changed.
+    # `fingerprint` identifies the version of the store and its adapter in the latest run.
+    # `since_change` is the sum over the runs since that version last changed.
     fingerprint: str = ""
     since_change: SearchTotals = SearchTotals()
     kinds: dict[str, FaultKindStats] = {}
@@ -94,7 +104,10 @@ class SearchMemory(msgspec.Struct):
             self.failed_points.append(run.failed_point)
 
     def _reset_for_changed_store(self, fingerprint: str) -> None:
-        """Forgets all failures, which the change may have fixed. The counts of tries stay, so the search continues."""
+        """Forgets which faults led to violations, because the store has changed and its bugs may be fixed.
+
+        The counts of tried faults are kept, so that the search continues where it stopped.
+        """
         self.fingerprint = fingerprint
         self.since_change = SearchTotals()
         self.failed_points = []
@@ -106,7 +119,7 @@ class SearchMemory(msgspec.Struct):
         return Counter({kind: stats.attempts for kind, stats in self.kinds.items()})
 
     def stats_of_fault_type(self, fault_type: str) -> FaultKindStats:
-        """Returns the sum over all kinds of one fault type."""
+        """Returns the summed statistics of all variants of one fault type, for example of all `kill:...` faults."""
         all_stats = [stats for kind, stats in self.kinds.items() if fault_type_of(kind) == fault_type]
         return FaultKindStats(
             attempts=sum(stats.attempts for stats in all_stats),

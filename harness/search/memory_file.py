@@ -1,4 +1,7 @@
-"""Keeps the memory of a search in the results folder, so that each run continues where the last one stopped."""
+"""Loads and saves the search history, which records the faults that earlier runs have tried against a store.
+
+The history is a file in the results folder. With it, each run continues where the previous run stopped.
+"""
 
 from __future__ import annotations
 
@@ -15,13 +18,16 @@ from splitbrain.harness.util.files import JSON_DECODE_ERRORS, lock_folder, write
 
 # This name cannot collide with a campaign or a run in the results folder, because their names never start with a dot.
 MEMORY_FOLDER = ".search"
-# A run stores its search record under this name in its own folder.
+# Each run saves the list of faults that it has tried under this file name, in the run's folder.
 RUN_RECORD_FILE = "search.json"
 MAX_NAME_LENGTH = 80
 
 
 def memory_file_path(plan: Plan) -> Path:
-    """Returns the file for the plan's store. Each adapter, build, set of options and cluster has its own."""
+    """Returns the path of the file that records which faults earlier runs have tried against the plan's store.
+
+    Each combination of adapter, build, options and cluster has its own file.
+    """
     store = f"{plan.target_name} {plan.nodes} nodes"
     readable_name = re.sub(r"[^\w=-]+", "-", store, flags=re.ASCII)[:MAX_NAME_LENGTH]
     identity = " ".join([str(Path(plan.system)), store, plan.cluster, *plan.at])
@@ -30,7 +36,7 @@ def memory_file_path(plan: Plan) -> Path:
 
 
 def load_memory(plan: Plan) -> SearchMemory:
-    """Returns the saved memory, or an empty one. Raises `ClusterError` if the file cannot be read."""
+    """Returns the saved search history, or an empty one. Raises `ClusterError` if the file cannot be read."""
     path = memory_file_path(plan)
     try:
         return msgspec.json.decode(path.read_bytes(), type=SearchMemory)
@@ -44,25 +50,25 @@ def load_memory(plan: Plan) -> SearchMemory:
         ) from error
 
 
-def save_memory(plan: Plan, memory: SearchMemory) -> None:
+def save_memory(plan: Plan, search_history: SearchMemory) -> None:
     path = memory_file_path(plan)
     path.parent.mkdir(parents=True, exist_ok=True)
-    write_atomically(path, msgspec.json.format(msgspec.json.encode(memory)).decode())
+    write_atomically(path, msgspec.json.format(msgspec.json.encode(search_history)).decode())
 
 
 def add_run_to_memory(plan: Plan, run: SearchRunRecord) -> SearchMemory:
-    """Adds one run to the saved memory and returns the result. Other runs may do the same concurrently."""
+    """Adds one run to the saved search history, and returns the new history. Concurrent runs may call this safely."""
     folder = memory_file_path(plan).parent
     folder.mkdir(parents=True, exist_ok=True)
     with lock_folder(folder, wait=True):
-        memory = load_memory(plan)
-        memory.add_run(run)
-        save_memory(plan, memory)
-    return memory
+        search_history = load_memory(plan)
+        search_history.add_run(run)
+        save_memory(plan, search_history)
+    return search_history
 
 
 def add_remote_run_to_memory(plan: Plan, run_folder: Path) -> None:
-    """Adds a run from another machine to the saved memory, if that run was part of a search."""
+    """Adds the faults that a run on another machine has tried to the local search history, if the run recorded them."""
     path = run_folder / RUN_RECORD_FILE
     if path.is_file():
         add_run_to_memory(plan, msgspec.json.decode(path.read_bytes(), type=SearchRunRecord))

@@ -1,9 +1,12 @@
-"""Plans a run of chaos on real nodes as a sequence of episodes, each with the faults that have been tried least.
+"""Generates the fault schedule of `--faults chaos` on real nodes. Prefers faults that earlier runs have tried least.
 
-An episode is either one exclusive fault, which is a script that needs the cluster for itself, or a mixture of ordinary
-faults that overlap. Each type of episode gets a fixed share of the time, summed over all runs.
+The schedule is a sequence of time slots, called episodes. An episode holds either one scripted fault or a mixture. A
+scripted fault, such as `crash` or `compound`, has several steps and never overlaps another fault. A mixture is a group
+of up to three ordinary faults that overlap, such as a partition, a kill and a clock skew.
 
-The schedule depends only on the plan, its seed and the search's memory.
+Each scripted fault type gets a fixed share of the time, summed over all runs, and so do the mixtures.
+
+The schedule depends only on the plan, its seed and the search history, which records what earlier runs have tried.
 """
 
 from __future__ import annotations
@@ -33,40 +36,44 @@ from splitbrain.harness.util.units import SECOND
 
 MIXTURE = "mixture"
 TIME_SHARES = {"compound": 0.40, "crash": 0.35, MIXTURE: 0.20, "maintenance": 0.05}
-# A store has a dozen compound faults but about a hundred crash points. After this much time under load, the compound
-# faults only repeat themselves, so crashes get most of the time until every crash point has been tried.
+# There are only a dozen compound faults, but about a hundred file system calls at which a node can be crashed.
+# After this much time under load, summed over all runs, the compound faults only repeat themselves.
+# Crash faults then get most of the time, until a crash has been tried at each of those calls.
 FAVOR_CRASH_POINTS_AFTER_SECONDS = 120.0
 SHARES_WITH_UNTRIED_POINTS = {"compound": 0.27, "crash": 0.60, MIXTURE: 0.10, "maintenance": 0.03}
-# An episode type falls behind while the user excludes it. Once it is allowed again, it may use at most this share of
-# each run to catch up.
+# A fault type that the user has excluded for some runs falls behind its share of the testing time.
+# Once the type is allowed again, it may use at most this share of each run to catch up.
 MAX_CATCH_UP_SHARE = 0.3
 
-# Most faults expose a bug only if leadership or data moves meanwhile, so each mixture has one of these fault types.
+# Most faults expose a bug only if leadership or data moves while they are active.
+# Each group of overlapping faults therefore includes one of these fault types, which cause a failover.
 FAILOVER_FAULT_TYPES = ("partition", "kill", "power", "pause")
-# A run has at most one bit rot, because a second damaged node could leave the cluster without a majority.
+# A run corrupts the data of at most one node, because a second damaged node could cost the cluster its majority.
 ONCE_PER_RUN_FAULT_TYPES = frozenset({"rot"})
 FAULTS_PER_MIXTURE = 3
-# A fault that cannot take effect, such as a disk stall on a store that never syncs, wastes seconds waiting. So the
-# attempts of a fault type that has never taken effect count this many times, which makes the type rare.
+# A fault that cannot take effect, such as a disk stall on a store that never syncs, wastes seconds waiting.
+# If a fault type has never taken effect, its attempts are multiplied by this factor, so it is chosen rarely.
 NO_EFFECT_WEIGHT = 10
-# The opt-in kinds that the user has named start after this share of a run, when the store has some history.
+# Faults that the user has explicitly enabled start after this share of the run, when the store holds some data.
 OPT_IN_KINDS_AFTER_SHARE = 0.2
 
 # The first fault waits this long, so that the nodes have some data.
 WARM_UP_SECONDS = 0.5
 GAP_AFTER_MIXTURE_SECONDS = 0.3
-# An exclusive fault is assumed to take this long until one of its type has run on the store.
+# A scripted fault, such as `crash`, is assumed to take this long until its real duration has been measured.
 ASSUMED_SCRIPT_SECONDS = 4.0
-# Scripts may take less time than estimated, so the schedule has spare episodes. Those that do not fit never start.
+# Scripted faults may finish sooner than estimated, so faults are planned for this multiple of the run's length.
+# Planned faults for which no time is left never start.
 OVERBOOKING_FACTOR = 1.5
 
 
-def plan_chaos(plan: Plan, memory: SearchMemory, unavailable: Collection[str] = ()) -> tuple[Fault, ...]:
-    """Returns the schedule of a run, without the fault types that are `unavailable` on this cluster."""
-    planner = _EpisodePlanner(plan, memory, allowed_fault_kinds(plan, unavailable))
-    faults = planner.plan_all_episodes(requested_opt_in_kinds(plan, unavailable))
-    if PAUSE.name in excluded_fault_types(plan, unavailable):
-        # A crash fault promotes its victim by pausing the leader, so it must skip that step if pauses are excluded.
+def plan_chaos(plan: Plan, search_history: SearchMemory, unavailable_types: Collection[str] = ()) -> tuple[Fault, ...]:
+    """Returns the fault schedule of a run, without the fault types that are unavailable on this cluster."""
+    planner = _EpisodePlanner(plan, search_history, allowed_fault_kinds(plan, unavailable_types))
+    faults = planner.plan_all_episodes(requested_opt_in_kinds(plan, unavailable_types))
+    if PAUSE.name in excluded_fault_types(plan, unavailable_types):
+        # A crash fault may pause the leader so that the crashed node gets elected.
+        # That step is removed if pauses are excluded.
         faults = [without_parameters(fault, "promote") if fault.family == CRASH.name else fault for fault in faults]
     return tuple(sorted(faults, key=lambda fault: (fault.at, fault.id)))
 
@@ -75,26 +82,32 @@ def _episode_type_of(fault_type: str) -> str:
     return fault_type if FAULT_TYPES[fault_type].exclusive else MIXTURE
 
 
-def _select_time_shares(memory: SearchMemory) -> Mapping[str, float]:
-    # Crash points of the first start are ignored here, because each run tries one of them before its load begins.
-    phases = [record for phase, record in memory.crash_points.phases.items() if phase is not NodePhase.FIRST_START]
+def _select_time_shares(search_history: SearchMemory) -> Mapping[str, float]:
+    # Crashes during a node's first start are ignored here, because each run tries one before its load begins.
+    phases = [
+        record for phase, record in search_history.crash_points.phases.items() if phase is not NodePhase.FIRST_START
+    ]
     has_untried_points = any(record.has_untried_points for record in phases)
-    if has_untried_points and memory.totals.seconds >= FAVOR_CRASH_POINTS_AFTER_SECONDS:
+    if has_untried_points and search_history.totals.seconds >= FAVOR_CRASH_POINTS_AFTER_SECONDS:
         return SHARES_WITH_UNTRIED_POINTS
     return TIME_SHARES
 
 
 def _compute_weighted_time_used(
-    memory: SearchMemory, fault_types: Iterable[str], max_lag_seconds: float
+    search_history: SearchMemory, fault_types: Iterable[str], max_lag_seconds: float
 ) -> dict[str, float]:
-    """Maps each episode type to the time that it has used, divided by its share. The lowest value goes next."""
-    shares = _select_time_shares(memory)
+    """Returns how much of its time budget each group of faults has used. The group with the lowest value goes next.
+
+    The groups are the keys of `TIME_SHARES`. A value is the seconds used in all runs, divided by the group's share. For
+    example, 70 s of `crash` faults at a share of 0.35 give 200. No group lags by more than `max_lag_seconds`.
+    """
+    shares = _select_time_shares(search_history)
     weighted_seconds: dict[str, float] = defaultdict(float)
     for fault_type in fault_types:
         episode_type = _episode_type_of(fault_type)
         overlap = FAULTS_PER_MIXTURE if episode_type == MIXTURE else 1
         weighted_seconds[episode_type] += (
-            memory.stats_of_fault_type(fault_type).seconds / overlap / shares[episode_type]
+            search_history.stats_of_fault_type(fault_type).seconds / overlap / shares[episode_type]
         )
     highest = max(weighted_seconds.values(), default=0.0)
     return {
@@ -104,17 +117,22 @@ def _compute_weighted_time_used(
 
 
 class _EpisodePlanner:
-    """Adds episodes to a schedule, and counts each planned fault as if it had already been tried."""
+    """Builds a fault schedule one time slot (episode) at a time, and fills each slot with the least tried faults.
 
-    def __init__(self, plan: Plan, memory: SearchMemory, kinds_by_type: Mapping[str, Sequence[str]]) -> None:
-        self._plan, self._memory, self._kinds_by_type = plan, memory, kinds_by_type
+    A planned fault counts as tried at once, so that the next slot gets a different fault.
+    """
+
+    def __init__(self, plan: Plan, search_history: SearchMemory, kinds_by_type: Mapping[str, Sequence[str]]) -> None:
+        self._plan, self._search_history, self._kinds_by_type = plan, search_history, kinds_by_type
         self._rng = Random(f"{plan.seed}/nemesis/search")  # noqa: S311 - not used for security
-        self._attempts_by_kind = memory.attempts_by_kind()
+        self._attempts_by_kind = search_history.attempts_by_kind()
         self._planned_count_by_type: Counter[str] = Counter()
-        self._weighted_time_used = _compute_weighted_time_used(memory, kinds_by_type, MAX_CATCH_UP_SHARE * plan.seconds)
+        self._weighted_time_used = _compute_weighted_time_used(
+            search_history, kinds_by_type, MAX_CATCH_UP_SHARE * plan.seconds
+        )
 
     def plan_all_episodes(self, opt_in_kinds: Sequence[str]) -> list[Fault]:
-        """Fills the run with episodes. Every run includes each of the `opt_in_kinds` that the user has named."""
+        """Returns the faults of the whole run, including the `opt_in_kinds` that the user has explicitly enabled."""
         pending_opt_in_kinds = list(opt_in_kinds)
         faults: list[Fault] = []
         start_ns = round(WARM_UP_SECONDS * SECOND)
@@ -133,20 +151,25 @@ class _EpisodePlanner:
                 episode_seconds = (end_ns - start_ns) / SECOND
             else:
                 episode_seconds = max((end_ns - start_ns) / SECOND, self._estimate_script_seconds(episode_type))
-            self._weighted_time_used[episode_type] += episode_seconds / _select_time_shares(self._memory)[episode_type]
+            self._weighted_time_used[episode_type] += (
+                episode_seconds / _select_time_shares(self._search_history)[episode_type]
+            )
             planned_seconds += episode_seconds
             start_ns = end_ns + 1
         return faults
 
     def _plan_least_used_episode(self, start_ns: int) -> tuple[str, list[Fault]]:
-        """Returns the episode type that is furthest behind its share of the time, and an episode of that type."""
+        """Plans the next time slot for the group of faults that is furthest behind its share of the testing time.
+
+        Returns the name of the group, which is a key of `TIME_SHARES`, and the planned faults.
+        """
         episode_type = self._pick_lowest_scoring(self._weighted_time_used, self._weighted_time_used)
         if episode_type == MIXTURE:
             return episode_type, self._plan_overlapping_faults(start_ns)
         return episode_type, [self._plan_least_tried_kind(episode_type, start_ns)]
 
     def _plan_overlapping_faults(self, start_ns: int) -> list[Fault]:
-        """Plans a mixture: ordinary faults of the least tried types, which start within a second of each other."""
+        """Plans a few overlapping faults of the least tried types, which start within a second of each other."""
         candidates = [fault_type for fault_type in self._kinds_by_type if self._can_join_mixture(fault_type)]
         faults: list[Fault] = []
         while candidates and len(faults) < FAULTS_PER_MIXTURE:
@@ -158,7 +181,7 @@ class _EpisodePlanner:
             faults.append(self._plan_least_tried_kind(fault_type, start_ns + delay_ns))
             candidates.remove(fault_type)
             if fault_type in NODE_KILLING_TYPES:
-                # A mixture has at most one fault that kills nodes, because a node that is down cannot be killed.
+                # At most one of the overlapping faults kills nodes, because a node that is down cannot be killed.
                 candidates = [name for name in candidates if name not in NODE_KILLING_TYPES]
         first_start_ns = min((fault.at for fault in faults if isinstance(fault.at, int)), default=start_ns)
         return list(postpone_faults(faults, start_ns - first_start_ns))
@@ -169,8 +192,8 @@ class _EpisodePlanner:
 
     def _plan_least_tried_kind(self, fault_type: str, start_ns: int) -> Fault:
         weights = Counter(self._kinds_by_type[fault_type])
-        # Adding 0.5 makes the weights apply from the first fault on. Without it, all untried kinds would score 0, and
-        # the rare kinds would all run at the start of a search.
+        # A fault's score is its number of attempts divided by its weight, and the lowest score is chosen.
+        # Adding 0.5 keeps untried faults from all scoring 0, which would make even the rare ones run at the start.
         scores = {kind: (self._attempts_by_kind[kind] + 0.5) / weight for kind, weight in weights.items()}
         return self._plan_fault_of_kind(self._pick_lowest_scoring(weights, scores), start_ns)
 
@@ -190,7 +213,7 @@ class _EpisodePlanner:
         for kind, count in self._attempts_by_kind.items():
             attempts[fault_type_of(kind)] += count
         for fault_type in attempts:
-            stats = self._memory.stats_of_fault_type(fault_type)
+            stats = self._search_history.stats_of_fault_type(fault_type)
             if stats.attempts and not stats.tries:
                 attempts[fault_type] *= NO_EFFECT_WEIGHT
         return attempts
@@ -200,17 +223,17 @@ class _EpisodePlanner:
         return min(shuffled_copy(self._rng, list(names)), key=scores.__getitem__)
 
     def _estimate_script_seconds(self, fault_type: str) -> float:
-        stats = self._memory.stats_of_fault_type(fault_type)
+        stats = self._search_history.stats_of_fault_type(fault_type)
         if not stats.attempts:
             return ASSUMED_SCRIPT_SECONDS * self._plan.time_scale
         return stats.seconds / stats.attempts
 
     def _truncate_episode(self, episode: Sequence[Fault]) -> list[Fault]:
-        """Fits the first episode into a run that is too short for it."""
+        """Shortens the first planned faults so that they fit into a very short run. Drops those that start too late."""
         end_ns = self._plan.faults_end_ns
         started = [fault for fault in episode if isinstance(fault.at, int) and fault.at < end_ns]
         return [msgspec.structs.replace(fault, until=end_ns) for fault in started]
 
     def _to_scaled_ns(self, seconds: float) -> int:
-        """Converts a duration to nanoseconds, and multiplies it by the store's time scale."""
+        """Converts seconds to nanoseconds, multiplied by `time_scale`, which is above 1 for a slow store."""
         return round(seconds * self._plan.time_scale * SECOND)

@@ -1,4 +1,4 @@
-"""Extracts from a finished run the faults and crash points that the search has to remember."""
+"""Extracts from a finished run which faults and crashes it has tried, so that later runs can prefer other ones."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from splitbrain.harness.util.units import SECOND
 
 
 def build_search_run_record(log: RunLog, analysis: RunAnalysis, fingerprint: str) -> SearchRunRecord:
-    """Returns the record of one run. `fingerprint` changes whenever the store is known to have changed."""
+    """Returns the faults and crashes that one run has tried. `fingerprint` identifies the version of the store."""
     # Without the final reads and checks, a run has not shown that the store survived its faults.
     is_checked = log.completed or analysis.outcome == Outcome.VIOLATION
     violations = [finding for finding in analysis.findings if finding.outcome == Outcome.VIOLATION]
@@ -39,8 +39,8 @@ def build_search_run_record(log: RunLog, analysis: RunAnalysis, fingerprint: str
     if culprit is not None and {"phase", "point"} <= culprit.parameters.keys():
         failed_point = FailedCrashPoint(NodePhase(culprit.parameters["phase"]), culprit.parameters["point"])
     if is_checked:
-        # The search postpones a failed crash point, because repeating it would ruin later runs. An error that was only
-        # logged ruins no run, and often has nothing to do with the last crash, so it does not mark a point as failed.
+        # Later runs avoid a crash that has led to a violation, because repeating that crash would ruin them too.
+        # An error in a node's log ruins no run and is often unrelated to the last crash, so it is ignored here.
         disruptive = [finding for finding in violations if finding.check != Check.LOG]
         crash_attempts = _mark_failed_crash_attempts(log.crash_visits, _guess_culprit_fault(disruptive, log, analysis))
     else:
@@ -49,7 +49,10 @@ def build_search_run_record(log: RunLog, analysis: RunAnalysis, fingerprint: str
 
 
 def _blame_last_crash_of_aborted_run(log: RunLog) -> list[CrashAttempt]:
-    """Returns the last crash as a failed attempt. If it aborted this run, it would otherwise abort every later one."""
+    """Marks the last crash of an aborted run as failed, and returns it as a list of at most one attempt.
+
+    If that crash has aborted the run, repeating it would abort every later run too.
+    """
     if log.interrupted:
         return []
     crashes = [attempt for attempt in log.crash_visits if attempt.fired_at is not None]
@@ -57,7 +60,11 @@ def _blame_last_crash_of_aborted_run(log: RunLog) -> list[CrashAttempt]:
 
 
 def _mark_failed_crash_attempts(attempts: Sequence[CrashAttempt], culprit: Fault | None) -> list[CrashAttempt]:
-    """Marks the latest attempt at each of the culprit's crash points, because any of them may have done the damage."""
+    """Returns the crash attempts, in which those of the fault that probably caused a violation are marked as failed.
+
+    That fault, the `culprit`, may have crashed a node at several file system calls, and any of these crashes may have
+    done the damage. So the latest attempt at each of the calls is marked.
+    """
     crashes = crashes_from_parameters(culprit.parameters) if culprit else []
     latest_indexes = {(attempt.phase, attempt.fired_at): index for index, attempt in enumerate(attempts)}
     failed_indexes = {latest_indexes.get((crash.phase, crash.point)) for crash in crashes}
@@ -65,7 +72,7 @@ def _mark_failed_crash_attempts(attempts: Sequence[CrashAttempt], culprit: Fault
 
 
 def _list_fault_attempts(log: RunLog, culprit: Fault | None, *, is_checked: bool) -> Iterator[FaultAttempt]:
-    """Yields an attempt for each fault that has started, with the time that the planner charges to its kind."""
+    """Yields a record for each fault that has started, which says how long it took and whether it took effect."""
     culprit_start_ns = next((step.at for step in log.fault_steps if culprit and step.fault == culprit.id), math.inf)
     for fault in log.schedule:
         steps = [step for step in log.fault_steps if step.fault == fault.id]
@@ -79,20 +86,22 @@ def _list_fault_attempts(log: RunLog, culprit: Fault | None, *, is_checked: bool
             duration_ns = max(step.at for step in log.fault_steps) - start_ns
         if isinstance(fault.at, int) and isinstance(fault.until, int):
             if start_ns >= culprit_start_ns:
-                # Time spent waiting for a broken store must not reduce a fault type's share of the next runs.
+                # This fault ran against a store that was already broken, so only its planned duration is counted.
+                # The time spent waiting for the store would otherwise reduce this fault type's share of later runs.
                 duration_ns = 0
             # A fault that finishes early still occupies its planned slot, because the next fault starts no sooner.
             duration_ns = max(duration_ns, fault.until - fault.at)
-        # A script that was aborted has not reached the situation that it is meant to test, so it is not a try.
+        # A scripted fault that was aborted never reached the state that it tests, so it does not count as tried.
         was_aborted = any(step.evidence.get("completed") is False for step in steps)
         took_effect = is_checked and FaultPhase.TOOK_EFFECT in time_ns_by_phase and not was_aborted
         yield FaultAttempt(fault_kind_name(fault), round(duration_ns / SECOND, 3), took_effect, failed=fault is culprit)
 
 
 def _guess_culprit_fault(violations: Sequence[Finding], log: RunLog, analysis: RunAnalysis) -> Fault | None:
-    """Returns the last fault before the first violation. Only `shrink` can show which faults were really needed.
+    """Returns the last fault before the first violation, as a guess at the cause.
 
-    If a violation belongs to a node, that node's last crash is preferred over later faults.
+    If a violation concerns one node, that node's last crash is preferred over later faults. Only `splitbrain shrink`
+    can show which faults were really needed.
     """
     if not violations:
         return None
@@ -115,7 +124,7 @@ def _guess_culprit_fault(violations: Sequence[Finding], log: RunLog, analysis: R
 
 
 def _list_impossible_operation_times(log: RunLog, analysis: RunAnalysis) -> Iterator[int]:
-    """Yields the invocation time of the first impossible operation in each invalid history."""
+    """Yields, for each invalid history, the invocation time of the first operation that the checker cannot explain."""
     for verdict in analysis.verdicts.values():
         index = (verdict.as_dict().get("first_impossible") or {}).get("invoke_index")
         if index is not None:

@@ -29,14 +29,18 @@ from splitbrain.harness.faults.compound.sync_blocker import (
     wait_until_started,
 )
 
-# A leader collects uncommitted entries for this share of the failover time, which is most of an election timeout.
+# A cut-off leader accepts updates that it cannot commit for this share of the time that a failover takes.
+# That is most of an election timeout.
 TAIL_SHARE = 0.4
 
 ELECTION_FAULT_TYPES = frozenset({"partition", "kill", "pause", "power", "stall"})
 
 
 def _split_voters(script: Script, *candidates: str) -> tuple[list[str], list[str]]:
-    """Splits the other nodes into voters, which make a majority only together with a candidate, and bystanders."""
+    """Splits the nodes other than the candidates into two lists: the voters, and all remaining nodes.
+
+    The voters are one node short of a majority, so they form a majority only together with a candidate.
+    """
     others, voter_count = script.other_nodes(*candidates), len(script.nodes) // 2
     return others[:voter_count], others[voter_count:]
 
@@ -53,7 +57,8 @@ async def request_votes_twice_in_one_term(script: Script) -> None:
     script.controls.prepare_power_cut(voters)
     log_sync = await find_log_sync(script)
 
-    # The voters fall behind, so that they can vote for either candidate. Both candidates get ready for the same term.
+    # The voters are killed so that they fall behind, and can later vote for either candidate.
+    # Both candidates are then held just before they campaign for the same term.
     # Without pre-vote, a candidate is blocked when it starts to campaign. With pre-vote, it waits for the voters.
     outage = script.kill(*voters)
     await script.wait_for_updates(2, script.failover_seconds)
@@ -68,8 +73,8 @@ async def request_votes_twice_in_one_term(script: Script) -> None:
     script.undo(outage)
     await wait_until_started(script, voters, campaigns)
 
-    # Each blocked sync slows down the election, which has to finish before it times out. So on the favorite, only the
-    # syncs of the log are blocked.
+    # Each blocked sync slows down the election, which has to finish before it times out.
+    # So on the candidate that is meant to win first, only the syncs of the log are blocked.
     voter_blockers = [SyncBlocker(script, node, ANY_SYNC) for node in voters]
     favorite_blocker = SyncBlocker(script, favorite, log_sync)
     if await step_syncs_until_leader_elected(script, [favorite_blocker, *voter_blockers]) is not favorite_blocker:
@@ -87,7 +92,7 @@ async def request_votes_twice_in_one_term(script: Script) -> None:
 
     await script.wait_for_updates()
     script.undo(favorite_isolation)
-    # The first of the term's two leaders needs some time to reconnect to the voters.
+    # The term now has two leaders. The one that was elected first needs some time to reconnect to the voters.
     await script.sleep(STALL_SHARE * script.failover_seconds)
     script.undo_all()
     await script.wait_for_updates(UPDATES_TO_EXPOSE_LOSS)
@@ -136,7 +141,7 @@ async def reenact_raft_figure_8(script: Script) -> None:
     script.undo(*(blocker.active_injection for blocker in voter_blockers), outage, second_outage)
     await script.wait_until_serving([second, *voters])
     if await script.wait_for_leader(script.other_nodes(first)) != second:
-        # The voters received an entry of the new term together with the old entries, so those are rightly committed.
+        # The old entries were rightly committed, because the voters also received an entry of the new term.
         return
     await script.wait_for_updates()
     script.undo(pause, *bystander_outages)
@@ -147,20 +152,20 @@ async def reenact_raft_figure_8(script: Script) -> None:
 async def commit_past_stale_tail(script: Script) -> None:
     """Lets a node with uncommitted entries learn the new commit index before it gets the entries that replace them."""
     old_leader = await script.wait_for_stable_leader()
-    # Only outgoing links are blocked, so updates that followers forward still extend the leader's uncommitted tail.
+    # Only outgoing links are blocked, so the leader still appends the updates that followers forward to it.
     outgoing_block = script.block_outgoing(old_leader)
     await script.sleep(TAIL_SHARE * script.failover_seconds)
     # The old leader is killed so that it neither receives its successor's first request nor starts an election.
     outage = script.kill(old_leader)
     leader = await script.wait_for_leader(script.other_nodes(old_leader))
-    # The successor commits as few updates as possible, so that the commit index stays within the old leader's tail.
+    # The new leader commits as few updates as possible, so that its commit index stays inside the old leader's log.
     await script.wait_for_updates(1)
     blocker = SyncBlocker(script, leader, ANY_SYNC)
     script.undo(outgoing_block)
     await blocker.wait_until_blocked(script.failover_seconds)
-    # With a minority isolated, no other node can be elected, and every commit needs the old leader. If that node
-    # commits its own tail and rejects the repair, the commit index cannot advance. So the node gets to serve reads
-    # before a snapshot replaces its wrong state.
+    # With a minority isolated, no other node can be elected, and every commit needs the old leader.
+    # If a buggy old leader commits its stale entries and rejects their replacement, the commit index cannot advance.
+    # The old leader then gets to serve reads before a snapshot replaces its wrong state.
     script.isolate(*script.largest_minority(leader, old_leader))
     script.undo(outage)
     await script.wait_until_serving([old_leader])

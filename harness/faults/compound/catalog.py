@@ -1,4 +1,4 @@
-"""Lists the compound faults, and defines the fault type `compound`, which has one kind for each of them."""
+"""Lists the compound faults, which are scripts that combine simple faults, and defines the fault type `compound`."""
 
 from __future__ import annotations
 
@@ -45,7 +45,10 @@ def possible_compound_kinds(excluded_types: Collection[str], *, node_count: int,
 def expand_to_possible_compound_faults(
     names: Sequence[str], excluded_types: Collection[str], *, node_count: int, has_leader: bool
 ) -> tuple[str, ...]:
-    """Replaces `compound` in a list of fault names with the kinds that suit the store, unless all or none do."""
+    """Replaces `compound` in a list of fault names with the individual compound faults that suit the store.
+
+    The name stays as it is if all of them suit the store, or if none does.
+    """
     kinds = possible_compound_kinds(excluded_types, node_count=node_count, has_leader=has_leader)
     if COMPOUND.name not in names or len(kinds) in {0, len(DEFAULT_COMPOUND_FAULTS)}:
         return tuple(names)

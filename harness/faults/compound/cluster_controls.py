@@ -15,7 +15,7 @@ class Injection:
 
     mechanism: str
     undo: Callable[[], object]
-    # This function checks from outside whether the fault is effective. It returns None if that cannot be observed now.
+    # `verify` checks whether the fault has taken effect. It returns None if that cannot be observed now.
     verify: Callable[[], bool | None]
 
 
@@ -40,7 +40,7 @@ class ClusterControls(Protocol):
     def is_serving(self, node: str) -> bool: ...
 
     def await_progress(self, condition: Callable[[], bool], timeout_seconds: float, /) -> bool:
-        """Returns whether a condition on acknowledged updates or serving nodes holds.
+        """Returns whether a condition holds that depends only on acknowledged updates or on which nodes are serving.
 
         On real nodes, this blocks until the condition holds or the timeout expires, which is cheaper and reacts faster
         than polling.

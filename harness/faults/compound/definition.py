@@ -9,26 +9,26 @@ from splitbrain.harness.faults.compound.script import Script
 
 ScriptFunction = Callable[[Script], Coroutine[float, None, None]]
 
-# A smaller cluster has no majority left when one node is down or isolated.
+# A compound fault needs this many nodes, because a smaller cluster has no majority when one node is down.
 MIN_NODES = 3
 
 
 @dataclass(frozen=True, kw_only=True)
 class CompoundFault:
-    # The name is the kind of the fault, as in `--faults compound:NAME`.
+    # Users select the fault by this name, as in `--faults compound:NAME`.
     name: str
-    # Reports use this clause to say what happens.
+    # Reports describe the fault with this summary, for example "the syncs of all nodes fail".
     summary: str
     run: ScriptFunction
-    # The script uses the mechanisms of these fault types. It is left out if the store is not meant to survive one of
-    # them, or if the machine cannot inject one.
+    # `fault_types` lists the simple faults that the script injects, such as "kill" and "partition".
+    # The script is skipped if the store is not meant to survive one of them, or if the machine cannot inject one.
     fault_types: frozenset[str]
     needs_leader: bool = True
     # Many correct stores do not survive an opt-in fault, so it runs only if the user names it.
     opt_in: bool = False
-    # Reports add this sentence to a violation, in order to say which correct stores need not survive the fault.
+    # Reports print the caveat next to a violation. It says which correct stores need not survive this fault.
     caveat: str | None = None
-    # If `run` works only on real nodes, the simulator runs this nearest equivalent.
+    # If `run` works only on real nodes, the simulator runs this similar script instead.
     simulated_run: ScriptFunction | None = None
 
     def is_possible(self, excluded_types: Collection[str], *, node_count: int, has_leader: bool) -> bool:

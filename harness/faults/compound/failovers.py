@@ -6,7 +6,7 @@ from splitbrain.harness.faults.compound.definition import CompoundFault
 from splitbrain.harness.faults.compound.script import DELAY_STEP_SHARE, SLOW_LINK_SHARE, ActiveInjection, Script
 
 HANDOVER_ROUNDS = 3
-# The lagging follower gets several chances, because with pre-vote it is luck which node asks for votes first.
+# A lagging follower gets this many chances to be elected, because with pre-vote it is luck which node campaigns first.
 LAGGING_ROUNDS = 2
 # If a store loses this many updates, a later read almost certainly shows the loss.
 UPDATES_TO_EXPOSE_LOSS = 10
@@ -33,16 +33,16 @@ async def reelect_deposed_leader(script: Script) -> None:
     delay = await script.delay_responses(old_leader, step_count=3)
     lost_requests = script.block_outgoing(old_leader)
     await script.sleep(2 * DELAY_STEP_SHARE * script.failover_seconds)
-    # The last responses are lost. The successor commits their entries, which the old leader cannot confirm to clients.
+    # The followers' last responses are dropped, so the old leader cannot confirm entries that its successor commits.
     lost_responses = script.block_incoming(old_leader)
     isolation = script.isolate(old_leader)
     script.undo(delay)
     await script.sleep(2 * DELAY_STEP_SHARE * script.failover_seconds)
     script.undo(lost_requests, lost_responses)
-    # On a slow link, the repair of the log takes several heartbeats. These heartbeats then reach the old leader
-    # while it still has wrong entries.
+    # On a slow link, the new leader needs several heartbeats to repair the old leader's log.
+    # Those heartbeats then reach the old leader while it still has wrong entries.
     slow_link = script.delay_messages(script.edges_to(old_leader), SLOW_LINK_SHARE * script.failover_seconds)
-    # The successor commits fewer entries than the old leader has in its tail, so the old leader's log stays longer.
+    # The new leader commits fewer entries than the old leader has left uncommitted, so the old log stays longer.
     await script.wait_for_updates(3)
     successor = await script.wait_for_leader(script.other_nodes(old_leader))
     script.isolate(successor)
@@ -59,7 +59,7 @@ async def favor_lagging_follower_in_election(script: Script) -> None:
     for _ in range(LAGGING_ROUNDS):
         leader = await script.wait_for_stable_leader()
         lag = script.isolate(*script.largest_minority(leader))
-        # The lagging nodes are campaigning already when the others begin to miss the leader.
+        # This wait gives the lagging nodes a head start: they already campaign when the others lose the leader.
         await script.sleep(0.7 * script.failover_seconds)
         await script.wait_for_updates(1)
         isolation = script.isolate(leader)
@@ -76,8 +76,8 @@ async def deliver_stale_connection_after_failover(script: Script) -> None:
     follower, *other_followers = script.other_nodes(leader, *lagging_nodes)
     held_connection = script.hold_connection(leader, follower)
     await script.wait_for_updates()
-    # With the lagging nodes isolated, every commit needs the follower. So an acknowledged update shows that the leader
-    # has reached the follower over another connection.
+    # With the lagging nodes isolated, every commit needs the follower whose connection is held back.
+    # An acknowledged update therefore shows that the leader has reached that follower over another connection.
     lag = script.isolate(*lagging_nodes)
     await script.wait_for_updates(UPDATES_TO_EXPOSE_LOSS, timeout_seconds=1.5 * script.failover_seconds)
     script.pause(leader)

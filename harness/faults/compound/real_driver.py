@@ -28,7 +28,7 @@ from splitbrain.harness.util.units import SECOND
 DISK_FAULT_TYPES = frozenset({"power", "stall", "disk"})
 # A probe on a delayed link may take this much longer than the delay before it counts as lost.
 PROBE_MARGIN_SECONDS = 0.25
-# A script is stopped after this long, multiplied by the store's time scale.
+# A script is stopped after this long. The limit is multiplied by `time_scale` for a store that reacts slowly.
 MAX_SCRIPT_SECONDS = 15.0
 
 
@@ -184,7 +184,10 @@ class RealControls:
 
 
 def require_real_controls(script: Script) -> RealControls:
-    """Gives a script access to features of real nodes, such as their syncs. Such a script needs a `simulated_run`."""
+    """Returns the controls that only real nodes have, such as blocking their syncs.
+
+    A compound fault that calls this function must define a `simulated_run` for the simulator.
+    """
     assert isinstance(script.controls, RealControls)
     return script.controls
 
@@ -217,7 +220,7 @@ def run_real_compound_fault(compound: CompoundFault, lifecycle: FaultLifecycle, 
         reason = "the cluster did not reach the state that the compound fault needs"
         lifecycle.report_phase(FaultPhase.NOT_REACHED, reason=reason, steps=script.steps)
         return
-    # A script that has killed nodes has affected the cluster, even if the state that it aims at never came about.
+    # A script that has killed nodes counts as having taken effect, even if it never reached the state that it tests.
     phase = FaultPhase.TOOK_EFFECT if all(script.verified.values()) else FaultPhase.NO_EFFECT
     lifecycle.report_phase(phase, effective=script.verified, completed=ran_to_end and bool(script.verified))
     await_serving(lifecycle, list(ctx.nodes.values()), steps=script.steps)
@@ -226,7 +229,8 @@ def run_real_compound_fault(compound: CompoundFault, lifecycle: FaultLifecycle, 
 def _compound_unsupported_reason(compound: CompoundFault, controls: RealControls) -> str | None:
     """Returns why this cluster cannot run the compound fault, or None if it can.
 
-    Chaos never chooses an unsupported fault, but `--faults compound` or a schedule from another machine may have one.
+    `--faults chaos` never chooses an unsupported fault, but `--faults compound` or a schedule from another machine may
+    contain one.
     """
     ctx = controls.ctx
     if len(ctx.nodes) < MIN_NODES:

@@ -45,12 +45,12 @@ async def kill_node_again_after_catch_up(script: Script) -> None:
     leader = await script.wait_for_stable_leader()
     node = script.other_nodes(leader)[0]
     absence = script.kill(node)
-    # On slow links there are always uncommitted entries, so every snapshot is taken in the presence of some.
+    # Slow links ensure that there are uncommitted entries whenever a node takes a snapshot.
     slow_links = script.slow_down_links()
     await script.wait_for_updates(MISSED_UPDATES, timeout_seconds=MAX_ABSENCE_FAILOVERS * script.failover_seconds)
     script.undo(slow_links, absence)
     await script.wait_until_serving([node])
-    # With a minority isolated, every commit needs the restarted node. So an update shows that it has caught up.
+    # With a minority isolated, every commit needs the restarted node, so a commit proves that the node has caught up.
     script.isolate(*script.largest_minority(leader, node))
     await script.wait_for_updates()
     script.undo(script.kill(node))

@@ -21,14 +21,14 @@ from splitbrain.harness.faults.targets import edges_touching
 from splitbrain.harness.util.text import join_with_and
 
 POLL_SECONDS = 0.002
-# A blocking wait returns to the driver at least this often, so that the driver notices when the run ends.
+# A script blocks for at most this long at a time, so that the code which runs it notices when the run ends.
 LONGEST_BLOCK_SECONDS = 0.1
 # The leader is polled less often than other conditions, because each poll is a request to the store.
 LEADER_POLL_SECONDS = 0.02
 FEW_UPDATES = 5
 MAX_STABILITY_CHECKS = 3
 
-# The following durations are multiplied by the store's time scale.
+# The following durations are multiplied by `time_scale`, which is above 1 for a store that reacts slowly.
 ELECTION_TIMEOUT_SECONDS = 5.0
 UPDATE_TIMEOUT_SECONDS = 3.0
 START_TIMEOUT_SECONDS = 10.0
@@ -78,10 +78,10 @@ class Script:
         self.rng = Random(fault.parameters.get("seed", 0))  # noqa: S311 - not used for security
         self.nodes = [node for node in dict.fromkeys([*fault.parameters["order"], *node_ids]) if node in node_ids]
         self.steps: list[str] = []
-        # This mapping says, for each mechanism that could be checked, whether the check found it effective.
+        # Maps each way of injecting a fault, such as "held sync", to whether a check has confirmed its effect.
         self.verified: dict[str, bool] = {}
         self._active_injections: list[ActiveInjection] = []
-        # A claim is a (node, term) pair for which the node has reported that it is the leader.
+        # `_claims` holds each (node, term) pair for which the node has reported that it is the leader.
         self._claims: set[tuple[str, int]] = set()
         self._obsolete_claims: set[tuple[str, int]] = set()
         self._start_seconds = controls.now_seconds()
@@ -110,11 +110,14 @@ class Script:
         self.steps.append(f"+{self.elapsed_seconds:.2f} s: {step}")
 
     def other_nodes(self, *excluded: str) -> list[str]:
-        """Returns all nodes except the excluded ones, in the fault's random order."""
+        """Returns all nodes except the excluded ones, in the random order that was chosen for this fault."""
         return [node for node in self.nodes if node not in excluded]
 
     def largest_minority(self, *excluded: str) -> list[str]:
-        """Returns as many other nodes as the cluster can do without. Every remaining node is then needed."""
+        """Returns the largest set of nodes that is still a minority, chosen from those that are not excluded.
+
+        While these nodes are away, a majority needs every remaining node.
+        """
         return self.other_nodes(*excluded)[: (len(self.nodes) - 1) // 2]
 
     def edges_from(self, node: str) -> list[Edge]:
@@ -175,7 +178,7 @@ class Script:
         claimants = [
             node for node in responsive_nodes if terms[node] and (node, terms[node]) not in self._obsolete_claims
         ]
-        # A store without terms always reports 1, so its claims cannot be told apart.
+        # A store without terms always reports term 1, so an old leadership cannot be told from a new one there.
         self._claims.update((node, terms[node]) for node in claimants if terms[node] > 1)
         return max(claimants, key=terms.__getitem__, default=None)
 
@@ -212,7 +215,7 @@ class Script:
 
     async def wait_for_successor(self, *absent: str) -> str:
         """Waits for a leader among the other nodes, right after a fault on the last leader. Raises `NoLeaderError`."""
-        # Known claims are ignored, because an earlier leader may return before it has learned of its successor.
+        # Leaders that were seen before are ignored, because a deposed leader may return and still claim to lead.
         self._obsolete_claims |= self._claims
         start_seconds = self.controls.now_seconds()
         successor = await self.wait_for_leader(self.other_nodes(*absent))
@@ -248,7 +251,10 @@ class Script:
                 stack.callback(partial(self.undo, active))
 
     def _verify_injection(self, injection: Injection) -> None:
-        """Checks whether a fault is effective. Probes take time, so each mechanism is checked only until it works."""
+        """Checks whether a fault has taken effect.
+
+        Probes take time, so a way of injecting faults is not checked again once it has worked.
+        """
         if not self.verified.get(injection.mechanism) and (is_effective := injection.verify()) is not None:
             self.verified[injection.mechanism] = is_effective
 

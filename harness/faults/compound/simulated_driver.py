@@ -106,8 +106,8 @@ class SimulatedControls:
         )
         active = SimulatedFault(fault, tuple(nodes), [ctx.network.peers[source][target] for source, target in edges])
         fault_type.simulated.inject(ctx, active)
-        # A simulated fault returns its evidence only when it is healed. So the verification, which directly precedes
-        # the undo, already heals the fault, and the cache keeps the undo from healing it a second time.
+        # A simulated fault reports whether it took effect only when it is healed, so verifying the fault also heals it.
+        # The undo follows directly after the verification, and the cache keeps it from healing the fault a second time.
         heal_once = cache(lambda: fault_type.simulated.heal(ctx, active))
         return Injection(fault_type.name, heal_once, lambda: any(heal_once().values()) or None)
 
@@ -133,7 +133,7 @@ def _resume_script(ctx: SimulatedFaultContext, active: SimulatedFault) -> None:
 
 
 def end_simulated_compound_fault(_ctx: SimulatedFaultContext, active: SimulatedFault) -> Evidence:
-    """Stops the script and undoes its remaining faults. If the faults took effect, the steps are the evidence."""
+    """Stops the script and undoes its remaining faults. If they took effect, returns the script's steps as evidence."""
     active.is_healed = True
     active.saved_state["coroutine"].close()
     script: Script = active.saved_state["script"]

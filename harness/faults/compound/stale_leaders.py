@@ -5,10 +5,10 @@ from __future__ import annotations
 from splitbrain.harness.faults.compound.definition import CompoundFault
 from splitbrain.harness.faults.compound.script import FEW_UPDATES, ActiveInjection, Script
 
-# This many updates change most of the keys that clients read.
+# The new leader commits this many updates, which changes most keys and so makes the old leader's data stale.
 OVERWRITING_UPDATES = 15
 ROLLBACK_SECONDS = 60.0
-# This many steps of `Script.delay_responses` add up to a delay that is longer than a failover.
+# The delay of responses to the leader grows in this many steps, until it is longer than a failover.
 DELAY_STEP_COUNT = 14
 
 # The following durations are shares of the store's failover time, which is usually two or three election timeouts.

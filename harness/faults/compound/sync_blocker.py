@@ -23,26 +23,26 @@ from splitbrain.harness.faults.compound.script import (
 
 ANY_CALL = TrapSpec(TrapMode.BEFORE)
 ANY_SYNC = TrapSpec(TrapMode.BEFORE, pattern="sync *")
-# This trap never fires. It only records the crash points that a node passes.
+# This trap never blocks the node. It only records which file system calls the node makes.
 RECORD_ONLY = TrapSpec(None)
 
 LOG_SYNC_SAMPLE_COUNT = 3
 UPDATES_PER_SAMPLE = 2
-# Each poll of a trap is a request to the disk daemon, which also has to answer the node's system calls.
+# Each check for a blocked node is a request to the disk daemon, which must also handle the node's system calls.
 TRAP_POLL_SECONDS = 0.005
 
-# A node is idle if it makes no file system call for this share of the failover time. That is longer than the gaps
-# between the calls of a start, and shorter than an election timeout.
+# A node counts as idle if it makes no file system call for this share of the time that a failover takes.
+# That is longer than the gaps between the calls of a starting node, and shorter than an election timeout.
 IDLE_SHARE = 1 / 5
-# Scripts stall a disk for this share of the failover time, which is several heartbeats but no election timeout.
+# Scripts stall a disk for this share of a failover: for several heartbeats, but less than an election timeout.
 STALL_SHARE = 1 / 4
 
 
 class SyncBlocker:
-    """Blocks a node at its next file system call that matches a trap. All of its later calls then block too."""
+    """Blocks a node at its next file system call that matches a filter (`trap`). All later calls then block too."""
 
     def __init__(self, script: Script, node: str, trap: TrapSpec) -> None:
-        """Arms the trap. This atomically replaces any earlier trap, so no matching call slips through in between."""
+        """Starts to watch the node's calls. This replaces any earlier filter atomically, so no call slips through."""
         self.node = node
         self.blocked_point: str | None = None
         self._script, self._trap = script, trap
@@ -135,7 +135,7 @@ async def wait_until_all_blocked(script: Script, blockers: Sequence[SyncBlocker]
     """Waits until every blocker has blocked its node, and returns whether that happened in time."""
 
     def are_all_nodes_blocked() -> bool:
-        # Every blocker is polled without short-circuiting, because polling is what drives a `CampaignBlocker`.
+        # `all()` would stop at the first False, but a `CampaignBlocker` lets its node proceed only when it is polled.
         return sum(blocker.is_node_blocked() for blocker in blockers) == len(blockers)
 
     if not await script.wait_until(are_all_nodes_blocked, timeout_seconds, TRAP_POLL_SECONDS):
@@ -177,7 +177,7 @@ async def step_syncs_until_leader_elected(script: Script, blockers: Sequence[Syn
     deadline = script.elapsed_seconds + timeout_seconds
     while script.elapsed_seconds < deadline:
         release_queue += [blocker for blocker in blockers if blocker not in release_queue and blocker.is_node_blocked()]
-        # This sleep lets the messages arrive that a node has sent before its sync.
+        # The sleep gives the messages that a node has sent before its sync the time to arrive.
         await script.sleep(TRAP_POLL_SECONDS if release_queue else LEADER_POLL_SECONDS / 2)
         if leader := script.current_leader(list(blocker_by_node)):
             script.record_step(f"{leader} leads")

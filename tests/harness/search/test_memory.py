@@ -44,7 +44,7 @@ def test_each_build_and_cluster_size_has_its_own_memory_in_the_results_folder(pl
 def test_fault_without_effect_does_not_count_as_covered(plan):
     memory_file.add_run_to_memory(plan, RUN_RECORD)
     coverage = summarize_search(
-        plan, memory_file.add_run_to_memory(plan, RUN_RECORD), RUN_RECORD, unavailable=("memory",)
+        plan, memory_file.add_run_to_memory(plan, RUN_RECORD), RUN_RECORD, unavailable_types=("memory",)
     )
     tried = {kind.kind: (kind.tries, kind.total_tries) for kind in coverage.kinds if kind.total_tries}
     assert tried == {"kill:leader": (1, 2)}

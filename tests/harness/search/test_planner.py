@@ -94,7 +94,7 @@ def test_shortest_run_of_slow_store_has_a_fault():
 
 
 def test_excluded_fault_types_are_not_used_inside_other_faults():
-    faults = plan_chaos(make_chaos_plan(excluded=("power",), seconds=600), SearchMemory(), unavailable=("pause",))
+    faults = plan_chaos(make_chaos_plan(excluded=("power",), seconds=600), SearchMemory(), unavailable_types=("pause",))
     assert not {"power", "pause"} & {fault.family for fault in faults}
     compound_faults = [COMPOUND_FAULTS[fault.kind] for fault in faults if fault.family == "compound"]
     assert compound_faults
