@@ -146,8 +146,7 @@ def _follow_and_check(args: argparse.Namespace, init: Any, model_options: dict[s
     options = FollowOptions(path, model, args.workload, args.idle, args.parent, args.allow_torn_tail)
     verdict = follow_file(options, budget)
     if args.parent is not None:
-        # The file is the history of a Splitbrain run. Its model and fields are known, so no guess needs to be
-        # rechecked.
+        # Splitbrain itself wrote this history, so the model was not guessed and needs no second check.
         return verdict
     return recheck_whole_file(path, verdict, model, args.workload, budget)
 

@@ -130,8 +130,8 @@ def thorough_algorithms(problem: Problem, meter: BudgetMeter, *, witness: bool =
     if search.has_info_ops:
         yield "relaxed sweep", lambda: search.run_sweep(meter, 1 << 11, relaxed=True)
     else:
-        # A sweep proves a violation at the first impossible event, where depth-first search would backtrack again and
-        # again. On 100,000 cas operations by 20 clients with one stale read, they took 0.2 s and 1.4 s respectively.
+        # Breadth-first search stops at the first impossible event, where depth-first search keeps backtracking.
+        # On 100,000 cas operations by 20 clients with one stale read, the two searches took 0.2 s and 1.4 s.
         yield "sweep", lambda: search.run_sweep(meter, 1 << 12)
     yield "depth first", lambda: search.run_depth_first(meter, node_limit, oldest_first=True, patience=1 << 17)
     yield "depth first", lambda: search.run_depth_first(meter, node_limit, patience=1 << 17)

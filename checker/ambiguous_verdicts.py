@@ -1,4 +1,8 @@
-"""Rejects a verdict that depends on a guess, because another plausible model or meaning of a field would reverse it."""
+"""Rejects a verdict that depends on a guess, because another plausible model or meaning of a field would reverse it.
+
+For example, a history may be invalid as a FIFO queue and valid as an unordered one. If the user named no model, the
+checker reports that ambiguity instead of a verdict.
+"""
 
 from __future__ import annotations
 
@@ -116,7 +120,10 @@ _STRICTER_MODELS = {"mutex": ("owner-lock",)}
 def reject_if_ignored_field_changes_verdict(
     history: History, model: Model, meter: BudgetMeter, verdict: Verdict
 ) -> None:
-    """Raises `HistoryError` if a plausible meaning of a field in `verdict.ignored` gives the opposite verdict."""
+    """Raises `HistoryError` if a field that the check ignored could plausibly reverse the verdict.
+
+    For example, the field could be the real key of each operation, or say that the operation failed.
+    """
     if verdict.verdict == UNKNOWN:
         return
     for ignored in verdict.ignored:
@@ -174,10 +181,10 @@ def reject_if_other_model_changes_verdict(
 def reject_if_counter_results_are_ambiguous(
     history: History, verdict: Verdict, meter: BudgetMeter, init: Any = None, options: Mapping[str, Any] | None = None
 ) -> None:
-    """Raises `ModelError` if a counter is valid only because its adds were assumed to return their argument, not the
-    sum.
+    """Raises `ModelError` if a counter's history is valid only because the results of its adds were ignored.
 
-    Jepsen repeats the argument in the completion. A recorder with a separate field for results has no reason to.
+    Results that equal the amount added are ignored, because Jepsen repeats the argument in each completion. But a
+    recorder with a separate field for results has no reason to do that, so its results may be the counter's new value.
     """
     if verdict.verdict != VALID or verdict.model != "counter" or not history.has_separate_results:
         return
@@ -194,8 +201,7 @@ def _list_competing_models(history: History, verdict: Verdict) -> Sequence[str]:
     if verdict.verdict == INVALID:
         return list_alternative_models(verdict.model, history)
     stricter = _STRICTER_MODELS.get(verdict.model, ())
-    # After a timeout, a Jepsen client continues under a new process ID, so the process does not identify a lock's
-    # holder.
+    # After a timeout, a Jepsen client gets a new process ID, so the ID no longer identifies a lock's holder.
     if verdict.verdict == UNKNOWN or not stricter or any(op.type == INFO for op in history):
         return ()
     return stricter
@@ -232,10 +238,11 @@ def _split_name_into_words(name: str) -> Iterator[str]:
 
 
 def _may_identify_objects(history: History, name: str, verdict: Verdict) -> bool:
-    """Checks whether a field could plausibly identify the object that an operation acts on.
+    """Checks whether an extra field of the operations could plausibly be their key.
 
-    Splitting a valid history by an arbitrary field nearly always makes it invalid, so for a valid history the field
-    must have a key-like name. Splitting rarely makes an invalid history valid, so there it is enough if values repeat.
+    If the history is valid, the field's name must look like that of a key. The reason is that splitting a valid history
+    by an arbitrary field nearly always makes it invalid. If the history is invalid, it is enough that the field's
+    values repeat, because splitting rarely makes an invalid history valid by accident.
     """
     words = set(_split_name_into_words(name))
     has_key_like_name = not words.isdisjoint(_OBJECT_WORDS)

@@ -21,9 +21,10 @@ import msgspec
 _Number = TypeVar("_Number", int, float)
 _Item = TypeVar("_Item")
 
-# The stride is the number of steps between two checks of the clock. A check costs about a third of a microsecond,
-# whereas a step costs anything from a tenth of a microsecond to seconds (in a user-defined model). So the stride
-# adapts: it grows while checks are less than the minimum interval apart, and shrinks when they exceed the maximum.
+# The stride is the number of search steps between two readings of the clock.
+# Reading the clock costs about a third of a microsecond.
+# A step costs anything from a tenth of a microsecond to seconds (in a user-defined model).
+# So the stride adapts, to keep the time between two readings within a minimum and a maximum interval.
 _INITIAL_STRIDE = 16
 _MAX_STRIDE = 1024
 _MIN_CHECK_INTERVAL_SECONDS = 0.005
@@ -257,10 +258,10 @@ class BudgetMeter:
 
 
 class KernelPacer:
-    """Chooses how many steps a compiled kernel may run per call.
+    """Chooses how many search steps a compiled (numba) function may run per call.
 
-    A kernel cannot check the budget itself, so it has to return regularly. `steps` adapts so that one call takes a few
-    hundredths of a second.
+    Compiled code cannot check the budget itself, so it has to return regularly. `steps` adapts so that one call takes a
+    few hundredths of a second.
     """
 
     def __init__(self, meter: BudgetMeter, initial_steps: int, max_steps: int) -> None:
@@ -270,7 +271,7 @@ class KernelPacer:
         self._last_return_time = meter.elapsed_seconds()
 
     def spend(self, steps: int, held_bytes: int) -> None:
-        """Counts the steps of the kernel's last call, and adapts `steps` for the next. Raises `OutOfBudgetError`."""
+        """Charges the budget for the last call of compiled code, and adapts `steps`. Raises `OutOfBudgetError`."""
         now = self._meter.elapsed_seconds()
         duration = now - self._last_return_time
         self._last_return_time = now

@@ -36,9 +36,7 @@ from .verify_witness import find_linearization_error
 
 _EXPLAIN_SECONDS = 2.0
 """The time that an interrupted check may still spend on explaining a violation that it has already proved."""
-_UNKNOWN_ADVICE = (
-    "; a larger budget may decide it, or fewer clients per key, unique values and fewer unanswered operations"
-)
+_UNKNOWN_ADVICE = "; a larger budget may decide it, or fewer clients per key, unique values and fewer timeouts"
 """A search is short if few operations are concurrent and each result can come from only one operation."""
 _FIRST_ROUND_SHARES = 4
 """The first round over several interpretations takes at most a quarter of the budget."""
@@ -120,8 +118,9 @@ def check(
 
 
 class _InterpretationVerdict(msgspec.Struct):
-    """The verdict under one interpretation of an ambiguous history. `key_checks` is None if the model has its own
-    algorithm.
+    """The verdict under one interpretation of an ambiguous history, such as "an add returns the new value".
+
+    `key_checks` is None if the model checks whole histories with its own algorithm.
     """
 
     interpretation: Interpretation
@@ -146,7 +145,10 @@ class _InterpretationVerdict(msgspec.Struct):
         return int(impossible.get("return_index") or impossible.get("return_time") or self.verdict.prefix_length)
 
     def has_in_core(self, op: Mapping[str, Any] | None) -> bool:
-        """Checks whether an operation, in the form of `Op.as_dict`, is in the core of this attempt's violation."""
+        """Checks whether an operation is among the few that prove the violation (`Verdict.core`).
+
+        The operation is given in the form of `Op.as_dict`.
+        """
         if op is None:
             return False
         names = ("process", "f", "key", "value", "invoke_index", "invoke_time")
@@ -154,20 +156,24 @@ class _InterpretationVerdict(msgspec.Struct):
 
 
 class _InterpretationSearch:
-    """Checks each possible interpretation of an ambiguous history, under one shared budget."""
+    """Checks a history whose results could mean several things, once for each meaning, under one shared budget.
+
+    For example, the result of an add could be the old value or the new one. Each meaning is an `Interpretation`.
+    """
 
     def __init__(self, meter: BudgetMeter, workers: int | None, progress: Callable[[Progress], None] | None) -> None:
         self._meter = meter
         self._workers = workers
         self._progress = progress
-        # The keys of this cache are the id() of each relaxed interpretation.
+        # Caches the verdicts on histories whose ambiguous results were removed, keyed by id() of the interpretation.
         self._relaxed_attempts: dict[int, _InterpretationVerdict] = {}
 
     def find_best_attempt(self, interpretations: Sequence[Interpretation]) -> _InterpretationVerdict:
-        """Returns the first interpretation that is valid, or else an undecided one, or else the most plausible invalid
-        one.
+        """Checks the history under each interpretation of its results, and returns the best outcome.
 
-        Raises `ModelError` if the history is invalid for all usual interpretations and valid for a fallback.
+        That is the first valid one, or else an undecided one, or else the most plausible invalid one. Raises
+        `ModelError` if the history is valid only under an unusual interpretation (`is_fallback`), so that the user has
+        to choose.
         """
         if len(interpretations) == 1:
             return self._check_interpretation(interpretations[0], self._meter)
@@ -218,7 +224,11 @@ class _InterpretationSearch:
         return self._meter.make_sub_meter(seconds=seconds and seconds / shares, steps=steps and steps // shares)
 
     def _pick_most_plausible_attempt(self, attempts: Sequence[_InterpretationVerdict]) -> _InterpretationVerdict:
-        """Returns the invalid attempt whose violation comes last: it most likely has the intended interpretation."""
+        """Chooses which violation to report when the history is invalid under several interpretations.
+
+        The interpretation that fits the history for longest is most likely the intended one, so the latest violation
+        wins.
+        """
         for attempt in attempts:
             attempt.explain(self._meter)
         furthest = max(attempts, key=_InterpretationVerdict.violation_position)
@@ -251,13 +261,12 @@ class _InterpretationSearch:
         )
 
     def _check_relaxed_interpretation(self, relaxed: Interpretation) -> _InterpretationVerdict:
-        """Checks an interpretation that ignores the results of updates, or versions.
+        """Checks a weaker form of the history that ignores the results of updates, or the version numbers.
 
         The verdict is cached, since several interpretations may share one relaxed interpretation.
         """
         if id(relaxed) not in self._relaxed_attempts:
-            # The results of updates prune the search. The relaxed history lacks them and can be slower, so its budget
-            # is limited.
+            # Without the results of updates the search has more choices and can be slow, so its budget is limited.
             self._relaxed_attempts[id(relaxed)] = self._check_interpretation(
                 relaxed, self._make_budget_share(_RELAXED_SHARES)
             )
@@ -324,7 +333,7 @@ def _collect_warnings(keyed: History, normalized: History, attempt: _Interpretat
     interpretation = attempt.interpretation
     history = interpretation.history
     if interpretation.relaxed and isinstance(interpretation.model, ResultCheckingModel):
-        # This model counts a call that returned false as `ok`. Only the relaxed history marks such a call as failed.
+        # Use the copy of the history in which a call that returned false is marked as failed, not as `ok`.
         history = interpretation.relaxed.history
     warnings += collect_history_warnings(history, attempt.model)
 
@@ -344,7 +353,7 @@ def _report_merged_keys(history: History, model: Model, meter: BudgetMeter, verd
     keyless_function = find_keyless_function(history, model)
     if not keyless_function:
         return
-    warning = f"{keyless_function} has no key, so the operations of all keys were judged together, as one object"
+    warning = f"{keyless_function} has no key, so the operations of all keys were checked together, as one object"
     verdict.warnings = [*verdict.warnings, warning]
     if verdict.verdict != INVALID:
         return
@@ -369,8 +378,8 @@ def _check_whole_history(history: History, model: Model, meter: BudgetMeter) -> 
     if verdict.verdict != VALID:
         verdict.reason = verdict.reason or verdict.explanation
     if verdict.verdict == INVALID:
-        # The rule is named after the first forbidden anomaly, which for transactions is Elle's name. A model that has
-        # only one rule, such as the bank, lists no anomalies and gives the rule its own name.
+        # The violated rule is named after the first forbidden anomaly, such as Elle's "G1c".
+        # A model with only one rule, such as the bank, lists no anomalies, so the model's name is used.
         verdict.rule = next((kind for kind, row in verdict.anomalies.items() if row["forbidden"]), model.name)
         verdict.warnings = [*verdict.warnings, *collect_type_mismatch_warnings(history)]
     return verdict

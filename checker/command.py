@@ -116,9 +116,10 @@ def check_file(
 def relate_to_original(
     verdict: Verdict, original: History, budget: Budget, init: Any, options: Mapping[str, Any] | None
 ) -> None:
-    """Updates the verdict on a converted copy of a history with information that only the original has.
+    """Completes the verdict on a history that was converted from another format, using the original history.
 
-    Raises `ModelError` if the verdict depends on what the original's results mean.
+    This adds the parts of the original that were ignored. Raises `ModelError` if the verdict depends on a guess about
+    what the original's results mean.
     """
     # Line numbers in the converted copy would not match the user's original file.
     ignored_in_copy = [msgspec.structs.replace(ignored, line=None) for ignored in verdict.ignored]
@@ -201,10 +202,11 @@ def _require_same_verdict_by_time(history: History, model: Model, meter: BudgetM
 def recheck_whole_file(
     path: Path, verdict: Verdict, model: Model | None, workload: str | None, budget: Budget
 ) -> Verdict:
-    """Revises the verdict that `--follow` reached event by event, now that the whole file is available.
+    """Checks a finished history file again as a whole, after `--follow` has checked it event by event.
 
-    The whole file may suggest another model, show that values contain keys, or give a meaning to results. `model` is
-    None if it was guessed. Raises `HistoryError` or `ModelError` if the verdict depends on a guess.
+    The whole file can change the verdict. For example, it may fit another model better, or show that the values are
+    [key, value] pairs. `model` is None if it was guessed. Raises `HistoryError` or `ModelError` if the verdict depends
+    on a guess.
     """
     meter = BudgetMeter(budget)
     try:
@@ -230,7 +232,10 @@ def recheck_whole_file(
 
 
 def _needs_whole_file_interpretation(history: History, model: Model) -> bool:
-    """Checks whether `check` interprets the whole history differently than `Checker` interprets its single events."""
+    """Checks whether the history needs preprocessing that the streaming checker cannot do event by event.
+
+    Examples are splitting [key, value] pairs, and working out what the results of updates mean.
+    """
     if split_keys_from_values(history) is not history or has_http_outcomes(history):
         return True
     return any(has_informative_result(model, resolve_function_alias(op, model)) for op in history if not op.workload)

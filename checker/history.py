@@ -193,7 +193,7 @@ class EventPairer:
             raise HistoryError(f"the index of an event must be a whole number, this is {_quote_value(index)}", line)
         if self._last_index is not None and index <= self._last_index:
             raise HistoryError(
-                f"index {index} after {self._last_index}: events must stand in the order of their index", line
+                f"index {index} after {self._last_index}: events must be in the order of their indices", line
             )
         return index
 
@@ -201,7 +201,7 @@ class EventPairer:
         f = invocation.event.get("f")
         if not isinstance(f, str):
             raise HistoryError(
-                f'an event needs an "f" (what was asked), this one has {_quote_value(f)}', invocation.line
+                f'an event needs an "f" (the function name), this one has {_quote_value(f)}', invocation.line
             )
         previous = self.open.get(process)
         if previous is not None:
@@ -332,7 +332,9 @@ class HistoryBuilder:
 
 
 def reindex_ops_not_fitting_columns(inexact_ops: Mapping[int, Op], rows: Integers) -> dict[int, Op]:
-    """Re-keys the operations that the columns cannot represent exactly, to match the row numbers of
+    """Renumbers the operations that are stored outside the columns, after the rows were selected or reordered.
+
+    These are the operations that integer columns cannot represent exactly. The new row numbers are those of
     `columns.take(rows)`.
     """
     return {new_row: inexact_ops[row] for new_row, row in enumerate(rows.tolist()) if row in inexact_ops}
@@ -360,7 +362,11 @@ class History:
 
     @staticmethod
     def of_columns(columns: Columns, kept: Mapping[int, Op] | None = None) -> History:
-        """Creates a history from columns. `kept` holds, by row, the operations that they cannot represent exactly."""
+        """Creates a history from columns of integers.
+
+        `kept` maps row numbers to the operations that the columns cannot represent exactly, such as those with
+        fractional times.
+        """
         history = History(())
         history._op_list = None
         history._columns = columns
@@ -456,7 +462,7 @@ class History:
         ).with_notes_of(self)
 
     def with_notes_of(self, original: History) -> History:
-        """Copies the reader's warnings and ignored parts from the history that this one was made from; returns self."""
+        """Copies the parser's warnings and ignored input from the history that this one came from. Returns self."""
         self.warnings = list(original.warnings)
         self.ignored = list(original.ignored)
         self.has_separate_results = original.has_separate_results
@@ -589,8 +595,8 @@ def _encode_operation(op: Op, builder: ColumnsBuilder) -> tuple[tuple[int, ...],
     row = (
         process,
         builder.intern_function(op.f),
-        # The value table returns a value in the form that was interned first. Interning a frozen key would therefore
-        # make later, equal values come back frozen too.
+        # The key is unfrozen first, because the table returns each value in the form in which it first saw it.
+        # Otherwise a later list that equals this key would come back as a tuple.
         intern(thaw(op.key)),
         intern(op.value),
         intern(op.result),
@@ -643,7 +649,11 @@ def rename_columns_clashing_with_event_fields(extra: Mapping[str, Any]) -> dict[
 
 
 def split_completion_value(kind: str, argument: Any, returned: Any) -> tuple[Any, dict[str, Any] | None]:
-    """Returns `Op.result` and `Op.result_fields` for a completion of type `kind` that carries the value `returned`."""
+    """Decides whether the `value` of a completion event is the operation's result, or only an extra field.
+
+    It is the result if the completion's type `kind` is "ok", or if it lists Kafka-style messages. Otherwise it is kept
+    as an extra field, unless it only repeats the argument. Returns `Op.result` and `Op.result_fields`.
+    """
     if kind == OK or has_kafka_style_messages(returned):
         return returned, None
     if returned is None or returned == argument:

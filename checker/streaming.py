@@ -1,8 +1,8 @@
 """Checks a history while it grows: `Checker` takes one event at a time and reports a violation as soon as it is proved.
 
-Each object has an online algorithm. Lists are checked against the chain of their reads (`fast/append_only_online.py`).
-All other objects are checked by a frontier sweep that lags behind the open operations (`search/online_sweep.py`). Both
-forget what is already decided.
+Each object (usually a key) is checked separately. For a list, each read is compared with the longest read so far
+(`fast/append_only_online.py`). All other objects use a breadth-first search that waits for the outcomes of open
+operations (`search/online_sweep.py`). Both algorithms forget what is already decided.
 
 Some objects cannot be checked online, for example because the frontier grows too large or the model needs the whole
 history. These are checked with `check` from time to time, as long as their operations fit into memory.
@@ -62,7 +62,8 @@ class _StreamedObject:
         self.stored_bytes = 0
         self.offline_reason: str | None = None  # set once the object is no longer checked online
         self.impossible_op: Op | None = None
-        self.possible_states: list[str] = []  # the states that `impossible_op` could have observed
+        # The states that the object could have been in during the operation that cannot be linearized.
+        self.possible_states: list[str] = []
         self._model = model
         self._meter = meter
         self._list_checker: OnlineListChecker | None = None
@@ -72,7 +73,8 @@ class _StreamedObject:
         else:
             self._sweep = OnlineSweep(model, meter, _MAX_FRONTIER_SIZE)
         self._next_recheck_at = 0
-        self._must_wait_for_end = model.waits  # If true, a prefix that looks invalid proves nothing.
+        # True if later events can make an invalid prefix valid, so that only the complete history can be checked.
+        self._must_wait_for_end = model.waits
 
     @property
     def algorithm(self) -> str:
@@ -156,7 +158,7 @@ class _StreamedObject:
             message += f" of key {format_frozen_value(self.key)}"
         message += f" by process {op.process} fits no order of the operations before it"
         if self.possible_states:
-            message += f"; possible was {' or '.join(self.possible_states[:_MAX_STATES_IN_MESSAGE])}"
+            message += f"; possible states: {' or '.join(self.possible_states[:_MAX_STATES_IN_MESSAGE])}"
         return message
 
     def summary_row(self, verdict: str, reason: str = "") -> dict[str, Any]:
@@ -195,7 +197,7 @@ class Checker:
         self.operations = 0
         """The number of operations that have been invoked so far."""
         self._pairer = EventPairer()
-        self._open_keys: dict[int | str, Hashable] = {}  # the object of each process's open operation
+        self._open_keys: dict[int | str, Hashable] = {}  # Maps each process to the key of its open operation.
         self._objects: dict[Hashable, _StreamedObject] = {}
         self._invalid_object: _StreamedObject | None = None
         self._timestamps = TimestampMonitor()
@@ -370,7 +372,7 @@ def _check_remaining_objects(model: Model, budget: Budget, objects: Sequence[_St
     if stored_histories:
         verdict = check(History(chain.from_iterable(stored_histories)), model, budget)
         if needs_whole_history(type(model)):
-            # The whole history was streamed as one object, so any per-key rows in this verdict describe the real keys.
+            # This model checks all keys together, so its verdict already covers the whole history.
             return verdict
         rows |= {row["key"]: row for row in verdict.per_key}
     if verdict.verdict != INVALID:

@@ -34,7 +34,7 @@ from .values import TOO_DEEP, enforce_nesting_limit
 from .verdict import INVALID, UNKNOWN, Verdict
 
 _POLL_SECONDS = 0.05
-# A run shares the machine with its nodes, so its file is polled less often, which takes less CPU time.
+# During a Splitbrain run the file is polled less often, to leave more CPU time to the nodes under test.
 _POLL_SECONDS_FOR_RUN = 0.25
 _READ_BLOCK_BYTES = 1 << 20
 _WORKLOAD_FIELD = b'"workload":"'
@@ -68,7 +68,7 @@ class FollowOptions(NamedTuple):
     idle_seconds: float = 5.0
     parent_pid: int | None = None
     allow_torn_tail: bool = False
-    # Values are [key, value] pairs. This is detected only after an apparent violation, and the check then restarts.
+    # True if each value is a [key, value] pair. The check restarts with this set if a violation suggests such pairs.
     keyed: bool = False
 
 
@@ -91,7 +91,7 @@ def follow_file(
         growing_file = _GrowingFile(options, file)
         try:
             for line, text in growing_file.read_lines():
-                if not text:  # An empty text is the marker _END_OF_BATCH.
+                if not text:  # An empty string marks the end of the lines that are available so far.
                     if watch is not None and feeder.checker is not None:
                         watch(FollowProgress(feeder.checker.operations, feeder.checker.lag))
                 elif feeder.feed_line(line, text) is not None:
@@ -145,10 +145,10 @@ class _LineFeeder:
         self._result_fields = ResultFields()
         # The next four attributes are used only until the model is known.
         self._buffered_events: list[tuple[int, dict[str, Any]]] = []
-        self._open_arguments: dict[str, Any] = {}  # The keys are the processes of the open operations.
+        self._open_arguments: dict[str, Any] = {}  # Maps each process to the argument of its open operation.
         self._functions: set[str] = set()
-        self._candidate_models: list[str] = []  # the models that have all of `_functions`
-        # A run writes its history in a known form, so the lines of other workloads can be skipped without parsing.
+        self._candidate_models: list[str] = []  # The names of the models that support every function seen so far.
+        # Splitbrain's own histories have a known layout, so lines of other workloads can be skipped without parsing.
         self._encoded_workload: bytes | None = None
         if options.parent_pid is not None and options.workload is not None:
             self._encoded_workload = json.dumps(options.workload, ensure_ascii=False).encode()
@@ -321,7 +321,7 @@ class _GrowingFile:
             self.partial_line += block
             return
         *complete_lines, rest = (self.partial_line + block).split(b"\n")
-        # If Ctrl-C interrupts the loop, `rest` does not directly follow the lines yielded so far, and must not be used.
+        # Clear the partial line first, so that a Ctrl-C during the loop leaves no stale text behind.
         self.partial_line = b""
         for text in complete_lines:
             self.line_count += 1

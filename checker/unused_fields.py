@@ -28,7 +28,7 @@ def find_unused_fields(history: History, model: Model) -> list[Ignored]:
 def count_unused_fields(tally: IgnoredTally, op: Op, model: Model, count: int = 1) -> None:
     """Adds the unused fields of an operation to `tally`, on behalf of `count` operations with the same fields."""
     for name in set(_optional_fields(op)) - get_declared_fields(model):
-        if name == "value":  # `Op.result_fields` explains when a completion has an extra field named "value".
+        if name == "value":  # A failed or indeterminate completion carried a value; see `Op.result_fields`.
             tally.add(IgnoredKind.RESULT, "failed or indeterminate operations", op.line, count)
         else:
             tally.add(IgnoredKind.FIELD, name, op.line, count)
@@ -38,8 +38,7 @@ def _optional_fields(op: Op) -> Iterator[str]:
     yield from op.fields or ()
     yield from op.result_fields or ()
     if op.workload:
-        # The remaining fields are in the history of every Splitbrain run, and its report shows them, so they are not
-        # listed.
+        # Splitbrain's own runs always record the remaining fields, so these are not reported as unused.
         return
     if op.type == OK and op.error is not None:
         yield "error"

@@ -46,9 +46,9 @@ _CONTAINER_TYPES = (list, tuple, Mapping, set, frozenset)
 _PLAIN_TYPES = frozenset({int, str, bool, type(None)})
 _PLAIN_OR_LIST_TYPES = _PLAIN_TYPES | {list}
 
-# A `ValueTable` stores each value in one of these forms.
+# These constants name the ways in which a `ValueTable` can store a value.
 _STORED_AS_OBJECT, _STORED_AS_PAIR, _STORED_AS_BYTES = range(3)
-# A pair is one integer, with the code of the first element in the high bits and that of the second in the low bits.
+# A two-element list is packed into one integer, with the first element's code in the high bits.
 _CODE_BITS = 32
 _CODE_MASK = (1 << _CODE_BITS) - 1
 
@@ -150,16 +150,15 @@ class ValueTable:
 
     def __init__(self) -> None:
         self._codes: dict[Hashable, int] = {None: NONE_CODE}
-        # A list of two scalars, such as the argument of a cas, is stored as one integer that holds the codes of both
-        # elements. This takes a third of the memory.
+        # A list of two scalars, such as the argument of a cas, is packed into one integer, in a third of the memory.
         self._pair_codes: dict[int, int] = {}
         # Other lists, such as the micro-operations of a transaction, are stored as msgpack, in a quarter of the memory.
         self._list_codes: dict[bytes, int] = {}
         # The next two sequences are indexed by code. They hold the stored value and the form in which it is stored.
         self._stored: list[Any] = [None]
         self._storage_forms = bytearray(1)
-        # Two-element lists that are not stored as pairs. Transactions contain very many of them, so their elements are
-        # interned only when `element_codes` is called; until then their codes wait in `_pending_nested`.
+        # The codes of two-element lists that could not be packed into one integer.
+        # Transactions contain very many such lists, so their elements are interned only on demand.
         self._pending_nested: list[int] = []
         self._nested_elements: dict[int, tuple[int, int]] = {}
         self._cached_element_codes: tuple[Integers, Integers] | None = None
@@ -229,10 +228,9 @@ class ValueTable:
         return freeze(self[code])
 
     def element_codes(self) -> tuple[Integers, Integers]:
-        """Returns two arrays, indexed by code, with the codes of the first and second element of two-element lists.
+        """Returns two arrays that map the code of each two-element list to the codes of its first and second element.
 
-        Both arrays hold -1 for all other values. For the argument [expected, new] of a cas, the two codes are those of
-        the states before and after it.
+        This lets array code take apart the argument [expected, new] of a cas. Both arrays hold -1 for all other values.
         """
         if self._cached_element_codes is not None and len(self._cached_element_codes[0]) == len(self):
             return self._cached_element_codes

@@ -121,7 +121,9 @@ class Verdict(msgspec.Struct, kw_only=True):
         return describe_ignored_input(self.ignored)
 
     def graph(self) -> Any:
-        """Returns the core as a `networkx.MultiDiGraph`; see `explain/precedence_graph.py`.
+        """Returns the operations that prove the violation, and their required order, as a `networkx.MultiDiGraph`.
+
+        See `explain/precedence_graph.py`.
 
         Raises `ImportError` if networkx is not installed.
         """

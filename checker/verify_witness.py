@@ -22,13 +22,13 @@ def find_linearization_error(model: Model, operations: Sequence[Op], order: Sequ
     # Operations are identified by the positions of their invocations.
     included = {op.invoked for op in order}
     if len(included) < len(order):
-        return "an operation stands in it twice"
+        return "an operation appears twice"
     allowed = {op.invoked for op in operations if op.type != FAIL or model.observes(op)}
     required = {op.invoked for op in operations if op.returned is not None} & allowed
     if required - included:
-        return "an answered operation is missing"
+        return "a completed operation is missing"
     if included - allowed:
-        return "an operation is in it that did not happen"
+        return "it includes an operation that did not happen"
     state: State | None = model.init
     latest_invocation = -1
     for op in order:

@@ -1,5 +1,8 @@
 """Checks append-only lists and grow-only sets whose reads return all elements, in time linear in the size of the reads.
 
+The results of the reads dictate the order of the operations. For example, reads of [1] and [1, 2] force the order
+append(1), read [1], append(2), read [1, 2]. It only remains to check that this order respects real time.
+
 Every list that is read must be a prefix of the longest one, and the sets that are read must form a chain under
 inclusion. This forces a single sequence of *levels*: the reads of the smallest content, then the updates that insert
 the elements that the next content adds, then the reads of that content, and so on. In a list, each of these updates is
@@ -32,7 +35,7 @@ _Content = tuple[Hashable, ...]
 def check_append_only_history(problem: Problem) -> Outcome:
     """Checks an append-only list or a grow-only set. Gives up if an element that was read was inserted twice."""
     if not isinstance(problem.model, AppendList | GrowOnlySet):
-        return GaveUp("the object is no list or set that only grows")
+        return GaveUp("the object is not an append-only list or a grow-only set")
     inserts: dict[Hashable, list[int]] = {}
     reads: dict[int, _Content] = {}
     for index, op in problem.iter_with_budget(enumerate(problem.operations)):
@@ -49,20 +52,22 @@ def check_append_only_history(problem: Problem) -> Outcome:
 def _build_levels(
     problem: Problem, inserts: dict[Hashable, list[int]], reads: dict[int, _Content]
 ) -> list[list[int]] | Invalid | GaveUp:
-    """Splits the operations into alternating groups (levels) of updates and reads, in the order that the reads' results
-    force.
+    """Splits the operations into alternating groups (levels) of updates and reads, in the only possible order.
+
+    For example, reads of [1] and [1, 2] give: append(1), the reads of [1], append(2), the reads of [1, 2].
     """
     model = problem.model
     is_set = isinstance(model, GrowOnlySet)
     previous_content = tuple(model.init)
     if is_set and not inserts.keys().isdisjoint(previous_content):
-        return GaveUp("an element was added that was there from the beginning on")
+        return GaveUp("an added element was already in the initial value")
     levels: list[list[int]] = [[]]
     previous_read: list[int] = []  # This list stays empty until the first read has been processed.
     occurrences: Counter[Hashable] = Counter()
     for read in sorted(reads, key=lambda index: (len(reads[index]), problem.invoked[index])):
         content = reads[read]
-        additions: list[set[Hashable]] = []  # The new elements, as one set for each new level of updates.
+        # The elements that this read has beyond the previous one, grouped into sets whose internal order is free.
+        additions: list[set[Hashable]] = []
         if is_set:
             if len(set(content)) < len(content):
                 return Invalid(problem.operations_at([read]))
@@ -81,24 +86,25 @@ def _build_levels(
                 if occurrences[element] > len(inserts.get(element, ())):
                     return Invalid(problem.operations_at([*inserts.get(element, ()), read]))
             levels.append([insert for element in elements for insert in inserts[element]])
-            levels.append([])  # Start a new level for the reads that follow these updates.
+            levels.append([])  # Start a new group for the reads that follow these updates.
         levels[-1].append(read)
         previous_content = content
         previous_read = [read]
     if any(len(inserts[element]) > 1 for element in occurrences):
-        return GaveUp("an element that was read was put in by several operations")
+        return GaveUp("an element that was read was inserted by several operations")
     unread_inserts = [insert for element in inserts.keys() - occurrences.keys() for insert in inserts[element]]
     levels.append([insert for insert in unread_inserts if problem.returned[insert] != NEVER])
     return levels
 
 
 def _linearize_levels(problem: Problem, levels: list[list[int]]) -> Valid | Invalid:
-    """Joins the groups of operations into a linearization, or returns two operations whose real-time order forbids
-    that.
+    """Concatenates the ordered groups of operations into a linearization.
+
+    If that order contradicts real time, returns two operations that show the contradiction.
     """
     invoked, returned = problem.invoked, problem.returned
     order: list[int] = []
-    last_invoked: int | None = None  # This is the most recently invoked operation of all earlier levels.
+    last_invoked: int | None = None  # The operation that was invoked last among all earlier groups.
     for level in levels:
         level.sort(key=invoked.__getitem__)
         if last_invoked is not None:

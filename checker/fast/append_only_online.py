@@ -1,5 +1,8 @@
 """Checks an append-only list while its history is still growing. This is the online version of `append_only.py`.
 
+The longest list that has been read so far is called the chain. Each new read is compared with the chain, and with the
+times at which its elements were appended.
+
 All reads must be prefixes of one *chain* of elements. That forces an order: the reads of length i, the append of
 element i + 1, the reads of length i + 1, and so on, and finally the appends that were never read. An operation that
 returned before another one was invoked must come first in this order (`append_only.py` has the proof).
@@ -41,7 +44,8 @@ class _InvokedAppend(msgspec.Struct):
 
     invoked: int
     returned: int | None = None
-    chain_length: int = 0  # The length of the chain up to and including this element; 0 until the element is read.
+    # The element's position in the list, counted from 1. It is 0 until a read has returned the element.
+    chain_length: int = 0
     first_reader: Op | None = None  # The first read that contained the element, kept in case the append fails.
 
 
@@ -52,12 +56,13 @@ class OnlineListChecker:
         self._model = model
         self.chain: list[Hashable] = list(model.init)
         self._appends: dict[Hashable, _InvokedAppend] = {}
-        self._latest_chain_invocation = -1  # The latest invocation among the appends in the chain.
+        # The position of the latest invocation among the appends whose elements have been read.
+        self._latest_chain_invocation = -1
         self._longest_read = len(model.init)
         # The appends that had not been read when they returned, in the order of their returns.
         self._unread_appends: deque[_InvokedAppend] = deque()
-        # The `chain_length` and the return of completed appends in the chain. Both lists are increasing, so the first
-        # entry beyond a given length has the earliest return of all appends beyond that length.
+        # These parallel lists hold the list position and the return of completed appends whose elements were read.
+        # Both are increasing, so a binary search finds the earliest return among the appends that a read lacks.
         self._chain_lengths: list[int] = []
         self._chain_returns: list[int] = []
         # The next two dictionaries identify an open operation by the position of its invocation.
@@ -118,8 +123,7 @@ class OnlineListChecker:
             if not self._extend_chain(element, op):
                 return False
 
-        # An append whose element no read has shown yet must come after this read, and after all appends that reads have
-        # shown.
+        # An append that no read has seen must be ordered after this read, and after every append that was seen.
         unread = self._unread_appends
         while unread and unread[0].chain_length:
             unread.popleft()
@@ -154,8 +158,9 @@ class OnlineListChecker:
         return True
 
     def _discard_old_returns(self) -> None:
-        """Of the returns that precede all open operations, keeps only the last, whose constraint implies those of the
-        others.
+        """Frees memory by forgetting the appends that returned before every open operation was invoked.
+
+        Only the last such append is kept. A read that contains its element also contains those of the earlier ones.
         """
         oldest_invocation = next(iter(self._open_ops), None)
         if oldest_invocation is None:

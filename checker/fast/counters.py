@@ -1,10 +1,11 @@
-"""Checks counters: first with bounds on each read, then with a search that reorders adds only where a read needs it.
+"""Checks the linearizability of a counter: first with bounds on each read, and then with a search.
 
-*Bounds* (Jepsen's counter check). A read lies between the sum of the adds that returned before it was invoked and the
-sum of the adds that were invoked before it returned; for negative amounts the two are swapped. This condition is
-necessary but not sufficient, even for increments of one. Take adds X at [0, 100] and Y at [40, 60], and reads of 1 at
-[10, 12] and at [61, 62]. The bounds are 0..1 and 1..2, so both reads pass. But X must have taken effect by 12 and Y by
-60, so the second read has to return 2.
+*Bounds* (Jepsen's counter check). A read must include all adds that returned before it was invoked. It can include only
+adds that were invoked before it returned. The two sums bound its result; for negative amounts they swap roles.
+
+The bounds are necessary but not sufficient, even for increments of one. Take add X during the interval [0, 100], add Y
+during [40, 60], and reads of 1 during [10, 12] and [61, 62]. The bounds are 0..1 and 1..2, so both reads pass. But X
+must have taken effect by 12 and Y by 60, so the second read has to return 2.
 
 *Sweep.* A configuration consists of the sum, the set of open operations that are linearized, and the number of info
 adds of each amount that have been used. At the return of x, it is enough to try the sequences of open operations that
@@ -60,7 +61,7 @@ def check_counter_history(problem: Problem, meter: BudgetMeter) -> Outcome:
     if isinstance(problem.model, ResultCheckingModel) and isinstance(problem.model.model, Counter):
         return _check_counter_with_add_results(problem, problem.model)
     if not isinstance(problem.model, Counter):
-        return GaveUp("the object is no counter")
+        return GaveUp("the object is not a counter")
     invalid_read = _find_first_read_out_of_bounds(problem, problem.model.init)
     if invalid_read is not None:
         return Invalid(problem.operations_at([invalid_read]))
@@ -181,7 +182,8 @@ class _CounterSweep:
         self._width = width
         self._was_truncated = False
         self._bits: dict[int, int] = {}  # Maps the index of each open operation to its bit in the masks.
-        self._open_adds: dict[int, list[tuple[int, int]]] = {}  # Sorted (return position, index) pairs, by amount.
+        # Maps each amount to the open adds of that amount, as sorted (return position, index) pairs.
+        self._open_adds: dict[int, list[tuple[int, int]]] = {}
         self._open_reads: dict[int, int] = {}  # The result of each open read, by index.
         self._is_monotonic = all(op.value >= 0 for op in problem.operations if op.f == "add")
         # Maps each amount to its indeterminate (`info`) adds, in invocation order.
@@ -189,7 +191,7 @@ class _CounterSweep:
         for _, _, index in problem.events:
             if problem.returned[index] == NEVER:
                 self._info_adds.setdefault(problem.operations[index].value, []).append(index)
-        # Entry i is the amount whose used adds are counted in `used[i]` of a configuration.
+        # The amounts of the indeterminate adds, in the order of a configuration's `used` counters.
         self._info_amounts = list(self._info_adds)
         self._available = dict.fromkeys(self._info_amounts, 0)  # The number of info adds invoked so far, by amount.
         self._frontier: _Frontier = {(initial, 0, 0, (0,) * len(self._info_amounts)): None}
@@ -242,9 +244,7 @@ class _CounterSweep:
         self._frontier = frontier
 
     def _finish_return(self, index: int, reached: _Frontier) -> None:
-        """Completes a return: frees the operation's bit, and keeps the configurations in `reached` that no other one
-        dominates.
-        """
+        """Finishes a return event: the search states in `reached` become current, except for redundant ones."""
         bit = self._bits.pop(index)
         self._open_reads.pop(index, None)
         op = self._problem.operations[index]
@@ -270,7 +270,10 @@ class _CounterSweep:
     def _extend_until_linearized(
         self, target: int, start: _Configuration, start_trail: Trail | None, reached: _Frontier
     ) -> None:
-        """Adds to `reached` each configuration that results from `start` by linearizing operations up to `target`."""
+        """Finds the ways to continue the partial linearization `start` until the operation `target` is linearized.
+
+        The resulting search states are added to `reached`.
+        """
         op = self._problem.operations[target]
         is_add = op.f == "add"
         target_bit = self._bits[target]
@@ -327,7 +330,10 @@ class _CounterSweep:
         return (total, adds, reads, used), trail
 
     def _group_available_adds_by_amount(self, excluded_bits: int, used: tuple[int, ...]) -> list[_AddPool]:
-        """Groups the open adds outside `excluded_bits` and the unused info adds by amount, largest amount first."""
+        """Groups the adds that could be linearized next by their amount, largest amount first.
+
+        These are the open adds that are not in the mask `excluded_bits`, and the indeterminate adds not yet used.
+        """
         pools = []
         for amount in {**self._open_adds, **self._info_adds}:
             indices = [index for _, index in self._open_adds.get(amount, ()) if not excluded_bits & self._bits[index]]
@@ -347,7 +353,8 @@ class _AddPool(NamedTuple):
     amount: int
     indices: list[int]  # The completed adds in the order of their returns, followed by the info adds.
     completed_count: int
-    info_group: int  # This indexes a configuration's `used` counts. It is -1 if no indeterminate add has this amount.
+    # The index of the counter of used indeterminate adds with this amount, or -1 if there are no such adds.
+    info_group: int
 
 
 class _ReachableSums(NamedTuple):
@@ -363,11 +370,11 @@ class _ReachableSums(NamedTuple):
     bitset: int = 1  # Bit s is set if the sum `minimum + s` is reachable. 0 means that the range is too large.
 
     def with_pool(self, pool: _AddPool) -> _ReachableSums:
-        """Returns the sums that are reachable if the adds in `pool` may be used too.
+        """Returns the sums that can be formed if the adds in `pool`, which all have the same amount, may be used too.
 
-        A pool of c adds of amount a contributes the multiples of a from 0 to c * a. Bundles of 1, 2, 4, ... adds reach
-        the same multiples with fewer shifts (binary splitting). The bitset counts upwards from `minimum`, which
-        includes all negative adds, so a negative amount shifts by its absolute value.
+        For example, three adds of 5 contribute 0, 5, 10 or 15 to each existing sum. The sums are bits of an integer, so
+        adding an amount is a shift. Bundles of 1, 2, 4, ... adds give the same sums with fewer shifts. Bit 0 stands for
+        `minimum`, which includes all negative adds, so a negative amount shifts by its absolute value.
         """
         minimum = self.minimum + min(0, pool.amount) * len(pool.indices)
         maximum = self.maximum + max(0, pool.amount) * len(pool.indices)
@@ -397,9 +404,11 @@ class _ReachableSums(NamedTuple):
 def _iter_add_subsets_with_sum(
     target_sum: int, pools: list[_AddPool], used: tuple[int, ...], meter: BudgetMeter, *, grows: bool
 ) -> Iterator[tuple[tuple[int, ...], list[int]]]:
-    """Yields each choice of adds with the target sum, as (new counts of used indeterminate adds, indices of the adds).
+    """Yields the subsets of the available adds whose amounts sum to `target_sum`.
 
-    A choice takes a prefix of each pool. `grows` means that no amount is negative. Raises `OutOfBudgetError`.
+    Each pool holds adds of one amount, and a subset always takes the first adds of a pool. A subset is yielded as a
+    pair: the new counts of used indeterminate adds, and the indices of its adds. `grows` means that no amount is
+    negative. Raises `OutOfBudgetError`.
     """
     # `reachable_sums[i]` holds the sums that the adds in `pools[i:]` can form.
     reachable_sums = [_ReachableSums()]
@@ -437,7 +446,7 @@ def _iter_add_subsets_with_sum(
 
 
 def _add_counts_matching_total(total: int, amount: int, max_count: int) -> list[int]:
-    """Returns a list with the one count up to `max_count` for which count * amount is `total`, or an empty list."""
+    """Returns `[count]` if `count` adds of `amount` sum to `total` and `count <= max_count`, and `[]` if none does."""
     count, remainder = divmod(total, amount)
     if remainder or not 0 <= count <= max_count:
         return []

@@ -36,7 +36,7 @@ class _CriticalSection(msgspec.Struct):
 
     @property
     def zone_key(self) -> tuple[int, bool]:
-        """The key that sorts critical sections in the same way as `register_zones.py` sorts blocks."""
+        """A sort key that puts critical sections into a valid order, if any; see `register_zones.py`."""
         return min(self.earliest_return, self.latest_invocation), self.earliest_return < self.latest_invocation
 
 
@@ -44,9 +44,9 @@ def check_lock_history(problem: Problem) -> Outcome:
     """Checks a lock with an owner. Gives up if two operations of one holder overlap."""
     model = problem.model
     if not isinstance(model, OwnerLock | FencingLock):
-        return GaveUp("the object is no lock that knows its holder")
+        return GaveUp("the object is not a lock with an owner")
     if model.init not in ((), ((), None)):
-        return GaveUp("the lock was not free and unused in the beginning")
+        return GaveUp("the lock was not initially free and unused")
     ops_by_holder: dict[Hashable, list[int]] = {}
     for index in problem.iter_with_budget(sorted(range(len(problem)), key=problem.invoked.__getitem__)):
         op = problem.operations[index]

@@ -25,10 +25,11 @@ END_OF_HISTORY = NEVER - 1
 
 
 class Element(msgspec.Struct, gc=False):
-    """An element, with the operations that put and take it and the intervals in which they can be linearized.
+    """An element of a queue or stack, with the operations that insert (put) and remove (take) it.
 
-    The intervals are those of the operations, narrowed by the fact that the put precedes the take: the put ends no
-    later than the take ends, and the take starts no earlier than the put starts.
+    The `start` and `end` fields bound when each operation can have taken effect. They are the operation's invocation
+    and return, narrowed by the fact that the put precedes the take: the put ends no later than the take ends, and the
+    take starts no earlier than the put starts.
     """
 
     put: int
@@ -40,11 +41,11 @@ class Element(msgspec.Struct, gc=False):
 
 
 class Matching(msgspec.Struct):
-    """Groups the operations into matched put/take pairs, takes that found nothing, and indeterminate takes."""
+    """The operations on a queue or stack: matched insert/remove pairs, empty removals, and indeterminate removals."""
 
     elements: list[Element]
     empty_takes: list[int]
-    # These indeterminate takes are in invocation order. Each may have removed any element, or none.
+    # The indeterminate dequeues or pops, in invocation order. Each may have removed any element, or none.
     info_takes: list[int]
 
     def without_untaken_elements(self) -> Matching:
@@ -64,14 +65,16 @@ def list_put_and_take_indices(elements: Iterable[Element]) -> list[int]:
 
 
 def match_takes_with_puts(problem: Problem, model: ElementContainer) -> Matching | Invalid | GaveUp:
-    """Matches takes with puts. Gives up if an element was put twice, and returns Invalid if a take has no valid put.
+    """Matches each removal (take) from a queue or stack with the insertion (put) of the same element.
 
-    An info put whose element was taken has taken effect before the take returned. An info put whose element no
-    completed take returned is dropped: it can be deleted from any linearization, together with the info take that
-    removed the element, if there is one.
+    Gives up if an element was inserted twice. Returns Invalid if a removal has no possible insertion.
+
+    An indeterminate put whose element was taken must have taken effect before the take returned. Any other
+    indeterminate put is dropped. That is safe, because it can be deleted from any linearization, together with the
+    indeterminate take that removed its element, if there is one.
     """
     if model.init:
-        return GaveUp("there are elements from the beginning on")
+        return GaveUp("the initial value is not empty")
     puts: dict[Hashable, int] = {}
     takes: dict[Hashable, int] = {}
     matching = Matching([], [], [])
@@ -80,7 +83,7 @@ def match_takes_with_puts(problem: Problem, model: ElementContainer) -> Matching
         if op.f == model.puts:
             value = freeze(op.value)
             if value in puts:
-                return GaveUp("an element was put in by several operations")
+                return GaveUp("an element was inserted by several operations")
             puts[value] = index
         elif op.type == INFO:
             matching.info_takes.append(index)
@@ -117,13 +120,14 @@ def _check_duplicate_take(problem: Problem, model: ElementContainer, takes: list
     indexed_ops = problem.iter_with_budget(enumerate(problem.operations))
     puts = [index for index, op in indexed_ops if op.f == model.puts and freeze(op.value) == value]
     if len(puts) > 1:
-        return GaveUp("an element was put in by several operations")
+        return GaveUp("an element was inserted by several operations")
     return Invalid(problem.operations_at([*puts, *takes]))
 
 
 def assign_elements_to_indeterminate_takes(problem: Problem, matching: Matching, deadlines: dict[int, int]) -> Matching:
-    """Assigns elements that were never removed to indeterminate takes: the earliest deadline gets the earliest
-    invocation.
+    """Decides which elements were removed by the indeterminate dequeues or pops.
+
+    The element that must be gone first is assigned to the operation that was invoked first, and so on.
 
     `deadlines` maps the put of each element that needs a take to the position by which the element must be gone.
     """
@@ -137,9 +141,10 @@ def assign_elements_to_indeterminate_takes(problem: Problem, matching: Matching,
 
 
 def find_gaps_for_empty_takes(problem: Problem, matching: Matching) -> dict[int, int] | Invalid:
-    """Maps each take that found nothing to the first moment in its interval at which the container could be empty.
+    """Finds, for each dequeue or pop that returned nothing, the first moment at which the container could be empty.
 
-    If an empty take has no free gap, returns Invalid with that take and the elements whose spans cover its interval.
+    The moment must lie between that operation's invocation and its return. If some element was certainly present at
+    every such moment, returns Invalid with the operation and those elements.
     """
     spans = _SpanUnion(matching.elements)
     gaps: dict[int, int] = {}
@@ -168,9 +173,7 @@ class _SpanUnion:
                 self._ends.append(end)
 
     def first_free_gap(self, start: int, end: int) -> int | None:
-        """Returns the first gap between events, from `start` to `end`, in which no element is certainly present, or
-        None.
-        """
+        """Returns the first moment from `start` to `end` at which the container could be empty, or else None."""
         interval = bisect_right(self._starts, start) - 1
         if interval >= 0 and start < self._ends[interval]:
             start = self._ends[interval]
@@ -180,17 +183,16 @@ class _SpanUnion:
 
 
 def sort_elements_by_presence_start(elements: Iterable[Element]) -> list[Element]:
-    """Returns the elements that were certainly present for some period (their span), sorted by the start of that
-    period.
-    """
+    """Returns the elements that were certainly present for some period, sorted by the start of that period."""
     with_span = [element for element in elements if element.put_end < element.take_start]
     return sorted(with_span, key=lambda element: element.put_end)
 
 
 def find_elements_covering_interval(elements: Sequence[Element], start: int, end: int) -> list[Element]:
-    """Returns a smallest set of elements of which one was always present from `start` to `end`. Such a set must exist.
+    """Returns as few elements as possible that together keep the container non-empty from `start` to `end`.
 
-    The greedy choice is optimal: of the spans that contain the first uncovered gap, take the one that ends last.
+    Such elements must exist. The greedy choice is optimal: among the elements that are certainly present at the first
+    uncovered moment, choose the one that stays longest.
     """
     candidates = sort_elements_by_presence_start(elements)
     cover: list[Element] = []

@@ -1,6 +1,7 @@
-"""Checks queues with distinct elements in O(n log n) time.
+"""Checks the linearizability of queues with distinct elements in O(n log n) time, without a search.
 
-`put_take_matching.py` defines spans, free gaps and empty takes.
+The text below uses two terms from `put_take_matching.py`. An element's *span* is the period in which it is certainly in
+the queue. A *free gap* is a moment between two events at which the queue may be empty.
 
 A history of a queue with distinct elements is invalid if and only if an element is dequeued without having been
 enqueued, or twice, or before it was enqueued, or out of order, or if a dequeue found the queue empty although its whole
@@ -56,7 +57,7 @@ _EMPTY_TAKE, _PUT, _TAKE = range(3)
 def check_fifo_queue_history(problem: Problem) -> Outcome:
     """Checks a FIFO queue. Gives up if an element was enqueued twice."""
     if not isinstance(problem.model, Queue):
-        return GaveUp("the object is no queue")
+        return GaveUp("the object is not a queue")
     matching = match_takes_with_puts(problem, problem.model)
     if not isinstance(matching, Matching):
         return matching
@@ -74,15 +75,15 @@ def check_fifo_queue_history(problem: Problem) -> Outcome:
         # Too few indeterminate dequeues were invoked in time for all elements that need one. The two conflicting
         # operations do not prove that on their own, so they are not reported as evidence.
         return Invalid()
-    return GaveUp("unanswered dequeues may have taken the elements that other dequeues did not find")
+    return GaveUp("indeterminate dequeues may have removed the missing elements")
 
 
 def _find_dequeue_deadlines(problem: Problem, matching: Matching) -> dict[int, int]:
-    """Finds the elements that an indeterminate dequeue must have removed, and maps each one's put to the deadline for
-    that.
+    """Finds the elements that only an indeterminate dequeue can have removed, and by when each must have been gone.
 
-    An element that was certainly enqueued before an element that was dequeued, or before an empty dequeue, must be gone
-    when that dequeue returns.
+    For example, if a was enqueued before b, and b was dequeued, then a must be gone when that dequeue returns. The same
+    holds if a dequeue found the queue empty after a was enqueued. The result maps the index of each such enqueue to its
+    deadline.
     """
     # Each constraint (start, end) says that an element that was enqueued before `start` must be gone by `end`.
     constraints = [(element.put_start, element.take_end) for element in matching.elements if element.take is not None]
@@ -109,7 +110,7 @@ def _linearize_queue_operations(problem: Problem, matching: Matching) -> Valid |
     segments: list[list[Element]] = [[] for _ in range(len(gaps) + 1)]
     for element in matching.elements:
         segments[bisect_left(gaps, element.put_end)].append(element)
-    # A linearization point is 2 * position for an event, and 2 * position + 1 for the gap after that event.
+    # Positions are doubled, so that an odd number can stand for the moment between two events.
     points = [(2 * gap + 1, _EMPTY_TAKE, 0, take) for take, gap in empty_take_gaps.items()]
     segment_starts = [0, *(2 * gap + 1 for gap in gaps)]
     rank = 0
@@ -167,17 +168,17 @@ def check_unordered_queue_history(problem: Problem) -> Outcome:
     that is valid without its info dequeues is valid, and one that is not is left to the search.
     """
     if not isinstance(problem.model, UnorderedQueue):
-        return GaveUp("the object is no queue without an order")
+        return GaveUp("the object is not an unordered queue")
     matching = match_takes_with_puts(problem, problem.model)
     if not isinstance(matching, Matching):
         return matching
     empty_take_gaps = find_gaps_for_empty_takes(problem, matching)
     if isinstance(empty_take_gaps, Invalid):
         if matching.info_takes:
-            return GaveUp("unanswered dequeues may have taken what others did not find")
+            return GaveUp("indeterminate dequeues may have removed the missing elements")
         return empty_take_gaps
-    # Linearization points are doubled as in `_linearize_queue_operations`. At the same point, each put precedes its own
-    # take.
+    # Positions are doubled, so that an odd number can stand for the moment between two events.
+    # If an element's enqueue and dequeue get the same number, the enqueue sorts first.
     points = [(2 * gap + 1, take, _EMPTY_TAKE, take) for take, gap in empty_take_gaps.items()]
     for element in matching.elements:
         if element.put_end < element.take_start:

@@ -50,24 +50,26 @@ _SEVERAL_PRODUCERS = 2  # A value has several writers, so the zone algorithm doe
 
 
 class Blocks(NamedTuple):
-    """Describes the values of a register and its blocks (a write, the cas chain after it, and their reads). NONE means
-    absent.
+    """Groups a register's operations into blocks, which must each be contiguous in any linearization.
+
+    A block is a write, the chain of cas operations that build on it, and the reads of their values. For example,
+    write(1), read 1, cas(1, 2), read 2 is one block. In all columns, NONE means that there is no such entry.
     """
 
     # These columns are indexed by value.
-    is_required: Column  # 1 if some operation requires the value.
+    is_required: Column  # 1 if some read or cas observed the value.
     producer: Column  # The operation that produces the value, or `_INITIAL_PRODUCER`.
     consumer: Column  # The cas that replaces the value.
     first_reader: Column  # The reader of the value that returned first.
     last_reader: Column  # The reader of the value that was invoked last.
     block: Column
-    link: Column  # The index of the value in its block's chain.
-    # These columns are indexed by block. Block 0 is that of the initial value.
+    link: Column  # The number of cas operations between the original write and this value.
+    # The next columns have one entry per block (a write and all that depends on it). Block 0 is the initial value's.
     earliest_return: Column
     latest_invocation: Column
     earliest_return_op: Column
     latest_invocation_op: Column
-    # Block i + 1 starts with the write `roots[i]`.
+    # The write that starts each block, except for block 0, which starts with the initial value.
     roots: Column
 
 
@@ -110,7 +112,10 @@ def index_writers_and_readers(arrays: ProblemArrays, blocks: Blocks, initial_val
 
 
 def follow_cas_chains(arrays: ProblemArrays, blocks: Blocks, initial_value: int, evidence: Column) -> int:
-    """Fills `blocks` by following the cas chain of the initial value and of each write. Returns a status."""
+    """Groups each write with the chain of cas operations that build on it, and with the reads of their values.
+
+    The initial value counts as a write. The groups are stored in `blocks`. Returns a status code.
+    """
     status = index_writers_and_readers(arrays, blocks, initial_value, evidence)
     if status != _CONSISTENT:
         return status
@@ -151,7 +156,7 @@ def follow_cas_chains(arrays: ProblemArrays, blocks: Blocks, initial_value: int,
         blocks.latest_invocation[block] = latest_invocation
         blocks.earliest_return_op[block] = earliest_return_op
         blocks.latest_invocation_op[block] = latest_invocation_op
-    # An observed value that no cas chain has reached lies on a cycle of cas operations, none of which can be the first.
+    # If an observed value traces back to no write, it comes from a cycle such as cas(1, 2) and cas(2, 1).
     for index in range(len(produces)):
         if arrays.requires[index] != NONE and blocks.block[arrays.requires[index]] == NONE:
             evidence[0] = index
@@ -160,17 +165,19 @@ def follow_cas_chains(arrays: ProblemArrays, blocks: Blocks, initial_value: int,
 
 
 def check_register_with_zones(arrays: ProblemArrays, *, witness: bool = False) -> OrderFound | Refuted | GaveUp:
-    """Checks a register with the zone algorithm.
+    """Checks the linearizability of a register with unique values, using the Gibbons-Korach algorithm.
 
-    Gives up at once if an observed value has several writers, if an indeterminate operation remains, or if the
-    operations are not in assignment form.
+    Gives up at once if an observed value has several writers, if an indeterminate operation remains, or if an operation
+    is not a plain read, write or cas (see `ProblemArrays.has_assignment_form`).
     """
     blocks = build_cas_chain_blocks(arrays)
     if not isinstance(blocks, Blocks):
         return blocks
-    # Sort the blocks by the left end of their zones. At equal positions, backward zones come before forward zones. If
-    # any valid order exists, this one is valid: when i must precede j, j can sort first only if it must also precede i.
-    # So it is enough to check that no block's earliest return lies before the latest invocation of an earlier block.
+    # Sort the blocks by their earliest return or their latest invocation, whichever comes first.
+    # On a tie, a block whose operations all overlap (a "backward zone" in Gibbons & Korach) goes first.
+    # If any valid order of the blocks exists, this sorted order is valid.
+    # Proof: if block i must precede block j, then j can sort first only if j must also precede i.
+    # So it is enough to check that no operation returned before an operation of an earlier block was invoked.
     zone_starts = np.minimum(blocks.earliest_return, blocks.latest_invocation)
     is_forward_zone = blocks.earliest_return < blocks.latest_invocation
     order = np.argsort(2 * zone_starts + is_forward_zone, kind="stable")
@@ -189,13 +196,15 @@ def check_register_with_zones(arrays: ProblemArrays, *, witness: bool = False) -
 
 
 def build_cas_chain_blocks(arrays: ProblemArrays) -> Blocks | Refuted | GaveUp:
-    """Groups the operations into blocks, or returns Refuted if one block contradicts itself. Blocks are not compared
+    """Groups the operations into blocks: a write, the cas operations that build on it, and the reads of their values.
+
+    Returns Refuted if the operations within one block contradict each other. The order of the blocks is not checked
     here.
     """
     if not arrays.has_assignment_form:
-        return GaveUp("some operation does not simply require one value and leave one")
+        return GaveUp("some operation is not a plain read, write or cas")
     if (arrays.returned == NEVER).any():
-        return GaveUp("an unanswered operation could not be settled, since several operations bring the same value")
+        return GaveUp("an indeterminate operation could not be resolved, since several operations write its value")
     roots = np.flatnonzero((arrays.requires == NONE) & (arrays.produces != NONE))
     value_columns = np.full((_VALUE_COLUMN_COUNT, arrays.state_count), NONE, np.int64)
     block_columns = np.full((_BLOCK_COLUMN_COUNT, len(roots) + 1), NONE, np.int64)
@@ -204,7 +213,7 @@ def build_cas_chain_blocks(arrays: ProblemArrays) -> Blocks | Refuted | GaveUp:
     evidence = np.full(2, NONE, np.int64)
     status = run_kernel(follow_cas_chains, arrays, blocks, arrays.initial_state, evidence)
     if status == _SEVERAL_PRODUCERS:
-        return GaveUp("a value that somebody asks for is brought by several operations")
+        return GaveUp("an observed value was written by several operations")
     if status == _INCONSISTENT:
         return _build_refutation(evidence)
     return blocks
@@ -216,7 +225,7 @@ def _build_refutation(evidence: Int64Array) -> Refuted:
 
 
 def _build_witness(arrays: ProblemArrays, blocks: Blocks, block_order: Int64Array) -> Int64Array:
-    """Returns the linearization: block by block, and for each value its write, its reads and the replacing cas."""
+    """Builds the linearization from the sorted blocks. Each write is followed by its reads, then by its cas."""
     block_of_op = np.zeros(len(arrays.invoked), np.int64)
     rank_in_block = np.zeros(len(arrays.invoked), np.int64)
     block_of_op[blocks.roots] = np.arange(1, len(block_order))
@@ -234,7 +243,7 @@ def _build_witness(arrays: ProblemArrays, blocks: Blocks, block_order: Int64Arra
 
 
 def _insert_noops(arrays: ProblemArrays, order: Int64Array, noops: Int64Array) -> Int64Array:
-    """Inserts operations that are always legal and change nothing into a linearization of the other operations.
+    """Inserts no-ops, such as reads with an unknown result, into a linearization of the other operations.
 
     Each no-op goes directly after x, the last operation in `order` that returned before the no-op was invoked. This
     respects real time: an operation that was invoked after the no-op returned was also invoked after x returned, so it

@@ -1,5 +1,8 @@
 """Checks the history of a stack with distinct elements by repeatedly removing an element that can be at the bottom.
 
+For example, if a is pushed before all other elements and popped after them, a is at the bottom. The history is then
+valid exactly if it is valid without a.
+
 The idea of removing one element at a time without changing the verdict is from Lee & Mathur 2024 ("Efficient
 decrease-and-conquer linearizability monitoring", arXiv 2410.04581) and Abdulla et al. 2025 ("Efficient linearizability
 monitoring", PLDI). The short proof below is our own. `put_take_matching.py` defines spans, free gaps and empty takes.
@@ -65,7 +68,7 @@ _Component = tuple[int, int]
 def check_stack_history(problem: Problem) -> Outcome:
     """Checks a stack. Gives up if an element was pushed twice."""
     if not isinstance(problem.model, Stack):
-        return GaveUp("the object is no stack")
+        return GaveUp("the object is not a stack")
     matching = match_takes_with_puts(problem, problem.model)
     if not isinstance(matching, Matching):
         return matching
@@ -80,14 +83,15 @@ def check_stack_history(problem: Problem) -> Outcome:
     )
     if isinstance(outcome, Valid):
         return outcome
-    return GaveUp("unanswered pops may have taken what others did not find")
+    return GaveUp("indeterminate pops may have removed the missing elements")
 
 
 def _guess_pop_deadlines(matching: Matching) -> dict[int, int]:
-    """Finds elements that an indeterminate pop evidently removed, and maps each one's push to the deadline for that.
+    """Guesses which elements the indeterminate pops removed, and by when each must have been gone.
 
-    If the span of a popped element contains the whole push of an untaken element, the untaken one lies on top of it and
-    must be gone when that pop returns. This is only a heuristic, because other elements may need an info pop as well.
+    Suppose that b was pushed while a was certainly on the stack, and that only a is known to have been popped. Then b
+    lay on top of a, and must be gone when the pop of a returns. This is only a heuristic, because other elements may
+    need an indeterminate pop as well. The result maps the index of each such push to its deadline.
     """
     popped = sorted(matching.without_untaken_elements().elements, key=lambda element: element.take_end)
     pop_ends = [element.take_end for element in popped]
@@ -114,10 +118,11 @@ def _linearize_stack_operations(problem: Problem, matching: Matching) -> Valid |
 
 
 def _build_witness(matching: Matching, stack_ops: list[_StackOp], empty_take_gaps: dict[int, int]) -> list[int]:
-    """Completes `stack_ops` to a linearization, by adding empty pops and elements whose push and pop overlap.
+    """Builds the full linearization from the ordered pushes and pops in `stack_ops`.
 
-    A linearization point is 2 * position for an event, and 2 * position + 1 for the gap after that event. Each
-    operation gets the earliest point that is in its interval and not before the point of its predecessor.
+    This adds the pops that found the stack empty, and the elements whose push and pop overlap. Each operation takes
+    effect as early as its invocation and its predecessor allow. Positions are doubled, so that an odd number can stand
+    for the moment between two events.
     """
     points: list[tuple[int, int, int]] = []  # (point, sequence number that breaks ties, operation index)
     empty_pops = sorted(((gap, take) for take, gap in empty_take_gaps.items()), reverse=True)
@@ -142,7 +147,7 @@ def _build_witness(matching: Matching, stack_ops: list[_StackOp], empty_take_gap
         points.append((point, len(points), take))
     for element in matching.elements:
         if element.put_end >= element.take_start:
-            # An element that is never popped always has a span, so this element must have a pop.
+            # This branch handles elements whose push and pop overlap, so the pop exists.
             assert element.take is not None
             point = 2 * max(element.put_start, element.take_start)
             points.append((point, len(points), element.put))
@@ -150,14 +155,14 @@ def _build_witness(matching: Matching, stack_ops: list[_StackOp], empty_take_gap
     return [index for _, _, index in sorted(points)]
 
 
-# ---- All functions below take elements that have a span, sorted by the start of that span.
+# ---- Ordering the elements whose push returned before their pop began. Inputs are sorted by the push's return.
 
 
 def _order_elements_lifo(elements: Sequence[Element]) -> list[_StackOp] | tuple[Element, ...]:
     """Returns the pushes and pops of the elements in a feasible LIFO order, or elements that have no such order."""
     remaining = _RemainingElements(elements)
     order: list[_StackOp] = []
-    # A task is either a group of elements that must be ordered, or the rank of an element whose pop comes next.
+    # Each task is either a group of elements to order, or the index of an element to pop next.
     tasks: list[int | _Component] = list(reversed(remaining.find_components(0, remaining.gap_count)))
     while tasks:
         task = tasks.pop()
@@ -194,7 +199,10 @@ def _order_few_elements_lifo(elements: list[Element], order: list[_StackOp]) -> 
 
 
 def _find_lifo_counterexample(elements: list[Element]) -> tuple[Element, ...]:
-    """Shrinks elements that have no LIFO order to a few from the first group that has no possible bottom element."""
+    """Reduces elements that have no valid LIFO order to a small counterexample.
+
+    The counterexample comes from the first group of overlapping elements in which no element can be at the bottom.
+    """
     for component in _split_into_components(elements):
         if len(component) == len(elements):
             bottom = _find_bottom_element(component)
@@ -204,11 +212,11 @@ def _find_lifo_counterexample(elements: list[Element]) -> tuple[Element, ...]:
             return _find_lifo_counterexample([element for element in component if element is not bottom])
         if not _order_few_elements_lifo(component, []):
             return _find_lifo_counterexample(component)
-    raise AssertionError("members that are stuck have a part that is")
+    raise AssertionError("elements without a LIFO order must contain a group without one")
 
 
 def _find_bottom_element(component: list[Element]) -> Element | None:
-    """Returns an element that can be at the bottom: its push and pop can enclose the rest of the component."""
+    """Returns an element that can be at the bottom: one that is pushed before all others and popped after them."""
     start = component[0].put_end
     end = max(element.take_start for element in component)
     return next((element for element in component if element.put_start < start and element.take_end > end), None)
@@ -226,10 +234,11 @@ def _split_into_components(elements: Sequence[Element]) -> list[list[Element]]:
 
 
 class _RemainingElements:
-    """Tracks the elements that are still to be ordered, and the groups (components) that their overlapping spans form.
+    """Tracks the stack elements that are not ordered yet, in groups (components) that keep the stack non-empty.
 
-    An element is identified by its *rank*, which is its index in the order of span starts. Gaps are compressed: gap i
-    lies between the i-th and the next of the distinct positions at which spans start or end.
+    An element's *span* is the period in which it is certainly on the stack. Elements with overlapping spans belong to
+    the same group. An element is identified by its *rank*, which is its index when sorted by the start of the span. The
+    distinct starts and ends of all spans divide time into *gaps*, which are numbered from 0.
     """
 
     def __init__(self, elements: Sequence[Element]) -> None:
@@ -247,14 +256,14 @@ class _RemainingElements:
             count_changes[start_gap] += 1
             count_changes[end_gap] -= 1
         self._span_counts = _SpanCountTree(list(accumulate(count_changes)))
-        # The remaining ranks form a doubly linked list.
+        # The remaining elements form a doubly linked list.
         self._next = list(range(1, len(elements) + 1))
         self._previous = list(range(-1, len(elements)))
         self._is_remaining = [True] * len(elements)
         self._open_pushes = self._find_open_pushes()
 
     def _find_open_pushes(self) -> list[list[int]]:
-        """Returns for each element the ranks of the pushes that are open when its push ends, including its own."""
+        """Returns, for each element, the pushes that are in progress when its push returns, including its own."""
         events = [(element.put_start, False, rank) for rank, element in enumerate(self._elements)]
         events += [(element.put_end, True, rank) for rank, element in enumerate(self._elements)]
         open_ranks: dict[int, None] = {}
@@ -268,7 +277,10 @@ class _RemainingElements:
         return open_pushes
 
     def find_components(self, first_rank: int, end_gap: int) -> list[_Component]:
-        """Returns the groups of overlapping elements, in order, from element `first_rank` up to gap `end_gap`."""
+        """Splits the remaining elements into groups, at the moments at which the stack may be empty.
+
+        Only the elements from index `first_rank` on, and the time before the gap `end_gap`, are considered.
+        """
         components = []
         while self._start_gaps[first_rank] < end_gap:
             free_gap = self._span_counts.first_free_gap(self._start_gaps[first_rank])
@@ -277,7 +289,10 @@ class _RemainingElements:
         return components
 
     def _find_first_remaining_rank(self, rank: int) -> int:
-        """Returns the first remaining rank from `rank` on. Path compression makes later calls skip removed ranks."""
+        """Returns the index of the first element from `rank` on that has not been removed.
+
+        Path compression lets later calls skip the removed elements.
+        """
         removed_ranks = []
         while rank < len(self._is_remaining) and not self._is_remaining[rank]:
             removed_ranks.append(rank)
@@ -287,7 +302,7 @@ class _RemainingElements:
         return rank
 
     def list_members(self, component: _Component, limit: int) -> list[Element]:
-        """Returns the first `limit` elements of a component."""
+        """Returns the first `limit` elements of a group of elements that overlap in time."""
         rank, end_gap = component
         members: list[Element] = []
         while self._start_gaps[rank] < end_gap and len(members) < limit:
@@ -296,7 +311,7 @@ class _RemainingElements:
         return members
 
     def find_bottom(self, component: _Component) -> int | None:
-        """Returns the rank of an element that can be the bottom of a component, or None if there is none."""
+        """Returns the index of an element that can lie below all others of its group, or None if there is none."""
         first_rank, end_gap = component
         for rank in self._open_pushes[first_rank]:
             is_member = self._is_remaining[rank] and self._end_gaps[rank] <= end_gap
@@ -305,7 +320,7 @@ class _RemainingElements:
         return None
 
     def remove_bottom(self, bottom: int, component: _Component) -> list[_Component]:
-        """Removes the bottom element of a component, and returns the components into which the other elements split."""
+        """Removes the bottom element from a group, and returns the independent groups that the rest forms."""
         first_rank, end_gap = component
         previous_rank, next_rank = self._previous[bottom], self._next[bottom]
         self._previous[next_rank] = previous_rank
@@ -334,7 +349,7 @@ class _SpanCountTree:
             self._minima[node] = min(self._minima[2 * node], self._minima[2 * node + 1])
 
     def remove_span(self, start_gap: int, end_gap: int) -> None:
-        """Decrements the counts of the gaps in `range(start_gap, end_gap)`."""
+        """Removes an element that was on the stack from `start_gap` up to `end_gap`, by decrementing those counts."""
         minima, offsets = self._minima, self._offsets
         left, right = start_gap + self._leaf_count, end_gap + self._leaf_count
         boundary_leaves = (left, right - 1)
@@ -359,7 +374,7 @@ class _SpanCountTree:
                 minima[node] = smallest + offsets[node]
 
     def first_free_gap(self, start_gap: int) -> int:
-        """Returns the first gap from `start_gap` on that no span covers. Such a gap must exist."""
+        """Returns the first moment (gap) from `start_gap` on at which the stack may be empty. There must be one."""
         minima, offsets = self._minima, self._offsets
         node = start_gap + self._leaf_count
         ancestor_offset = 0

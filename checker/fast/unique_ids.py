@@ -13,7 +13,7 @@ from ..verdict import GaveUp, Invalid, Outcome, Valid
 def check_unique_id_history(problem: Problem) -> Outcome:
     """Checks a generator of unique identifiers. The order of the operations does not matter."""
     if not isinstance(problem.model, UniqueIds):
-        return GaveUp("the object is no generator of identifiers")
+        return GaveUp("the object is not an ID generator")
     op_by_identifier: dict[Hashable, int] = {}
     for index in problem.iter_with_budget(sorted(range(len(problem)), key=problem.invoked.__getitem__)):
         first = op_by_identifier.setdefault(freeze(problem.operations[index].result), index)

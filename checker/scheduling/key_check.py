@@ -108,7 +108,7 @@ def check_key(model: Model, operations: Sequence[Op], meter: BudgetMeter, *, har
     except OutOfBudgetError as error:
         result = AlgorithmResult(GaveUp(f"{error} before any algorithm could start"), "", error.out_of_memory)
     except MemoryError:
-        result = AlgorithmResult(GaveUp("the machine has no more memory"), "", out_of_memory=True)
+        result = AlgorithmResult(GaveUp("the machine ran out of memory"), "", out_of_memory=True)
     except ModelError as error:
         return KeyResult(GaveUp(str(error)), model_error=str(error))
     except Exception as error:  # noqa: BLE001 - a bug in the model or the checker must not affect the other objects
@@ -140,11 +140,13 @@ def _run_key_algorithms(model: Model, operations: Sequence[Op], meter: BudgetMet
 
 
 def describe_most_concurrent_window(operations: Sequence[Op], position: int) -> str:
-    """Describes the period with the most concurrent operations, among the periods that start no later than `position`.
+    """Describes the period with the most concurrent operations, to explain why a search was too expensive.
 
-    A window lasts from one moment without any open operation to the next. Only the set of possible states carries over
-    from one window to the next, so the cost of a search is the sum of its costs in each window. `operations` must be in
-    invocation order. Returns "" if there is no such window.
+    The periods (windows) are separated by the moments at which no operation is open. Only the set of possible states
+    carries over from one window to the next, so the cost of a search is the sum of its costs in each window.
+
+    Only windows that start no later than `position` are considered. `operations` must be in invocation order. Returns
+    "" if there is no such window.
     """
     returned = _return_positions(operations)
     if isinstance(operations, SelectedOperations):
@@ -179,7 +181,7 @@ def describe_most_concurrent_window(operations: Sequence[Op], position: int) -> 
     )
     info_count = int(np.count_nonzero(~is_completed & (invoked <= last_event)))
     if info_count:
-        description += f", and {info_count:,} more that were never answered"
+        description += f", and {info_count:,} more with an unknown outcome"
     return description
 
 

@@ -115,7 +115,7 @@ class KeyScheduler:
         return ()
 
     def _divide_budget(self, check_count: int) -> Callable[[int], BudgetMeter]:
-        """Returns a function that takes the number of unfinished objects and returns the meter for the next one.
+        """Returns a function that hands out the budget for the next object, given the number of unfinished objects.
 
         Steps are divided equally up front, so that a share does not depend on when or where its object is checked.
         Seconds are divided when each object starts, among the unfinished objects and according to the parallelism.

@@ -1,1 +1,1 @@
-"""Exact linearizability search for one object: the integer encoding, the reductions and the search algorithms."""
+"""Contains the general algorithms that search for a linearization of the operations on one object."""

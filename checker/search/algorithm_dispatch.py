@@ -65,7 +65,7 @@ class ObjectSearch:
 
     @cached_property
     def _plain_problem(self) -> Problem:
-        """Returns the remaining problem in the form that the plain Python searches need."""
+        """Returns the operations that remain after simplification, in the form that the plain Python searches need."""
         if not self._is_reduced:
             return self._problem
         problem = Problem(self._problem.model, self._operations_at(self.arrays.rows), self._problem.meter)
@@ -79,7 +79,7 @@ class ObjectSearch:
 
     @property
     def has_too_many_open_ops(self) -> bool:
-        """Checks whether more operations are open at once than the compiled searches have slots for."""
+        """Checks whether more operations are concurrent than fit into the bit masks of the compiled searches."""
         codes = encode_events(self.arrays)
         is_completed = self.arrays.returned[codes >> 1] != NEVER
         open_counts = np.cumsum(np.where(codes & 1, -1, 1) * is_completed)
@@ -87,10 +87,10 @@ class ObjectSearch:
 
     def check_info_ops(self) -> Outcome:
         """Returns Invalid if a value was observed before its only writer, an indeterminate operation, was invoked."""
-        return self._refutation or GaveUp("every answer may come from operations that had been invoked")
+        return self._refutation or GaveUp("no value was observed before its writer was invoked")
 
     def check_zones(self) -> Outcome:
-        """Runs the Gibbons-Korach algorithm, which applies if each required value has exactly one producer."""
+        """Checks a register with the Gibbons-Korach algorithm, which needs a unique writer for each value read."""
         return self._to_outcome(register_zones.check_register_with_zones(self.arrays, witness=self._witness))
 
     def run_depth_first(
@@ -109,7 +109,7 @@ class ObjectSearch:
         return self._to_outcome(result)
 
     def run_sweep(self, meter: BudgetMeter, limit: int, *, width: int = 0, relaxed: bool = False) -> Outcome:
-        """Runs `frontier_sweep.Sweep` or its compiled form, giving up above `limit` configurations at one event."""
+        """Runs the breadth-first search. Gives up if one event leaves more than `limit` partial linearizations."""
         if relaxed and not (self.compiled and self.arrays.has_assignment_form):
             limit = min(limit, _MAX_RELAXED_CONFIGURATIONS)
         if self.compiled:

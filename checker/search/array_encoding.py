@@ -50,11 +50,13 @@ _INITIAL_TABLE_ROWS = 64
 class ProblemArrays(NamedTuple):
     """Holds the operations on one object as parallel arrays. An operation is identified by its index in the arrays.
 
-    Failed operations that observed nothing and read-only info operations are not included.
+    Operations that cannot affect the verdict, such as failed writes and timed-out reads, are not included.
 
-    In assignment form, an operation is legal only in the state `requires` (in every state if that is NONE) and leads to
-    the state `produces` (NONE leaves the state unchanged, as every reader does). Otherwise these two arrays are
-    meaningless, and transitions are looked up by class in a `TransitionTable`.
+    Register-like operations are described by two arrays, which is called the assignment form. An operation is legal
+    only in the state `requires`, and leads to the state `produces`. For example, cas(1, 2) requires 1 and produces 2. A
+    write requires NONE, which means any state. A read produces NONE, which means no change.
+
+    For other models these two arrays are meaningless, and transitions are looked up by class in a `TransitionTable`.
     """
 
     requires: Int64Array
@@ -65,21 +67,23 @@ class ProblemArrays(NamedTuple):
     initial_state: int
     state_count: int  # This count is meaningful only if `has_assignment_form` is true.
     rows: Int64Array  # Each operation's row in the history's columns, or its index in the source `Problem`.
-    table_classes: Int64Array | None = None  # Each operation's class in the `TransitionTable`; None in assignment form.
+    # Each operation's column in the `TransitionTable`, or None if `requires` and `produces` make a table unnecessary.
+    table_classes: Int64Array | None = None
 
     @property
     def has_assignment_form(self) -> bool:
-        """Checks whether `requires` and `produces` describe the operations completely."""
+        """True if the operations are register-like: each requires at most one state and produces at most one state."""
         return self.table_classes is None
 
     @property
     def classes(self) -> Int64Array:
-        """Numbers the classes of interchangeable operations from 0, and returns each operation's class. Nothing is
-        cached.
+        """Returns a class number for each operation, such that interchangeable operations share a number.
+
+        The numbers start at 0. The result is not cached.
         """
         if self.table_classes is not None:
             return self.table_classes
-        # Operations that only produce a state get the lowest numbers, then those that only require one, then the rest.
+        # Writes get the lowest class numbers, followed by reads and then by compare-and-sets.
         sparse_classes = np.where(self.requires == NONE, self.produces + 1, self.state_count + 1 + self.requires)
         cas_ops = np.flatnonzero((self.requires != NONE) & (self.produces != NONE))
         state_pairs = self.requires[cas_ops] * self.state_count + self.produces[cas_ops]
@@ -117,8 +121,9 @@ def build_arrays_from_state_effects(
     state_count: int,
     rows: Int64Array,
 ) -> ProblemArrays:
-    """Builds the arrays from each operation's required and produced state. An operation that keeps the state is a
-    reader.
+    """Builds the search's input arrays from the state that each operation requires and the state that it produces.
+
+    An operation that leaves the state unchanged counts as a read.
     """
     is_reader = (produces == NONE) | (produces == requires)
     update_kinds = np.where(requires == NONE, OpKind.BLIND, OpKind.OTHER)
@@ -128,7 +133,10 @@ def build_arrays_from_state_effects(
 
 
 def encode_columns_by_state_effects(model: Model, columns: Columns) -> ProblemArrays | None:
-    """Encodes a columnar history by required and produced states. Returns None if `model.assignment` cannot give them.
+    """Encodes each operation of a history as the state that it requires and the state that it produces.
+
+    For example, cas(1, 2) requires 1 and produces 2. Returns None if the model is not register-like, so that
+    `model.assignment` cannot describe the operations in this way.
 
     The `rows` of the result are rows of `columns`.
     """
@@ -142,8 +150,7 @@ def encode_columns_by_state_effects(model: Model, columns: Columns) -> ProblemAr
     requires, produces = assignment.requires[rows], assignment.produces[rows]
     initial_state, state_count = assignment.initial, assignment.states
     if state_count > _MAX_STATES_PER_OP * len(rows):
-        # These operations belong to one key of many, so most numbered values do not occur here and the states are
-        # renumbered.
+        # Values are numbered across all keys, and this key uses few of them, so renumbering saves memory.
         initial_state, state_count = renumber_states(requires, produces, initial_state)
     invoked, returned = columns.invoked[rows], columns.returned[rows]
     return build_arrays_from_state_effects(
@@ -164,7 +171,9 @@ def renumber_states(requires: Int64Array, produces: Int64Array, initial_state: i
 def encode_columns_by_operation_class(
     model: Model, operations: SelectedOperations, meter: BudgetMeter | None
 ) -> tuple[ProblemArrays, Transitions] | None:
-    """Encodes a columnar history for a model that declares no effects, or returns None if that is not possible.
+    """Encodes a history for a model that is not register-like, by numbering the classes of interchangeable operations.
+
+    Returns None if this method does not apply to the model.
 
     Equal rows are grouped first, so that the model is called once per group instead of once per operation. The `rows`
     of the result are indices into `operations`.
@@ -213,9 +222,10 @@ def _group_equal_rows(columns: list[Int64Array]) -> tuple[Int64Array, Int64Array
 
 
 def encode_problem_from_lists(problem: Problem) -> ProblemArrays:
-    """Encodes a `Problem`. The `rows` of the result are the problem's operation indices.
+    """Converts a `Problem`, which holds Python lists, to NumPy arrays for the compiled searches.
 
-    If the result is not in assignment form, a search also needs a `TransitionTable` over `problem.transitions`.
+    The `rows` of the result are the problem's operation indices. If the result is not in assignment form, a search also
+    needs a `TransitionTable` over `problem.transitions`.
     """
     rows = np.arange(len(problem))
     invoked = np.array(problem.invoked, np.int64)
@@ -245,7 +255,7 @@ def encode_problem_from_lists(problem: Problem) -> ProblemArrays:
 def encode_problem_as_arrays(
     problem: Problem, *, large: bool = True
 ) -> tuple[ProblemArrays, Transitions | None, Callable[[Int64Array], tuple[Op, ...]]]:
-    """Encodes a problem by the cheapest method that applies.
+    """Converts the operations on one object to NumPy arrays for the compiled searches, in the cheapest possible way.
 
     Returns the arrays, the model's transitions (None in assignment form), and a function that maps `rows` back to
     operations. `large` means that grouping equal rows is cheaper than creating an `Op` for every row.
@@ -302,10 +312,11 @@ class Refuted(NamedTuple):
 
 
 class StepArrays(NamedTuple):
-    """Holds the transition function in the form that `numba_helpers.look_up_next_state` reads.
+    """Holds the model's state transitions as arrays, which compiled code reads with `numba_helpers.look_up_next_state`.
 
-    In assignment form, `requires` and `produces` are indexed by class and `cells` is empty. Otherwise those two arrays
-    are empty, and the remaining fields are those of a `TransitionTable`.
+    For a register-like model, `requires` and `produces` hold the state before and after each class of operations, and
+    `cells` is empty. For other models those two arrays are empty, and the remaining fields are those of a
+    `TransitionTable`.
     """
 
     requires: Int64Array
@@ -318,9 +329,9 @@ class StepArrays(NamedTuple):
 def build_transition_arrays(
     arrays: ProblemArrays, table: TransitionTable | None, classes: Int64Array | Int32Array
 ) -> StepArrays:
-    """Builds the transition function for the kernels. Call it again after each `table.fill`.
+    """Packs the model's state transitions into arrays for the compiled searches. Call it again after each `table.fill`.
 
-    `table` is None for a problem in assignment form. `classes` holds the class of each operation.
+    `table` is None for a register-like model, which needs no table. `classes` holds the class of each operation.
     """
     if table is not None:
         empty = np.zeros(0, np.int64)
@@ -332,9 +343,9 @@ def build_transition_arrays(
 
 
 class TransitionTable:
-    """Caches the transitions of a problem that is not in assignment form, in arrays that compiled code can read.
+    """Caches the model's state transitions in arrays that compiled code can read. The table is filled on demand.
 
-    The table is filled lazily.
+    Register-like models (those in assignment form) need no such table.
 
     The key of a transition is `state * width + class`. A dense table stores the next state in `cells[key]`, and `keys`
     is empty. A table that grows too large becomes a hash table with linear probing over `keys` and `cells`.
@@ -359,7 +370,10 @@ class TransitionTable:
         return self.cells.nbytes + self.keys.nbytes + self._transitions.size_bytes
 
     def fill(self, state: int, missing_class: int) -> None:
-        """Computes a missing transition. If there are few classes, computes all transitions of the state."""
+        """Asks the model for a state transition that is not cached yet, and stores it.
+
+        If there are few classes of operations, this computes the transitions of all of them from that state.
+        """
         classes: Sequence[int] = (missing_class,)
         if self.width <= _MAX_CLASSES_FOR_ROW_FILL and not len(self.keys):
             classes = range(self.width)

@@ -1,7 +1,8 @@
 """Checks many small registers in one search by concatenating their histories (requires numba).
 
-A *batch* is the history of a single register in which the objects' histories follow one another in time. Each object
-gets its own state numbers and starts with a write of its initial value that overlaps no other operation.
+The histories are placed one after another in time, as if they all belonged to a single register. The result is called a
+*batch*. The values are renumbered so that no two objects share one. Each object's part starts with a write of its
+initial value that overlaps no other operation.
 
 A batch is linearizable if and only if each of its objects is:
 
@@ -45,7 +46,9 @@ _FREE_RESTARTS = 4
 
 
 def find_valid_objects(model: Model, objects: Sequence[SelectedOperations], meter: BudgetMeter) -> list[bool] | None:
-    """Returns for each object whether it was proved linearizable. False means undecided, not invalid.
+    """Checks many small registers in one search, and returns for each whether it was proved linearizable.
+
+    False means undecided, not invalid.
 
     Returns None if the model has no assignment form. Raises `OutOfBudgetError`.
     """

@@ -1,4 +1,6 @@
-"""Compiled depth-first search with just-in-time linearization (requires numba).
+"""Implements the depth-first linearizability search in a form that numba can compile.
+
+An operation is linearized only when a return event forces it (Lowe's just-in-time linearization).
 
 This is the algorithm of `depth_first.py`, which explains why it is exact. A node is (event, state, done, used), where
 `event` is the index of the next return that the search has to get past. Nodes do not store which operations are open.
@@ -39,9 +41,10 @@ from .numba_helpers import hash_int, jit_kernel, look_up_next_state, lowest_set_
 from .problem_encoding import NEVER, OpKind
 
 # The compiled functions return one of these status codes.
-_SUCCESS = 0  # `_run_search_loop` found a linearization, or `_descend_to_next_successor` found a new node.
+_SUCCESS = 0  # The search found a linearization or, in `_descend_to_next_successor`, an unvisited node.
 _EXHAUSTED = 1  # The search has no moves left to try.
-_MISSING_TRANSITION = 2  # The transition table lacks the entry `cursor[_MISSING_KEY]`. The search state is unchanged.
+# The caller must ask the model for the state transition `cursor[_MISSING_KEY]`, and then resume.
+_MISSING_TRANSITION = 2
 _OUT_OF_NODES = 3  # The node table is full, or too many nodes were visited without progress.
 _PAUSED = 4  # The search paused so that the caller can check the budget.
 
@@ -59,8 +62,9 @@ _REHASH_CHUNK_NODES = 1 << 17
 _HASH_BYTES_PER_NODE = 20
 """An upper bound on the memory per node in `_NodeStore.buckets` and `_NodeStore.next_node`."""
 
-# Each counter of used indeterminate operations takes 16 bits, so four fit in a word. The top bit of each counter stays
-# zero, so that all four can be compared with one subtraction.
+# Each search node counts the indeterminate operations that it has linearized, in 16-bit counters.
+# Four counters are packed into one 64-bit word.
+# The top bit of each counter stays zero, so that one subtraction compares all four.
 _COUNTERS_PER_WORD = 4
 _COUNTER_BITS = 16
 _MAX_COUNTER = (1 << 15) - 1
@@ -71,26 +75,26 @@ _CLASS = 0
 _KIND = 1
 _SLOT = 2  # This column holds the bit that represents the operation while it is open.
 _RETURN_EVENT = 3  # This column holds the index of the operation's return in `events`.
-_GROUP = 4  # This column holds the group of an indeterminate operation, or -1.
+_GROUP = 4  # For an indeterminate operation, the index of its group of interchangeable ones; otherwise -1.
 _OPERATION_COLUMNS = 5
 
-# Columns of `groups`, which has one row per group of info operations.
+# Column indices of the `groups` array, which has one row per group of interchangeable indeterminate operations.
 _GROUP_CLASS = 0
-_IS_OBSERVER = 1  # This is 1 if the group's operations depend on the state, that is, are not blind writes.
-_AVAILABLE = 2  # This counts the group's operations that were invoked before the current event.
-_USED = 3  # This counts the group's operations that have taken effect on the current path.
+_IS_OBSERVER = 1  # 1 if the operations depend on the current state, as a cas does, and 0 if they are plain writes.
+_AVAILABLE = 2  # How many of these indeterminate operations were invoked before the current event.
+_USED = 3  # How many of these indeterminate operations are linearized on the current search path.
 _GROUP_COLUMNS = 4
 
 # Columns of `_NodeStore.nodes`.
 _NODE_EVENT = 0
 _NODE_STATE = 1
 _NODE_DONE = 2
-_NODE_USED = 3  # The packed counters of used indeterminate operations start in this column.
+_NODE_USED = 3  # The first of the columns that count how many indeterminate operations have been linearized.
 
 # Columns of `_NodeStore.path`.
 _PATH_NODE = 0
-_PATH_MOVE = 1  # The move that led to the node.
-_PATH_TRIED = 2  # How many of the node's candidate moves have been tried.
+_PATH_MOVE = 1  # The operation that was linearized to reach this search node.
+_PATH_TRIED = 2  # How many candidates for the next operation have been tried at this search node.
 _PATH_COLUMNS = 3
 
 # Entries of `cursor`, which holds the current node and the progress of the search.
@@ -98,18 +102,18 @@ _EVENT = 0
 _STATE = 1
 _DONE = 2  # The bit mask of the open operations that are linearized.
 _OPEN = 3  # The bit mask of the open operations.
-_READERS = 4  # The bit mask of the open readers.
-_BLIND_WRITES = 5  # The bit mask of the open blind writes.
+_READERS = 4  # The bit mask of the open read-only operations.
+_BLIND_WRITES = 5  # The bit mask of the open writes that ignore the old state.
 _UPDATE_COUNT = 6  # The number of open updates.
-_DEPTH = 7  # The index of the last row of the path.
+_DEPTH = 7  # The current depth of the search, as an index into the `path` array.
 _NODE_COUNT = 8
 _FURTHEST_EVENT = 9
-_NODES_AT_LAST_PROGRESS = 10  # The node count when the furthest event was reached.
+_NODES_AT_LAST_PROGRESS = 10  # The number of visited nodes when the search last reached a new event.
 _MAX_STALLED_NODES = 11  # How many nodes may be visited without reaching a further event.
 _STEPS = 12
 _PAUSE_AT_STEPS = 13
-_MISSING_KEY = 14  # The key of the transition that the table lacks.
-_SLOT_OPS = 15  # The list of the operation in each slot starts at this index.
+_MISSING_KEY = 14  # Identifies the state transition that the model must compute next.
+_SLOT_OPS = 15  # The start of a list that maps each bit of the masks to its open operation.
 _OPEN_UPDATES = _SLOT_OPS + SLOT_COUNT  # The start of the list of open updates, in invocation order.
 _CURSOR_SIZE = _OPEN_UPDATES + SLOT_COUNT + 1
 
@@ -122,7 +126,7 @@ class _NodeStore(NamedTuple):
     """Holds the current search path, and the visited search nodes in a hash table keyed by (event, state, done)."""
 
     nodes: Int64Array
-    buckets: Int32Array  # The newest node with each key; -1 for a free bucket.
+    buckets: Int32Array  # Each hash bucket holds the index of its newest search node, or -1 if it is empty.
     next_node: Int32Array  # For each node, the next older node with the same key, or -1.
     path: Int32Array
 
@@ -138,8 +142,10 @@ class _EventTable(NamedTuple):
 
 @jit_kernel
 def _assign_slots(events: Int32Array, operations: Int32Array) -> bool:
-    """Gives each completed operation the lowest bit (slot) that is free at its invocation. Returns False if none is
-    free.
+    """Assigns each operation the bit (slot) that represents it in bit masks while it is open.
+
+    The bit is reused after the operation returns. Indeterminate operations need none. Returns False if more operations
+    are open at once than there are bits.
     """
     occupied = int64(0)
     all_slots = (int64(1) << SLOT_COUNT) - 1
@@ -162,7 +168,7 @@ def _assign_slots(events: Int32Array, operations: Int32Array) -> bool:
 def _update_open_ops(
     operations: Int32Array, event_code: int, groups: Int64Array, cursor: Int64Array, change: int
 ) -> None:
-    """Opens or closes the operation of an event. `change` is `_OPENS` or `_CLOSES`."""
+    """Adds an event's operation to the set of open operations (`_OPENS`), or removes it from that set (`_CLOSES`)."""
     index = event_code >> 1
     if operations[index, _GROUP] >= 0:
         groups[operations[index, _GROUP], _AVAILABLE] += change
@@ -223,10 +229,12 @@ def _advance_past_linearized_returns(
     order: Int64Array,
     order_length: int,
 ) -> int:
-    """Linearizes the open readers that are legal now (reduction 1), and skips the returns of linearized operations.
+    """Advances the search as far as it can go without a choice.
 
-    Unless `order` is empty, the readers are written to it from index `order_length` on. Returns the new length of the
-    order, or UNKNOWN if the table lacks a transition.
+    This linearizes the open reads that match the current state (reduction 1), and skips the returns of operations that
+    are already linearized. Unless `order` is empty, the reads are written to it from index `order_length` on.
+
+    Returns the new length of the order, or UNKNOWN if the model must first compute a state transition.
     """
     while True:
         while cursor[_EVENT] < len(events) and events[cursor[_EVENT]] & 1 == 0:
@@ -258,7 +266,7 @@ def _advance_past_linearized_returns(
 
 @jit_kernel
 def _look_up_transition(steps: StepArrays, cursor: Int64Array, state: int, op_class: int) -> int:
-    """Calls `numba_helpers.look_up_next_state`, and records the key of the transition if the table lacks it."""
+    """Returns the cached state after an operation. On a cache miss, records which transition the model must compute."""
     next_state = look_up_next_state(steps, state, op_class)
     if next_state == UNKNOWN:
         cursor[_MISSING_KEY] = state * steps.width + op_class
@@ -282,7 +290,10 @@ def _find_bucket(nodes: Int64Array, buckets: Int32Array, node: int) -> int:
 
 @jit_kernel
 def _record_visited_node(store: _NodeStore, groups: Int64Array, cursor: Int64Array) -> bool:
-    """Records the current node. Returns False if a visited node dominates it; see `depth_first._VisitedNodes`."""
+    """Records the current search node as visited. Returns False if a visited node makes it redundant.
+
+    `depth_first._VisitedNodes` explains when that is the case.
+    """
     nodes = store.nodes
     new = cursor[_NODE_COUNT]
     nodes[new, _NODE_EVENT] = cursor[_EVENT]
@@ -300,8 +311,7 @@ def _record_visited_node(store: _NodeStore, groups: Int64Array, cursor: Int64Arr
     while other >= 0 and comparisons < _MAX_COMPARISONS:
         is_dominated = True
         for word in range(_NODE_USED, nodes.shape[1]):
-            # The subtraction clears a counter's top bit exactly if the other node has used more operations of that
-            # group.
+            # One subtraction compares four packed counters: a top bit is cleared where `other` has the larger one.
             if ((nodes[new, word] | _COUNTER_TOP_BITS) - nodes[other, word]) & _COUNTER_TOP_BITS != _COUNTER_TOP_BITS:
                 is_dominated = False
         if is_dominated:
@@ -344,9 +354,10 @@ def _can_any_op_observe_state(
 def _try_candidate_move(
     operations: Int32Array, steps: StepArrays, groups: Int64Array, cursor: Int64Array, candidate: int
 ) -> int:
-    """Tries to linearize one candidate operation. Returns the next state, NONE if it is illegal or pruned, or UNKNOWN.
+    """Returns the state that results from linearizing one candidate operation next.
 
-    The candidates are numbered: first the open updates in invocation order, then the groups of info operations.
+    Returns NONE if the operation is illegal or pruned, and UNKNOWN if the model must first compute the transition. The
+    candidates are numbered: first the open updates in invocation order, then the groups of indeterminate operations.
     """
     state = cursor[_STATE]
     group = candidate - cursor[_UPDATE_COUNT]
@@ -480,7 +491,7 @@ def _run_search_loop(
     """Searches until the problem is decided or the caller has to act, and returns a status. A new call resumes."""
     nodes, path = store.nodes, store.path
     if cursor[_NODE_COUNT] == 0:
-        # Reset the mask, because a missing transition may have interrupted an earlier call at this point.
+        # Start from scratch, because an earlier call may have stopped halfway through this initialization.
         cursor[_DONE] = 0
         _seek_event(event_table.operations, event_table.events, groups, cursor, 0)
         if (
@@ -620,9 +631,7 @@ def run_compiled_depth_first_search(
 
 
 def _find_blocking_op(event_table: _EventTable, furthest_event: int) -> tuple[int, ...]:
-    """Returns the operation whose return no search path got past, if any. The explanation examines that operation
-    first.
-    """
+    """Returns the operation at whose return the search got stuck, if any. It is the first suspect for the violation."""
     if furthest_event >= len(event_table.events):
         return ()
     index, is_return = divmod(int(event_table.events[furthest_event]), 2)
@@ -642,7 +651,11 @@ def _event_position(arrays: ProblemArrays, event_table: _EventTable, event: int)
 
 
 def _build_event_table(arrays: ProblemArrays) -> tuple[_EventTable, Int64Array]:
-    """Returns the event table, in which no slots are assigned yet, and the `groups` array."""
+    """Converts the operations to the arrays that the compiled search reads.
+
+    Returns the table of events and operations, and the array of groups of interchangeable indeterminate operations.
+    `_assign_slots` must still be called on the table.
+    """
     classes = arrays.classes
     info_ops = np.flatnonzero(arrays.returned == NEVER)
     group_classes, first_members, group_of_op = np.unique(classes[info_ops], return_index=True, return_inverse=True)

@@ -1,4 +1,7 @@
-"""Drives the sweep in `frontier_sweep_kernel.py`: allocates memory, calls the model and checks the budget."""
+"""Runs the compiled breadth-first linearizability search, whose inner loops are in `frontier_sweep_kernel.py`.
+
+This module does what compiled code cannot: it allocates memory, calls the model and checks the budget.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +41,10 @@ _MAX_GENERATION = 1 << 29
 
 
 class CompiledSweep:
-    """Runs the compiled frontier sweep, and can be resumed. Its state is only the frontier and the open operations.
+    """Runs the compiled breadth-first linearizability search. The search can stop at any event and resume later.
+
+    It remembers only the open operations and the frontier, which is the set of partial linearizations (configurations)
+    that are still possible.
 
     `width` and `relaxed` have the same meaning as in `frontier_sweep.Sweep`.
     """
@@ -86,7 +92,7 @@ class CompiledSweep:
         self._resize_buffers(min(limit, _INITIAL_CAPACITY), min(limit, _QUEUE_FACTOR * _INITIAL_CAPACITY), kernel.USED)
 
     def decide(self) -> OrderFound | Refuted | GaveUp:
-        """Checks linearizability. Gives up if there are too many configurations. Raises `OutOfBudgetError`."""
+        """Checks linearizability. Gives up if the search gets too large. Raises `OutOfBudgetError`."""
         result = self.run()
         if result.give_up_reason is not None:
             return GaveUp(result.give_up_reason)
@@ -97,7 +103,8 @@ class CompiledSweep:
         if self._width:
             return GaveUp(f"a beam of {self._width} configurations found no order")
         if self._relaxed:
-            # This sweep was relaxed. An exact sweep might fail at an earlier operation, so no evidence is reported.
+            # This search could reuse indeterminate operations, so an exact search might fail earlier.
+            # The operation at which it failed is therefore not reported as evidence.
             return Refuted()
         return Refuted((result.impossible_op,))
 
@@ -123,7 +130,7 @@ class CompiledSweep:
                 reason = f"more than {SLOT_COUNT} operations are open at event {event:,} of {event_count:,}"
                 return SweepResult(event, give_up_reason=reason)
             if status == kernel.COUNTER_OVERFLOW:
-                reason = f"more than {kernel.MAX_COUNTER:,} unanswered operations of one kind at event {event:,}"
+                reason = f"more than {kernel.MAX_COUNTER:,} indeterminate operations of one kind at event {event:,}"
                 return SweepResult(event, give_up_reason=reason)
             if status == kernel.OUT_OF_ROWS and not self._grow_rows():
                 reason = f"more than {self._limit:,} configurations at event {event:,} of {event_count:,}"
@@ -155,9 +162,7 @@ class CompiledSweep:
         )
 
     def _add_group_columns(self) -> None:
-        """Doubles the room for groups of indeterminate operations, and widens each configuration's row for the new
-        counters.
-        """
+        """Doubles the room for counting indeterminate operations, with one counter per group of equivalent ones."""
         moves = self._memory.moves
         group_count = moves.shape[1] - SLOT_COUNT
         new_group_count = max(_MIN_NEW_GROUPS, group_count)
@@ -169,7 +174,7 @@ class CompiledSweep:
         self._resize_buffers(capacity, queue_capacity, kernel.USED + counter_words)
 
     def _grow_rows(self) -> bool:
-        """Doubles the frontier and the queue, up to the limit. Returns False if both are already at the limit."""
+        """Doubles the arrays that hold the search states, up to the limit. Returns False if they cannot grow."""
         capacity, queue_capacity = self._get_capacities()
         if capacity >= self._limit and queue_capacity >= self._limit:
             return False
@@ -179,14 +184,12 @@ class CompiledSweep:
         return True
 
     def _get_capacities(self) -> tuple[int, int]:
-        """Returns the numbers of rows that are allocated for the frontier and for the queue."""
+        """Returns how many search states fit into the current set (the frontier), and how many into the work queue."""
         capacity = int(self._memory.scalars[kernel.CAPACITY])
         return capacity, len(self._memory.rows) - 2 * capacity
 
     def _resize_buffers(self, capacity: int, queue_capacity: int, row_words: int) -> None:
-        """Reallocates the rows and hash tables. The frontier is kept, but the processing of the current return starts
-        over.
-        """
+        """Reallocates the search's arrays. The search states are kept, but the current event starts over."""
         scalars = self._memory.scalars
         frontier = self._memory.rows[: scalars[kernel.FRONTIER_SIZE]].copy()
         # The old arrays are released first, so that the old and the new ones are never in memory together.
@@ -203,7 +206,7 @@ class CompiledSweep:
         scalars[kernel.GENERATION] = 0
 
     def copy_with_reader(self, index: int, state: int) -> CompiledSweep:
-        """Returns an independent copy in which a future operation is replaced by a reader that requires `state`."""
+        """Returns a copy of this search in which the future operation at `index` is replaced by a read of `state`."""
         inputs = self._input
         memory = copy.deepcopy(self._memory)
         # The new reader gets an operation class that no other operation has.

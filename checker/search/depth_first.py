@@ -1,13 +1,19 @@
-"""Depth-first search with just-in-time linearization: the fastest exact search on linearizable histories.
+"""Checks linearizability with a depth-first search, which is the fastest exact search on valid histories.
 
 This is the Wing-Gong search with Lowe's memoization and just-in-time linearization (Lowe 2017, "Testing for
-linearizability"). An operation is linearized only when the return of some operation forces it. No linearization is
-lost, because each operation of a linearization can be moved as late as possible without passing the first return that
-needs it. So at the return of x, it is enough to try the sequences of open operations that end in x.
+linearizability"). An operation is linearized only when the return of some operation forces it. So when an operation x
+returns, the search tries only the sequences of open operations that end in x. No linearization is lost, because each
+operation of a linearization can be moved as late as possible without passing the first return that needs it.
 
-A search node is (number of returns passed, state, which open operations are linearized, how many info operations of
-each class have been used). This determines the rest of the search exactly. It is also small, because every operation
-that has already returned is linearized and need not be recorded.
+A search node consists of four things:
+
+- the number of return events that the search has passed,
+- the state of the model,
+- which open operations are linearized, and
+- how many indeterminate operations of each class are linearized.
+
+A node determines the rest of the search exactly. It is also small, because every operation that has already returned is
+linearized and need not be recorded.
 
 `problem_encoding.py` defines the terms and lists the numbered reductions.
 """
@@ -143,13 +149,12 @@ def run_depth_first_search(
 
 
 class _VisitedNodes:
-    """Remembers the visited search nodes, grouped by everything except the indeterminate operations that they have
-    used.
+    """Remembers the nodes that the depth-first search has visited, so that it can skip redundant ones.
 
-    A visited node *dominates* a new one if the two are equal, except that the visited node has used no more info
-    operations of any class (reduction 2). Every continuation of the new node is then also a continuation of the visited
-    one, so the new node can be skipped. Either the visited node has already failed, or it lies on the current path and
-    its remaining branches will find that continuation.
+    A new node is redundant (dominated) if a visited node is the same except that it has used at most as many
+    indeterminate operations of each class (reduction 2). The visited node can then do everything that the new one can.
+    Either it has already failed, or it lies on the current path and its remaining branches will find the same
+    linearization.
     """
 
     def __init__(self) -> None:
@@ -157,9 +162,7 @@ class _VisitedNodes:
         self._used_counts: dict[tuple[int, int, int], list[tuple[int, ...]]] = {}
 
     def add(self, node: _Node) -> bool:
-        """Records a search node. Returns False instead if an equal node that used no more indeterminate operations was
-        visited.
-        """
+        """Records a search node as visited. Returns False instead if an already visited node makes it redundant."""
         passed, state, done, used = node
         visited = self._used_counts.setdefault((passed, state, done), [])
         if used in visited or any(all(map(le, other, used)) for other in visited[:_MAX_COMPARISONS]):
@@ -170,19 +173,22 @@ class _VisitedNodes:
 
 
 def _iter_moves_by_progress(problem: Problem, table: _ReturnTable, node: _Node) -> Iterator[_Move]:
-    """Yields the moves that get the search past a return event first, and then the others, each in invocation order."""
+    """Yields the successors of a search node, starting with those that get the search past the next return event."""
     return iter(sorted(_iter_successor_moves(problem, table, node), key=lambda move: move[0][0] == node[0]))
 
 
 def _iter_successor_moves(problem: Problem, table: _ReturnTable, node: _Node) -> Iterator[_Move]:
-    """Yields the moves that linearize one more update: open updates in invocation order, then info operations."""
+    """Yields the search nodes that result from linearizing one more update.
+
+    Open updates are tried first, in invocation order, and then indeterminate operations.
+    """
     passed, state, done, used = node
     if passed == len(table.returning_ops):
         return
     step = problem.transitions.step
     for index, bit, op_class, earlier_bits in table.updates[passed]:
-        # Among interchangeable open updates, the one that returns first is linearized first (reduction 4). This loses
-        # nothing: in a linearization that takes another one first, the two can be swapped.
+        # Among interchangeable open updates, the one that returns first is linearized first (reduction 4).
+        # No solution is lost, because two such updates can be swapped in any linearization that has the other order.
         if done & bit or earlier_bits & ~done:
             continue
         next_state = step(state, op_class)
@@ -192,8 +198,8 @@ def _iter_successor_moves(problem: Problem, table: _ReturnTable, node: _Node) ->
             )
             yield successor, [index, *readers]
     for group, (op_class, indices) in enumerate(table.info_ops):
-        # Interchangeable indeterminate operations are only counted (reduction 2). Such an operation is skipped if it
-        # leaves the state unchanged or if nothing observes its result, because a linearization stays valid without it.
+        # Interchangeable indeterminate operations are only counted, not told apart (reduction 2).
+        # An indeterminate operation is skipped if it changes nothing, or if no operation could observe the change.
         if used[group] < table.available[passed][group]:
             next_state = step(state, op_class)
             if next_state not in {ILLEGAL, state} and _can_any_op_observe_state(
@@ -220,10 +226,10 @@ def _can_any_op_observe_state(problem: Problem, table: _ReturnTable, passed: int
 
 
 def _advance_past_linearized_returns(problem: Problem, table: _ReturnTable, node: _Node) -> _Move:
-    """Linearizes the open readers that are legal now, and skips the returns of linearized operations.
+    """Advances the search as far as it can go without a choice.
 
-    Eager reads (reduction 1) lose no linearization. In any continuation, the reader can be moved to the front, because
-    it is legal there and does not change the state.
+    This linearizes the open reads that match the current state, and skips the returns of operations that are already
+    linearized. Linearizing a read early loses no solution, because a read does not change the state (reduction 1).
     """
     passed, state, done, used = node
     step = problem.transitions.step

@@ -1,4 +1,6 @@
-"""Infers the effect of each operation for a model with few states, by trying every kind of operation in every state.
+"""Infers how each operation of a model with few states behaves, by trying every operation in every state.
+
+For example, this finds out which operations are read-only, and which ones overwrite any state.
 
 This lets a model that only defines `step` use the same reductions as one that declares readers, blind writes and
 effects.
@@ -22,8 +24,9 @@ _TIME_DIVISOR = 20
 
 
 def infer_operation_effects(arrays: ProblemArrays, transitions: Transitions, meter: BudgetMeter) -> ProblemArrays:
-    """Returns the problem with inferred operation kinds and, where possible, each operation's required and produced
-    state.
+    """Works out which operations are reads, blind writes or other updates, by trying each one in every state.
+
+    Where possible, this also finds the one state that an operation requires and the one that it produces.
 
     Returns the problem unchanged if the model has too many states.
 

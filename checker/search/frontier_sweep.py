@@ -1,4 +1,8 @@
-"""Implements the frontier sweep: a breadth-first search that tracks all possible configurations, event by event.
+"""Checks linearizability with a breadth-first search over the events of a history, called the frontier sweep.
+
+After each event, the search holds every way in which the operations so far could have been linearized. Each such
+possibility is called a configuration, as in Knossos. For example, while write(1) is in progress on a register that held
+0, the write either has taken effect or has not. If a read then returns 1, only the first possibility remains.
 
 A *configuration* is a tuple (state, done, hideable, used):
 
@@ -37,7 +41,7 @@ _MAX_COMPARISONS = 64
 _CONFIGURATIONS_PER_STEP = 16
 """Cheap passes over the frontier cost one step of the budget per this many configurations."""
 
-RELAXED_INCONCLUSIVE = "possible if unanswered operations could happen any number of times"
+RELAXED_INCONCLUSIVE = "valid if indeterminate operations could take effect any number of times"
 """The reason for giving up when a relaxed sweep reaches the end of the history."""
 
 _Configuration = tuple[int, int, int, tuple[int, ...]]
@@ -49,12 +53,14 @@ Trail = tuple["Trail | None", int]
 class Reductions(NamedTuple):
     """Switches the pruning rules (reductions) of the sweep on or off. No switch may change a verdict."""
 
-    hidden_writes: bool = True  # Reduction 3 handles writes that are overwritten before any operation observes them.
-    earliest_first: bool = True  # Reduction 4 linearizes interchangeable updates in the order of their returns.
-    # Reduction 2 keeps only the paths that used the fewest indeterminate operations, while one return is processed.
+    # Skip the orders in which a write is overwritten before any operation sees it (reduction 3).
+    hidden_writes: bool = True
+    # Among interchangeable updates, linearize the one that returns first before the others (reduction 4).
+    earliest_first: bool = True
+    # Among otherwise equal search paths, keep only those that used the fewest indeterminate operations (reduction 2).
     fewest_used: bool = True
-    dominance: bool = True  # Drops dominated configurations from the frontier.
-    # Reduction 7 merges states that nothing observes any more. Only the compiled sweep implements it.
+    dominance: bool = True  # Drop a search state if another search state allows all of the same continuations.
+    # Merge the model states that no remaining operation can observe (reduction 7, only in the compiled search).
     merging: bool = True
 
 
@@ -70,7 +76,10 @@ class SweepResult(NamedTuple):
 
 
 class Sweep:
-    """Runs the frontier sweep in plain Python. Holds the current configurations (the frontier) and the open operations.
+    """Checks linearizability with a breadth-first search over the events, in plain Python.
+
+    The search holds the open operations and the frontier. The frontier is the set of all partial linearizations
+    (configurations) that are still possible.
 
     A nonzero `width` selects a beam search, which keeps that many configurations and prefers those that have used the
     fewest info operations. Its result is conclusive only if it finds a linearization. With `relaxed`, info operations
@@ -97,19 +106,23 @@ class Sweep:
         self.width = width
         self.relaxed = relaxed
         self.reductions = reductions
-        # Entry i is the class whose used operations are counted in `used[i]` of a configuration.
+        # The classes of interchangeable indeterminate operations, in the order of a configuration's `used` counters.
         self.info_classes = list(problem.info_ops_by_class)
-        self.available = dict.fromkeys(self.info_classes, 0)  # The number of info operations invoked, by class.
-        self.bits: dict[int, int] = {}  # The bit of each open operation, by index.
-        self.readers: dict[int, int] = {}  # The entries of `bits` that belong to readers.
-        self.updates: dict[int, int] = {}  # The entries of `bits` that belong to updates.
-        self.blind_bits = 0  # The bits of the open blind writes.
+        # For each class of interchangeable operations, the number of indeterminate ones invoked so far.
+        self.available = dict.fromkeys(self.info_classes, 0)
+        self.bits: dict[int, int] = {}  # Maps the index of each open operation to its bit in the bit masks.
+        self.readers: dict[int, int] = {}  # Like `bits`, but only for the open read-only operations.
+        self.updates: dict[int, int] = {}  # Like `bits`, but only for the open operations that may change the state.
+        self.blind_bits = 0  # The bit mask of the open writes that ignore the old state (blind writes).
         self.frontier: dict[_Configuration, Trail | None] = {(0, 0, 0, (0,) * len(self.info_classes)): None}
         self.visited_states: set[int] = set()
         self._watched_from = watched_from
 
     def decide(self) -> Outcome:
-        """Checks linearizability. Gives up when the frontier exceeds the limit. Raises `OutOfBudgetError`."""
+        """Checks linearizability. Gives up if more than `limit` partial linearizations are possible at one event.
+
+        Raises `OutOfBudgetError`.
+        """
         result = self.run()
         if result.give_up_reason is not None:
             return GaveUp(result.give_up_reason)
@@ -123,7 +136,7 @@ class Sweep:
         return Invalid(self.problem.operations_at([result.impossible_op]))
 
     def run(self) -> SweepResult:
-        """Processes events until the history ends, or the frontier becomes empty or exceeds the limit."""
+        """Processes events until the history ends, no linearization is possible, or the search gets too large."""
         returned = self.problem.returned
         for position, is_return, index in self.problem.events:
             if is_return:
@@ -166,7 +179,8 @@ class Sweep:
             if kind == OpKind.BLIND:
                 self.blind_bits |= bit
             return
-        # A reader is linearized at once in every configuration in which it is legal (reduction 1).
+        # Linearize the new read at once wherever its result matches the state (reduction 1).
+        # Doing so is safe, because a read never changes the state.
         self.meter.spend(len(self.frontier) // _CONFIGURATIONS_PER_STEP)
         self.readers[index] = bit
         op_class = self.problem.classes[index]
@@ -184,7 +198,10 @@ class Sweep:
     def _drop_dominated_configurations(
         self, reached: dict[_Configuration, Trail | None]
     ) -> dict[_Configuration, Trail | None]:
-        """Returns the configurations that no other one makes redundant. A beam search keeps at most its width."""
+        """Removes redundant search states (configurations): those whose continuations another one allows too.
+
+        A beam search then keeps at most `width` of the rest.
+        """
         frontier = reached
         if len(reached) > 1 and self.reductions.dominance:
             frontier = {}
@@ -202,7 +219,9 @@ class Sweep:
         return frontier
 
     def _dominates(self, strong: _Configuration, weak: _Configuration) -> bool:
-        """Checks whether `strong` can be continued in every way that `weak` can. Both must have the same state.
+        """Checks whether the search state `strong` allows every continuation that the search state `weak` allows.
+
+        If so, `weak` is redundant. Both must have the same model state.
 
         That is the case if three conditions hold:
 
@@ -229,7 +248,7 @@ def _count_info_ops_used(configuration: _Configuration) -> int:
 
 
 class _Path(NamedTuple):
-    """An intermediate configuration in which the returning operation is not linearized yet."""
+    """A search state that is still being extended, because the returning operation is not linearized yet."""
 
     configuration: _Configuration
     is_unobserved: bool  # The last operation was a blind write or an info operation, and nothing has observed it yet.
@@ -237,14 +256,15 @@ class _Path(NamedTuple):
 
 
 class _Closure:
-    """Processes one return: extends each configuration by open operations until the returning one is linearized."""
+    """Finds all ways to linearize an operation at its return, possibly after some of the other open operations."""
 
     def __init__(self, sweep: Sweep, target: int) -> None:
         self.sweep = sweep
         self.target = target  # The index of the returning operation.
         self.target_bit = sweep.bits[target]
-        self.reached: dict[_Configuration, Trail | None] = {}  # The configurations after the return.
-        self.states: set[int] = set()  # All states that any path passed through.
+        # The search states that are possible after the return, each with the order that led to it.
+        self.reached: dict[_Configuration, Trail | None] = {}
+        self.states: set[int] = set()  # All model states that the search visited while processing this return.
         self._queue: list[_Path] = []
         self._queued_used_counts: dict[tuple[int, int, int, bool], list[tuple[int, ...]]] = {}
         self._has_observer_cache: dict[tuple[int, int], bool] = {}
@@ -254,7 +274,9 @@ class _Closure:
                 self._updates_by_class.setdefault(sweep.problem.classes[index], {})[index] = bit
 
     def compute(self) -> bool:
-        """Fills `reached`. Returns False if the number of configurations exceeds the sweep's limit."""
+        """Fills `reached` with the search states possible after the return. Returns False if there are too
+        many.
+        """
         sweep, bit = self.sweep, self.target_bit
         for configuration, trail in sweep.frontier.items():
             state, done, hideable, used = configuration
@@ -262,8 +284,8 @@ class _Closure:
                 self._record_reached_configuration(configuration, trail)
                 continue
             if hideable & bit:
-                # The returning write can be linearized unobserved, directly before an earlier blind write that
-                # overwrites it.
+                # The returning write can be placed just before a concurrent write that is already linearized.
+                # There it is overwritten at once, so the state stays the same.
                 self._record_reached_configuration((state, done | bit, hideable, used), (trail, ~self.target))
             self._enqueue_path(_Path(configuration, is_unobserved=False, trail=trail))
         max_beam_paths = BEAM_PATHS_PER_CONFIGURATION * sweep.width
@@ -279,15 +301,17 @@ class _Closure:
         return True
 
     def _record_reached_configuration(self, configuration: _Configuration, trail: Trail | None) -> None:
-        """Records a configuration in which the target is linearized, and frees the target's bit in it."""
+        """Records a search state in which the returning operation is linearized, and frees that operation's bit."""
         state, done, hideable, used = configuration
         self.states.add(state)
         self.reached.setdefault((state, done & ~self.target_bit, hideable & ~self.target_bit, used), trail)
 
     def _enqueue_path(self, path: _Path) -> None:
-        """Queues a path, unless an otherwise equal path has used no more indeterminate operations of any class.
+        """Queues a search path to be extended later, unless it is redundant.
 
-        Without this check, two info operations could lead back and forth between the same states.
+        A path is redundant if a queued path is the same except that it has used at most as many indeterminate
+        operations of each class. Without this check, two indeterminate operations could lead back and forth between the
+        same states.
         """
         state, done, hideable, used = path.configuration
         self.states.add(state)
@@ -301,10 +325,11 @@ class _Closure:
         self._queue.append(path)
 
     def _extend_by_open_updates(self, path: _Path) -> None:
-        """Extends the search path by each open update that the pruning rules allow.
+        """Tries each open update as the next operation of a partial linearization, except those that are pruned.
 
-        A blind write is not tried directly after an unobserved write. That order would hide the first write, and it is
-        already covered by the first write's bit in `hideable` (reduction 3).
+        One pruning rule concerns blind writes, which ignore the old state. A blind write is not tried directly after a
+        write that no operation has observed, because it would only overwrite that write. The first write's bit in
+        `hideable` already covers that order (reduction 3).
         """
         sweep = self.sweep
         problem = sweep.problem
@@ -332,7 +357,10 @@ class _Closure:
             )
 
     def _extend_by_info_ops(self, path: _Path) -> None:
-        """Extends the path by one info operation of each class, if another operation could observe its effect."""
+        """Tries indeterminate operations as the next operation of a partial linearization.
+
+        Only one of several interchangeable operations is tried, and only if another operation could observe its effect.
+        """
         sweep = self.sweep
         problem = sweep.problem
         hides_writes = sweep.reductions.hidden_writes
@@ -343,9 +371,9 @@ class _Closure:
             next_state = problem.transitions.step(state, op_class)
             index = problem.info_ops_by_class[op_class][used[group]]
             is_blind = hides_writes and problem.kinds[index] == OpKind.BLIND
-            # An info operation that leaves the state unchanged can be skipped, unless it hides a write. For example, in
-            # state 1, let write(2) be concurrent with an info write(1) and a cas(1, 3), and let a later read return 3.
-            # That history may need the order write(2), write(1), cas, read.
+            # An indeterminate operation that leaves the state unchanged is needed only to overwrite another write.
+            # Example: in state 1, write(2) and cas(1, 3) are concurrent with an indeterminate write(1).
+            # If a later read returns 3, the history may need the order write(2), write(1), cas(1, 3), read.
             hides_a_write = is_blind and bool(sweep.blind_bits & ~(done | hideable))
             if next_state == ILLEGAL or (next_state == state and not hides_a_write):
                 continue
@@ -354,8 +382,7 @@ class _Closure:
             ):
                 continue
             if any(not bit & (done | hideable) for bit in self._updates_by_class.get(op_class, {}).values()):
-                # An interchangeable open update goes first, because an indeterminate operation has no deadline
-                # (reduction 4).
+                # An equivalent update with a return goes first, as an indeterminate one can wait (reduction 4).
                 continue
             next_used = used
             if not sweep.relaxed:
@@ -368,7 +395,11 @@ class _Closure:
             )
 
     def _record_extended_path(self, path: _Path) -> None:
-        """Linearizes the open readers that have become legal (reduction 1), and then records or queues the path."""
+        """Linearizes the open reads that match the path's new state (reduction 1), and then stores the path.
+
+        The path is complete if the returning operation is now linearized. Otherwise it is queued to be extended
+        further.
+        """
         (state, done_before, hideable, used), is_unobserved, trail = path
         done = done_before
         problem = self.sweep.problem
@@ -382,11 +413,13 @@ class _Closure:
             self._enqueue_path(_Path((state, done, hideable, used), is_unobserved and done == done_before, trail))
 
     def _must_wait_for_earlier_update(self, index: int, bit: int, done: int, hideable: int) -> bool:
-        """Checks whether an interchangeable open update returns earlier, and so must be linearized first (reduction 4).
+        """Checks whether an equivalent open update returns earlier than this one, and so must be linearized first.
 
-        The reduction swaps the two updates in a continuation, so this update must be able to take the position of the
-        earlier one. If the earlier one is hideable, its position may lie in the past. In that case both orders are
-        tried, unless this update is hideable too.
+        For example, of two concurrent write(1) operations, the search uses the one that returns first (reduction 4).
+        This loses nothing as long as the two can swap places in any linearization.
+
+        The swap can fail if the earlier update is in `hideable`, because its place may then lie in the past. In that
+        case both orders are tried, unless this update is in `hideable` too.
         """
         returned = self.sweep.problem.returned
         return any(
@@ -395,10 +428,10 @@ class _Closure:
         )
 
     def _can_any_op_observe_state(self, state: int, done: int) -> bool:
-        """Checks whether an open or info operation that depends on the state could be linearized next in `state`.
+        """Checks whether an operation that depends on the state, such as a read or a cas, could come next in `state`.
 
-        A write that nothing observes need not be linearized before its return. It can equally well be hidden before the
-        next write (reduction 3) or, if it is an info operation, be left out.
+        If none could, there is no need to try a write that leads to `state` now. That write can instead be placed
+        directly before the next write (reduction 3) or, if it is indeterminate, be left out.
         """
         if (state, done) not in self._has_observer_cache:
             sweep = self.sweep
@@ -418,7 +451,11 @@ class _Closure:
 
 
 def reconstruct_linearization(problem: Problem, trail: Trail | None) -> list[int]:
-    """Returns the linearization that a trail describes. A hidden write goes just before the latest blind write."""
+    """Converts the search's linked list of linearized operations, which is newest first, to a list in linear order.
+
+    An entry `~index` marks a write that was overwritten before any operation saw it. That write is inserted just before
+    the latest blind write.
+    """
     entries = []
     while trail is not None:
         trail, entry = trail

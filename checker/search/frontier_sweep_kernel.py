@@ -1,4 +1,6 @@
-"""Implements the inner loops of the frontier sweep for numba. `compiled_frontier_sweep.py` calls them.
+"""Implements the inner loops of the breadth-first linearizability search, in a form that numba can compile.
+
+`compiled_frontier_sweep.py` allocates the arrays and calls these loops.
 
 This is the algorithm of `frontier_sweep.py`, which defines configurations and explains why the sweep is exact.
 `problem_encoding.py` lists the numbered reductions. Each reduction is restated here at the code that relies on it.
@@ -25,72 +27,73 @@ from .problem_encoding import NEVER, OpKind
 # The compiled functions return one of these status codes.
 CONTINUE = 0  # An inner function completed its work. The entry point never returns this status.
 FINISHED = 1  # All requested events were processed.
-IMPOSSIBLE = 2  # The returning operation cannot be linearized. The frontier is still the one before its return.
-MISSING_TRANSITION = 3  # The transition table lacks the entry (MISSING_STATE, MISSING_CLASS).
+IMPOSSIBLE = 2  # The returning operation cannot be linearized. The search stays as it was before that return.
+MISSING_TRANSITION = 3  # The caller must ask the model for the next state after (MISSING_STATE, MISSING_CLASS).
 PAUSED = 4  # The sweep paused so that the caller can check the budget.
 OUT_OF_SLOTS = 5  # More than SLOT_COUNT operations are open.
-OUT_OF_ROWS = 6  # There is no room for another configuration.
-OUT_OF_GROUPS = 7  # There is no column for another group of info operations.
-COUNTER_OVERFLOW = 8  # A configuration would use more than MAX_COUNTER info operations of one group.
+OUT_OF_ROWS = 6  # The array of search states is full.
+OUT_OF_GROUPS = 7  # The `moves` array has no free column for a new group of interchangeable indeterminate operations.
+COUNTER_OVERFLOW = 8  # A search state would use more than MAX_COUNTER interchangeable indeterminate operations.
 
-# Rows of `SweepInput.by_class`.
-OPEN_UPDATES = 0  # The bit mask of the open updates of the class.
-GROUP_MOVE = 1  # The column in `moves` of the class's info operations, or NONE.
+# Row indices of the array `SweepInput.by_class`, which has one column per class of interchangeable operations.
+OPEN_UPDATES = 0  # The bit mask of the open updates that belong to this operation class.
+GROUP_MOVE = 1  # The column of the `moves` array that counts the indeterminate operations of this class, or NONE.
 BY_CLASS_ROWS = 2
 
-# Columns of `SweepMemory.rows`. Each row is a configuration.
+# Column indices of the array `SweepMemory.rows`, in which each row is one search state (configuration).
 STATE = 0
 DONE = 1  # The bit mask of the open operations that are linearized.
-HIDEABLE = 2  # This masks the open blind writes that can be linearized unobserved, just before another blind write.
+HIDEABLE = 2  # The bit mask of the open writes that can be placed just before a write that is already linearized.
 UNOBSERVED = 3  # In a queued path: 1 if nothing has observed the effect of the last operation yet.
-NEXT = 4  # This column links to the next row in a linked list.
-USED = 5  # The packed counters of used indeterminate operations start in this column.
-# Two columns are reused for the configurations after a return, once their first meaning is no longer needed.
+NEXT = 4  # The index of the next row in a linked list of rows.
+USED = 5  # The first of the columns that count how many indeterminate operations have been linearized.
+# To save memory, pruning reuses two columns that are no longer needed at that stage.
 _IS_DOMINATED = UNOBSERVED
 _TOTAL_USED = NEXT
 
-# Rows of `SweepMemory.moves`.
-CLASS = 0  # This row holds the class of the operation, or NONE if the group column is free.
+# Row indices of the array `SweepMemory.moves`, which has one column per candidate for the next operation.
+CLASS = 0  # The number that the operation shares with all interchangeable ones, or NONE if the column is unused.
 RETURN = 1  # The position of an open operation's return.
-GOES_AFTER = 2  # The bit mask of the open updates of the same class that must be linearized first (reduction 4).
-KIND = 3  # The `OpKind` of a group.
-AVAILABLE = 4  # The number of invoked info operations in a group, minus those that every configuration has used.
+GOES_AFTER = 2  # The bit mask of the equivalent open updates that return earlier and so go first (reduction 4).
+KIND = 3  # The `OpKind` of a group of interchangeable indeterminate operations.
+AVAILABLE = 4  # How many of these indeterminate operations were invoked, minus those that all search states have used.
 MOVE_ROWS = 5
 
 NO_MOVE = -1
 
-# Rows of `SweepMemory.states`, which is only used in assignment form. It has one column per state, and a last column
-# that represents all states that no remaining operation requires (reduction 7).
+# Row indices of the array `SweepMemory.states`, which is used only for register-like models (assignment form).
+# The array has one column per model state.
+# An extra last column stands for all states that no remaining operation requires (reduction 7).
 REQUIRED_BY_OPEN = 0  # The bit mask of the open operations that require the state.
 REQUIRED_BY_INFO = 1  # The number of invoked info operations that require the state.
 REQUIRED_BY_FUTURE = 2  # The number of operations that require the state and have not been invoked yet.
 STATE_ROWS = 3
 
-# Entries of `SweepMemory.scalars` that the driver sets.
+# Indices into the array `SweepMemory.scalars` for the settings that the Python caller provides.
 HAS_ASSIGNMENT_FORM = 0
-HIDDEN_WRITES = 1  # This and the next four entries are the fields of `frontier_sweep.Reductions`.
+HIDDEN_WRITES = 1  # This entry and the next four switch pruning rules on or off; see `frontier_sweep.Reductions`.
 EARLIEST_FIRST = 2
 FEWEST_USED = 3
 DOMINANCE = 4
 MERGING = 5
 RELAXED = 6  # Whether info operations may be used any number of times.
-BEAM_WIDTH = 7  # The beam width is 0 for an exact sweep.
-CAPACITY = 8  # The maximum number of rows in the frontier.
+BEAM_WIDTH = 7  # The number of search states that a beam search keeps, or 0 for an exhaustive search.
+CAPACITY = 8  # The maximum number of search states that can be held between two events.
 # Entries of `SweepMemory.scalars` that hold the progress of the sweep.
 EVENT = 9  # The index of the current event.
-PHASE = 10  # This entry says how far the current return has been processed.
+PHASE = 10  # How far the current return event has been processed: NOT_STARTED, _EXTENDING or _PRUNING.
 FRONTIER_SIZE = 11
-REACHED_COUNT = 12  # The number of configurations after the current return.
+REACHED_COUNT = 12  # The number of search states found so far that are possible after the current return event.
 QUEUE_SIZE = 13
-CURSOR = 14  # The next path to extend or, while pruning, the next configuration to compare.
-GENERATION = 15  # Hash table entries of other generations count as free.
+CURSOR = 14  # The index of the next search state to process, so that the search can resume after a pause.
+GENERATION = 15  # Hash table entries carry this number, so incrementing it empties the hash tables at no cost.
 STEPS = 16  # The steps taken in this call of `run_frontier_sweep`.
 # Entries of `SweepMemory.scalars` that are bit masks of open operations.
 OPEN = 17
 READERS = 18
 BLIND_WRITES = 19
-UNCONDITIONAL = 20  # This masks the operations that require no particular state. It is used only in assignment form.
-# Entries of `SweepMemory.scalars` that identify the transition that the table lacks.
+UNCONDITIONAL = 20  # The bit mask of the open operations that are legal in every state (only for register-like models).
+# Indices into `SweepMemory.scalars` that tell the caller which state transition the model must compute.
 MISSING_STATE = 21
 MISSING_CLASS = 22
 SCALAR_COUNT = 23
@@ -100,15 +103,16 @@ NOT_STARTED = 0
 _EXTENDING = 1
 _PRUNING = 2
 
-# Rows of `SweepMemory.hash_tables`. An entry is `generation << _ROW_BITS | row`.
+# Row indices of `SweepMemory.hash_tables`. Each entry packs the current GENERATION and a row number.
 _REACHED_TABLE = 0
 _QUEUE_TABLE = 1
 HASH_TABLE_COUNT = 2
 _ROW_BITS = 32
 _ROW_MASK = (1 << _ROW_BITS) - 1
 
-# Each counter of used indeterminate operations takes 16 bits, so four fit in a word. The top bit of each counter stays
-# zero, so that all four can be compared with one subtraction.
+# Each search state counts the indeterminate operations that it has linearized, in 16-bit counters.
+# Four counters are packed into one 64-bit word.
+# The top bit of each counter stays zero, so that one subtraction compares all four.
 COUNTERS_PER_WORD = 4
 MAX_COUNTER = (1 << 15) - 1
 _COUNTER_BITS = 16
@@ -122,10 +126,15 @@ _MAX_COMPARISONS = 64
 
 
 class SweepMemory(NamedTuple):
-    """Holds the arrays that are used while a return is processed. The constants above describe their layout.
+    """Holds the working arrays of the compiled search. The constants above describe their layout.
 
-    `rows` has three regions: the frontier from row 0, the configurations after the current return from row CAPACITY,
-    and the queue of paths towards that return from row 2 * CAPACITY. `hash_tables` indexes the last two regions.
+    Each row of `rows` is one search state (configuration). The array has three regions:
+
+    - From row 0: the search states before the current return event (the frontier).
+    - From row CAPACITY: the search states after that return.
+    - From row 2 * CAPACITY: the queue of search states that are still being extended.
+
+    `hash_tables` indexes the last two regions.
     """
 
     scalars: Int64Array
@@ -172,7 +181,8 @@ def run_frontier_sweep(
         if status != CONTINUE:
             return status
         scalars[EVENT] += 1
-        scalars[STEPS] += 1 + (scalars[FRONTIER_SIZE] >> 4)  # Most events make one pass over the frontier.
+        # Charge the budget for one pass over the current search states, which most events need.
+        scalars[STEPS] += 1 + (scalars[FRONTIER_SIZE] >> 4)
         if scalars[STEPS] >= max_steps:
             return PAUSED
     return FINISHED
@@ -183,7 +193,7 @@ def run_frontier_sweep(
 
 @jit_inner_kernel
 def _process_invocation(inputs: SweepInput, memory: SweepMemory, index: int) -> int:
-    """Processes the invocation of a completed operation, and gives it a bit (slot) in the masks of open ones."""
+    """Processes the invocation of an operation that later returns, and assigns it a bit (slot) in the bit masks."""
     scalars, moves = memory.scalars, memory.moves
     if scalars[OPEN] == (1 << SLOT_COUNT) - 1:
         return OUT_OF_SLOTS
@@ -216,10 +226,10 @@ def _process_invocation(inputs: SweepInput, memory: SweepMemory, index: int) -> 
 
 @jit_inner_kernel
 def _linearize_new_reader(memory: SweepMemory, slot: int) -> bool:
-    """Linearizes a newly invoked reader in every configuration in which it is legal (reduction 1).
+    """Linearizes a newly invoked read in every search state that matches its result (reduction 1).
 
-    This loses nothing, because the reader can be moved to the front of any continuation. Returns False, without
-    changing a configuration, if the table lacks a transition.
+    This loses no linearization, because a read does not change the state. Returns False, and changes nothing, if the
+    model must first compute a state transition.
     """
     scalars, rows = memory.scalars, memory.rows
     frontier_size = scalars[FRONTIER_SIZE]
@@ -236,8 +246,9 @@ def _linearize_new_reader(memory: SweepMemory, slot: int) -> bool:
 
 @jit_inner_kernel
 def _order_within_class(by_class: Int64Array, moves: Int64Array, op_class: int, slot: int) -> None:
-    """Orders a new update among interchangeable open updates by return (reduction 4). Indeterminate operations come
-    last.
+    """Records which of several interchangeable open updates must be linearized first, after a new one was invoked.
+
+    The update that returns first goes first, and indeterminate operations go last (reduction 4).
     """
     bit = 1 << slot
     others = by_class[OPEN_UPDATES, op_class]
@@ -277,8 +288,10 @@ def _release_slot(inputs: SweepInput, memory: SweepMemory, index: int) -> None:
 
 @jit_inner_kernel
 def _process_info_op(inputs: SweepInput, memory: SweepMemory, index: int) -> int:
-    """Counts an indeterminate operation in its group of interchangeable ones, instead of giving it a slot (reduction
-    2).
+    """Processes the invocation of an indeterminate operation.
+
+    Interchangeable indeterminate operations, such as several timed-out write(1), form a group and are only counted.
+    They need no bit in the masks of open operations (reduction 2).
     """
     moves, requires = memory.moves, memory.steps.requires
     op_class = inputs.classes[index]
@@ -302,10 +315,10 @@ def _process_info_op(inputs: SweepInput, memory: SweepMemory, index: int) -> int
 
 @jit_inner_kernel
 def _process_return(inputs: SweepInput, memory: SweepMemory, index: int, max_steps: int) -> int:
-    """Replaces the frontier with the configurations in which the returning operation is linearized.
+    """Processes a return event: computes all search states in which the returning operation is linearized.
 
-    It is enough to extend each configuration by the sequences of open operations that end in the returning one
-    (just-in-time linearization, Lowe 2017).
+    These replace the current search states. It is enough to try the sequences of open operations that end in the
+    returning one (just-in-time linearization, Lowe 2017).
     """
     scalars, rows = memory.scalars, memory.rows
     slot = inputs.slot_of_op[index]
@@ -341,9 +354,9 @@ def _process_return(inputs: SweepInput, memory: SweepMemory, index: int, max_ste
 
 @jit_inner_kernel
 def _clear_if_done_everywhere(scalars: Int64Array, rows: Int64Array, slot: int) -> bool:
-    """Clears the slot's bit and returns True if every configuration has already linearized the operation.
+    """Handles the easy case of a return event, in which every search state has already linearized the operation.
 
-    In that case the return changes nothing else, and no closure is needed.
+    In that case this clears the operation's bit and returns True, and no search is needed.
     """
     for row in range(scalars[FRONTIER_SIZE]):
         if not rows[row, DONE] >> slot & 1:
@@ -355,7 +368,7 @@ def _clear_if_done_everywhere(scalars: Int64Array, rows: Int64Array, slot: int) 
 
 @jit_inner_kernel
 def _discard_used_info_ops(memory: SweepMemory, by_class: Int64Array) -> None:
-    """Discards the info operations that every configuration has used, and frees the columns of empty groups."""
+    """Forgets the indeterminate operations that every search state has already linearized, to free their columns."""
     scalars, rows, moves = memory.scalars, memory.rows, memory.moves
     for move in range(SLOT_COUNT, moves.shape[1]):
         used_by_all = moves[AVAILABLE, move]
@@ -376,12 +389,12 @@ def _discard_used_info_ops(memory: SweepMemory, by_class: Int64Array) -> None:
             by_class[GROUP_MOVE, op_class] = NONE
 
 
-# ---- Extending configurations until the returning operation, whose slot is `target`, is linearized
+# ---- Linearizing more open operations until the returning operation (`target`) is linearized
 
 
 @jit_inner_kernel
 def _start_closure(memory: SweepMemory, target: int) -> bool:
-    """Starts to process a return by queueing every configuration of the frontier. Returns False if there is no room."""
+    """Starts to process a return event by queueing the current search states. Returns False if the arrays are full."""
     scalars, rows = memory.scalars, memory.rows
     bit = 1 << target
     scalars[GENERATION] += 1
@@ -393,8 +406,7 @@ def _start_closure(memory: SweepMemory, target: int) -> bool:
         if not done & bit:
             if not _enqueue_path(memory, state, done, hideable, 0, row, NO_MOVE):
                 return False
-            # The returning write may also be linearized unobserved, just before the blind write that overwrites it
-            # (reduction 3).
+            # The returning write may also be placed just before a concurrent write that overwrites it (reduction 3).
             if not hideable & bit:
                 continue
         if not _record_reached_configuration(memory, state, done | bit, hideable, bit, row, NO_MOVE):
@@ -424,12 +436,11 @@ def _extend_queued_paths(memory: SweepMemory, target: int, max_steps: int) -> in
 
 @jit_inner_kernel
 def _extend_path(memory: SweepMemory, row: int, target: int) -> int:
-    """Extends a path by each legal open update, and then by one info operation of each group."""
+    """Tries each candidate as the next operation of a partial linearization: open updates, then indeterminate ones."""
     scalars, rows, moves = memory.scalars, memory.rows, memory.moves
     candidates = scalars[OPEN] & ~rows[row, DONE] & ~scalars[READERS]
     if rows[row, UNOBSERVED]:
-        # A blind write here would overwrite an unobserved write. The HIDEABLE mask already covers that order (reduction
-        # 3).
+        # Do not overwrite a write that nothing has seen: the HIDEABLE mask covers that order (reduction 3).
         candidates &= ~scalars[BLIND_WRITES]
     updates = _filter_legal_slots(memory, rows[row, STATE], candidates)
     if updates == UNKNOWN:
@@ -455,7 +466,7 @@ def _extend_path(memory: SweepMemory, row: int, target: int) -> int:
 
 @jit_inner_kernel
 def _try_move(memory: SweepMemory, row: int, move: int, target: int) -> int:
-    """Extends a path by one move, unless the move is illegal or pruned, and records or queues the result."""
+    """Appends one operation (`move`) to a partial linearization and stores it, unless it is illegal or pruned."""
     scalars, rows, moves = memory.scalars, memory.rows, memory.moves
     state, done, hideable = rows[row, STATE], rows[row, DONE], rows[row, HIDEABLE]
     is_info = move >= SLOT_COUNT
@@ -467,9 +478,10 @@ def _try_move(memory: SweepMemory, row: int, move: int, target: int) -> int:
         bit = 1 << move
         is_blind = scalars[BLIND_WRITES] & bit != 0
         is_unobserved = is_blind
-    # An open update of the same class that returns earlier goes first, and an info operation can wait forever
-    # (reduction 4). The reduction swaps the two in a continuation, so each must be able to take the other's position.
-    # That fails if only the earlier one is hideable, because its position may then lie in the past.
+    # Of two interchangeable updates, the one that returns earlier goes first (reduction 4).
+    # An indeterminate operation never returns, so it goes last.
+    # This rule is safe only if the two updates could swap places in a linearization.
+    # The swap can fail if only the earlier update is in HIDEABLE, because its place may then lie in the past.
     must_go_first = moves[GOES_AFTER, move] & ~done
     if not hideable & bit:
         must_go_first &= ~hideable
@@ -485,9 +497,9 @@ def _try_move(memory: SweepMemory, row: int, move: int, target: int) -> int:
     if is_blind:
         next_hideable |= scalars[BLIND_WRITES] & ~next_done
     if is_info and next_state == state and next_hideable == hideable:
-        # An info operation that leaves the state unchanged is only needed if it hides a write. For example, in state 1,
-        # let write(2) be concurrent with an info write(1) and a cas(1, 3), and let a later read return 3. That history
-        # may need the order write(2), write(1), cas, read.
+        # An indeterminate operation that leaves the state unchanged is needed only to overwrite another write.
+        # Example: in state 1, write(2) and cas(1, 3) are concurrent with an indeterminate write(1).
+        # If a later read returns 3, the history may need the order write(2), write(1), cas(1, 3), read.
         return CONTINUE
     if is_unobserved and move != target:
         has_observer = _can_any_op_observe_state(memory, next_state, done)
@@ -497,7 +509,7 @@ def _try_move(memory: SweepMemory, row: int, move: int, target: int) -> int:
             return CONTINUE
     if is_info and _get_used_info_op_count(rows, row, move - SLOT_COUNT) == MAX_COUNTER:
         return COUNTER_OVERFLOW
-    # Readers that have become legal are linearized at once (reduction 1).
+    # Open reads that match the new state are linearized at once (reduction 1).
     readers = _filter_legal_slots(memory, next_state, scalars[READERS] & ~next_done)
     if readers == UNKNOWN:
         return MISSING_TRANSITION
@@ -516,11 +528,11 @@ def _try_move(memory: SweepMemory, row: int, move: int, target: int) -> int:
 
 @jit_inner_kernel
 def _can_any_op_observe_state(memory: SweepMemory, state: int, done: int) -> int:
-    """Returns 1 if an operation that depends on the state could be linearized next in `state`, and 0 otherwise.
+    """Returns 1 if an operation that depends on the state, such as a read or a cas, could come next in `state`.
 
-    A write that nothing observes need not be linearized before its return. It can equally well be hidden before the
-    next write (reduction 3) or, if it is an info operation, be left out. Returns UNKNOWN if the table lacks a
-    transition.
+    If none could, the result is 0, and there is no need to try a write that leads to `state` now. That write can
+    instead be placed directly before the next write (reduction 3) or, if it is indeterminate, be left out. Returns
+    UNKNOWN if the model must first compute a state transition.
     """
     scalars, moves = memory.scalars, memory.moves
     observers = _filter_legal_slots(memory, state, scalars[OPEN] & ~done & ~scalars[BLIND_WRITES])
@@ -552,7 +564,10 @@ def _look_up_transition(memory: SweepMemory, state: int, op_class: int) -> int:
 
 @jit_inner_kernel
 def _filter_legal_slots(memory: SweepMemory, state: int, slots: int) -> int:
-    """Returns the bits of `slots` whose operations are legal in `state`, or UNKNOWN if the table lacks a transition."""
+    """Returns the bit mask of those open operations in the mask `slots` that are legal in `state`.
+
+    Returns UNKNOWN if the model must first compute a state transition.
+    """
     if memory.scalars[HAS_ASSIGNMENT_FORM]:
         return int(slots & (memory.states[REQUIRED_BY_OPEN, state] | memory.scalars[UNCONDITIONAL]))
     legal = 0
@@ -566,21 +581,21 @@ def _filter_legal_slots(memory: SweepMemory, state: int, slots: int) -> int:
     return legal
 
 
-# ---- Sets of configurations. A new configuration extends the row `parent` by `move`.
+# ---- Storing search states. Each new one is the row `parent` plus one more linearized operation, `move`.
 
 
 @jit_inner_kernel
 def _record_reached_configuration(
     memory: SweepMemory, state: int, done: int, hideable: int, target_bit: int, parent: int, move: int
 ) -> bool:
-    """Records a configuration after the return, unless it is a duplicate. Returns False if there is no room."""
+    """Stores a search state that is possible after the return, unless already known. Returns False if full."""
     scalars, rows, hash_tables = memory.scalars, memory.rows, memory.hash_tables
     if scalars[REACHED_COUNT] == scalars[CAPACITY]:
         return False
     row = scalars[CAPACITY] + scalars[REACHED_COUNT]
     done &= ~target_bit
-    # In assignment form, an operation depends on the state only by requiring it. So all states that no remaining
-    # operation requires behave alike, and they are merged into one (reduction 7).
+    # In a register-like model, a value matters only while some remaining operation expects to see it.
+    # So all values that no remaining operation expects are merged into one state (reduction 7).
     if scalars[MERGING] and not _is_state_still_required(memory.states, state, done):
         state = memory.states.shape[1] - 1
     _write_row(scalars, rows, row, state, done, hideable & ~target_bit, 0, parent, move)
@@ -591,7 +606,7 @@ def _record_reached_configuration(
 
 @jit_inner_kernel
 def _is_state_still_required(states: Int64Array, state: int, done: int) -> bool:
-    """Checks whether a future operation, an info operation or an open operation outside `done` requires the state."""
+    """Checks whether any operation that may still be linearized needs to see this state."""
     return bool(
         states[REQUIRED_BY_FUTURE, state] or states[REQUIRED_BY_INFO, state] or states[REQUIRED_BY_OPEN, state] & ~done
     )
@@ -601,10 +616,10 @@ def _is_state_still_required(states: Int64Array, state: int, done: int) -> bool:
 def _enqueue_path(
     memory: SweepMemory, state: int, done: int, hideable: int, unobserved: int, parent: int, move: int
 ) -> bool:
-    """Queues a path, unless an otherwise equal path has used no more indeterminate operations of any group.
+    """Queues a search path to be extended later, unless it is redundant. Returns False if the queue is full.
 
-    Without this check, two info operations could lead back and forth between the same states. Returns False if there is
-    no room.
+    A path is redundant if a queued path is the same except that it has used at most as many indeterminate operations of
+    each group. Without this check, two indeterminate operations could lead back and forth between the same states.
     """
     scalars, rows, hash_tables = memory.scalars, memory.rows, memory.hash_tables
     row = 2 * scalars[CAPACITY] + scalars[QUEUE_SIZE]
@@ -615,7 +630,7 @@ def _enqueue_path(
     if head != NONE:
         if _is_redundant_path(scalars, rows, head, row):
             return True
-        # The first path of the list stays in the hash table, and the new path is linked in after it.
+        # The hash table keeps pointing to the head of the linked list, so the new row is inserted after the head.
         rows[row, NEXT] = rows[head, NEXT]
         rows[head, NEXT] = row
     else:
@@ -626,9 +641,11 @@ def _enqueue_path(
 
 @jit_inner_kernel
 def _is_redundant_path(scalars: Int64Array, rows: Int64Array, other: int, row: int) -> bool:
-    """Checks whether a path in the list that starts at `other` has used no more info operations than `row`.
+    """Checks whether the search path `row` is made redundant by a path in the linked list that starts at `other`.
 
-    If reduction 2 is switched off, only an identical path makes `row` redundant.
+    The paths in the list differ from `row` only in how many indeterminate operations they have used. A path that has
+    used at most as many in every group makes `row` redundant. If that pruning rule (reduction 2) is switched off, only
+    an identical path does.
     """
     while other != NONE:
         if scalars[FEWEST_USED]:
@@ -644,7 +661,10 @@ def _is_redundant_path(scalars: Int64Array, rows: Int64Array, other: int, row: i
 def _find_or_insert_row(
     scalars: Int64Array, rows: Int64Array, hash_tables: Int64Array, table: int, row: int, end_column: int
 ) -> int:
-    """Returns the row in a hash table that equals `row` before `end_column`, or inserts `row` and returns NONE."""
+    """Looks up `row` in a hash table and returns the equal row, or inserts `row` and returns NONE if there is none.
+
+    Only the columns before `end_column` are compared.
+    """
     row_hash = hash_int(rows[row, STATE] + 2 * rows[row, UNOBSERVED])
     row_hash = hash_int(row_hash ^ rows[row, DONE])
     row_hash = hash_int(row_hash ^ rows[row, HIDEABLE])
@@ -673,7 +693,11 @@ def _write_row(
     parent: int,
     move: int,
 ) -> None:
-    """Writes a configuration. Its counters are those of the parent, plus one if the move is an info operation."""
+    """Stores a search state in `rows[row]`.
+
+    The counts of linearized indeterminate operations are copied from the row `parent`. If `move` is such an operation,
+    its count is incremented, except in a relaxed search.
+    """
     rows[row, STATE] = state
     rows[row, DONE] = done
     rows[row, HIDEABLE] = hideable
@@ -704,23 +728,27 @@ def _are_rows_equal(rows: Int64Array, row: int, other: int, end_column: int) -> 
 
 @jit_inner_kernel
 def _get_used_info_op_count(rows: Int64Array, row: int, group: int) -> int:
-    """Returns how many info operations of a group the configuration has used."""
+    """Returns how many operations from a group of interchangeable indeterminate ones a search state has linearized."""
     word = rows[row, USED + group // COUNTERS_PER_WORD]
     return int((word >> (group % COUNTERS_PER_WORD * _COUNTER_BITS)) & MAX_COUNTER)
 
 
 @jit_inner_kernel
 def _add_to_used_info_op_count(rows: Int64Array, row: int, group: int, count: int) -> None:
-    """Adds `count` to the configuration's counter for a group. The caller must ensure that the result fits."""
+    """Adds `count` to the number of indeterminate operations from `group` that a search state has linearized.
+
+    The caller must ensure that the result fits into the counter.
+    """
     rows[row, USED + group // COUNTERS_PER_WORD] += count << (group % COUNTERS_PER_WORD * _COUNTER_BITS)
 
 
 @jit_inner_kernel
 def _has_used_no_more_info_ops(rows: Int64Array, row: int, other: int) -> bool:
-    """Checks whether `row` has used no more info operations than `other` in every group.
+    """Checks whether search state `row` has used at most as many indeterminate operations as `other`, in every group.
 
-    All counters of a word are compared at once. The top bit of each counter is set in the minuend, so a borrow never
-    leaves its counter, and the top bit stays set exactly where no borrow was needed.
+    One subtraction compares the four counters in a 64-bit word. The top bit of each of `other`'s counters is set first,
+    so a borrow never spills into the next counter. Afterwards the top bit is still set exactly where `row`'s counter
+    was not the larger one.
     """
     top_bits = uint64(_COUNTER_TOP_BITS)
     for word in range(USED, rows.shape[1]):
@@ -731,11 +759,10 @@ def _has_used_no_more_info_ops(rows: Int64Array, row: int, other: int) -> bool:
 
 @jit_inner_kernel
 def _dominates(scalars: Int64Array, rows: Int64Array, strong: int, weak: int) -> bool:
-    """Checks whether `strong` can be continued in every way that `weak` can. Both must have the same state.
+    """Checks whether the search state `strong` allows every continuation that the search state `weak` allows.
 
-    Each open operation that only one of the two has linearized must be a reader that `strong` has linearized, or a
-    blind write that `strong` can still either hide or use (reduction 3). `strong` must be able to hide every
-    outstanding write that `weak` can hide, and it must have used no more info operations (reduction 2).
+    If so, `weak` is redundant. Both must have the same model state. `frontier_sweep.Sweep._dominates` is the plain
+    Python version, and explains the three conditions.
     """
     done, hideable, weak_done = rows[strong, DONE], rows[strong, HIDEABLE], rows[weak, DONE]
     differing = done ^ weak_done
@@ -750,7 +777,7 @@ def _dominates(scalars: Int64Array, rows: Int64Array, strong: int, weak: int) ->
 def _drop_dominated_configurations(
     scalars: Int64Array, rows: Int64Array, hash_tables: Int64Array, max_steps: int
 ) -> bool:
-    """Removes each configuration after the return that another one makes redundant (dominates).
+    """Removes redundant search states (configurations): those whose continuations another one allows too.
 
     The configurations are linked into one list per state and compared within that list. Returns False if it is time to
     check the budget; the next call then resumes at CURSOR.
@@ -777,7 +804,7 @@ def _drop_dominated_configurations(
         if not _mark_dominated_configurations(scalars, rows, row, head):
             hash_tables[_REACHED_TABLE, bucket] = generation << _ROW_BITS | row
         scalars[CURSOR] += 1
-        scalars[STEPS] += scalars[CURSOR] & 15 == 0  # Sixteen configurations count as one step.
+        scalars[STEPS] += scalars[CURSOR] & 15 == 0  # Charge the budget one step for every sixteen search states.
     destination = start
     for row in range(start, end):
         if not rows[row, _IS_DOMINATED]:
@@ -809,14 +836,17 @@ def _mark_dominated_configurations(scalars: Int64Array, rows: Int64Array, row: i
 
 @jit_inner_kernel
 def _truncate_to_beam(scalars: Int64Array, rows: Int64Array, group_count: int) -> None:
-    """Keeps the BEAM_WIDTH configurations that have used the fewest info operations. Ties go to the earlier rows."""
+    """Keeps only the BEAM_WIDTH search states that have linearized the fewest indeterminate operations.
+
+    Ties go to the earlier rows.
+    """
     start = scalars[CAPACITY]
     end = start + scalars[REACHED_COUNT]
     for row in range(start, end):
         rows[row, _TOTAL_USED] = 0
         for group in range(group_count):
             rows[row, _TOTAL_USED] += _get_used_info_op_count(rows, row, group)
-    # The cutoff is the smallest count of used operations at which the configurations up to that count fill the beam.
+    # Find the smallest cutoff such that at least BEAM_WIDTH rows have used at most that many operations.
     cutoff = 0
     while _count_rows_up_to(rows, start, end, cutoff) < scalars[BEAM_WIDTH]:
         cutoff += 1

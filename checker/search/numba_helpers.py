@@ -38,7 +38,7 @@ def _can_cache_on_disk() -> bool:
         njit(cache=True)(_can_cache_on_disk)
     except RuntimeError as error:
         warnings.warn(
-            f"the checker compiles its search anew in each process, which takes some ten seconds: {error};"
+            f"the checker compiles its search again in each process, which takes about ten seconds: {error};"
             " set NUMBA_CACHE_DIR to a folder that can be written",
             RuntimeWarning,
             stacklevel=2,
@@ -59,7 +59,7 @@ class _CompileListener(event.Listener):
         CLOCK.pause()
         if not self.has_warned:
             self.has_warned = True
-            logging.getLogger(__name__).warning("compiling the checker's search, once; this takes some ten seconds")
+            logging.getLogger(__name__).warning("compiling the checker's search, once; this takes about ten seconds")
 
     def on_end(self, event: object) -> None:
         CLOCK.resume()
@@ -129,8 +129,11 @@ def hash_int(number: int) -> int:
 
 @jit_kernel
 def look_up_next_state(steps: StepArrays, state: int, op_class: int) -> int:
-    """Returns the state after an operation of the class, NONE if it is illegal, or UNKNOWN if the table lacks it."""
-    # Without a transition table, each operation is described by its required and produced state.
+    """Returns the model's state after an operation of class `op_class`, from the cached transitions.
+
+    Returns NONE if the operation is illegal in `state`, and UNKNOWN if the transition has not been computed yet.
+    """
+    # A register-like model has no transition table: each operation just requires one state and produces one.
     if len(steps.cells) == 0:
         requires, produces = steps.requires[op_class], steps.produces[op_class]
         if requires != NONE and requires != state:  # noqa: PLR1714 - a tuple is slower to compile and to test

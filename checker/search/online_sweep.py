@@ -1,4 +1,6 @@
-"""Runs the frontier sweep on one object while its history is still growing, and discards what has been decided.
+"""Checks the linearizability of one object while its history is still growing, with a breadth-first search.
+
+The search is the frontier sweep of `frontier_sweep.py`. It forgets the operations that it has decided.
 
 An event is processed once every operation that was invoked before it has ended. Only then is it known which of the open
 operations took effect and what they returned. The sweep therefore lags behind the history by the duration of an
@@ -34,7 +36,7 @@ _MAX_WAITING_EVENTS = 1024
 
 
 class CannotCheckOnlineError(Exception):
-    """Raised when an object cannot be checked while its history grows, as when the frontier is too large."""
+    """Raised when an object cannot be checked while its history grows, such as when the search gets too large."""
 
 
 def reject_result_needing_whole_history(model: Model, op: Op) -> None:
@@ -44,7 +46,7 @@ def reject_result_needing_whole_history(model: Model, op: Op) -> None:
 
 
 class _GrowingProblem(Problem):
-    """A problem to which operations are appended in the order of their invocations."""
+    """The input of a linearizability search, to which operations are appended in the order of their invocations."""
 
     def __init__(self, model: Model) -> None:
         super().__init__(model, ())
@@ -92,12 +94,12 @@ class OnlineSweep:
 
     @property
     def processed_until(self) -> int:
-        """Returns the position before which all events can be processed: the oldest running invocation."""
+        """Returns the position of the oldest invocation without a completion. Earlier events can be processed."""
         return next(iter(self._running_ops), NEVER)
 
     @property
     def possible_states(self) -> list[State]:
-        """Returns the distinct states in the frontier."""
+        """Returns the states that the object could be in after the events processed so far."""
         states = self._problem.transitions.states
         return [states[number] for number in dict.fromkeys(state for state, *_ in self._sweep.frontier)]
 
@@ -112,7 +114,7 @@ class OnlineSweep:
             self._presumed_info_ops.remove(op.invoked)
             if op.returned is not None:
                 raise CannotCheckOnlineError(
-                    f"{op.f} of process {op.process} ended so late that it was treated as unanswered"
+                    f"{op.f} of process {op.process} ended so late that it was treated as indeterminate"
                 )
             return
         del self._running_ops[op.invoked]
@@ -163,7 +165,7 @@ class OnlineSweep:
         return True
 
     def _add_info_op(self, op: Op) -> None:
-        """Lets every configuration use one more indeterminate operation of this operation's class."""
+        """Makes an indeterminate operation available to the search, which may linearize it at any later point."""
         problem, sweep = self._problem, self._sweep
         index = problem.add(op)
         op_class = problem.classes[index]
@@ -178,8 +180,10 @@ class OnlineSweep:
         sweep.available[op_class] += 1
 
     def _trim_frontier(self) -> None:
-        """Frees memory: discards the recorded paths to the frontier, and indeterminate operations that all
-        configurations used.
+        """Frees memory that the search no longer needs.
+
+        This discards the recorded orders of past operations, and the indeterminate operations that every search state
+        has already linearized.
         """
         sweep = self._sweep
         used_by_all = list(map(min, zip(*(used for *_, used in sweep.frontier), strict=True)))
@@ -196,7 +200,7 @@ class OnlineSweep:
             sweep.frontier[state, done, hideable, remaining] = None
 
     def _compact_problem_and_sweep(self) -> None:
-        """Moves the frontier, the open operations and the unused info operations into a new problem and sweep."""
+        """Frees the memory of decided operations, by copying only what is still needed into a new search."""
         old_problem, old_sweep = self._problem, self._sweep
         problem = _GrowingProblem(self._model)
         sweep = Sweep(problem, self._meter, self._limit)

@@ -39,13 +39,13 @@ def compile_all_kernels() -> bool:
 
 
 def compile_depth_first() -> None:
-    """Compiles the zone check and the depth-first search, including the kernels for witnesses and for rehashing."""
+    """Compiles the Gibbons-Korach register check and the depth-first search, by running them on small histories."""
     search = ObjectSearch(Problem(Register(), ()), BudgetMeter(Budget()), large=True)
     with override_compile_threshold(0):
         search.check_zones()
     search.run_depth_first(BudgetMeter(Budget()), 1)
-    # Concurrent writes are followed by a read of a value that none of them wrote. A complete search would try every
-    # subset of the writes with every last write, which takes about 24,000 nodes.
+    # This history has concurrent writes, followed by a read of a value that none of them wrote.
+    # A complete search of it takes about 24,000 nodes: every subset of the writes, with every last write.
     count = _CONCURRENT_WRITES
     ops = [Op(process=n, f="write", value=n, type=OK, invoked=n, returned=count + n) for n in range(count)]
     ops.append(Op(process=0, f="read", result=-1, type=OK, invoked=2 * count, returned=2 * count + 1))

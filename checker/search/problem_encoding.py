@@ -1,7 +1,8 @@
-"""Encodes the operations on one object as small integers, which is the input of every linearizability algorithm.
+"""Encodes the operations on one object (usually one key) as small integers, for the linearizability algorithms.
 
-States and classes of operations are numbered, and each transition is computed by the model once and then cached. This
-module also decides which operations can affect the verdict at all. It does not search.
+The model's states are numbered, and so are the classes of interchangeable operations, such as "write 3". The model
+computes each transition once, and the result is cached. This module also decides which operations can affect the
+verdict at all. It does not search.
 
 The modules in `search/` and `fast/` share these terms:
 
@@ -57,14 +58,14 @@ STATE_BYTES = 600
 
 
 class OpKind(enum.IntEnum):
-    """Classifies an operation by the effect that its model declares: reader, blind write, or any other update."""
+    """Classifies an operation as read-only, as a blind write (which ignores the old state), or as any other update."""
 
     READER = 0
     BLIND = 1
     OTHER = 2
 
 
-_READER, _BLIND, _OTHER = OpKind  # Looking up an enum member takes longer than the rest of `classify_operation`.
+_READER, _BLIND, _OTHER = OpKind  # Module-level names are used for speed, because looking up an enum member is slow.
 
 
 class Transitions:
@@ -123,7 +124,7 @@ class Transitions:
 
 
 class Problem:
-    """Holds the operations on one object that can affect the verdict, as parallel lists.
+    """Holds the input of a linearizability search: the operations on one object that can affect the verdict.
 
     The algorithms identify an operation by its index in these lists. `invoked` and `returned` hold positions in the
     order of events; `returned` is NEVER for an info operation. The lists are built on first use. If there is a `meter`,
@@ -172,7 +173,7 @@ class Problem:
 
     @cached_property
     def info_ops_by_class(self) -> dict[int, list[int]]:
-        """Maps each class to the indices of its info operations, in invocation order."""
+        """Maps each class of interchangeable operations to its indeterminate members, in invocation order."""
         by_class: dict[int, list[int]] = {}
         info_ops = (index for index, position in enumerate(self.returned) if position == NEVER)
         for index in sorted(info_ops, key=self.invoked.__getitem__):
@@ -209,7 +210,7 @@ def can_affect_verdict(model: Model, op: Op) -> bool:
 
 
 def classify_operation(model: Model, op: Op) -> OpKind:
-    """Classifies an operation according to the declarations of its model."""
+    """Returns whether the model declares an operation as read-only, as a blind write, or as neither."""
     if model.readonly(op):
         return _READER
     if model.blind(op):

@@ -1,4 +1,7 @@
-"""Simplifies indeterminate operations: drops unobservable ones, and completes those that must have taken effect.
+"""Simplifies a search by deciding, where possible, whether each indeterminate operation took effect.
+
+For example, a timed-out write(5) can be dropped if no operation ever saw 5. It must have taken effect if a read
+returned 5 and nothing else wrote 5.
 
 Both reductions need the assignment form, in which each operation requires at most one state and produces at most one.
 An operation that observes "the value is not v" does not fit that form, so an object with one is not reduced.
@@ -31,7 +34,7 @@ from .problem_encoding import NEVER
 
 
 class _Observations(NamedTuple):
-    """Records, for each state, the earliest returning completed operation that observed it.
+    """Records, for each state, which operation was the first to return after observing that state, and when.
 
     Both arrays have an extra last entry, so that they can be indexed with NONE (-1).
     """
@@ -41,7 +44,10 @@ class _Observations(NamedTuple):
 
 
 def resolve_indeterminate_operations(arrays: ProblemArrays) -> ProblemArrays | Refuted:
-    """Returns an equivalent problem with fewer indeterminate operations. `arrays.has_assignment_form` must be true."""
+    """Returns an equivalent search problem with fewer indeterminate operations, or a proof that the history is invalid.
+
+    The operations must be register-like (`arrays.has_assignment_form`).
+    """
     assert arrays.has_assignment_form
     info_ops = np.flatnonzero(arrays.returned == NEVER)
     if not len(info_ops):
@@ -60,8 +66,8 @@ def resolve_indeterminate_operations(arrays: ProblemArrays) -> ProblemArrays | R
         np.subtract.at(producer_counts, arrays.produces[info_ops[~is_observable]], 1)
         info_ops = info_ops[is_observable]
 
-        # An indeterminate operation that is the only source of an observed value took effect, so it gets a return
-        # (reduction 6).
+        # An indeterminate operation must have taken effect if it is the only writer of a value that was read.
+        # It is then treated as if it had returned when the first reader of that value did (reduction 6).
         produced = arrays.produces[info_ops]
         is_forced = (producer_counts[produced] == 1) & (observations.first_return[produced] != NEVER)
         if not is_forced.any():
@@ -83,7 +89,7 @@ def resolve_indeterminate_operations(arrays: ProblemArrays) -> ProblemArrays | R
 def _record_observations(
     observations: _Observations, arrays: ProblemArrays, returned: Int64Array, completed_ops: Int64Array
 ) -> None:
-    """Adds the states that `completed_ops` require to `observations`."""
+    """Records which states these operations observed, and the earliest return that shows each state."""
     observers = completed_ops[arrays.requires[completed_ops] >= 0]
     required = arrays.requires[observers]
     np.minimum.at(observations.first_return, required, returned[observers])
@@ -92,9 +98,10 @@ def _record_observations(
 
 
 def _observable_states(arrays: ProblemArrays, observations: _Observations, info_ops: Int64Array) -> BoolArray:
-    """Computes the set A of the module's docstring.
+    """Returns a mask of the states that matter to the completed operations (the set A in the module's docstring).
 
-    These are the states that completed operations require, directly or through chains of indeterminate operations.
+    A state matters if a completed operation observed it, or if indeterminate operations could lead from it to such a
+    state. For example, if a read returned 2 and a cas(1, 2) timed out, both 1 and 2 matter.
     """
     is_observable: BoolArray = observations.first_return != NEVER
     conditional_ops = info_ops[arrays.requires[info_ops] >= 0]

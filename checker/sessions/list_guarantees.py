@@ -49,7 +49,7 @@ def check_list_session_guarantees(initial: Sequence[Hashable], operations: Seque
     append_counts.update(freeze(op.value) for op in operations if op.f == "append" and op.type != FAIL)
     has_repeated_append = any(count > 1 for count in append_counts.values())
     if has_repeated_append or any(len(set(elements)) < len(elements) for elements in reads.values()):
-        return make_all_guarantees_undecided("an element was appended, or stands in a read, more than once")
+        return make_all_guarantees_undecided("an element was appended, or appears in a read, more than once")
 
     effective_ops = [op for op in operations if op.invoked in reads or (op.f == "append" and op.type != FAIL)]
     representatives = []
@@ -75,9 +75,10 @@ def get_elements_returned_by_read(op: Op) -> Elements:
 
 
 def select_reads_covering_all_orders(operations: Sequence[Op], reads: ElementsByRead) -> list[Op]:
-    """Returns a subset of the reads that together show every order of elements that any read returned.
+    """Selects the reads that are needed to see every order in which list elements were returned.
 
-    This is only the longest read if all others are prefixes of it. Otherwise it is all reads, the shortest first.
+    If all reads are prefixes of the longest one, the longest read is enough. Otherwise all reads are returned, the
+    shortest first.
     """
     by_length = sorted((op for op in operations if op.invoked in reads), key=lambda op: len(reads[op.invoked]))
     lists = [reads[op.invoked] for op in by_length]
@@ -146,10 +147,12 @@ def _monotonic_writes_violations(
 def _writes_follow_reads_violations(
     sessions: Sequence[Sequence[Op]], reads: ElementsByRead, representatives: Sequence[_IndexedRead]
 ) -> Iterator[GuaranteeResult]:
-    """Finds reads in which a session's append is not preceded by everything that the session had read before it.
+    """Finds violations of writes-follow-reads: reads that show an append without what its client had read before.
 
-    Of the elements that the session had read, only one needs to be compared: the one that comes last in the examined
-    read, where a missing element counts as coming after all others.
+    For example, a client reads [1] and then appends 2. Any read that contains 2 must then contain 1 before it.
+
+    Only one of the elements that the client had read needs to be compared: the one that comes last in the examined
+    read. A missing element counts as coming after all others.
     """
     for session in sessions:
         for read in representatives:
@@ -159,8 +162,7 @@ def _writes_follow_reads_violations(
                 if op.f == "read":
                     elements = reads[op.invoked]
                     if len(representatives) == 1:
-                        # All reads are prefixes of one list, so only the elements beyond the session's longest earlier
-                        # read need checking.
+                        # All reads are prefixes of one list, so only elements new to this session need checking.
                         elements = elements[last_index + 1 :]
                     for element in elements:
                         index = read.indices.get(element, len(read.indices))

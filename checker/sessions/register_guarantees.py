@@ -1,17 +1,23 @@
 """Checks the session guarantees on a register and finds its stale reads, if every value that was read was written once.
 
-A *version* is the initial value or an update that took effect. Reads may return old values here, so a read proves only
-that its value existed when the read returned. A *block* is a write together with the chain of cas operations that built
-on it; no other version can come between these in any order. A guarantee is a set of constraints "version a precedes or
-equals version b", and it holds if these constraints and real time form no cycle.
+Each guarantee demands that certain writes come before others. For example, if a client writes 1 and then reads 2,
+read-your-writes demands that 1 was written before 2. The guarantee holds if these demands and real time form no cycle.
+Reads may return old values here, so a read proves only that its value existed when the read returned.
+
+A *version* is the initial value or an update that took effect. A *block* is a write together with the chain of cas
+operations that built on it. No other version can come between the versions of a block, so whole blocks are ordered.
 
 A history can have a million operations, so everything is computed on arrays, and only a few blocks are passed to
-`can_order_version_blocks`. To choose them, let L be the order of all blocks by the smaller of their `ends` and
-`starts`, where `starts` also counts reads. A cycle must return to its origin, so every rank in L between its first and
-its last block is spanned by an edge that points backwards in L. Every cycle therefore lies within a range that backward
-edges cover, and only the blocks in such ranges need to be ordered. A linearizable history has no backward edge, because
-each operation of a session returned before the next one began, so that their blocks are in real-time order. A history
-with few faults has few backward edges.
+`can_order_version_blocks`. They are chosen as follows:
+
+- All blocks are sorted by the smaller of their `ends` and `starts`, where `starts` also counts reads. This gives each
+  block its *rank*.
+- A *backward edge* is a constraint that leads from a higher rank to a lower one.
+- A cycle must return to its origin, so backward edges cover all ranks from its lowest to its highest. Only the blocks
+  in ranges that backward edges cover need to be ordered.
+
+A linearizable history has no backward edge: each operation of a session returned before the next one began, so their
+blocks are in real-time order. A history with few faults has few backward edges.
 """
 
 from __future__ import annotations
@@ -53,31 +59,37 @@ from .version_block_order import can_order_version_blocks
 
 
 class _BlockSpans(NamedTuple):
-    """Holds time bounds for each block: its first version took effect by `ends`, and its last not before `starts`."""
+    """Holds time bounds for each block, which is a write together with the cas operations that built on it.
+
+    The block's write had taken effect by the position `ends`. Its last update was invoked at the position `starts`.
+    """
 
     ends: Int64Array
     starts: Int64Array
 
 
 class _Versions(NamedTuple):
-    """The versions of a register. A version has the index of its update; the initial value has the last index."""
+    """The successive values (versions) of a register.
+
+    A version is identified by the index of the update that wrote it. The initial value has the last index.
+    """
 
     # The next four arrays are indexed by version.
     is_version: BoolArray  # false for reads, and for updates that are not known to have taken effect
-    block: Int64Array  # Block 0 starts with the initial value.
+    block: Int64Array  # Versions that are linked by cas operations share a block number. The initial value has block 0.
     index_in_block: Int64Array
     end: Int64Array  # the position by which the version had certainly taken effect
     # The next array is indexed by state, and is meaningful only for the states that some operation observed.
     by_state: Int64Array
-    # The next two arrays are indexed by block.
+    # The next two fields have one entry per block (a write and the cas operations that built on it).
     spans: _BlockSpans
-    rank: Int64Array  # This is the block's rank in the order that the module's docstring calls L.
+    rank: Int64Array  # Each block's index when the blocks are sorted by time; see the module's docstring.
     # True if the updates, regardless of any guarantee, have an order that respects real time.
     respects_real_time: bool
 
 
 class _OpMetadata(NamedTuple):
-    """The recorded attributes of each operation that `ProblemArrays` lacks. Missing entries are UNKNOWN."""
+    """The process, event index and timestamps of each operation, as arrays. Missing entries are UNKNOWN."""
 
     process: Int64Array
     invoke_index: Int64Array
@@ -104,17 +116,17 @@ class _RegisterHistory(NamedTuple):
 
 
 def check_register_session_guarantees(
-    model: Model, operations: Sequence[Op], until: int = NEVER
+    model: Model, operations: Sequence[Op], before_position: int = NEVER
 ) -> tuple[dict[str, GuaranteeResult], StaleReads | None]:
-    """Returns the result for each guarantee, and the stale reads among those invoked before the position `until`.
+    """Returns the result for each guarantee, and the stale reads among those invoked before `before_position`.
 
     The stale reads are None if they cannot be determined.
     """
     register = _encode_register(model, operations)
     if register is None:
-        return make_all_guarantees_undecided("an operation does more than to ask for one value and to bring one"), None
+        return make_all_guarantees_undecided("some operation is not a plain read, write or cas"), None
     ops = register.ops
-    # Moving every invocation to position 0 removes all real-time contradictions, since old values are allowed here.
+    # Stale reads are allowed here, so real time is ignored by treating all operations as invoked at the start.
     resolved = resolve_info_ops.resolve_indeterminate_operations(
         ops._replace(rows=np.arange(len(ops.rows)), invoked=np.zeros_like(ops.invoked))
     )
@@ -124,11 +136,11 @@ def check_register_session_guarantees(
         return make_all_guarantees_undecided(ambiguity), None
     blocks = register_zones.build_cas_chain_blocks(resolved)
     if not isinstance(blocks, register_zones.Blocks):
-        return make_all_guarantees_undecided("the updates have no order: cas in a ring"), None
+        return make_all_guarantees_undecided("the updates have no order: cas operations form a cycle"), None
     versions = _build_versions(ops, resolved, blocks)
     stale_reads = None
     if versions.respects_real_time:
-        stale_reads = _find_stale_reads(register, versions, until)
+        stale_reads = _find_stale_reads(register, versions, before_position)
     return _SessionAccesses(register, versions).check_guarantees(), stale_reads
 
 
@@ -173,8 +185,8 @@ def _describe_ambiguous_value(register: _RegisterHistory, resolved: ProblemArray
         example = ambiguous[np.argmin(is_indeterminate)]  # A completed operation is the better example.
         _, value = register.describe_access(int(resolved.rows[example]), is_write=False)
         if writer_counts[resolved.requires[example]]:
-            return f"{value} was read, and several operations brought it"
-        return f"{value} was read, and no operation brought it"
+            return f"{value} was read, and several operations wrote it"
+        return f"{value} was read, and no operation wrote it"
     cas_ops = observers[resolved.produces[observers] != NONE]
     _, first_occurrences = np.unique(resolved.requires[cas_ops], return_index=True)
     duplicates = np.delete(cas_ops, first_occurrences)
@@ -192,7 +204,7 @@ def _build_versions(ops: ProblemArrays, resolved: ProblemArrays, blocks: registe
 
     block = np.zeros(initial + 1, np.int64)
     index_in_block = np.zeros(initial + 1, np.int64)
-    roots = resolved.rows[blocks.roots]  # the writes that start a block
+    roots = resolved.rows[blocks.roots]  # The plain writes, each of which starts a chain of cas operations.
     block[roots] = np.arange(1, len(roots) + 1)
     cas_ops = updates[ops.requires[updates] != NONE]
     block[cas_ops] = blocks.block[ops.requires[cas_ops]]
@@ -227,32 +239,34 @@ def _build_versions(ops: ProblemArrays, resolved: ProblemArrays, blocks: registe
 def _tighten_effect_deadlines(
     ops: ProblemArrays, updates: Int64Array, block: Int64Array, end: Int64Array
 ) -> tuple[Int64Array, bool]:
-    """Lowers each update's deadline `end` to the earliest deadline of itself and the later updates in its cas chain.
+    """Tightens the time by which each update must have taken effect, using the cas operations that built on it.
 
-    A version must have taken effect before its successors did. `updates` must be sorted by block, and by position in
-    the block. Returns their new ends, and whether each block respects real time internally, which it does unless an
-    update had taken effect before it or one of its predecessors was invoked.
+    For example, if cas(1, 2) had taken effect by position 10, then so had write(1). `updates` must be sorted by block
+    (chain of cas operations), and by position in the block.
+
+    Returns the new values of `end`, and whether every chain respects real time. A chain does not if one of its updates
+    had taken effect before that update, or an earlier one in the chain, was invoked.
     """
-    # Adding a large offset for each block keeps running minima and maxima from crossing between blocks.
+    # A large offset per cas chain lets one NumPy pass compute the running minimum or maximum within each chain.
     limit = 2 + int(max(ops.invoked.max(initial=0), ops.returned[ops.returned != NEVER].max(initial=0)))
     offset = block[updates] * limit
     latest_invocation = np.maximum.accumulate(ops.invoked[updates] + offset) - offset
     is_consistent = not (end[updates] < latest_invocation).any()
-    stand_in_for_never = limit - 1  # Using NEVER itself would overflow into the number ranges of other blocks.
+    stand_in_for_never = limit - 1  # NEVER is too large to be offset, so a smaller number stands in for it.
     shifted_ends = np.minimum(end[updates], stand_in_for_never) + offset
     tightened = np.minimum.accumulate(shifted_ends[::-1])[::-1] - offset
     return np.where(tightened == stand_in_for_never, NEVER, tightened), is_consistent
 
 
 def _can_order_blocks(spans: _BlockSpans, rank: Int64Array, edges: Int64Array) -> bool:
-    """Checks whether all blocks can be ordered. Only blocks that an edge against the order `rank` spans need the full
-    test.
+    """Checks whether the groups of writes (blocks) have an order that respects both real time and `edges`.
 
-    `edges` has the shape (n, 2). The module's docstring explains why the other blocks cannot be on a cycle.
+    `edges` has one row (earlier block, later block) per constraint. `rank` is a first guess at the order. Only the
+    ranges of blocks in which a constraint contradicts that guess need a topological sort; the module's docstring
+    explains why.
     """
     backward_edges = edges[rank[edges[:, 0]] > rank[edges[:, 1]]]
-    # Real-time order adds edges too. For each block, find the highest rank among the blocks that ended before it
-    # started.
+    # Find where the guessed order (`rank`) puts a write after another one that it precedes in real time.
     by_end = np.argsort(spans.ends, kind="stable")
     running_max_rank = np.concatenate([[-1], np.maximum.accumulate(rank[by_end])])
     max_predecessor_rank = running_max_rank[np.searchsorted(spans.ends[by_end], spans.starts)]
@@ -304,7 +318,7 @@ class _SessionAccesses:
         previous_write = np.maximum.accumulate(np.where(self._is_write, np.arange(len(self._op_index)), -1))[reads]
         next_write = np.append(writes, -1)[np.searchsorted(writes, reads)]
         spans = self._versions.spans
-        # Monotonic writes is checked without real time, except that the initial block still precedes all others.
+        # The monotonic-writes guarantee is checked without real time, except that the initial value still comes first.
         is_initial = np.arange(len(spans.ends)) == 0
         timeless_spans = _BlockSpans(
             ends=np.where(is_initial, BEFORE_ALL - 1, NEVER), starts=np.where(is_initial, BEFORE_ALL - 1, BEFORE_ALL)
@@ -320,9 +334,10 @@ class _SessionAccesses:
         }
 
     def _check_access_pair_order(self, earlier: Int64Array, later: Int64Array, spans: _BlockSpans) -> GuaranteeResult:
-        """Checks that the version of each access `earlier[i]` can precede or equal the version of `later[i]`.
+        """Checks that in each pair of a session's reads or writes, the second value is not older than the first.
 
-        A pair is skipped if one of its accesses is missing (-1), or if they belong to different sessions.
+        The pairs are `(earlier[i], later[i])`. A pair is skipped if one of its members is missing (-1), or if they
+        belong to different sessions.
         """
         is_relevant = (earlier >= 0) & (later >= 0)
         is_relevant &= self._session[earlier] == self._session[later]
@@ -348,7 +363,7 @@ class _SessionAccesses:
             )
         if _can_order_blocks(spans, versions.rank, np.stack((earlier_block, later_block), axis=1)):
             return HOLDS
-        return make_violated_guarantee_result("no order of the updates gives it to all clients at once")
+        return make_violated_guarantee_result("no order of the updates satisfies it for all clients at once")
 
     def _describe_access(self, access: int) -> tuple[Op, str, str]:
         """Returns the operation of an access, the value that it read or wrote, and a phrase that describes it."""
@@ -370,8 +385,8 @@ def _assign_sessions(process: Int64Array, is_indeterminate: BoolArray) -> Int64A
     return np.unique(process, return_inverse=True)[1] * (len(process) + 1) + earlier_indeterminate
 
 
-def _find_stale_reads(register: _RegisterHistory, versions: _Versions, until: int) -> StaleReads:
-    """Finds the stale reads that were invoked before the position `until`, and measures the stalest of them."""
+def _find_stale_reads(register: _RegisterHistory, versions: _Versions, before_position: int) -> StaleReads:
+    """Finds the stale reads that were invoked before `before_position`, and measures the stalest of them."""
     ops, metadata = register.ops, register.metadata
     updates = np.flatnonzero(versions.is_version[: len(ops.rows)])
     # For each i, the index of the update that was the first to have certainly taken effect among `updates[i:]`.
@@ -380,7 +395,7 @@ def _find_stale_reads(register: _RegisterHistory, versions: _Versions, until: in
     # A version is certainly replaced by the updates that were invoked after it had taken effect. A read is stale if
     # one of these had itself taken effect before the read was invoked.
     reads = np.flatnonzero((ops.requires != NONE) & (ops.produces == NONE) & (ops.returned != NEVER))
-    reads = reads[ops.invoked[reads] < until]
+    reads = reads[ops.invoked[reads] < before_position]
     read_versions = versions.by_state[ops.requires[reads]]
     first_later_update = np.searchsorted(ops.invoked[updates], versions.end[read_versions], "right")
     has_later_update = first_later_update < len(updates)

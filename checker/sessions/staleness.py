@@ -74,8 +74,8 @@ class _StaleListRead(NamedTuple):
     first_missed: _EffectiveAppend
 
 
-def find_stale_list_reads(operations: Sequence[Op], until: int = NEVER) -> StaleReads | None:
-    """Finds the reads, invoked before `until`, that lack an element which had already been acknowledged or read.
+def find_stale_list_reads(operations: Sequence[Op], before_position: int = NEVER) -> StaleReads | None:
+    """Finds the reads before `before_position` that lack an element which had already been acknowledged or read.
 
     If the reads disagree on the order of the elements, a read counts as stale only if its list is a prefix of another.
     Returns None if they disagree and are too many to compare, or if an element was read before it was appended.
@@ -89,7 +89,7 @@ def find_stale_list_reads(operations: Sequence[Op], until: int = NEVER) -> Stale
     if len(representatives) > 1 and len(reads) * len(appends_by_element) > MAX_COMPARISONS:
         return None
 
-    reads = [op for op in reads if op.invoked < until]
+    reads = [op for op in reads if op.invoked < before_position]
     if len(representatives) == 1:
         longest_list = lists[representatives[0].invoked]
         appends = [appends_by_element.pop(element, _NO_APPEND) for element in longest_list]
@@ -108,7 +108,10 @@ def find_stale_list_reads(operations: Sequence[Op], until: int = NEVER) -> Stale
 def _find_stale_prefixes(
     reads: Sequence[Op], lists: ElementsByRead, appends: Sequence[_EffectiveAppend]
 ) -> list[_StaleListRead]:
-    """Finds the stale reads if all reads agree: a read of length n then lacks exactly `appends[n:]`."""
+    """Finds the stale reads of a list when every read is a prefix of the longest one.
+
+    A read of length n then lacks exactly `appends[n:]`.
+    """
     earliest_from = _find_earliest_append_per_suffix(appends)
     stale = []
     for op in reads:
@@ -137,7 +140,10 @@ def _find_stale_divergent_reads(
 
 
 def _find_proper_prefixes(lists: Collection[Elements]) -> set[Elements]:
-    """Returns the lists that are a prefix of another one. Once sorted, such a list directly precedes an extension."""
+    """Returns the lists that are a proper prefix of another list.
+
+    After sorting, such a list directly precedes a list that extends it.
+    """
     # Elements need not be comparable with each other, so they are sorted by an arbitrary rank.
     ranks = {element: rank for rank, element in enumerate(set(chain.from_iterable(lists)))}
     ordered = sorted(lists, key=lambda elements: [ranks[element] for element in elements])
@@ -147,8 +153,9 @@ def _find_proper_prefixes(lists: Collection[Elements]) -> set[Elements]:
 def _find_effective_appends(
     operations: Sequence[Op], reads: Sequence[Op], lists: ElementsByRead
 ) -> dict[Hashable, _EffectiveAppend]:
-    """Maps each element to its append, if that was acknowledged or read. The earlier of those two events becomes its
-    `end`.
+    """Maps each element to its append, for the appends that are known to have taken effect.
+
+    That is known once the append is acknowledged or its element is read. The earlier of the two events is its `end`.
     """
     first_read: dict[Hashable, Op] = {}
     for op in sorted(reads, key=lambda read: -(read.returned or 0)):
@@ -177,9 +184,9 @@ def _measure_staleness(read: _StaleListRead, appends: Sequence[_EffectiveAppend]
     missing = [append for append in appends if append.element not in present]
     certain_count = sum(1 for append in missing if append.end < op.invoked)
     possibly_missed = [append for append in missing if append.invoked < _return_position(op)]
-    # The list became outdated no earlier than the first missing append began, and no earlier than its own newest
-    # element did. But an element that was appended after a missing one had certainly taken effect does not count: it
-    # shows that the missing element is lost rather than late.
+    # Find the earliest moment at which the list that was read could have become outdated.
+    # That moment is not before the first missing append began, nor before the list's newest append began.
+    # Appends that began after a missing append had taken effect are ignored: they show a loss, not a delay.
     included = (append for append in appends if append.element in present and append.invoked < first_missed.end)
     earliest = min(possibly_missed, key=lambda append: append.invoked)
     newest_included = max(included, key=lambda append: append.invoked, default=None)
@@ -189,7 +196,7 @@ def _measure_staleness(read: _StaleListRead, appends: Sequence[_EffectiveAppend]
 
 
 def _find_earliest_append_per_suffix(appends: Sequence[_EffectiveAppend]) -> list[_EffectiveAppend]:
-    """Returns, for each index i, the append with the smallest `end` in `appends[i:]`."""
+    """Returns, for each index i, the append in `appends[i:]` that was the first known to have taken effect."""
     earliest = list(appends)
     for index in range(len(appends) - 2, -1, -1):
         if earliest[index + 1].end < earliest[index].end:
@@ -207,7 +214,10 @@ def _staleness_lower_bound(read: _StaleListRead) -> int:
 def make_stale_read(
     op: Op, replaced_by_ns: int | None, replaced_after_ns: int | None, min_versions: int, max_versions: int
 ) -> StaleRead:
-    """Describes a read whose value was replaced no earlier than `replaced_after_ns`, and by `replaced_by_ns`."""
+    """Builds the record of a stale read, with bounds on how outdated its value was.
+
+    The value was overwritten at some time between `replaced_after_ns` and `replaced_by_ns`.
+    """
     return StaleRead(
         process=op.process,
         key=op.key,

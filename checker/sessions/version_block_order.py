@@ -7,12 +7,14 @@ from heapq import heapify, heappop, heappush
 
 
 def can_order_version_blocks(ends: Sequence[int], starts: Sequence[int], edges: Sequence[tuple[int, int]]) -> bool:
-    """Checks for an order in which block a precedes block b whenever `ends[a] < starts[b]` or (a, b) is an edge.
+    """Checks whether groups of writes (blocks) have an order that respects both real time and `edges`.
 
-    This is a topological sort that never builds the real-time edges. It repeatedly removes a block that no remaining
-    block must precede: one that has no incoming edge and starts no later than the earliest end of all other blocks. So
-    there are only two candidates in each round: the block with the earliest start among those without incoming edges,
-    and the block with the earliest end.
+    Block a must precede block b if `ends[a] < starts[b]`, or if (a, b) is in `edges`.
+
+    This is a topological sort that never builds the real-time edges. It repeatedly removes a block that can be next.
+    Such a block has no incoming edge, and starts no later than the earliest end of all other blocks. So each round has
+    only two candidates: the block with the earliest start among those without incoming edges, and the block with the
+    earliest end.
     """
     in_degree = [0] * len(ends)
     successors: dict[int, list[int]] = {}

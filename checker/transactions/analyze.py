@@ -42,10 +42,10 @@ _COMMON_NAMES = {
 
 
 class TransactionAnalysis:
-    """The anomalies and cycles of a history.
+    """The anomalies and dependency cycles that were found in a history of transactions.
 
-    `incomplete_reason` is set if the analysis could not be finished. `refutation` is set if a model was ruled out by
-    trying version orders, rather than by a cycle of edges that are certain.
+    `incomplete_reason` is set if the analysis could not be finished. `refutation` is set if the history leaves the
+    order of some writes open, and every possible order violates the consistency model.
     """
 
     def __init__(
@@ -134,8 +134,8 @@ def decide_consistency(
     findings = analysis.findings
     if query.cycle_kind is None or findings.build_order_facts is None:
         return ConsistencyDecision(VALID)
-    # Without a cycle there is a serial execution, and unread appends can take whatever order it gives them. Cycles that
-    # need a kind of edge that this model ignores, such as the real-time edge of a stale read, do not prevent that.
+    # If the graph has no cycle, a serial execution exists, and it also orders the appends that no read saw.
+    # Cycles through edges that this consistency model ignores, such as real-time edges, do not matter here.
     serializable_model = consistency.SERIALIZABLE_BY_SUFFIX[query.suffix]
     if findings.is_list_append and (
         query.cycle_kind == G2_ITEM or not _forbids_any_anomaly(serializable_model, counts)
@@ -169,8 +169,9 @@ def _forbids_any_anomaly(consistency_model: str, counts: dict[str, int]) -> bool
 def _undecided_because_stronger_model_fails(
     consistency_model: str, stronger_model: str, cause: str
 ) -> ConsistencyDecision:
-    """Returns an unknown result for a consistency model that can only be confirmed through a stronger one, which is
-    violated.
+    """Returns "unknown" for a consistency model that the checker cannot verify directly.
+
+    The checker confirms such a model by verifying a stronger one. If the stronger model is violated, nothing follows.
     """
     reason = (
         f"the checker can't find all that {consistency_model} forbids, "

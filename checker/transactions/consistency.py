@@ -25,8 +25,7 @@ SERIALIZABLE_BY_SUFFIX = {"": "serializable", PROCESS_SUFFIX: "strong-session-se
 """The models that forbid every cycle, by the kind of edges that they add to the dependencies."""
 CYCLE_KINDS = ("G0", "G1c", "G-single", "G-nonadjacent", "G2-item")
 
-# `visibility_anomalies.py` finds these anomalies. They are searched for only if the dependency cycles leave the verdict
-# open.
+# The next anomalies are searched for (in `visibility_anomalies.py`) only if no dependency cycle decides the verdict.
 OBSERVED_TXN_VANISHES = "observed-transaction-vanishes"
 FRACTURED_READ = "fractured-read"
 G_MONOTONIC = "G-monotonic"
@@ -123,7 +122,7 @@ _IMPLIED_ANOMALIES: dict[str, tuple[str, ...]] = {
     "dirty-update": ("G1a",),
     "future-read": ("G1c",),  # A transaction that reads its own later write depends on itself.
     "lost-update": ("G2-item",),
-    # A model that allows stale reads allows them forever, so a lost write only violates the real-time models.
+    # A lost write looks like reads that stay stale forever, so it violates only the models with real-time order.
     LOST_WRITE: ("G-single-realtime",),
 }
 """Maps an anomaly to those that it implies. A model that forbids an implied anomaly also forbids the original one.
@@ -148,11 +147,11 @@ The checker confirms such a model only by confirming the stronger one.
 
 
 class OrderQuery(NamedTuple):
-    """States what a version order must satisfy for a consistency model to hold.
+    """Describes which dependency cycles a consistency model forbids, for the search for a valid version order.
 
-    The order must produce no cycle of `cycle_kind` or of a more severe kind, including the edges that `suffix` names.
-    `cycle_kind` is None if the version order does not matter. If `stronger_model` is set, the query is about that model
-    instead of the requested one.
+    Cycles of `cycle_kind` and of more severe kinds are forbidden. `suffix` says whether process or real-time edges
+    count too. `cycle_kind` is None if the version order does not matter. If `stronger_model` is set, the query is about
+    that model instead of the requested one.
     """
 
     cycle_kind: str | None

@@ -59,9 +59,10 @@ _EDGES_PER_BUDGET_STEP = 64
 
 
 class CycleStep(msgspec.Struct, frozen=True):
-    """One edge of a cycle, from one transaction to another.
+    """One edge of a dependency cycle, from one transaction to another.
 
-    `first_mop` and `last_mop` are the evidence for the edge. They differ only if it passes through auxiliary nodes.
+    `first_mop` and `last_mop` are the micro-operations (reads or writes) that cause the dependency. They differ only if
+    the edge passes through helper nodes of the graph; see `EdgeList.add_all_pairs`.
     """
 
     source: int
@@ -141,8 +142,8 @@ def find_cycles(graph: DependencyGraph, committed: Ints, report: CycleReport, me
         with compile_kernels_if_total_input_is_large(len(graph.target)):
             _search_components_for_cycles(graph, list(_PATTERNS), 0, report, meter)
     realtime_kinds = _kinds_closed_by_real_time(graph, _kinds_without_cycle(graph, 0))
-    # A process runs one transaction at a time, so process order is a subset of real-time order. If real time closes no
-    # cycle, neither do process edges.
+    # A process runs one transaction at a time, so process order is a subset of real-time order.
+    # If real-time edges create no cycle, process edges cannot create one either.
     if not realtime_kinds:
         return
     _charge_budget_for_graph_pass(meter, graph)
@@ -164,9 +165,11 @@ def _charge_budget_for_graph_pass(meter: BudgetMeter, graph: CsrGraph) -> None:
 
 
 def _kinds_without_cycle(graph: DependencyGraph, extra_edges: int) -> list[str]:
-    """Returns the kinds of cycles that the dependencies and `extra_edges` do not form, but that more edges could.
+    """Returns the cycle anomalies (G0, G1c, ...) that the graph does not have yet, but that more edges could create.
 
-    Each kind is decided in linear time, from the strongly connected components of the edges that it may use. For
+    The dependency edges and the kinds of edges in the mask `extra_edges` are considered.
+
+    Each anomaly is decided in linear time, from the strongly connected components of the edges that it may use. For
     G-nonadjacent, these are the components of `_build_nonadjacent_rw_graph`. That graph also covers G-single, because a
     single rw edge is not adjacent to itself.
     """
@@ -208,20 +211,22 @@ def _kinds_closed_by_real_time(graph: DependencyGraph, candidates: list[str]) ->
         starts, _ = _find_realtime_starts(graph, kind)
         return len(starts) > 0
 
-    # The last candidate kind allows all paths that the others allow, so testing it first settles the common case.
+    # The last candidate is the most general kind of cycle: if it is absent, as it usually is, so are the others.
     if not candidates or not has_path_to_the_past(candidates[-1]):
         return []
     kinds = {kind for kind in candidates if kind != "G-nonadjacent" and has_path_to_the_past(kind)}
-    # A path with at most one rw edge has no adjacent rw edges either, which often saves the more expensive test.
+    # A cycle with at most one rw edge has no adjacent rw edges, so finding one saves the expensive G-nonadjacent test.
     if "G-nonadjacent" in candidates and (kinds & {"G0", "G1c", "G-single"} or has_path_to_the_past("G-nonadjacent")):
         kinds.add("G-nonadjacent")
     return [kind for kind in candidates if kind in kinds]
 
 
 def _find_realtime_starts(graph: DependencyGraph, kind: str) -> tuple[Ints, Ints]:
-    """Finds the transactions that reach, by a path of this kind, a transaction that returned before they began.
+    """Finds the transactions at which a cycle with one real-time edge starts.
 
-    Returns those transactions, and for each of them the earliest completion index that it reaches.
+    Such a transaction T has a path of dependencies to a transaction that had returned before T began. The path may use
+    only the edges that the anomaly `kind` allows. Returns these transactions and, for each, the index of the earliest
+    completion that its paths reach.
     """
     search_graph: CsrGraph = graph
     returned = graph.completion_indices()
@@ -238,7 +243,7 @@ def _find_realtime_starts(graph: DependencyGraph, kind: str) -> tuple[Ints, Ints
     )
     run_kernel(numba_kernels.find_earliest_reachable_completions, columns, order, base_edges, earliest, earliest_via_rw)
     if kind == "G-single":
-        # The kernel runs twice, because `earliest_via_rw` is correct only after the second pass.
+        # A second pass is needed, because paths with an rw edge build on the results of the first pass.
         run_kernel(
             numba_kernels.find_earliest_reachable_completions, columns, order, base_edges, earliest, earliest_via_rw
         )
@@ -301,10 +306,12 @@ class _ComponentSearch:
     def find_shortest_cycle(self, kind: str) -> Cycle | None:
         """Returns a shortest cycle of this kind, or None if the search finds none.
 
-        One stale read ties all transactions since the write that it missed into a single component, and searching from
-        every edge of that component would take quadratic time. So the search proceeds in growing rounds, beginning with
-        the edges that point furthest back in time. Once all cycles through an edge have been considered, the edge is
-        removed, and the next round starts only from edges that still lie on a cycle.
+        Searching from every edge would take quadratic time, and one stale read can make the component huge. It joins
+        all transactions since the write that it missed.
+
+        So the search runs in rounds with more and more start edges, beginning with the edges that point furthest back
+        in time. After each round its start edges are removed, since all cycles through them have been considered. The
+        next round starts only from edges that still lie on a cycle.
         """
         subgraph = self.subgraph
         pattern = _PATTERNS[kind]
@@ -313,8 +320,8 @@ class _ComponentSearch:
         starts = np.flatnonzero(subgraph.kind == pattern.first_edge)
         component, starts = _keep_edges_on_cycles(subgraph, mask, starts)
         round_size = len(starts)
-        # A search for adjacent rw edges covers only the cycles in which the start edge is the first of the pair, so it
-        # cannot remove any edge and gains nothing from rounds.
+        # The search for two adjacent rw edges (G2-item) runs in one round, because it cannot remove searched edges.
+        # An edge that was tried as the first of the two rw edges may still be needed elsewhere in a cycle.
         if round_size > _MAX_STARTS_IN_ONE_ROUND and rule.mode != LEADING_RW:
             time_advance = self.invoked[subgraph.target[starts]] - self.invoked[subgraph.source[starts]]
             starts = starts[np.argsort(time_advance, kind="stable")]
@@ -359,7 +366,7 @@ class _ComponentSearch:
         rule = PathRule(BASE_ONLY, mask, initial_state=0, accepting_states=0b01)
         path, _ = self._find_return_path(start, np.zeros(self.subgraph.node_count, np.int32), rule, _MAX_EDGE_VISITS)
         cycle = self._build_cycle([int(start[0]), *path])
-        # This search tracks no path state, so its shortest path visits no node twice and always gives a cycle.
+        # An unrestricted shortest path never visits a node twice, so it always gives a simple cycle.
         assert cycle is not None
         return cycle
 
@@ -373,9 +380,10 @@ class _ComponentSearch:
     def _build_cycle(self, edges: list[int]) -> Cycle | None:
         """Converts edges of the subgraph to a cycle. Returns None if they visit a transaction twice.
 
-        A search with states can visit a transaction once in each state. The result then consists of two cycles. One of
-        them is either a shorter cycle of the same kind, which the search finds from another start, or it has fewer rw
-        edges and is therefore of a more severe kind.
+        That can happen because the path search also tracks a state, such as "the last edge was rw", and may visit a
+        transaction once in each state. Nothing is lost by dropping such a path. It consists of two cycles, and one of
+        them is either a shorter cycle of the same kind, which the search finds from another start, or a more severe
+        cycle with fewer rw edges.
         """
         steps = _edges_to_steps(self.graph, [int(self.original_edges[edge]) for edge in edges])
         if len({step.source for step in steps}) < len(steps):
@@ -416,9 +424,10 @@ class _PathFinder:
 
 
 def _edges_to_steps(graph: DependencyGraph, edges: list[int]) -> tuple[CycleStep, ...]:
-    """Converts a path to steps between transactions.
+    """Converts a path in the graph to a list of dependencies between transactions.
 
-    A detour through auxiliary nodes becomes one step, whose kind is that of the edge that began the detour.
+    The graph also has helper (auxiliary) nodes that are not transactions. Consecutive edges through such nodes become
+    one step, which has the kind of the first edge.
     """
     steps: list[CycleStep] = []
     first_edge = edges[0]
@@ -462,7 +471,7 @@ def _find_realtime_cycle(graph: DependencyGraph, kind: str, report: CycleReport,
     if any(f"{more_severe}-realtime" in report.counts for more_severe in _IMPLIED_BY.get(kind, ())):
         return
     if kind in {"G-nonadjacent", "G2-item"} and {"G0-realtime", "G1c-realtime"} & report.counts.keys():
-        # Paths of these kinds need not contain an rw edge, so the search might only find the known cycles again.
+        # The search for these anomalies also accepts paths without rw edges, so it might only repeat a known cycle.
         return
     _charge_budget_for_graph_pass(meter, graph)
     all_starts, returned = _find_realtime_starts(graph, kind)

@@ -112,10 +112,10 @@ def _find_observed_write(findings: Findings, writer: int, read: int) -> int:
 
 
 def _find_overwriting_write(findings: Findings, step: CycleStep) -> int:
-    """Returns the write in the target transaction of a ww or rw step.
+    """Returns the write that overwrote a version, for a ww or rw dependency.
 
-    If the edge only records the read, this is the target's last write of a register, or its first append to a list that
-    the read lacks.
+    The write belongs to the target transaction of the edge. Some edges record only the read. For a register, the write
+    is then the target's last write of that key. For a list, it is the target's first append that the read lacks.
     """
     table = findings.table
     if table.kind[step.last_mop] == WRITE and table.txn[step.last_mop] == step.target:
@@ -154,7 +154,7 @@ def describe_transaction(table: TransactionTable, txn: int) -> str:
         body += f" and {len(mops) - _MAX_ITEMS} more"
     details = f"process {op.process}, invoked {_format_invocation_time(op)}"
     if op.type == INFO:
-        details += ", never answered"
+        details += ", outcome unknown"
     return f"[{body}] ({details})"
 
 

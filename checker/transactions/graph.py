@@ -46,7 +46,7 @@ class EdgeList:
 
     def add_all_pairs(self, sources: Sequence[tuple[int, int]], targets: Sequence[tuple[int, int]], kind: int) -> None:
         """Connects every source to every target, in linear space. Sources and targets are given as (txn, mop)."""
-        # Reversing twice keeps the first micro-operation of each transaction.
+        # Remove duplicate target transactions, and keep the first micro-operation of each.
         distinct_targets = list(dict(reversed(targets)).items())[::-1]
         if len(sources) * len(distinct_targets) >= MIN_PAIRS_FOR_AUXILIARY_NODES:
             self._connect_through_auxiliary_nodes(sources, distinct_targets, kind)
@@ -61,7 +61,7 @@ class EdgeList:
     def _connect_through_auxiliary_nodes(
         self, sources: Sequence[tuple[int, int]], targets: Sequence[tuple[int, int]], kind: int
     ) -> None:
-        """Makes every source reach every target other than itself.
+        """Connects every source to every other target, through helper nodes that keep the edge count linear.
 
         A single hub node would give a false cycle to a transaction that is both a source and a target. So there are two
         chains of auxiliary nodes: P(i) reaches the first i targets, and S(i) reaches the targets from index i on. A
@@ -70,8 +70,9 @@ class EdgeList:
         """
         size = len(targets)
         index_of_target = {target: index for index, (target, _) in enumerate(targets)}
-        prefix = self.node_count - 1  # The auxiliary node P(i) has the number prefix + i, for 1 <= i <= size.
-        suffix = self.node_count + size  # The auxiliary node S(i) has the number suffix + i, for 0 <= i < size.
+        prefix = self.node_count - 1  # Helper node `prefix + i` reaches the first i targets, for 1 <= i <= size.
+        # Helper node `suffix + i` reaches the targets from index i on, for 0 <= i < size.
+        suffix = self.node_count + size
         self.node_count += 2 * size
         for index, (target, mop) in enumerate(targets):
             self._edges.append((prefix + index + 1, target, numba_kernels.AUXILIARY, mop))
@@ -153,7 +154,7 @@ class CsrGraph:
 
 
 class DependencyGraph(CsrGraph):
-    """The dependencies between the transactions of a table. `mop` holds the evidence for each edge; see `EdgeList`."""
+    """The graph of dependencies between transactions. `mop` holds the read or write that causes each edge."""
 
     def __init__(self, table: TransactionTable, edges: EdgeList) -> None:
         source, target, kind, mop = edges.take_columns()
@@ -179,5 +180,5 @@ class DependencyGraph(CsrGraph):
         return DependencyGraph(table, edges)
 
     def completion_indices(self) -> Ints:
-        """Returns the completion index of each node, which is `NEVER` for auxiliary nodes."""
+        """Returns the index of each transaction's completion event. Helper nodes of the graph get `NEVER`."""
         return np.concatenate([self.table.returned, np.full(self.node_count - self.txn_count, NEVER, np.int64)])

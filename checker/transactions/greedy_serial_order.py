@@ -1,8 +1,8 @@
 """Searches for a serial order of transactions greedily, without backtracking, in roughly linear time.
 
-The scheduler runs the nodes of an `OrderConstraints` one at a time. A version must stay current until all its readers
-have run. So a node waits for its predecessors, including the writers of the versions that it reads. Before it writes a
-key, it also waits for the readers of the current version.
+The search simulates running the transactions one at a time. A transaction can run once its predecessors have run,
+including the writers of the values that it reads. It may overwrite a value only after all readers of that value have
+run. The units that run are the graph nodes of an `OrderConstraints`, which are mostly transactions.
 
 A node is safe if running it cannot block others: it only reads, or the readers of its versions can run right after it.
 Safe nodes run immediately. When none is left, the earliest risky node runs, unless a reader of its versions still
@@ -52,7 +52,7 @@ class GreedyScheduler:
         self._current_writer = [-1] * len(constraints.writers)
         self._pending_readers = [0] * len(constraints.writers)
         self._blocked_writers: list[list[int]] = [[] for _ in constraints.writers]
-        # Heaps of (time hint, node). They may contain outdated entries.
+        # Priority queues of the transactions to try next, as (estimated time, node). Entries may be outdated.
         self._ready_heap: list[tuple[int, int]] = []
         self._risky_heap: list[tuple[int, int]] = []
 
@@ -61,9 +61,9 @@ class GreedyScheduler:
         self._successors[source].append(target)
 
     def run_until_stuck(self) -> list[int]:
-        """Runs as many nodes as possible and returns the rest, earliest first. An empty list means success.
+        """Schedules as many transactions (graph nodes) as possible, and returns the others, earliest first.
 
-        Raises `OutOfBudgetError` if the budget runs out.
+        An empty list means that a serial order was found. Raises `OutOfBudgetError` if the budget runs out.
         """
         remaining = len(self._time_hints)
         self._mark_ready([node for node, count in enumerate(self._pending_predecessors) if not count])
@@ -90,9 +90,7 @@ class GreedyScheduler:
         return sorted(stuck_nodes, key=self._time_hints.__getitem__)
 
     def _block_on_pending_readers(self, node: int) -> bool:
-        """Blocks the node if it would overwrite a version that other nodes still have to read. Returns True if it is
-        blocked.
-        """
+        """Postpones a transaction that would overwrite a value that others must still read. Returns True if so."""
         for key in self._keys_written[node]:
             if self._pending_readers[key] > self._keys_read[node].count(key):
                 self._blocked_writers[key].append(node)
@@ -100,9 +98,9 @@ class GreedyScheduler:
         return False
 
     def _find_delayed_readers(self, node: int) -> list[tuple[int, int]]:
-        """Returns (key, reader) for each reader of the node's writes that may be unable to run directly after the node.
+        """Finds the readers of a transaction's writes that may be unable to run directly after it, as (key, reader).
 
-        Such a reader either waits for another node too, or writes.
+        A reader may be delayed if it also waits for another transaction, or if it writes something itself.
         """
         return [
             (key, reader)
@@ -112,9 +110,10 @@ class GreedyScheduler:
         ]
 
     def _defer_to_other_writers(self, node: int) -> bool:
-        """Makes the node wait for other writers of its keys that must precede its readers. Returns True if any exist.
+        """Postpones a transaction until other writers of the same keys have run, where that is necessary.
 
-        Such a writer cannot run between the node and the reader, so it has to run before the node.
+        Suppose that R reads the value of x that this transaction writes, and that W also writes x and must precede R. W
+        cannot run in between, so it has to run before this transaction. Returns True if there is such a W.
         """
         writers = set()
         for key, reader in self._find_delayed_readers(node):
@@ -134,7 +133,10 @@ class GreedyScheduler:
         return bool(writers)
 
     def _find_blockers(self, node: int) -> list[int]:
-        """Returns the node's pending predecessors, and the pending readers of the versions that it would overwrite."""
+        """Returns the transactions (graph nodes) that must still run before this one can.
+
+        These are its predecessors, and the readers of the values that it would overwrite.
+        """
         blockers = [predecessor for predecessor in self._predecessors[node] if not self._has_run[predecessor]]
         for key in self._keys_written[node]:
             if self._pending_readers[key]:
@@ -157,8 +159,7 @@ class GreedyScheduler:
             if not self._pending_predecessors[successor]:
                 heappush(self._ready_heap, (self._time_hints[successor], successor))
             elif self._pending_predecessors[successor] == 1:
-                # If only one predecessor is still pending and it is a postponed (risky) writer, it may now be safe to
-                # run.
+                # A writer that was postponed because this reader had to wait for others may now be safe to run.
                 self._mark_ready([other for other in self._predecessors[successor] if self._is_risky[other]])
 
     def _mark_ready(self, nodes: list[int]) -> None:

@@ -18,7 +18,10 @@ At the default, plain Python takes about 20 milliseconds, while importing numba 
 
 @contextlib.contextmanager
 def override_compile_threshold(element_count: int) -> Iterator[None]:
-    """Within this context, compiles each kernel whose arrays have at least `element_count` elements in total."""
+    """Temporarily changes the input size from which the inner loops are compiled with numba instead of interpreted.
+
+    `element_count` is compared with the total number of elements in the arrays of a call.
+    """
     _THRESHOLD_STACK.append(element_count)
     try:
         yield

@@ -26,7 +26,9 @@ _MOPS_PER_BUDGET_STEP = 64
 
 
 class ListVersions:
-    """The observed version order of every key: the longest read of each key, concatenated into shared columns.
+    """The order in which elements were appended to each key, as shown by the longest read of that key.
+
+    The longest reads of all keys are concatenated into shared arrays.
 
     An index into these columns is called a position. Key k has the positions `range(first[k], first[k + 1])`.
 
@@ -71,12 +73,11 @@ class ListVersions:
         columns = table.kind, table.key, table.start, table.length, table.elements
         run_kernel(numba_kernels.find_prefix_mismatches, *columns, self.longest_read, self.mismatch)
         self.is_consistent[table.key[self.mismatch >= 0]] = False
-        # If an element occurs twice, the position of its append refers to only one of the occurrences.
+        # Detect duplicate elements: an append records only one position, so the other occurrence does not match it.
         positions = np.flatnonzero(self.writer >= 0)
         duplicates = positions[self.position[self.writer[positions]] != positions]
         self.is_consistent[self.key[duplicates]] = False
-        # The test above misses duplicates of an element that was never appended, so such a key is also checked read by
-        # read.
+        # The test above skips elements that were never appended, so their keys are also checked read by read.
         self.is_consistent[self.key[self.writer < 0]] = False
 
     def look_up_appends(self, keys: Ints, values: Ints) -> Ints:
@@ -89,11 +90,14 @@ class ListVersions:
         return appends
 
     def consistent_reads(self) -> Ints:
-        """Returns the reads of the keys for which `is_consistent` is set."""
+        """Returns the reads of the keys whose reads all agree on one valid order of the elements."""
         return np.flatnonzero((self.table.kind == READ) & self.is_consistent[self.table.key])
 
     def end_positions(self, reads: Ints) -> Ints:
-        """Returns the position just after the last element of each read. The keys must be consistent."""
+        """Returns, for each read, the index just after its last element in the concatenated version orders.
+
+        All reads of the keys concerned must agree on one order (`is_consistent`).
+        """
         return self.first[self.table.key[reads]] + self.table.length[reads]
 
 
@@ -168,7 +172,7 @@ def _report_program_order_violations(findings: Findings, is_premature: Ints) -> 
     appends = np.flatnonzero((is_premature == 1) & (table.kind == WRITE) & (table.status[table.txn] != ABORTED))
     findings.add_anomalies("G0", len(appends), (_reordered_append_example(table, int(mop)) for mop in appends))
     reads = np.flatnonzero((is_premature == 1) & (table.kind == READ)).tolist()
-    problem = "with what it appended only later itself"
+    problem = "with an element that it only appended later"
     findings.add_anomalies(
         "future-read", len(reads), (make_anomalous_read_example(table, read, problem) for read in reads)
     )
@@ -179,7 +183,7 @@ def _reordered_append_example(table: TransactionTable, append: int) -> AnomalyEx
     txn = int(table.txn[append])
     message = (
         f"a transaction of process {table.operations[txn].process} appended {table.format_written_value(append)} "
-        f"to key {table.format_key_of(append)} after another element, and stands before that one in what was read"
+        f"to key {table.format_key_of(append)} after another element, but a read shows them in the opposite order"
     )
     return AnomalyExample((txn,), message)
 
@@ -189,8 +193,8 @@ def _report_lost_updates(findings: Findings, versions: ListVersions, prior_read:
     table = findings.table
     is_update = (prior_read >= 0) & (table.status[table.txn] == COMMITTED) & versions.is_consistent[table.key]
     updates = np.flatnonzero(is_update)
-    # A key with n positions has n + 1 versions, counting the empty list. Adding the key's index makes room for that, so
-    # each version of each key gets a distinct number.
+    # Give each version of each key a distinct number.
+    # A list of n elements has n + 1 versions, counting the empty list, so each key needs one extra number.
     version_read = versions.first[table.key] + table.key + table.length[prior_read]
     updates = updates[np.argsort(version_read[updates], kind="stable")]
     sorted_versions = version_read[updates]
@@ -202,7 +206,10 @@ def _report_lost_updates(findings: Findings, versions: ListVersions, prior_read:
 def _lost_update_examples(
     table: TransactionTable, updates: Ints, conflicts: Ints, prior_read: Ints
 ) -> Iterator[AnomalyExample]:
-    """Yields one example per version. For each i in `conflicts`, updates i and i + 1 read the same version."""
+    """Yields an example of a lost update for each version that several transactions read and then appended to.
+
+    For each i in `conflicts`, updates i and i + 1 read the same version.
+    """
     previous = -2
     for index in conflicts:
         if index != previous + 1:
@@ -227,7 +234,7 @@ def _mark_observed_as_committed(findings: Findings, versions: ListVersions, susp
 def _check_reads_of_inconsistent_keys(
     findings: Findings, versions: ListVersions, suspect_reads: Ints, is_final: Ints, meter: BudgetMeter
 ) -> None:
-    """Checks the reads of inconsistent keys element by element, since their version order cannot be trusted."""
+    """Checks reads element by element, for the keys whose reads disagree or contain duplicate or unknown elements."""
     table = findings.table
     mismatches = np.flatnonzero(versions.mismatch >= 0)
     examples = (_incompatible_order_example(versions, int(read)) for read in mismatches)
@@ -267,8 +274,9 @@ def _incompatible_order_example(versions: ListVersions, read: int) -> AnomalyExa
 
 
 def _report_aborted_appends(findings: Findings, versions: ListVersions) -> None:
-    """Reports reads of aborted appends (G1a), and committed appends after aborted ones (dirty update), in consistent
-    keys.
+    """Reports reads of aborted appends (G1a), and committed appends that follow aborted ones (dirty update).
+
+    This covers only the keys whose reads agree on one valid order.
     """
     table = findings.table
     aborted = np.flatnonzero((versions.writer >= 0) & (table.status[table.txn[versions.writer]] == ABORTED))
@@ -336,7 +344,9 @@ def _intermediate_read_example(table: TransactionTable, read: int, append: int) 
 
 
 def _next_committed_positions(findings: Findings, versions: ListVersions) -> Ints:
-    """Returns, for each position, the first position at or after it whose append committed, or `NEVER`.
+    """Returns, for each element in the version order, the index of the next committed element, or `NEVER`.
+
+    A committed element counts as its own next one.
 
     The result may belong to a later key, so callers must compare it with the end of their key.
     """
@@ -353,7 +363,7 @@ def _is_unread_append(findings: Findings, versions: ListVersions) -> npt.NDArray
 
 
 def _add_observed_edges(findings: Findings, versions: ListVersions) -> None:
-    """Adds the ww, wr and rw edges that follow from the version order of the consistent keys (see `ListVersions`)."""
+    """Adds the ww, wr and rw edges that follow from the order of the elements, for the keys whose reads agree on it."""
     table = findings.table
     edges = findings.edges
     next_committed = np.append(_next_committed_positions(findings, versions), NEVER)
@@ -374,8 +384,8 @@ def _add_observed_edges(findings: Findings, versions: ListVersions) -> None:
         last_appends = np.where(table.length[reads] > 0, versions.writer[np.maximum(read_ends - 1, 0)], -1)
     _add_read_dependencies(findings, reads, last_appends)
 
-    # An rw edge leads from a read to the first committed append that it lacks. A read that ends with its transaction's
-    # own append needs no rw edge, because the stronger ww edge connects the same transactions.
+    # An rw edge leads from a read to the first committed append that it lacks.
+    # A read that ends with its own transaction's append needs none, because a ww edge already joins the same pair.
     overwrites = next_committed[read_ends]
     reads_own_append = (last_appends >= 0) & (table.txn[last_appends] == table.txn[reads])
     has_rw_edge = (overwrites < versions.first[table.key[reads] + 1]) & ~reads_own_append
@@ -391,7 +401,7 @@ def _add_read_dependencies(findings: Findings, reads: Ints, last_appends: Ints) 
 
 
 def _add_edges_of_inconsistent_keys(findings: Findings, versions: ListVersions, suspect_reads: Ints) -> None:
-    """Adds the wr edges of inconsistent keys (see `ListVersions`). All other edges depend on the version order."""
+    """Adds wr edges for the keys whose reads show no valid order. Their ww and rw edges are unknown."""
     table = findings.table
     reads = suspect_reads[table.length[suspect_reads] > 0]
     last_elements = table.elements[table.start[reads] + table.length[reads] - 1]
@@ -399,9 +409,11 @@ def _add_edges_of_inconsistent_keys(findings: Findings, versions: ListVersions, 
 
 
 def _add_unread_append_edges(findings: Findings, versions: ListVersions) -> None:
-    """Orders each unread append after the last observed append to its key (ww) and after the longest reads (rw).
+    """Adds the dependencies of the appends that no read saw.
 
-    Strictly, a read has an rw edge only to the first of several unread appends. But it precedes the others too, through
+    Such an append comes after the last append to its key that was seen (ww), and after the longest reads (rw).
+
+    Strictly, a read has an rw edge only to the first of several unseen appends. But it precedes the others too, through
     that edge and ww edges, so adding an rw edge to all of them creates no false cycle.
     """
     table = findings.table
@@ -434,9 +446,10 @@ def _group_by_key(table: TransactionTable, mops: Ints) -> dict[int, list[tuple[i
 
 
 def _add_assumed_edges(findings: Findings, versions: ListVersions, assumed_order: VersionOrder) -> list[WriteOrder]:
-    """Adds the ww edges between unread appends that follow from the assumed version order, and returns those orders.
+    """Orders the appends that no read saw, using assumptions about the store such as linearizable keys.
 
-    A key whose assumed order contradicts its observed order is reported as cyclic and gets no such edges.
+    Adds the resulting ww edges, and returns those orders. If the assumed order of a key contradicts its reads, the key
+    is reported as cyclic and gets no such edges.
     """
     table = findings.table
     unread_appends: dict[tuple[int, int], int] = {}
@@ -493,7 +506,10 @@ def _has_unordered_appends(findings: Findings, versions: ListVersions) -> bool:
 def _build_order_facts(
     findings: Findings, versions: ListVersions, is_final: Ints, assumed_orders: list[WriteOrder]
 ) -> OrderFacts:
-    """Collects the facts that every version order must respect. Only the order among unread appends is left open."""
+    """Collects what the history proves about reads and writes, as input for the search for a valid version order.
+
+    Only the order among the appends that no read saw is left open.
+    """
     table = findings.table
     writes = set()
     write_orders = list(assumed_orders)

@@ -80,7 +80,7 @@ def _find_external_reads_and_writes(table: TransactionTable, *, of_lists: bool) 
     if not of_lists:
         writes = _last_per_group(txn_key_pairs, writes)
     reads = np.flatnonzero((table.kind != WRITE) & (table.status[table.txn] == COMMITTED))
-    # NEVER is appended to the array so that the index -1, which means "not found", selects it.
+    # The lookup returns the index -1 for "not found", which selects the NEVER that is appended here.
     first_write_in_txn = np.append(writes, NEVER)[_find_first_occurrences(txn_key_pairs[writes], txn_key_pairs[reads])]
     return reads[first_write_in_txn > reads], writes
 
@@ -93,7 +93,7 @@ def _find_first_occurrences(values: Ints, queries: Ints) -> Ints:
 
 
 def _last_per_group(group: Ints, mops: Ints) -> Ints:
-    """Returns the last of `mops` for each distinct value of `group[mop]`."""
+    """Groups micro-operations by their entry in `group`, and returns the last one of each group."""
     reversed_mops = mops[::-1]
     _, first_indices = np.unique(group[reversed_mops], return_index=True)
     last_mops: Ints = reversed_mops[first_indices]
@@ -112,8 +112,7 @@ def _find_lists_with_possible_loss(table: TransactionTable, reads: Ints, appends
         read_invoked = np.full(len(table.keys), -1, np.int64)
         read_invoked[table.key[last_reads]] = table.invoked[table.txn[last_reads]]
         appends = appends[table.returned[table.txn[appends]] <= read_invoked[table.key[appends]]]
-        # Of those appends, keep the ones that the read lacks. For the comparison, each (key, value) is packed into one
-        # integer.
+        # Keep only the appends that the read lacks. Each (key, value) is packed into one integer for the comparison.
         sizes = table.length[last_reads]
         element_indices = np.repeat(table.start[last_reads] - np.cumsum(sizes) + sizes, sizes) + np.arange(sizes.sum())
         keys = np.concatenate([table.key[appends], np.repeat(table.key[last_reads], sizes)]).astype(np.int64)

@@ -19,21 +19,21 @@ WW = 1
 WR = 2
 RW = 4
 PROCESS = 8
-# This kind of edge leaves an auxiliary node and continues the edge that entered it. See `EdgeList.add_all_pairs`.
+# An auxiliary edge is no dependency of its own: it forwards one through a helper node (`EdgeList.add_all_pairs`).
 AUXILIARY = 16
 REALTIME = 32
 
-# Modes of a path search. A search tracks one bit of state along each path, whose meaning depends on the mode.
-BASE_ONLY = 0  # Takes only the base edges. The state never changes.
-SINGLE_RW = 1  # Also takes at most one rw edge. State 1 means that the rw edge has been taken.
-NONADJACENT_RW = 2  # Also takes rw edges, but not two in a row. State 1 means that the last edge was rw.
-LEADING_RW = 3  # Takes an rw edge first, and any edges afterwards. State 1 means that the first edge has been taken.
+# Modes of the path search, which restrict how rw edges may be used. Each path carries one bit of state for that.
+BASE_ONLY = 0  # Paths use only the kinds of edges in `PathRule.base_edges`.
+SINGLE_RW = 1  # Paths may also use one rw edge. The state bit is set once they have.
+NONADJACENT_RW = 2  # Paths may also use rw edges, but not two in a row. The state bit is set after an rw edge.
+LEADING_RW = 3  # Paths must start with an rw edge. The state bit is set after that first edge.
 
 # These constants are indices into `SearchBuffers.counters`.
 EDGES_LEFT = 0  # How many more edges the search may examine.
-VISIT_STAMP = 1  # Marks the entries of `visited` that belong to the current start, so that they never need clearing.
-BEST_START = 2  # Output: the index of the start with the shortest path.
-BEST_LENGTH = 3  # Output: the length of that path, not counting auxiliary edges.
+VISIT_STAMP = 1  # A number that marks the nodes visited by the current search, so that `visited` never needs clearing.
+BEST_START = 2  # Output: the index of the start node from which the shortest path was found.
+BEST_LENGTH = 3  # Output: the length of the shortest path, not counting edges that leave helper nodes.
 
 _VALUE_MULTIPLIER = 0x1E3779B97F4A7C15
 _KEY_MULTIPLIER = 0x2545F4914F6CDD1D
@@ -81,10 +81,10 @@ class GraphColumns(NamedTuple):
 
 
 class PathRule(NamedTuple):
-    """Defines which paths a search accepts.
+    """Restricts which edges a path search may follow, so that it finds only one kind of anomaly.
 
-    `base_edges` is a mask of the kinds of edges that may always be taken. Bit s of `accepting_states` is set if a path
-    may end in state s.
+    `base_edges` is a mask of the kinds of edges that may always be taken. Each path carries a state, 0 or 1, that
+    tracks its use of rw edges. Bit s of `accepting_states` is set if a path may end in state s.
     """
 
     mode: int
@@ -106,7 +106,7 @@ class SearchBuffers(NamedTuple):
 
 
 def find_longest_reads(kind: Column, key: Column, length: Column, longest: Column) -> int:
-    """Fills `longest` with the first of the longest reads of each key. It must be initialized to -1."""
+    """Stores the index of each key's longest read in `longest`, which must start as all -1. The first wins ties."""
     for mop in range(len(kind)):
         if kind[mop] == READ:
             best = longest[key[mop]]
@@ -277,7 +277,9 @@ def find_strongly_connected_components(
 def find_earliest_reachable_completions(
     graph: GraphColumns, order: Column, base_edges: int, earliest: Column, earliest_via_rw: Column
 ) -> int:
-    """Fills `earliest` with the earliest completion among the nodes that each node reaches along `base_edges`.
+    """Computes, for each transaction, the earliest completion among the transactions reachable from it.
+
+    The result is stored in `earliest`. Only the kinds of edges in the mask `base_edges` are followed.
 
     Those edges must form no cycle, and `order` must list the nodes in reverse topological order.
 
@@ -302,7 +304,7 @@ def find_earliest_reachable_completions(
 
 
 def path_state_after_edge(kind: int, state: int, mode: int, base_edges: int) -> int:
-    """Returns the state of a path after an edge of this kind, or -1 if the path may not take the edge."""
+    """Returns the bit that tracks a path's use of rw edges after one more edge, or -1 if that edge is forbidden."""
     if kind == AUXILIARY:
         return state
     if kind == RW and mode != BASE_ONLY:
@@ -319,7 +321,9 @@ def path_state_after_edge(kind: int, state: int, mode: int, base_edges: int) -> 
 def find_shortest_path(
     starts: Column, goals: Column, limits: Column, graph: GraphColumns, rule: PathRule, buffers: SearchBuffers
 ) -> int:
-    """Fills `buffers.path` with the edges of a shortest path, last edge first. Returns their count, or 0 if none.
+    """Finds a shortest path in the dependency graph, and returns its number of edges, or 0 if there is none.
+
+    The edges are stored in `buffers.path`, last edge first.
 
     Searches breadth first from each `starts[i]`, within its component, for `goals[i]` or for any transaction that
     returned before `limits[i]`. A search stops when it can no longer beat the best path so far. The queues hold
@@ -361,7 +365,8 @@ def find_shortest_path(
                     if is_end and rule.accepting_states >> state & 1:
                         end = successor
                         break
-                    if node >= txn_count:  # Leaving an auxiliary node does not lengthen the path.
+                    # Helper nodes are not transactions, so their edges do not count towards the length.
+                    if node >= txn_count:
                         queue[queue_size] = successor
                         queue_size += 1
                     else:

@@ -117,7 +117,7 @@ def _check_internal_consistency(
             written_keys.add(key)
         current_values[key] = value
     examples = (
-        make_anomalous_read_example(table, read, f"where its own operations before left {table.format_value(expected)}")
+        make_anomalous_read_example(table, read, f"but its own earlier operations left {table.format_value(expected)}")
         for read, expected in inconsistent_reads
     )
     findings.add_anomalies("internal", len(inconsistent_reads), examples)
@@ -140,9 +140,9 @@ def _report_anomalous_reads(findings: Findings, mops: _RegisterMops) -> None:
             findings.add_bad_read("G1a", read, "which a failed transaction wrote", writer)
         elif writer == mops.txn[read]:
             if write > read:
-                findings.add_bad_read("future-read", read, "which it wrote only later itself")
+                findings.add_bad_read("future-read", read, "which it only wrote later")
         elif not mops.is_final(write):
-            findings.add_bad_read("G1b", read, "which the transaction that wrote it wrote over", writer)
+            findings.add_bad_read("G1b", read, "which the writing transaction later overwrote", writer)
 
 
 def _lost_update_examples(table: TransactionTable, updates: dict[Version, list[int]]) -> Iterator[AnomalyExample]:
@@ -156,8 +156,9 @@ def _add_dependency_edges(
 ) -> None:
     """Adds a wr edge for each read, and the ww and rw edges that follow from the known version order.
 
-    The internal order yields no ww edges. A transaction that overwrites a version after reading it already has a wr
-    edge from that version's writer. A model that allows cycles through wr edges does not order those versions either.
+    No ww edge is added when a transaction reads a version and then overwrites it. That transaction already has a wr
+    edge from the version's writer. And a consistency model that allows cycles through wr edges does not order those two
+    versions either.
     """
     edges = findings.edges
     txn = mops.txn
@@ -195,8 +196,7 @@ def _add_dependency_edges(
                 if order is assumed_order:
                     edges.add_all_pairs(find_writers(key, [earlier_value]), later_writers, numba_kernels.WW)
                 edges.add_all_pairs(readers.get((key, earlier_value), ()), later_writers, numba_kernels.RW)
-        # Every write follows the initial value. A write that follows another write needs no edge, since a path already
-        # exists.
+        # Every write comes after the initial value. Only writes without a known predecessor need an edge to say so.
         first_writers = [
             (txn[write], write) for value, write in write_by_value.items() if value not in values_with_predecessor
         ]
@@ -204,7 +204,7 @@ def _add_dependency_edges(
 
 
 def _build_order_facts(findings: Findings, mops: _RegisterMops, assumed_order: VersionOrder) -> OrderFacts:
-    """Collects the facts that every version order must respect."""
+    """Collects what the history proves about reads and writes, as input for the search for a valid version order."""
     txn = mops.txn
     committed = findings.committed.tolist()
     reads = []

@@ -359,7 +359,7 @@ def _parse_micro_operations(
             revisions.append((txn, *mop[1:]))
         elif not isinstance(mop, list | tuple) or len(mop) != 3:
             problem = (
-                "a micro-operation must be [function, key, value], perhaps with a revision (a whole number) behind it, "
+                "a micro-operation must be [function, key, value], perhaps with a revision (a whole number) after it, "
                 f"this is {short_repr(mop)}"
             )
             raise _make_history_error(table.operations[txn], problem)

@@ -23,7 +23,8 @@ from .transaction_table import NEVER, TransactionTable
 INITIAL = -1
 """The fictitious transaction that wrote the initial version of every key."""
 
-# These kinds of cycles depend on the version order. A model that forbids one also forbids those listed before it.
+# Whether these anomalies occur depends on the version order. They are listed from most to least severe.
+# A consistency model that forbids one of them also forbids the more severe ones.
 G_SINGLE = "G-single"
 G_NONADJACENT = "G-nonadjacent"
 G2_ITEM = "G2-item"
@@ -49,7 +50,10 @@ class WriteOrder(NamedTuple):
 
 
 class OrderFacts(NamedTuple):
-    """The facts that hold under every version order. `writes` has a (key, txn) pair for each installed version."""
+    """What the history proves about reads and writes, regardless of the unknown order of each key's versions.
+
+    `writes` has a (key, txn) pair for each installed version.
+    """
 
     table: TransactionTable
     reads: list[ExternalRead]
@@ -57,10 +61,10 @@ class OrderFacts(NamedTuple):
     write_orders: list[WriteOrder]
 
     def restrict_to(self, txns: Collection[int]) -> OrderFacts:
-        """Returns the facts that involve only these transactions.
+        """Returns the known reads, writes and write orders that involve only these transactions.
 
-        A version order that satisfies all facts also satisfies the result. So if the result has no valid order, neither
-        does the whole history.
+        Leaving out transactions only removes constraints. So if the result has no valid version order, neither does the
+        whole history.
         """
         subset = set(txns)
         return OrderFacts(
@@ -151,9 +155,13 @@ class OrderConstraints:
                 readers.setdefault(self._commit_node[read.writer], []).append(self._begin_node[read.reader])
 
     def _add_write_locks(self) -> None:
-        """Adds a lock key for each key. A writer's begin node writes the lock, and its commit node reads it."""
+        """Models the first-committer-wins rule of snapshot isolation, so that two writers of a key cannot overlap.
+
+        Each key gets an extra key that acts as a lock. A transaction writes the lock when it begins, and reads it back
+        when it commits.
+        """
         for writers in self.writers.copy():
-            commit_nodes = writers[1:]  # The first writer is the initial node.
+            commit_nodes = writers[1:]  # Skip the fictitious transaction that wrote the initial value.
             self.writers.append([node - 1 for node in commit_nodes])
             self.readers.append({node - 1: [node] for node in commit_nodes})
 
@@ -186,11 +194,14 @@ class OrderConstraints:
                 self.edges.append((chain_end, self._begin_node[txn]))
 
     def _add_realtime_version_edges(self, facts: OrderFacts) -> None:
-        """Orders version A before version B if an access to A returned before an access to B began.
+        """Adds edges that order the versions of each key by real time.
 
-        The other constraints imply these edges, but a search would have to examine all transactions in between to
-        derive them. One chain of auxiliary nodes per key covers most pairs. The remaining pairs are versions that were
-        in use at the same time, and get direct edges: either there are few, or they contradict each other immediately.
+        Version A precedes version B if a transaction that read or wrote A returned before one that read or wrote B
+        began. The other constraints imply these edges, but a search would have to examine all transactions in between
+        to derive them.
+
+        One chain of auxiliary nodes per key covers most pairs. The remaining pairs are versions that were in use at the
+        same time, and get direct edges: either there are few, or they contradict each other immediately.
         """
         for spans in _compute_access_spans(facts).values():
             versions = sorted(
@@ -213,7 +224,10 @@ class OrderConstraints:
 
 
 def _compute_access_spans(facts: OrderFacts) -> dict[int, dict[int, tuple[int, int]]]:
-    """Returns, by key and writer, the first completion and the last invocation among the accesses to that version."""
+    """Returns time bounds for each version of each key, from the transactions that read or wrote that version.
+
+    The result maps a key and then the version's writer to (earliest completion, latest invocation).
+    """
     table = facts.table
     accesses = [(key, txn, txn) for key, txn in facts.writes]
     accesses += [(read.key, read.writer, read.reader) for read in facts.reads]

@@ -30,7 +30,9 @@ class UndecidedError(Exception):
 def find_transactions_without_valid_order(
     facts: OrderFacts, cycle_kind: str, suffix: str, meter: BudgetMeter
 ) -> OrderFacts | None:
-    """Returns transactions for which every version order has a cycle of this kind or of a more severe one.
+    """Looks for a set of transactions that has a forbidden dependency cycle however the writes to each key are ordered.
+
+    A cycle is forbidden if it is of `cycle_kind` or of a more severe kind.
 
     Returns None if the whole history has an order without such a cycle. Raises `UndecidedError` if neither could be
     shown, and `OutOfBudgetError` if the budget runs out.
@@ -49,10 +51,10 @@ def find_transactions_without_valid_order(
 
 
 def _schedule_greedily(facts: OrderFacts, cycle_kind: str, suffix: str, meter: BudgetMeter) -> list[int]:
-    """Returns the transactions that the last attempt could not schedule, or an empty list if an attempt succeeded.
+    """Tries to find a serial order greedily. Returns the transactions at which it got stuck, or [] on success.
 
     An order that satisfies a stricter model, or that also respects real time, is a valid solution too and may be easier
-    to find. So the stricter problems are tried first.
+    to find. So the stricter problems are tried first, and the result is that of the last attempt.
     """
     cycle_kinds = [G2_ITEM]
     if cycle_kind != G2_ITEM:
@@ -118,7 +120,7 @@ def has_valid_version_order(constraints: OrderConstraints, meter: BudgetMeter) -
         if not undecided:
             return True
         if constraints.needs_serial_order:
-            # Only a serial order allows dropping the decided pairs; see `_PartialOrder.propagate`.
+            # In a serial order, a pair of writes that has been ordered never needs to be checked again.
             pairs = undecided
         key, first, second = undecided[0]
         for earlier, later in ((second, first), (first, second)):  # The branch pushed last is tried first.
@@ -159,10 +161,11 @@ class _PartialOrder:
         return clone
 
     def propagate(self, pairs: list[_WriterPair], meter: BudgetMeter) -> list[_WriterPair] | None:
-        """Orders each pair that has only one possible order, until nothing changes. Returns the undecided pairs.
+        """Fixes the order of each pair of writes that has only one possible order, and repeats until nothing changes.
 
-        Returns None if some pair has no possible order. If readers need not agree on a serial order, a new edge can
-        contradict a pair that was already ordered, so every round checks all pairs again.
+        Returns the pairs that are still undecided, or None if some pair has no possible order. If the consistency model
+        needs no serial order, a new edge can contradict a pair that was already ordered. Every round then checks all
+        pairs again.
         """
         node_count = len(self._descendants)
         while True:
@@ -187,7 +190,10 @@ class _PartialOrder:
                 pairs = undecided
 
     def _can_precede(self, key: int, earlier: int, later: int) -> bool:
-        """Checks that `later` precedes neither `earlier` nor any reader of the version that `earlier` wrote."""
+        """Checks whether the write of `key` by `earlier` can come before the write by `later`.
+
+        It cannot if `later` is already ordered before `earlier`, or before a reader of the value that `earlier` wrote.
+        """
         return not self._descendants[later] & (1 << earlier | self._reader_bits[key].get(earlier, 0))
 
     def order_writes(self, key: int, earlier: int, later: int) -> bool:

@@ -25,8 +25,9 @@ _MAX_TRANSACTIONS = 24
 
 
 class ProofStep(NamedTuple):
-    """One step of a proof: the assumed order of two writes produces `cycle`. Without an assumption, the cycle always
-    exists.
+    """One step of a proof by contradiction: assuming this order of two writes produces the forbidden `cycle`.
+
+    If `assumption` is None, the cycle exists in any case.
     """
 
     assumption: WriteOrder | None
@@ -34,8 +35,9 @@ class ProofStep(NamedTuple):
 
 
 class Refutation:
-    """Proves that a consistency model is violated under every version order, although the known edges form no forbidden
-    cycle.
+    """Proves that a consistency model is violated however the writes to each key are ordered.
+
+    This is needed when the dependencies that are certain form no forbidden cycle on their own.
 
     `kind` is the mildest anomaly that the proof needs: every version order has a cycle that is at least that severe.
     `proof` is empty if the contradiction appears only when the orders of several pairs are assumed at once.
@@ -87,14 +89,16 @@ class Refutation:
 
 
 def _build_proof(findings: Findings, facts: OrderFacts, consistency_model: str) -> list[ProofStep]:
-    """Returns proof steps that each rule out one order of two writes, given the steps before.
+    """Builds a proof that the writes have no valid order.
 
-    The last two steps rule out both orders of one pair.
+    Each step rules out one order of two writes, given the steps before it. The last two steps rule out both orders of
+    the same two writes, which is the contradiction.
     """
     cycle = _find_forbidden_cycle(findings, facts, consistency_model)
     if cycle:
         return [ProofStep(None, cycle)]
-    lemmas: dict[WriteOrder, ProofStep] = {}  # For each derived order, the step that rules out its opposite.
+    # Maps each proven order of two writes to the proof step that rules out the opposite order.
+    lemmas: dict[WriteOrder, ProofStep] = {}
     pairs = _find_unordered_pairs(facts)
     while pairs:
         undecided = []
@@ -125,7 +129,7 @@ def _reverse_order(order: WriteOrder) -> WriteOrder:
 
 
 def _find_unordered_pairs(facts: OrderFacts) -> list[WriteOrder]:
-    """Returns one of the two possible orders for each pair of writes to a key that the facts do not order directly."""
+    """Returns the pairs of writes to the same key whose order is not directly known, each in one of its two orders."""
     known_orders = set(facts.write_orders)
     pairs = []
     for (key, first), (other_key, second) in itertools.combinations(facts.writes, 2):
@@ -138,9 +142,10 @@ def _find_unordered_pairs(facts: OrderFacts) -> list[WriteOrder]:
 def _drop_unused_lemmas(
     facts: OrderFacts, lemmas: dict[WriteOrder, ProofStep], final_steps: list[ProofStep]
 ) -> list[ProofStep]:
-    """Returns the final steps, preceded by the lemmas that they depend on directly or indirectly.
+    """Shortens a proof to its final steps and the earlier steps (lemmas) that they depend on, directly or indirectly.
 
-    `_orders_used_by` may name too many orders. A step depends only on lemmas proved before it, so the rest are ignored.
+    `_orders_used_by` may also name lemmas that were proved later. Those are ignored, since a step cannot depend on
+    them.
     """
     steps = [*lemmas.values(), *final_steps]
     index_of_lemma = {order: index for index, order in enumerate(lemmas)}

@@ -1,7 +1,8 @@
-"""Finds the anomalies that define the consistency models between read committed and snapshot isolation.
+"""Finds anomalies in which a transaction sees only part of what it should, such as fractured reads.
 
-These models allow some cycles of a kind and forbid others, so the kinds of cycles do not decide them. Each of them says
-which transactions a read has to see once its transaction has seen others:
+These anomalies define the consistency models between read committed and snapshot isolation. Adya's kinds of cycles are
+too coarse for these models, which allow some cycles of a kind and forbid others. Instead, each model says what else a
+transaction must see once it has seen a write of another transaction:
 
 | anomaly | a read misses a write of a transaction that ... | forbidden from |
 |---|---|---|
@@ -131,7 +132,10 @@ class _ReadsFromGraph:
         return [txn for txn in txns if txn is not None]
 
     def find_missed_write(self, rule: _VisibilityRule) -> AnomalyExample | None:
-        """Looks for a read that misses a write of a transaction which the rule requires the reader to see."""
+        """Looks for a read that misses a write which it should have seen according to `rule`.
+
+        For example, a fractured read sees a transaction's write of x but misses its write of y.
+        """
         if rule.is_transitive and len(self._table.operations) > _MAX_TRANSACTIONS_FOR_CLOSURE:
             return None
         predecessors = {txn: self._direct_sources(txn) for txn in self._reads_by_txn}
@@ -139,8 +143,7 @@ class _ReadsFromGraph:
         for read, writer in self._iter_required_writes(rule):
             if read.source is None or self._is_list_append:
                 return self._missed_write_example(read, writer, rule)
-            # The version order of a register is unknown, but the version that was read must be later than the required
-            # write.
+            # The read is legal only if the value that it returned was written after the write that it had to see.
             predecessors.setdefault(read.source, set()).add(writer)
             reasons.setdefault((writer, read.source), read)
         for writer, source in pairwise(_find_cycle(predecessors)):
@@ -149,9 +152,7 @@ class _ReadsFromGraph:
         return None
 
     def _iter_required_writes(self, rule: _VisibilityRule) -> Iterator[tuple[_ObservedRead, int]]:
-        """Yields (read, writer) if the read is required to see that writer's write of its key, and nothing shows that
-        it does.
-        """
+        """Yields (read, writer) for each write that a read may have missed although `rule` says it must see it."""
         ancestors = self._compute_ancestors() if rule.is_transitive else {}
         for txn, reads in self._meter.iter_with_budget(self._reads_by_txn.items()):
             for index, read in enumerate(reads):
@@ -178,8 +179,7 @@ class _ReadsFromGraph:
     def _compute_ancestors(self) -> dict[int, int]:
         """Returns, for each transaction, a bit set of the transactions that it read from, directly or not."""
         ancestors: dict[int, int] = {}
-        # The reads-from graph has no cycle here. A cycle would be G1c, which these models all forbid and which is
-        # checked first.
+        # The reads-from graph is acyclic here, because a cycle (G1c) would have been reported earlier.
         for txn in TopologicalSorter({txn: self._direct_sources(txn) for txn in self._reads_by_txn}).static_order():
             ancestors[txn] = 0
             for source in self._direct_sources(txn):
@@ -197,10 +197,14 @@ class _ReadsFromGraph:
         return make_anomalous_read_example(self._table, read.mop, problem, writer)
 
     def find_long_fork(self) -> AnomalyExample | None:
-        """Looks for a cycle among commits and snapshots. A snapshot follows what it sees and precedes what it misses.
+        """Looks for a long fork: transactions whose snapshots disagree on the order of the commits.
 
-        The graph has three kinds of nodes: a transaction's commit (its index), ("snapshot", txn), and
-        ("replaced", key, writer) for the moment at which that writer's version of the key is overwritten.
+        For example, one reader sees a write of x but not a write of y, and another reader sees the opposite. This shows
+        up as a cycle in a graph where each snapshot comes after the commits that it sees, and before those that it
+        misses.
+
+        The graph has three kinds of nodes: a transaction's commit (its index), ("snapshot", txn), and ("replaced", key,
+        writer) for the moment at which that writer's version of the key is overwritten.
         """
         # The values are lists, not sets, so that the reported cycle does not depend on hash order.
         predecessors: dict[Hashable, list[Hashable]] = {}

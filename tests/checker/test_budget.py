@@ -124,7 +124,7 @@ def test_hardest_window_lies_between_two_moments_without_an_open_operation() -> 
     first_window = "the hardest part is the window of events 0 to 3: 2 operations, up to 2 at once"
     second_window = (
         "the hardest part is the window of events 5 to 10: 3 operations, up to 3 at once, "
-        "and 1 more that were never answered"
+        "and 1 more with an unknown outcome"
     )
     assert describe_most_concurrent_window(ops, 7) == describe_most_concurrent_window(ops, 12) == second_window
     assert describe_most_concurrent_window(ops, 3) == first_window

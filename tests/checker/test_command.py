@@ -536,9 +536,9 @@ def test_invalid_witness_orders_are_rejected() -> None:
     for order, expected_error in (
         ([late, write, read], "write of process 0 returned before an earlier one was invoked"),
         ([write, read, late], "read of process 2 is illegal"),
-        ([write, late], "an answered operation is missing"),
-        ([write, late, read, read], "an operation stands in it twice"),
-        ([write, late, read, failed], "an operation is in it that did not happen"),
+        ([write, late], "a completed operation is missing"),
+        ([write, late, read, read], "an operation appears twice"),
+        ([write, late, read, failed], "it includes an operation that did not happen"),
     ):
         assert find_linearization_error(model, ops, order).startswith(expected_error)
     assert (

@@ -376,7 +376,7 @@ def test_value_in_an_unknown_field_is_not_treated_as_nil(form: str, tmp_path: Pa
     """Treating it as nil would fail a correct store. If the writes had no values either, any store would pass."""
     path = tmp_path / "history"
     for value_field, result_field, message in (
-        ("value", "seen", "no read has an answer: if 'seen' holds it, name it 'result'"),
+        ("value", "seen", "no read has a result: if 'seen' holds it, name it 'result'"),
         ("number", "number", "no write has a value: if 'number' holds it, name it 'value'"),
         ("value", "result", None),
         ("value", "ret", None),
@@ -489,7 +489,7 @@ def make_keyed_events(count: int) -> list[dict[str, Any]]:
 
 
 def test_operation_without_a_key_applies_to_all_keys_of_a_user_model() -> None:
-    expected_warning = "count has no key, so the operations of all keys were judged together"
+    expected_warning = "count has no key, so the operations of all keys were checked together"
     for count, expected in ((2, "valid"), (1, "invalid")):
         verdict = check(History.from_events(make_keyed_events(count)), Store())
         assert verdict.verdict == expected

@@ -280,7 +280,7 @@ def test_reads_of_other_sessions_can_reveal_a_violation() -> None:
 def test_guarantees_are_undecided_if_values_repeat() -> None:
     analysis = check_object_session_guarantees(Register(), parse_script("1w1 2w1 2w2 1r1"))
     assert {result.holds for result in analysis.guarantees.values()} == {None}
-    assert "several operations brought it" in analysis.guarantees[READ_YOUR_WRITES].because
+    assert "several operations wrote it" in analysis.guarantees[READ_YOUR_WRITES].because
     assert analysis.stale is None
     list_analysis = check_object_session_guarantees(AppendList(), parse_script("1w1 2w1 1r1", "append"))
     assert {result.holds for result in list_analysis.guarantees.values()} == {None}

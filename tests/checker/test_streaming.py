@@ -227,7 +227,7 @@ def test_violation_after_eviction_is_found_and_briefly_explained(monkeypatch: py
     assert early is not None
     final = checker.finish()
     assert final.verdict == "invalid"
-    assert final.explanation == "read by process 9 fits no order of the operations before it; possible was 1799"
+    assert final.explanation == "read by process 9 fits no order of the operations before it; possible states: 1799"
     assert final.first_impossible is not None
     assert final.first_impossible["result"] == -1
 

@@ -102,9 +102,9 @@ def find_witness_error(model: Model, operations: Sequence[Op], order: Sequence[O
     """Replays a claimed linearization and describes its first defect. Returns an empty string if it is correct."""
     invocations = [op.invoked for op in order]
     if len(set(invocations)) < len(invocations):
-        return "an operation stands in it twice"
+        return "an operation appears twice"
     if {op.invoked for op in effective_operations(model, operations) if op.returned is not None} - set(invocations):
-        return "an answered operation is missing"
+        return "a completed operation is missing"
     state: State | None = model.init
     latest_invocation = -1
     for op in order:
