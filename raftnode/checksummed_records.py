@@ -19,6 +19,10 @@ from dataclasses import dataclass
 
 from crc32c import crc32c
 
+# The harness recognizes the loss of durable data by the text before the semicolon, so that text must not change.
+DATA_LOSS_ADVICE = (
+    "what this node has promised is lost; bring it back under another id, with an empty directory and --join"
+)
 NO_RECORD = 0  # The first record has no predecessor, and stores this value as the previous checksum.
 _LENGTH_AND_CHECKSUM = struct.Struct("<II")
 _PREVIOUS_CHECKSUM = struct.Struct("<I")

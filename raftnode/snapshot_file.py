@@ -18,6 +18,7 @@ from dataclasses import dataclass
 import msgspec
 
 from .checksummed_records import (
+    DATA_LOSS_ADVICE,
     NO_RECORD,
     RECORD_HEAD_SIZE,
     ChecksumTest,
@@ -105,7 +106,10 @@ class SnapshotFiles:
         yield SnapshotReady(snapshot)
 
     def keep(self, effect: KeepSnapshot) -> Iterator[SnapshotReady | SnapshotSpoilt | None]:
-        """Stores a snapshot from the leader, like `save`. Yields SnapshotSpoilt if the snapshot is corrupt."""
+        """Stores a snapshot from the leader. Yields None after each step, then the result, like `save`.
+
+        The result is `SnapshotSpoilt` if the snapshot is corrupt.
+        """
         try:
             data, sessions = decode_snapshot_parts(effect.frames)
         except ContentError:
@@ -222,7 +226,9 @@ def read_snapshot(
     if records:
         offset = records[-1].end
     if offset != len(data) or len(records) < 2:
-        raise DamagedError(_describe_damage(path, offset, "it is not whole, and got its name only after it was"))
+        raise DamagedError(
+            _describe_damage(path, offset, "the file is incomplete, although it was complete when saved")
+        )
     header_record, *part_records, footer_record = records
     try:
         header = _header_decoder.decode(header_record.payload)
@@ -233,7 +239,7 @@ def read_snapshot(
     if header.format != FORMAT:
         raise ForeignError(f"{path} is in format {header.format}; this program reads and writes format {FORMAT}")
     if header.cluster != cluster:
-        raise ForeignError(f"{path} belongs to cluster {header.cluster!r}, but this node is of cluster {cluster!r}")
+        raise ForeignError(f"{path} belongs to cluster {header.cluster!r}, but this node is in cluster {cluster!r}")
     digest = start_snapshot_digest(header.last, header.configured)
     for record in part_records:
         digest.update(record.payload)
@@ -241,12 +247,9 @@ def read_snapshot(
     size = sum(length for _, length in extents)
     snapshot = Snapshot(header.last, header.configured, len(extents), size, digest.hexdigest())
     if (snapshot.frames, snapshot.size, snapshot.id) != (footer.frames, footer.size, footer.id):
-        raise DamagedError(_describe_damage(path, offset, "its end says something else of it than it is"))
+        raise DamagedError(_describe_damage(path, offset, "the footer does not match the content"))
     return Loaded(snapshot, store, sessions), extents
 
 
 def _describe_damage(path: str, offset: int, reason: str) -> str:
-    return (
-        f"{path} is damaged at byte {offset}: {reason}. What this node has promised is lost; "
-        "bring it back as a new node with an empty directory"
-    )
+    return f"{path} is damaged at byte {offset}: {reason}: {DATA_LOSS_ADVICE}"

@@ -32,6 +32,7 @@ import msgspec
 from crc32c import crc32c
 
 from .checksummed_records import (
+    DATA_LOSS_ADVICE,
     NO_RECORD,
     DamagedError,
     ForeignError,
@@ -51,16 +52,14 @@ __all__ = ["FORMAT", "DamagedError", "ForeignError", "StorageError", "is_snapsho
 MAGIC = b"RAFT-WAL"
 TEMPORARY_SUFFIX = ".new"  # marks a file that is still being written
 STARTS_FILE = "starts"  # holds the number of times that the node was started
-# This file exists only with leases. It holds the longest time for which the node has promised not to vote.
+# This file exists only if leases are enabled. It holds the longest time for which the node has promised not to vote.
 PATIENCE_FILE = "patience"
-# This file is created if a leader contradicts an entry that this node has committed. It holds the error message, and
-# the node refuses to start while it exists.
+# This file is created if a leader contradicts an entry that this node has committed.
+# The file holds the error message, and the node refuses to start while it exists.
 OVERRULED_FILE = "overruled"
 NO_ENTRY = 1 << 62  # a sentinel that is greater than every log index
-DATA_LOSS_ADVICE = (
-    "what this node has promised is lost; bring it back under another id, with an empty directory and --join"
-)
-_StoredPersist = tuple[int, int, str, int, tuple[Entry, ...], Base, bool]  # one Persist effect, as written to disk
+# One disk write that the Raft core requested (`Persist`), in its stored form.
+_StoredPersist = tuple[int, int, str, int, tuple[Entry, ...], Base, bool]
 # Matches the start of an encoded batch: a MessagePack array whose first element is an array of seven fields.
 BATCH_START_PATTERN = rb"[\x91-\x9f]\x97|\xdc..\x97|\xdd....\x97"
 
@@ -85,7 +84,10 @@ class TornTail(msgspec.Struct, frozen=True):
 
 
 class Recovered(msgspec.Struct, frozen=True):
-    """The state read from a data directory. `entries[0]` follows `base`, which is at or before the snapshot's end."""
+    """The state that recovery has read from a data directory: the term and vote, the log, and the snapshot.
+
+    `base` is the entry before `entries[0]`. It is at or before the snapshot's last entry.
+    """
 
     hard_state: HardState
     entries: tuple[Entry, ...]
@@ -104,22 +106,22 @@ class _SegmentHeader(msgspec.Struct, frozen=True):
     node: str
     cluster: str
     record: int = 0  # the record number of this header
-    term: int = 0  # `term` and `vote` are the hard state at the start of the segment
+    term: int = 0  # `term` and `vote` are the node's current term and vote at the start of the segment
     vote: str = ""
-    incarnation: int = 0  # identifies the directory: a node that lost its persistent state is a different node
+    incarnation: int = 0  # the unique id of the data directory; a node that has lost its directory is a different node
     salt: int = 0  # salts the checksums of all records except headers (`checksummed_records.py`)
 
 
 # --- Decisions that a planted bug can replace -------------------------------------------------------------------------
 
 
-def restore_term_and_vote(last: HardState) -> HardState:
+def restore_term_and_vote(stored_term_and_vote: HardState) -> HardState:
     """Restores both the term and the vote after a restart (figure 2, "persistent state on all servers")."""
-    return last
+    return stored_term_and_vote
 
 
 def always_require_fsync(_batch: Sequence[Persist]) -> bool:
-    """Requires an fsync for every batch, whether it holds a term, a vote, an entry or a truncation."""
+    """Returns True, because every write to the log needs an fsync. Only a planted bug skips it."""
     return True
 
 
@@ -161,7 +163,7 @@ def sync_after_recovery(files: Files, handle: int) -> None:
 
 @dataclass(frozen=True, slots=True)
 class Storage:
-    """The storage decisions, each defaulting to the correct function above. A planted bug replaces one of them."""
+    """The functions that make the storage layer's safety decisions. A planted bug replaces one of them."""
 
     recover_hard_state: Callable[[HardState], HardState] = restore_term_and_vote
     must_sync: Callable[[Sequence[Persist]], bool] = always_require_fsync
@@ -188,7 +190,7 @@ _batch_decoder: msgspec.msgpack.Decoder[tuple[_StoredPersist, ...]] = msgspec.ms
 
 
 def encode_batch(batch: Sequence[Persist]) -> bytes:
-    """Encodes Persist effects that become durable together as the payload of one record."""
+    """Encodes a batch of log writes (`Persist`) as the payload of one record, so that they become durable together."""
     return _encoder.encode(
         [
             (
@@ -234,7 +236,7 @@ class _Replay:
     checksum: int = NO_RECORD  # the checksum of the last valid record
     valid_size: int = 0  # the current file is valid up to this offset
     segments: list[Segment] = field(default_factory=list)
-    # This names the file and offset of `entries[0]`, for the error message if earlier entries are missing.
+    # The file and offset of the first log entry, for the error message if earlier entries are missing.
     gap_message: str = ""
 
 
@@ -245,7 +247,7 @@ def _replay_header(storage: Storage, replay: _Replay, data: memoryview, path: st
         record = read_record(storage.is_intact, data, len(MAGIC))
     if record is None:
         # A segment is renamed into place only after its header is durable, so this cannot be a torn write.
-        raise DamagedError(f"{path} is damaged at byte 0: it does not begin like a log of this program")
+        raise DamagedError(f"{path} is damaged at byte 0: it does not begin with a valid log header")
     try:
         header = _header_decoder.decode(record.payload)
     except msgspec.DecodeError as error:
@@ -400,11 +402,11 @@ class WriteAheadLog:
     bytes_written: int = 0  # the number of bytes appended since the log was opened
 
     def write(self, batch: Sequence[Persist]) -> None:
-        """Makes Persist effects durable with one record, one write and one fsync. An OSError is fatal."""
+        """Writes a batch of log changes to disk with one record, one write and one fsync. An OSError is fatal."""
         compacted_index = max(persist.compacted for persist in batch)
         size_limit = self.segment_bytes
         if compacted_index:
-            # Only entire segments can be deleted. Ending this one early lets the next snapshot delete it.
+            # Only entire segments can be deleted. Ending this segment early lets the next snapshot delete it.
             size_limit //= 8
         if self.newest_segment_bytes >= size_limit:
             self._start_segment()
@@ -452,8 +454,8 @@ class WriteAheadLog:
             if first_remaining - 1 > index:
                 return
             self.files.remove(f"{self.directory}/{segment_name(self.segments[0].first_record)}")
-            # Sync each deletion separately. Otherwise a power failure could undo only the first of two deletions, and
-            # the resulting gap between the segments would look like damage.
+            # Sync each deletion separately, or a power failure could undo only the first of two deletions.
+            # The resulting gap between the segments would look like damage.
             self.files.sync_directory(self.directory)
             del self.segments[0]
 
@@ -552,7 +554,7 @@ def _prepare_directory(files: Files, directory: str) -> None:
     try:
         files.lock(f"{directory}/lock")
     except BlockingIOError as error:
-        raise ForeignError(f"{directory} is in use by another process that still runs") from error
+        raise ForeignError(f"{directory} is in use by another running process") from error
     _require_no_committed_entry_conflict(files, directory)
     # A killed process may have renamed a file without syncing the directory, and this process will rely on that name.
     files.sync_directory(directory)
@@ -588,8 +590,8 @@ def open_log(
     replay = _Replay(_SegmentHeader(FORMAT, node, cluster, record=1, incarnation=incarnation, salt=salt))
     torn, size = _replay_segments(files, directory, storage, replay, loaded)
     if loaded is not None and loaded.snapshot.last.term > replay.hard_state.term:
-        # Snapshots are written by a separate thread, so a crash can keep a snapshot and lose the term that came with
-        # it. No message that depends on that term was sent, so adopting the term without a vote is safe.
+        # A separate thread writes snapshots, so a crash can keep a snapshot and lose the term that came with it.
+        # No message that depends on that term was sent, so adopting the term without a vote is safe.
         replay.hard_state = HardState(loaded.snapshot.last.term, "")
     base = _find_log_base(replay, loaded)
     handle = files.open(f"{directory}/{segment_name(replay.segments[-1].first_record)}")
@@ -629,7 +631,7 @@ def read_as_it_is(files: Files, directory: str) -> Recovered:
         raise ForeignError(f"{directory} has no log")
     record = read_record(checksums_match, memoryview(files.read(f"{directory}/{names[0]}")), len(MAGIC))
     if record is None:
-        raise DamagedError(f"{directory}/{names[0]} is damaged at byte 0: it does not begin like a log of this program")
+        raise DamagedError(f"{directory}/{names[0]} is damaged at byte 0: it does not begin with a valid log header")
     header = _header_decoder.decode(record.payload)
     loaded = SnapshotFiles(files, directory, header.cluster).load(DURABLE.is_intact)
     replay = _Replay(header)

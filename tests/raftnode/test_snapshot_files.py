@@ -15,6 +15,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from splitbrain.harness.adapters.builtin.hooks import classify_builtin_node_exit
 from splitbrain.harness.sim.env.file_system import PowerCut, SimulatedFiles
 from splitbrain.raftnode import snapshot_file
 from splitbrain.raftnode.checksummed_records import DamagedError, StorageError
@@ -272,6 +273,19 @@ def test_corrupt_part_is_not_sent() -> None:
     assert log.snapshots.read_part(saved.snapshot.id, 0) == parts_sent[0]
     with pytest.raises(DamagedError, match=f"damaged at byte {offset}"):
         log.snapshots.read_part(saved.snapshot.id, 1)
+
+
+def test_harness_recognizes_a_damaged_snapshot_as_lost_data() -> None:
+    """The harness finds data loss by a phrase in the node's last output, for snapshots as well as for the log."""
+    files = SimulatedFiles()
+    log, _ = open_test_log(files)
+    list(log.snapshots.save(SaveSnapshot(make_base(3), CONFIGURED, {"a": 1}, {}), 1))
+    (name,) = (name for name in files.names("data") if name.endswith(".snap"))
+    files.flip_bit(Random(1), f"data/{name}", 20, 21)
+    files.on_process_killed()
+    with pytest.raises(DamagedError, match=name) as raised:
+        open_test_log(files)
+    assert classify_builtin_node_exit(1, [str(raised.value)]) is not None
 
 
 def test_snapshot_that_is_durable_before_the_log_raises_the_term() -> None:
