@@ -31,7 +31,7 @@ FORMATS = {
     "storage": storage.FORMAT,
 }
 
-MAX_SESSIONS = (1 << 63) - 1  # the session limit is written to the log, which cannot hold a larger number
+MAX_SESSIONS = (1 << 63) - 1  # The session limit is written to the Raft log, which cannot hold a larger number.
 
 T = TypeVar("T")
 
@@ -90,7 +90,7 @@ def parse_limits(text: str, limits: Limits) -> Limits:
 
 
 def find_build(name: str) -> Build:
-    """Returns the build with the given name, which is `current` or `bug:NAME`."""
+    """Returns the variant of the node that `--build` names: `current` (correct) or `bug:NAME` (with a planted bug)."""
     builds = {"current": CURRENT, **{bug.build.name: bug.build for bug in BUGS.values()}}
     if name in builds:
         return builds[name]

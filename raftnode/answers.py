@@ -3,7 +3,8 @@
 Every error has the field `definite`, which is true only if the operation certainly did not happen and never will. The
 correctness of a client's history depends on that field.
 
-`Answers` holds the decisions that a planted bug can replace, and `HONEST` is its correct version.
+The class `Answers` holds the functions that a deliberately buggy build of the node can replace. `HONEST` is the
+instance with the correct functions.
 """
 
 from __future__ import annotations
@@ -45,9 +46,9 @@ _encode = msgspec.json.Encoder(enc_hook=list).encode
 
 
 class Asked(msgspec.Struct, frozen=True):
-    """A valid client request: the payload for the core, and the details needed to build the response."""
+    """A validated client request: the payload for the Raft core, and the details needed to build the response."""
 
-    route: str  # the label for metrics, such as "get", "txn" or "transfer"
+    route: str  # the name of the route in metrics, such as "get", "txn" or "transfer"
     ask: RequestPayload
     identity: Identity | None
     target: str  # the original path and query, for the Location header of a redirect
@@ -100,14 +101,14 @@ ERRORS = {
     "wrong-type": (409, "the value at this key is no list"),
     "answer-too-large": (
         409,
-        f"the answer would have more than {MAX_ANSWER_BYTES >> 20} MiB, so nothing was done: ask for fewer values",
+        f"the response would exceed {MAX_ANSWER_BYTES >> 20} MiB, so nothing was done: request fewer values",
     ),
     "sequence-reused": (
         409,
         "this Idempotency-Key was used for another request: give each new request a higher number",
     ),
-    # "unknown-session" and "sequence-passed" leave the outcome unknown, because an earlier attempt of the same request
-    # may have been applied.
+    # The errors "unknown-session" and "sequence-passed" leave the outcome of a request unknown.
+    # An earlier attempt of the same request may have been applied.
     "unknown-session": (
         409,
         "the session does not exist or has expired; if this is a repeated request, it may have been applied before",
@@ -143,9 +144,9 @@ def _standard_error(code: str, *, definite: bool = True, **fields: Any) -> HttpA
 # --- Responses to operations ------------------------------------------------------------------------------------------
 
 
-def build_applied_command_response(asked: Asked, answer: Answer) -> HttpAnswer:
+def build_applied_command_response(request: Asked, answer: Answer) -> HttpAnswer:
     """Builds the response to a command that the state machine applied, or to a read."""
-    payload = asked.ask
+    payload = request.ask
     code, value, index = answer.code, answer.value, answer.index
     match code:
         case "ok" if type(payload) is Read:
@@ -203,7 +204,7 @@ def _build_operation_results(
     return tuple(results)
 
 
-def not_leader_response(asked: Asked, leader: str, clients: Mapping[str, str]) -> HttpAnswer:
+def not_leader_response(request: Asked, leader: str, client_urls: Mapping[str, str]) -> HttpAnswer:
     """Redirects to the leader with a 307, or returns 503 if no leader is known.
 
     The response also has the leader's id, so that a client can use its own address for that node.
@@ -211,17 +212,17 @@ def not_leader_response(asked: Asked, leader: str, clients: Mapping[str, str]) -
     if not leader:
         return _standard_error("no-leader")
     headers: tuple[tuple[str, str], ...] = (("x-raft-leader", leader),)
-    if leader in clients:
-        headers = (("location", clients[leader].rstrip("/") + asked.target), *headers)
+    if leader in client_urls:
+        headers = (("location", client_urls[leader].rstrip("/") + request.target), *headers)
     return error_response(307, "not-leader", f"{leader} leads", definite=True, headers=headers, leader=leader)
 
 
-def timeout_response(asked: Asked) -> HttpAnswer:
+def timeout_response(request: Asked) -> HttpAnswer:
     """Builds the 504 response to a request that timed out.
 
     A read has no effect, so its failure is definite. A write may still be committed later, so its outcome is unknown.
     """
-    if isinstance(asked.ask, Read | Scan):
+    if isinstance(request.ask, Read | Scan):
         return error_response(504, "timeout", "the read was not confirmed in time", definite=True)
     return error_response(504, "timeout", "not committed in time: it may still take effect", definite=False)
 

@@ -15,7 +15,7 @@ import msgspec
 # The pause after a failed attempt starts at INITIAL_BACKOFF_NS and doubles up to MAX_BACKOFF_NS.
 INITIAL_BACKOFF_NS = 40_000_000
 MAX_BACKOFF_NS = 200_000_000
-MAX_REDIRECTS = 3  # more redirects in a row mean that the nodes disagree about the leader, so the client pauses
+MAX_REDIRECTS = 3  # After this many redirects in a row, the client pauses, because the nodes disagree about the leader.
 
 T = TypeVar("T")
 
@@ -30,7 +30,7 @@ class HttpRequest(msgspec.Struct, frozen=True):
 
 
 class Try(msgspec.Struct, frozen=True):
-    """Instructs the client to send a request to one node."""
+    """Instructs the client to send an HTTP request to one node. The retry logic yields this instead of doing I/O."""
 
     node: str
     request: HttpRequest
@@ -44,7 +44,7 @@ class Pause(msgspec.Struct, frozen=True):
 
 
 class Got(msgspec.Struct, frozen=True):
-    """The result of one attempt. If there was no usable response, `status` is 0 and `error` gives the reason."""
+    """The result of one HTTP attempt. If there was no usable response, `status` is 0 and `error` gives the reason."""
 
     node: str
     status: int = 0
@@ -72,10 +72,11 @@ class Got(msgspec.Struct, frozen=True):
     def is_final(self, method: str) -> bool:
         """Checks whether the client should stop retrying after this result.
 
-        It stops after a result from the state machine, after an internal error, and if the request was invalid.
+        The client stops after a result from the state machine, after an internal error, and if the request was invalid.
 
-        A definite timeout of a write is also final. A correct node never sends one, because the write could still be
-        committed. But a retry could end without a response, which would hide the node's false claim from the checker.
+        It also stops if a node claims that a timed-out write certainly failed. Only a buggy node claims that, because
+        the write could still be committed. A retry could end without a response, which would hide the false claim from
+        the checker.
         """
         if self.status == 504:
             return self.error == "not-caught-up" or (self.definite and method != "GET")
@@ -93,7 +94,9 @@ def understood(node: str, status: int, content: bytes, location: str = "", membe
     except msgspec.DecodeError:
         body = None
     if not isinstance(body, dict):
-        return Got(node, error="unreadable", body={"message": f"it answered {status} without a JSON object"})
+        return Got(
+            node, error="unreadable", body={"message": f"the node responded with {status} without a JSON object"}
+        )
     if status == 200:
         return Got(node, 200, body=body, members=members)
     code = str(body.get("code", "no-code"))
@@ -102,7 +105,7 @@ def understood(node: str, status: int, content: bytes, location: str = "", membe
 
 
 def carry_out(plan: Plan[T], send: Callable[[Try], Got], sleep: Callable[[float], None]) -> T:
-    """Executes a plan with blocking I/O, and returns its result."""
+    """Runs a `Plan` generator to its end: sends each request and sleeps for each pause. Returns the plan's result."""
     last_result: Got | None = None
     try:
         while True:
@@ -140,7 +143,7 @@ class Asker:
         self.clock = clock
 
     def heard(self, request: HttpRequest, got: Got) -> Plan[None]:
-        """Runs after each attempt. A subclass can override this hook, and may make further requests in it."""
+        """Is called after each HTTP attempt. A subclass may override this method and make further requests in it."""
         yield from ()
 
     def attempts(self, request: HttpRequest, first_node: str, timeout_ns: int, deadline_ns: int) -> Plan[list[Got]]:

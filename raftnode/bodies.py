@@ -233,13 +233,13 @@ class Appended(Traced, frozen=True):
 
 
 class Opened(Traced, frozen=True):
-    """A new session. Writes refer to it in the Idempotency-Key header as `<session>:<sequence>`."""
+    """A newly opened client session. Writes name it in the header `Idempotency-Key: <session>:<sequence>`."""
 
     session: str
 
 
 class Leads(Traced, frozen=True):
-    """The transfer succeeded, and `leader` is the current leader."""
+    """The response to a successful leadership transfer. `leader` is the current leader."""
 
     leader: str
 
@@ -339,19 +339,19 @@ class Status(msgspec.Struct, frozen=True):
     build: str
     pid: int
     leader_since_ms: int | None
-    # This is the longer of two times: since a majority last responded, and since the leader's disk last responded.
+    # The time since a majority or the leader's own disk last responded, whichever was longer ago.
     last_quorum_ms: int | None
     snapshot: int  # the last log index in the node's newest durable snapshot, or 0 without a snapshot
     first: int  # the first index in the node's log; a snapshot covers the earlier entries
-    disk: str  # ok, slow (an fsync is taking long) or failed (the node is about to stop)
+    disk: str  # the state of the disk: ok, slow (an fsync is taking long) or failed (the node is about to stop)
     disk_error: str  # the error, if the disk has failed
-    incarnation: str  # identifies the node's data directory
+    incarnation: str  # the unique id of the node's data directory
     ignored: tuple[str, ...] = ()  # members that lost their disk and reused their id; their replies are ignored
     problems: tuple[str, ...] = ()  # known problems of this node or its peers, each with advice
 
 
 class SnapshotBegun(msgspec.Struct, frozen=True):
-    """A snapshot up to index `applied` was requested.
+    """The response to a request for a snapshot of the log up to index `applied`.
 
     No new snapshot starts if one is being written or already covers that index. The `snapshot` field of the status
     shows when it is complete.

@@ -1,4 +1,4 @@
-"""Defines `Bug`, and the decorators with which `bugs.py` and `store_bugs.py` plant bugs.
+"""Defines the decorators that declare planted bugs: deliberate mistakes in the node, which the tests must detect.
 
 A planted bug is a buggy function with up to four decorators. From top to bottom they give the rule that it breaks, how
 it is caught, similar public bugs, and the correct function that it replaces.
@@ -30,8 +30,8 @@ class Bug:
     name: str
     number: int  # The number in the project's catalogue of public bugs, or 0 if the bug is not listed there.
     build: Build
-    bare: bool  # A default run on real processes finds the bug.
-    needs_scenario: bool  # No workload triggers the bug, so only its scenario test shows it.
+    bare: bool  # True if a run on real processes with default options finds the bug.
+    needs_scenario: bool  # True if no workload triggers the bug, so that only its scripted test shows it.
     breaks: str = ""  # The violated rule, with its section in the paper or the thesis.
     caught_by: str = ""  # The workload and faults that expose the bug, or the simulator invariant that detects it.
     source: str = "no known public bug"  # Public bugs of the same kind.
@@ -55,9 +55,10 @@ def planted(
     bare: bool = False,
     needs_scenario: bool = False,
 ) -> Callable[[Callable[P, R]], Bug]:
-    """Turns the decorated function into a `Bug` of the same name, whose build uses it in place of `correct`.
+    """Turns the decorated function into a `Bug`: a variant of the node that calls it instead of `correct`.
 
-    `correct` must be a field of one of `CORRECT_RECORDS`. `limits` can widen the window in which the bug does harm.
+    The bug is named after the function. `correct` must be one of the replaceable functions in `CORRECT_RECORDS`.
+    `limits` can set timeouts and sizes that make the bug easier to trigger.
     """
     record_name, field_name = _find_record_field_of(correct)
 
@@ -71,7 +72,7 @@ def planted(
 
 
 def _find_record_field_of(function: object) -> tuple[str, str]:
-    """Finds a correct function in `CORRECT_RECORDS`, and returns the names of its record and of its field."""
+    """Finds where a replaceable function is stored in a `Build`, for example ("rules", "may_vote")."""
     for record_name, record in CORRECT_RECORDS.items():
         for field in fields(record):
             if getattr(record, field.name) is function:

@@ -23,8 +23,8 @@ from .storage import DURABLE
 
 __all__ = ["BUGS", "Bug"]
 
-# Elections as in the paper (9.3: 150-300 ms), without the additions of the thesis. An isolated node keeps raising its
-# term, and requests votes as soon as it is reconnected.
+# These limits give elections as in the Raft paper (9.3: 150-300 ms), without the additions of Ongaro's thesis.
+# An isolated node keeps raising its term, and requests votes as soon as it is reconnected.
 PLAIN_ELECTIONS = Limits(pre_vote=False, sticky=False, election_min=SECOND * 3 // 20, election_max=SECOND * 3 // 10)
 # Leases with short election timeouts, where one node's clock may run at half the speed of another's.
 LEASES_WITH_HIGH_DRIFT = Limits(lease_drift=600_000, election_min=SECOND * 3 // 20, election_max=SECOND * 4 // 20)
@@ -47,16 +47,16 @@ def vote_twice(_vote: str, _candidate: str) -> bool:
 @caught_by("promise-kept: a voter restarts, and votes again in the same term")
 @similar_public_bugs("bakwc/PySyncObj#84, datatechnology/cornerstone#65")
 @planted(2, DURABLE.recover_hard_state)
-def vote_not_persisted(last: HardState) -> HardState:
+def vote_not_persisted(stored_term_and_vote: HardState) -> HardState:
     """Restores the term after a restart, but not the vote."""
-    return HardState(last.term, "")
+    return HardState(stored_term_and_vote.term, "")
 
 
 @breaks("the term and the vote (currentTerm, votedFor) survive restarts (paper figure 2, persistent state)")
 @caught_by("append: all nodes are killed, terms start from 0 again, and a node with an old log is elected")
 @similar_public_bugs("bakwc/PySyncObj#201, #202, wenweihu86/raft-java#57")
 @planted(3, DURABLE.recover_hard_state, PLAIN_ELECTIONS, bare=True)
-def term_not_persisted(_last: HardState) -> HardState:
+def term_not_persisted(_stored_term_and_vote: HardState) -> HardState:
     """Restores the log after a restart, but neither the term nor the vote."""
     return HardState(0, "")
 
@@ -102,9 +102,9 @@ def vote_cleared_by_step_down(_vote: str, _local_term: int, _term: int) -> str:
 @caught_by("liveness: a follower that was cut off comes back, and deposes a working leader")
 @similar_public_bugs("canonical/raft#279 (similar)")
 @planted(8, RAFT.hears_leader)
-def prevote_ignores_live_leader(heard_at: int, now: int, election_min: int, pre: bool) -> bool:
+def prevote_ignores_live_leader(leader_heard_at: int, now: int, min_election_timeout: int, is_pre_vote: bool) -> bool:
     """Withholds votes while a leader is alive, but grants pre-votes."""
-    return not pre and now - heard_at < election_min
+    return not is_pre_vote and now - leader_heard_at < min_election_timeout
 
 
 @breaks("a pre-vote counts only for the attempt that asked for it (thesis 9.6)")
@@ -112,7 +112,7 @@ def prevote_ignores_live_leader(heard_at: int, now: int, election_min: int, pre:
 @similar_public_bugs("tikv/raft-rs#83, #84")
 @planted(9, RAFT.same_attempt)
 def prevote_old_round(_reply_round: int, _current_round: int) -> bool:
-    """Counts a pre-vote from an earlier attempt in the current one."""
+    """Counts a pre-vote that was granted in an earlier election attempt towards the current attempt."""
     return True
 
 
@@ -129,9 +129,9 @@ def ignores_higher_term(_reply_term: int, _local_term: int) -> bool:
 @caught_by("office-kept: the leader's own disk hangs, while its heartbeats keep the others from starting an election")
 @similar_public_bugs("hashicorp/raft#503, tarantool/tarantool#9399")
 @planted(25, RAFT.last_contact)
-def heartbeats_with_dead_disk(heard_at: int, _disk_at: int) -> int:
+def heartbeats_with_dead_disk(quorum_replied_at: int, _disk_replied_at: int) -> int:
     """Remains the leader as long as heartbeats are acknowledged, even if the local disk hangs."""
-    return heard_at
+    return quorum_replied_at
 
 
 @breaks("before a leader transfers its leadership, the other node has all of its log (thesis 3.10)")
@@ -154,22 +154,22 @@ def timeout_now_of_the_past(_leader_term: int, _local_term: int, _is_from_leader
 @caught_by("promise-kept: a voter crashes before its vote is on disk, and votes again")
 @similar_public_bugs("robustmq/robustmq#2039, NodeDB-Lab/nodedb#161")
 @planted(0, RAFT.required_persist)
-def vote_before_durable(kind: str, issued: int, dirty: bool) -> int:
+def vote_before_durable(message_kind: str, last_write_number: int, has_unwritten_changes: bool) -> int:
     """Sends a vote before it is on disk."""
-    if kind == VOTE:
+    if message_kind == VOTE:
         return 0
-    return required_persist(kind, issued, dirty)
+    return required_persist(message_kind, last_write_number, has_unwritten_changes)
 
 
 @breaks("a term is on stable storage before any message contains it (paper figure 2, persistent state)")
 @caught_by("promise-kept: a refusal contains a term that its sender forgets in a crash")
 @similar_public_bugs("a bug in an early version of the built-in Raft store")
 @planted(0, RAFT.required_persist)
-def term_before_durable(kind: str, issued: int, dirty: bool) -> int:
+def term_before_durable(message_kind: str, last_write_number: int, has_unwritten_changes: bool) -> int:
     """Sends a rejection without waiting for the disk, although it may reveal a new term that is not durable yet."""
-    if kind == REFUSAL:
+    if message_kind == REFUSAL:
         return 0
-    return required_persist(kind, issued, dirty)
+    return required_persist(message_kind, last_write_number, has_unwritten_changes)
 
 
 # --- replication ------------------------------------------------------------------------------------------------------
@@ -189,7 +189,7 @@ def obeys_older_term(_leader_term: int, _local_term: int) -> bool:
 @similar_public_bugs("PySyncObj, microsoft/CCF#5927")
 @planted(12, RAFT.is_reply_term_current)
 def reply_of_old_term(_reply_term: int, _local_term: int) -> bool:
-    """Counts an acknowledgement from an earlier term in the current one."""
+    """Counts an acknowledgement from an earlier term as if it belonged to the current term."""
     return True
 
 
@@ -214,7 +214,7 @@ def quorum_half(voters: int) -> int:
 @caught_by("commit-on-quorum: a leader commits with one copy fewer than a majority")
 @planted(15, RAFT.quorum_index)
 def leader_counts_itself_twice(quorum: Quorum, voter_sets: VoterSets, matches: Mapping[str, int], leader: str) -> int:
-    """Counts the leader once as the leader, and again as one of the voters."""
+    """Counts the leader's copy of an entry twice: once as the leader, and again as one of the voters."""
     indexes = []
     for voters in voter_sets:
         copies = [matches[leader], *(matches[voter] for voter in voters)]
@@ -315,10 +315,10 @@ def bad_conflict_hint(local_term: int | None, first_of_term: int, _last_index: i
 @caught_by("promise-kept: a duplicate of a message arrives before the entries of the first copy are on disk")
 @similar_public_bugs("a bug in an early version of the built-in Raft store")
 @planted(0, RAFT.required_persist)
-def duplicate_ack_early(_kind: str, issued: int, dirty: bool) -> int:
-    """Acknowledges a duplicate AppendEntries at once, although its entries may still be on their way to the disk."""
-    if dirty:
-        return issued + 1
+def duplicate_ack_early(_message_kind: str, last_write_number: int, has_unwritten_changes: bool) -> int:
+    """Acknowledges a duplicate AppendEntries at once, although its entries may not be durable yet."""
+    if has_unwritten_changes:
+        return last_write_number + 1
     return 0
 
 
@@ -333,9 +333,9 @@ def duplicate_ack_early(_kind: str, issued: int, dirty: bool) -> int:
     "similar: databendlabs/openraft identifies the log's last write by leader and index for this reason"
 )
 @planted(0, RAFT.durable_index_after_truncation)
-def stale_persist_counts(last: int, _truncated_from: int) -> int:
+def stale_persist_counts(last_written_index: int, _truncated_from: int) -> int:
     """Treats an index as durable once it was written, even after its entry was truncated and replaced."""
-    return last
+    return last_written_index
 
 
 # --- membership -------------------------------------------------------------------------------------------------------
@@ -346,7 +346,7 @@ def stale_persist_counts(last: int, _truncated_from: int) -> int:
 @similar_public_bugs("camunda/camunda#60086, async-raft/async-raft#62")
 @planted(56, RAFT.voter_sets)
 def joint_one_majority(configuration: Configuration) -> VoterSets:
-    """Requires only one majority of all voters of a joint configuration together."""
+    """Requires one majority of the old and new voters combined, instead of a majority of each set."""
     voters = all_voters(configuration)
     if not voters:
         return ()
@@ -368,9 +368,11 @@ def config_at_commit(configurations: Sequence[IndexedConfiguration], commit: int
 @caught_by("one-change-at-a-time: a newly elected leader is asked for a change of members")
 @similar_public_bugs("atomix/copycat#23, AxonIQ/axon-server-se#120")
 @planted(58, RAFT.membership_change_error)
-def change_before_noop(commit: int, _first_of_term: int, configured_at: int, in_progress: bool) -> str | None:
+def change_before_noop(
+    commit_index: int, _first_index_of_term: int, configuration_index: int, in_progress: bool
+) -> str | None:
     """Starts a membership change before any entry of the current term is committed."""
-    if in_progress or configured_at > commit:
+    if in_progress or configuration_index > commit_index:
         return "change-under-way"
     return None
 
@@ -379,9 +381,11 @@ def change_before_noop(commit: int, _first_of_term: int, configured_at: int, in_
 @caught_by("one-change-at-a-time, joint-consensus: a second change is requested right after the first")
 @similar_public_bugs("RedisLabs/raft da936a9, RedisLabs/redisraft#17")
 @planted(59, RAFT.membership_change_error)
-def two_changes(commit: int, first_of_term: int, _configured_at: int, _in_progress: bool) -> str | None:
+def two_changes(
+    commit_index: int, first_index_of_term: int, _configuration_index: int, _in_progress: bool
+) -> str | None:
     """Starts a membership change while another one is in progress."""
-    if commit < first_of_term:
+    if commit_index < first_index_of_term:
         return "term-not-committed"
     return None
 
@@ -433,7 +437,7 @@ def config_not_rolled_back(
 )
 @similar_public_bugs("rethinkdb/rethinkdb#5289, etcd-io/raft: an id is used only once")
 @planted(63, RAFT.is_same_incarnation, needs_scenario=True)
-def wiped_node_votes(_known: int, _reported: int) -> bool:
+def wiped_node_votes(_recorded_id: int, _reported_id: int) -> bool:
     """Identifies a node by its name alone, even after it has lost its disk."""
     return True
 
@@ -444,8 +448,8 @@ def wiped_node_votes(_known: int, _reported: int) -> bool:
 @caught_by("copy-kept: most nodes lose their disks, and elect a leader that removes the last copy from the others")
 @similar_public_bugs("a former bug of the built-in Raft store")
 @planted(0, RAFT.may_follow_leader)
-def follows_wiped_leader(_known: int, _reported: int, _local_origin: int, _origin: int) -> bool:
-    """Follows a leader that has lost its disk, because only voters are checked for a lost disk."""
+def follows_wiped_leader(_recorded_id: int, _reported_id: int, _local_cluster_id: int, _leader_cluster_id: int) -> bool:
+    """Follows a leader that has lost its disk, because the node checks only voters for a lost disk, and not leaders."""
     return True
 
 

@@ -1,4 +1,4 @@
-"""Defines `Build`, a variant of the node: its replaceable protocol and storage functions, and its limits.
+"""Defines `Build`, a variant of the Raft node: a set of protocol and storage functions, with timeouts and sizes.
 
 `CURRENT` is the correct build. A planted bug is another `Build` in which one function is replaced.
 """

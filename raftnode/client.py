@@ -252,7 +252,7 @@ class AsyncClient:
         except httpx.TransportError as error:
             return _classify_transport_error(instruction, error)
         except TimeoutError:
-            return Got(instruction.node, error="broken", body={"message": f"no answer within {timeout_seconds:g} s"})
+            return Got(instruction.node, error="broken", body={"message": f"no response within {timeout_seconds:g} s"})
 
 
 def _make_httpx_options(token: str, authority: str) -> dict[str, Any]:

@@ -24,7 +24,7 @@ class ClientAddresses(KnownNodes):
         self._configured_urls = dict(self.urls)
         self._reported_urls: dict[str, str] = {}  # the last reported URL of every current or former member
         self._configuration_index = -1  # the log index of the last configuration passed to `update_members`
-        self._unreachable_node: str | None = None  # the node of the most recent failure to connect
+        self._unreachable_node: str | None = None  # the node to which the client most recently failed to connect
 
     def record_attempt(self, result: Got) -> None:
         """Updates the addresses after a request: records an unreachable node, and the target URL of a redirect."""
@@ -48,7 +48,7 @@ class ClientAddresses(KnownNodes):
                 self.urls[leader] = self._configured_urls.get(leader, url)
 
     def is_newer_configuration(self, index: str) -> bool:
-        """Checks whether an X-Raft-Members header refers to a later configuration than the known one."""
+        """Checks whether a response's X-Raft-Members header announces a newer membership than the client knows."""
         return index.isdecimal() and int(index) > self._configuration_index
 
     def update_members(self, members: Members) -> None:

@@ -39,15 +39,16 @@ def all_voters(configuration: Configuration) -> tuple[str, ...]:
 
 
 def recorded_incarnations(configuration: Configuration) -> dict[str, int]:
-    """Returns the incarnation (data directory id) of each member that has one, and the cluster's settings."""
+    """Returns the data directory id of each member that has one, together with the cluster-wide settings."""
     return {member.id: member.incarnation for member in configuration.members if member.incarnation}
 
 
 def cluster_settings(known: Mapping[str, int], configurations: Iterable[IndexedConfiguration]) -> dict[str, int]:
-    """Returns each cluster setting from the last configuration that records it, falling back to `known`.
+    """Returns the cluster-wide settings: the cluster id and the session limit.
 
-    The fallback is needed because a leader of release 9a751d1 drops the settings when it changes the voters. The next
-    leader that remembers the settings records the same values again.
+    Each value comes from the last configuration that records it, or else from `known`. The fallback is needed because a
+    leader that runs an old release (9a751d1) drops the settings when it changes the voters. The next leader that
+    remembers the settings records the same values again.
     """
     sources = [known, *(recorded_incarnations(configuration) for _, configuration in configurations)]
     settings = {}
@@ -122,7 +123,7 @@ def build_final_configuration(configuration: Configuration) -> Configuration:
 
 
 def add_incarnations(configuration: Configuration, reported: dict[str, int]) -> Configuration:
-    """Adds the data directory ids and cluster settings in `reported` that the configuration does not have yet."""
+    """Returns the configuration with any data directory ids and cluster-wide settings from `reported` that it lacks."""
     members = {member.id: member for member in configuration.members}
     for node_id, incarnation in reported.items():
         member = members.get(node_id, Member(node_id))
@@ -132,7 +133,10 @@ def add_incarnations(configuration: Configuration, reported: dict[str, int]) -> 
 
 
 def _collect_members(sources: Iterable[Configuration], node_ids: Iterable[str]) -> tuple[Member, ...]:
-    """Returns the `Member` for each node id and cluster setting, from the first configuration that contains it."""
+    """Returns the `Member` records by id. If several configurations have the same id, the first one wins.
+
+    Cluster-wide settings are included, because they are stored as `Member` records too (see `SETTINGS`).
+    """
     members: dict[str, Member] = {}
     for source in sources:
         for member in source.members:

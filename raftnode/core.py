@@ -150,8 +150,8 @@ def step(core: Core, event: Event, now: int) -> list[Effect]:
     if not core.started:
         _start_node(core, now)
     if core.role == LEADER and now >= core.quorum_check_at:
-        # Check the quorum before serving any request, because a leader that was paused for a long time may have been
-        # replaced.
+        # Check the quorum before serving any request.
+        # A leader that was paused for a long time may have been replaced.
         elections.check_quorum(core, now)
     _dispatch_event(core, event, now)
 
@@ -219,7 +219,7 @@ def _dispatch_event(core: Core, event: Event, now: int) -> None:
 
 
 def _set_deadline(core: Core) -> None:
-    """Sets the time at which the driver must call `step` even if no other event occurs."""
+    """Sets the time at which the server or simulator must call `step` again, even if no other event occurs."""
     if core.role != LEADER:
         core.deadline = core.election_at
     elif core.heartbeat_at < core.quorum_check_at:
@@ -282,9 +282,10 @@ def _dispatch_requests(core: Core, requests: tuple[Request, ...], now: int) -> N
 
 
 def _accept_peer(core: Core, peer: str, incarnation: int) -> bool:
-    """Rejects messages from a peer whose data directory is not the one that the configuration records.
+    """Checks whether to handle a peer's message. A peer that has lost its disk and reused its id is ignored.
 
-    A message that claims to come from this node itself is never accepted.
+    Such a peer reports another data directory id than the cluster configuration records. A message that claims to come
+    from this node itself is never accepted.
     """
     if peer == core.id:
         return False
@@ -295,7 +296,7 @@ def _accept_peer(core: Core, peer: str, incarnation: int) -> bool:
 
 
 def _accept_leader(core: Core, message: AppendEntries | InstallSnapshot | TimeoutNow) -> bool:
-    """Checks that a message comes from a node that may lead this node's cluster."""
+    """Checks whether to follow the sender of a message, which may have lost its disk or belong to another cluster."""
     known_incarnation = core.known.get(message.leader, 0)
     if message.incarnation == known_incarnation:
         return True
@@ -303,8 +304,8 @@ def _accept_leader(core: Core, message: AppendEntries | InstallSnapshot | Timeou
         settings = core.known
         reason = _LOST_DISK
     else:
-        # An unknown leader is rejected only if its cluster id (origin) differs from the one in this node's committed
-        # configuration. An uncommitted cluster id proves nothing, because another leader may have replaced it.
+        # An unknown leader is rejected only if its cluster id differs from the one that this node has committed.
+        # An uncommitted cluster id proves nothing, because another leader may have replaced it.
         settings = recorded_incarnations(core.configurations[0][1])
         reason = _FOREIGN_CLUSTER
     if core.rules.may_follow_leader(known_incarnation, message.incarnation, settings.get(ORIGIN, 0), message.origin):
@@ -393,7 +394,7 @@ def _on_append_reply(core: Core, message: AppendReply, now: int) -> None:
         replication.on_append_reply(core, now, message)
         if core.unacked_rounds:
             reads.renew_lease(core, now)
-        # A transfer that is past its deadline is aborted at the end of this step, so it must not send TimeoutNow.
+        # A leadership transfer that is past its deadline is about to be aborted, so it must not send TimeoutNow.
         if core.handover is not None and now < core.handover.deadline:
             transfers.on_append_reply(core, core.handover, message.follower)
 
@@ -424,9 +425,9 @@ def _on_timeout_now(core: Core, message: TimeoutNow, now: int) -> None:
         elections.on_timeout_now(core, now, message)
 
 
-# A node handles a message even if the sender is not in its configuration (thesis 4.1), because a leader or a candidate
-# may have joined the cluster in an entry that this node lacks. The configuration only decides whose votes and
-# acknowledgements count.
+# A node handles a message even if the sender is not in its configuration (thesis 4.1).
+# A leader or a candidate may have joined the cluster in a log entry that this node lacks.
+# The configuration only decides whose votes and acknowledgements count.
 _MESSAGE_HANDLERS: dict[type[Message], Callable[[Core, Any, int], None]] = {
     AppendEntries: _on_append_entries,
     AppendReply: _on_append_reply,

@@ -40,8 +40,8 @@ def become_follower(core: Core, now: int, term: int, leader: str, reason: str) -
     if is_new_term or vote != core.vote:
         set_hard_state(core, max(term, core.term), vote)
     if is_new_term:
-        # Draw a new election timeout in each term. Otherwise a node with a long timeout would keep it for as long as
-        # other nodes start their elections first.
+        # Draw a new election timeout in each term.
+        # Otherwise a node would keep a long timeout for as long as other nodes start their elections first.
         randomize_election_timeout(core)
     core.role = FOLLOWER
     if previous_role != FOLLOWER:
@@ -72,7 +72,7 @@ def on_leader_disconnected(core: Core, now: int) -> None:
     limits = core.limits
     if limits.hint and limits.pre_vote and not limits.lease_drift and core.role == FOLLOWER:
         _set_leader(core, "")
-        # Scale the random election timeout to a delay between `hint` and `3 * hint`.
+        # Scale the random election timeout to a short delay, between one and three times the limit named `hint`.
         span_ns = limits.election_max - limits.election_min + 1
         early_at = now + limits.hint + 2 * limits.hint * (core.election_timeout_ns - limits.election_min) // span_ns
         core.election_at = max(min(core.election_at, early_at), core.bound_until)
@@ -87,8 +87,8 @@ def on_election_timeout(core: Core, now: int) -> None:
         return
     core.round += 1
     if not core.rules.may_campaign(core.id, core.configurations, core.commit):
-        # This node may not become leader. It still requests pre-votes, because the replies show whether a log entry
-        # that it lacks has removed it from the cluster.
+        # This node is not allowed to become leader, but it still requests pre-votes.
+        # The replies show whether a log entry that this node lacks has removed it from the cluster.
         _request_votes(core, core.term + 1, pre=True)
     elif core.limits.pre_vote:
         _become_pre_candidate(core, now)
@@ -147,8 +147,8 @@ def count_own_vote_if_durable(core: Core, now: int) -> None:
 def on_request_vote(core: Core, now: int, message: RequestVote) -> None:
     """Grants or denies a vote or a pre-vote."""
     if not core.voters:
-        # This node is waiting to be added to a cluster, perhaps after losing its disk. A new voter must catch up before
-        # it votes (thesis 4.2.1).
+        # This node is waiting to be added to a cluster, perhaps after losing its disk.
+        # A new voter must catch up before it votes (thesis 4.2.1).
         _send_vote_reply(core, message, granted=False)
         return
     if not message.transfer and _must_withhold_vote(core, now, pre=message.pre):
@@ -281,9 +281,10 @@ def check_quorum(core: Core, now: int) -> None:
 
 
 def last_quorum_and_disk_contact(core: Core, now: int) -> tuple[int, str]:
-    """Returns the older of the last quorum response and the last disk response, and a message that says which it is.
+    """Returns the last time at which the leader had heard from both a quorum and its own disk.
 
-    The time is in nanoseconds and never decreases.
+    The time is in nanoseconds and never decreases. The second result is a message that says which of the two has been
+    silent for longer.
     """
     contacts = {peer: progress.contact_at for peer, progress in core.progress.items()}
     contacts[core.id] = now

@@ -1,11 +1,13 @@
-"""Writes a node's event lines to a file or pipe without ever blocking on the reader.
+"""Writes a node's protocol events to a file or pipe, one per line, without ever blocking on the reader.
 
 Bytes that cannot be written immediately are retried with the next lines. If too many bytes are pending, new lines are
 dropped and counted.
 
-The reader must be able to detect every gap, even if the node is killed before it can report one. So the node writes
-`events-late` while the pipe still has room, which means that lines may be missing from here on. `events-whole` ends
-that state: the reader has received all lines of this process, except for the number given in its `lost` field.
+The reader must be able to detect every gap, even if the node is killed before it can report one. Two marker lines make
+that possible:
+
+- `events-late` means that lines may be missing from here on. The node writes it while the pipe still has room.
+- `events-whole` means that the reader has caught up. Its `lost` field is the number of lines that were dropped.
 """
 
 from __future__ import annotations
@@ -70,8 +72,8 @@ class EventFile:
         self._is_late = False  # whether the reader must assume that lines are missing
         if not path:
             return
-        # Open the path even if it is standard output. Setting O_NONBLOCK on the inherited descriptor would affect the
-        # other processes that share it.
+        # Open the path even if it is standard output.
+        # Setting O_NONBLOCK on the inherited descriptor would affect the other processes that share it.
         self._file = os.open(path, _OPEN_FLAGS, 0o644)
         if stat.S_ISFIFO(os.fstat(self._file).st_mode):
             self._pipe = self._file
@@ -104,7 +106,10 @@ class EventFile:
             self._is_late = self._is_late or bool(self._pending)
 
     def _update_late_state(self, new_bytes: int, now_ns: int) -> bytes:
-        """Returns an `events-late` or `events-whole` line if the reader just fell behind or caught up, else b""."""
+        """Returns a marker line if the reader has just fallen behind (`events-late`) or caught up (`events-whole`).
+
+        Returns b"" if nothing has changed.
+        """
         unread_bytes = 0
         if self._pipe is not None:
             unread_bytes = _count_unread_bytes(self._pipe)
@@ -120,7 +125,7 @@ class EventFile:
 
 
 def _get_max_unread_bytes(pipe: int) -> int:
-    """Returns the number of unread bytes above which the reader counts as late.
+    """Returns how many unread bytes the pipe may hold before the node warns its reader that lines may be dropped.
 
     The limit is a quarter of the pipe's capacity, because small writes leave the pipe's pages partly empty, and there
     must still be room for the `events-late` line.

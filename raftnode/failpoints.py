@@ -40,7 +40,7 @@ class Failpoints:
     def handle_request(self, failpoint: PointBody | None) -> HttpAnswer:
         """Arms `failpoint`, if given, replacing any earlier setting for that point. Lists armed and fired points."""
         if not self._enabled:
-            message = "only nodes started with RAFTNODE_POINTS=1 have points"
+            message = "only nodes started with RAFTNODE_POINTS=1 have failpoints"
             return error_response(403, "no-points", message, definite=True)
         with self._lock:
             if failpoint is not None:

@@ -96,7 +96,7 @@ class LocalFiles:
         while remaining:
             written = os.write(handle, remaining)
             if written == 0:
-                raise OSError(errno.EIO, "a write of the log wrote nothing")
+                raise OSError(errno.EIO, "a write to the log wrote no bytes")
             remaining = remaining[written:]
 
     def sync(self, handle: int) -> None:

@@ -113,8 +113,8 @@ def read_call(call: Call) -> Asked | LocalRequest | HttpAnswer:
         if route.is_local:
             return _parse_local_request(call, route, parameters)
         payload = _parse_payload(call, route, key, parameters)
-        # Only writes use the Idempotency-Key header. Reads need no deduplication, and POST /sessions has no session
-        # yet.
+        # Only writes use the Idempotency-Key header.
+        # Reads need no deduplication, and POST /sessions has no session yet.
         identity = None
         if route.accepts_idempotency_key:
             identity = _parse_idempotency_key(call.idempotency_key)
@@ -314,7 +314,7 @@ def _validate_value(value: Any) -> Any:
     """Checks that every node can encode and decode the value, and returns it."""
     if type(value) is str or value is None or (type(value) is int and -(1 << 63) <= value < 1 << 64):
         return value
-    nested = [value]  # all values at the current depth
+    nested = [value]  # the JSON values at the nesting depth that is being checked
     for _ in range(DEPTH_LIMIT + 1):
         containers = [element for element in nested if isinstance(element, list | dict)]
         if not containers:

@@ -24,7 +24,7 @@ from .answers import Asked, HttpAnswer, error_response
 from .bodies import BODY_LIMIT
 from .http_api import HEADER_LIMIT, Call, LocalRequest, read_call
 
-# A client has this long to finish sending a request after its first byte, and this long to read a response.
+# The time limit for a client to finish sending a request after its first byte, and for it to read a response.
 SLOW_CLIENT_TIMEOUT_SECONDS = 10.0
 IDLE_TIMEOUT_SECONDS = 75.0
 LINGER_SECONDS = 2.0  # after the last response on a connection, further input is read and discarded for this long
@@ -33,8 +33,8 @@ MAX_PIPELINED_REQUESTS = 32  # reading pauses while a connection has more reques
 MAX_BUFFERED_BYTES = 256 * 1024 * 1024
 MAX_CONTENT_LENGTH_DIGITS = 18
 BACKLOG = 1024
-# The number of connections that one loop iteration can accept (see `listen_for_clients`). A higher number costs more
-# failed accept calls whenever a single client connects.
+# The number of connections that one iteration of the event loop can accept (see `listen_for_clients`).
+# A higher number costs more failed accept calls whenever a single client connects.
 ACCEPTS_PER_ITERATION = 4
 
 _STATUS_LINES = {
@@ -112,8 +112,8 @@ class RequestReader:
         self._fields_span_feed = self._in_fields
         self._parse(data)
         if self._in_fields and self._fields_span_feed:
-            # All of `data` belongs to unfinished headers or trailers. It must be counted here, because the parser makes
-            # no callback for a single header that never ends.
+            # All of `data` belongs to unfinished headers or trailers, and must count towards their size limit.
+            # The parser makes no callback for a single header that never ends, so the bytes are counted here.
             self._fed_header_bytes += len(data)
             self._check_header_size()
 
@@ -175,19 +175,19 @@ class RequestReader:
         self._body_parts.clear()
         self._reject(413, "too-large", f"a body can have at most {BODY_LIMIT} bytes")
 
-    # httptools calls the following methods in this order. After a rejection, it keeps calling them until it has
-    # consumed its current input.
+    # The httptools parser calls the following methods in this order.
+    # After a request is rejected, the parser keeps calling them until it has consumed its current input.
 
     def on_message_begin(self) -> None:
         self.in_request = self._in_headers = self._in_fields = True
-        # This is true if the unfinished headers or trailers started in an earlier call of `feed`.
+        # True if the unfinished headers or trailers started in an earlier call of `feed`.
         self._fields_span_feed = False
         self._target = b""
         self._fields: list[tuple[bytes, bytes]] = []
         self._body_parts: list[bytes] = []
         self._body_bytes = 0
         self._parsed_header_bytes = 0  # the size of the target and the headers that were passed to callbacks
-        # This counts the bytes of the `feed` calls that contained nothing but unfinished headers.
+        # The total size of the received chunks that contained nothing but unfinished headers.
         self._fed_header_bytes = 0
 
     def on_url(self, part: bytes) -> None:
@@ -260,7 +260,7 @@ class NodeHandlers:
     auth_token: bytes  # the token that clients must send; empty if there is none
     record_response_metrics: Callable[
         [str, int, float], None
-    ]  # takes the route, the status, and the latency in seconds
+    ]  # The callback takes the route, the HTTP status, and the latency in seconds.
 
 
 class ConnectionTable:
@@ -468,8 +468,8 @@ class ClientConnection(asyncio.Protocol):
             encode_response(response, headers, keep_alive=self._keep_alive, with_body=self._with_body)
         )
         if not self._keep_alive:
-            # Closing a socket with unread input resets the connection, which could discard the response. So close only
-            # the write side, and keep reading.
+            # Closing a socket with unread input resets the connection, which could discard the response.
+            # So close only the write side, and keep reading.
             self._is_draining = True
             self._reader.queue.clear()
             if not self._transport.can_write_eof():  # TLS does not support half-closed connections

@@ -32,7 +32,7 @@ class NodeStateView:
     """The state of a node at one point in time."""
 
     core: Core
-    now_ns: int  # on the same clock as the core's timestamps
+    now_ns: int  # the current time, on the same clock as the timestamps in the Raft state
     build: str
     pid: int
     disk: DiskState
@@ -93,7 +93,10 @@ def get_health(view: NodeStateView) -> bodies.Health:
 
 
 def get_readiness(view: NodeStateView) -> bodies.Readiness:
-    """Reports the node as ready if its reads are confirmed, it has applied the committed log, and its disk keeps up."""
+    """Checks whether the node can serve clients, and gives the reasons if it cannot.
+
+    A node is ready if a recent linearizable read succeeded, it has applied the committed log, and its disk keeps up.
+    """
     core = view.core
     reasons = []
     if core.removed_at:
@@ -223,7 +226,7 @@ def collect_core_metrics(core: Core) -> list[MetricSample]:
     return [
         MetricSample("term", "The node's current term.", core.term),
         *build_samples_per_label_value("role", "1 for the role the node has.", "role", roles),
-        MetricSample("leader_known", "Whether the node knows who leads.", int(core.leader != "")),
+        MetricSample("leader_known", "Whether the node knows a leader.", int(core.leader != "")),
         MetricSample("commit_index", "The highest index known to be committed.", core.commit),
         MetricSample("applied_index", "The highest index applied to the state machine.", core.applied),
         MetricSample("last_index", "The last index of the log.", log.last_index),

@@ -30,15 +30,15 @@ class Grown:
     def __init__(
         self, head: list[Any], full_chunks: tuple[list[Any], ...] = (), tail: list[Any] | None = None, size: int = 0
     ) -> None:
-        self._head = head  # `head` is the list before any appends. The request size limit bounds its length.
+        self._head = head  # The initial elements, before any appends. The request size limit bounds their number.
         self._full_chunks = full_chunks
         self._tail = tail or []
         self._length = len(head) + len(full_chunks) * CHUNK_LENGTH + len(self._tail)
-        self._appended_bytes = size  # The JSON size of the elements after `head`, with one comma for each.
+        self._appended_bytes = size  # The JSON size of the appended elements in bytes, with one comma for each.
 
     @classmethod
     def from_list(cls, elements: list[Any]) -> Grown:
-        """Splits a list into chunks. This takes linear time, so it must not be called during a step of the core."""
+        """Splits a list into chunks. This takes linear time, so the Raft core must not call it."""
         full_chunks = [elements[start : start + CHUNK_LENGTH] for start in range(0, len(elements), CHUNK_LENGTH)]
         size = sum(len(_encode(chunk)) - 1 for chunk in full_chunks)
         tail = []

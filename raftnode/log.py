@@ -18,21 +18,21 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 class Log:
-    """The entries from `base + 1` to `last_index`.
+    """The Raft log in memory. It holds the entries from index `base + 1` to `last_index`; a snapshot covers the rest.
 
-    Each index has a chained digest, so equal digests at an index prove that two logs are equal up to that index. This
-    makes the log matching property checkable.
+    Each index has a digest, which hashes the entry and the previous digest. Equal digests at an index therefore prove
+    that two logs are equal up to that index. This makes the log matching property checkable.
     """
 
     __slots__ = ("_digests", "_entries", "_run_starts", "_run_terms", "_sizes", "base", "last_index", "last_term")
 
     def __init__(self, entries: Sequence[Entry] = (), base: Base = NO_LOG) -> None:
         self._entries: list[Entry] = []
-        # For each index from `base` on: the chained digest and the encoded size of the log up to that index.
+        # The running digest and the cumulative encoded size of the log, for each index from the last compacted one on.
         self._digests: list[bytes] = []
         self._sizes = array("Q", (0,))
-        # The first index and the term of each run of entries with the same term, in ascending order. Conflict hints use
-        # them to skip whole terms.
+        # The first index of each term in the log, and that term, in ascending order.
+        # A leader and a follower use them to skip whole terms when they search for the last entry that they share.
         self._run_starts: list[int] = []
         self._run_terms: list[int] = []
         self.base = self.last_index = self.last_term = 0  # Callers may read these fields but must not change them.
@@ -97,9 +97,9 @@ class Log:
         return tuple(self._entries[start:end])
 
     def last_within(self, index: int, last: int, max_bytes: int) -> int:
-        """Returns the highest index up to `last` such that the entries after `index` fit into `max_bytes`.
+        """Returns the last index of a batch that starts after `index` and fits into `max_bytes`, at most `last`.
 
-        The first of those entries is included even if it does not fit.
+        The batch includes its first entry even if that entry alone is too large.
         """
         sizes = self._sizes
         start = index - self.base
@@ -114,7 +114,7 @@ class Log:
         return self._sizes[-1] - self._sizes[max(min(index, self.last_index) - self.base, 0)]
 
     def earliest_base_within(self, max_bytes: int) -> int:
-        """Returns the lowest index after which the log has at most `max_bytes` of encoded entries."""
+        """Returns the lowest index up to which compacting the log leaves at most `max_bytes` of entries."""
         return self.base + bisect_left(self._sizes, self._sizes[-1] - max_bytes)
 
     def digest_at(self, index: int) -> str:
@@ -169,7 +169,7 @@ class Log:
     def last_of_term(self, term: int) -> int | None:
         """Returns the last index with this term, or None if there is none.
 
-        Terms never decrease along a log (paper section 5.3), so a binary search over the runs works.
+        Terms never decrease along a log (paper section 5.3), so a binary search works.
         """
         run = bisect_right(self._run_terms, term) - 1
         if run < 0 or self._run_terms[run] != term:

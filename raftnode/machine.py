@@ -100,19 +100,21 @@ def json_equal(left: Value, right: Value) -> bool:
 
 
 def get_session_without_touching(sessions: dict[str, Session], name: str) -> Session | None:
-    """Returns the session of a request that is not in the log yet, without marking the session as used.
+    """Looks up a client session without updating its position in the least-recently-used order.
 
-    The other replicas never see this lookup, so it must not affect which session expires next (thesis 6.3).
+    The leader uses this for a request that is not in the log yet. The other replicas never see that lookup, so it must
+    not affect which session expires next (thesis 6.3).
     """
     return sessions.get(name)
 
 
 def cached_answer(session: Session, sequence: int, proposed: bool) -> Answer | None:  # noqa: FBT001 - see `Machine`
-    """Returns the cached answer if `sequence` is the session's last request, an error if it is older, or None if new.
+    """Detects a retried request. Returns its cached result, an error if it is outdated, or None if it is new.
 
-    A client has one request open at a time, so one cached answer is enough (thesis 6.3). A request that is only
-    `proposed` always counts as new. It is checked when it is applied, because an earlier entry in the log may be a copy
-    of it.
+    A client has one request open at a time, so only the result of the session's last request is cached (thesis 6.3).
+
+    `proposed` means that the request is about to enter the log. It then always counts as new, because an earlier entry
+    that is not applied yet may be a copy of it. The check happens when the entry is applied.
     """
     if proposed or sequence > session.sequence:
         return None
@@ -242,9 +244,10 @@ def execute_query(data: SortedStore, query: Query, index: int) -> Answer:
 
 
 def session_limit(entry_limit: int, local_limit: int) -> int:
-    """Returns the session limit for a `Register` entry. The entry's limit takes precedence over the node's options.
+    """Returns the maximum number of client sessions to enforce when a log entry opens a new session.
 
-    Entries from release 9a751d1 carry no limit (0), so all nodes of that release need the same option.
+    The limit in the entry takes precedence over the node's own option. Entries from an old release (9a751d1) carry no
+    limit (0), so all nodes of that release need the same option.
     """
     return entry_limit or local_limit
 
@@ -303,7 +306,10 @@ def _load_session(saved: SavedSession) -> Session:
 
 @dataclass(frozen=True, slots=True)
 class Machine:
-    """The replaceable functions of the state machine, called with positional arguments. A planted bug replaces one."""
+    """The functions of the state machine. A build with a planted bug replaces one of them.
+
+    The functions are called with positional arguments.
+    """
 
     execute_command: Callable[[SortedStore, Operation | Batch | Txn, int], Answer] = execute_command
     get_session_without_touching: Callable[[dict[str, Session], str], Session | None] = get_session_without_touching
@@ -364,7 +370,10 @@ def _open_session(state: State, index: int, max_sessions: int) -> Answer:
 
 
 def _expire_sessions(state: State, max_sessions: int) -> None:
-    """Evicts the least recently used sessions until both limits hold. All replicas do the same (thesis 6.3)."""
+    """Evicts the least recently used sessions until their number and the size of their cached results fit the limits.
+
+    All replicas evict the same sessions (thesis 6.3).
+    """
     sessions = state.sessions
     while len(sessions) > max_sessions or (state.cached_answer_bytes > MAX_CACHED_BYTES and len(sessions) > 1):
         state.cached_answer_bytes -= sessions.pop(next(iter(sessions))).size
@@ -380,7 +389,8 @@ def _count_response_bytes(data: SortedStore, value: Value) -> int:
 def json_size(value: Value) -> int:
     """Returns the size of a value's JSON encoding in bytes, or 0 for null, booleans and numbers.
 
-    A `Grown` list tracks its size. Any other value is no larger than one request, so it is simply encoded.
+    A list that clients have appended to (`Grown`) tracks its own size. Any other value is no larger than one request,
+    so it is simply encoded.
     """
     if value is None or type(value) in {bool, int, float}:
         return 0

@@ -97,10 +97,10 @@ def on_step_down(core: Core) -> None:
 
 
 def add_session_limit_to_request(core: Core, request: Request) -> Request:
-    """Adds the cluster's session limit to a `Register` request, so that all replicas expire the same sessions.
+    """Adds the cluster's session limit to a request that opens a session, so that all replicas expire the same ones.
 
-    The limit is stored as the sequence number of the request's identity. A `Register` request has no other use for that
-    field, and nodes of release 9a751d1 can decode it.
+    The limit is stored in the request's sequence number. Such a request has no other use for that field, and nodes of
+    an old release (9a751d1) can still decode it.
     """
     if not core.incarnation:
         return request
@@ -182,12 +182,12 @@ def _record_incarnations(core: Core) -> None:
         reported[core.id] = core.incarnation
         reported[config.ORIGIN] = core.incarnation
         reported[config.SESSIONS] = core.limits.sessions
-        # Settings that the cluster already has override the options.
+        # Settings that the cluster has already recorded override this node's command-line options.
         reported |= config.cluster_settings(core.known, ())
     recorded = config.recorded_incarnations(core.configuration)
     names = (*core.configuration.voters, *config.SETTINGS)
     unrecorded = {name: reported[name] for name in names if name in reported and name not in recorded}
-    core.has_unrecorded_ids = False  # The flag is set again when another follower reports its incarnation.
+    core.has_unrecorded_ids = False  # The flag is set again when another follower reports its data directory id.
     if unrecorded:
         _append_configuration(core, config.add_incarnations(core.configuration, unrecorded))
 
@@ -197,7 +197,7 @@ def _append_configuration(core: Core, configuration: Configuration) -> None:
 
 
 def _reply_when_applied(core: Core, token: int) -> None:
-    """Registers the client, if any, to get its reply when the entry that was just appended is applied."""
+    """Arranges for the waiting client, if any, to get its reply when the entry that was just appended is applied."""
     if token:
         index = core.log.last_index
         core.waiters.setdefault(index, []).append((token, core.term))
@@ -207,8 +207,9 @@ def _reply_when_applied(core: Core, token: int) -> None:
 def drop_superseded_configurations(core: Core) -> None:
     """Drops the configurations that a committed and applied configuration has superseded."""
     configurations = core.configurations
-    # A configuration must be both applied and committed before it supersedes older ones. A snapshot records the
-    # configuration at the applied index, and a node with a planted bug may apply entries that are not committed.
+    # A configuration must be both applied and committed before the older ones are dropped.
+    # It must be applied because a snapshot records the configuration at the applied index.
+    # Both are checked because a node with a planted bug may apply entries that are not committed.
     bound = min(core.applied, core.commit)
     while len(configurations) > 1 and configurations[1][0] <= bound:
         del configurations[0]

@@ -104,7 +104,7 @@ class Txn(msgspec.Struct, frozen=True, gc=False, tag="txn", array_like=True):
 
 @final
 class Member(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """The addresses and the incarnation of one node in a configuration."""
+    """One node in a cluster configuration: its id, its addresses and the id of its data directory."""
 
     id: str
     peer: str = ""  # The HOST:PORT for peer connections, or "" if the peers know it from their options.
@@ -123,7 +123,7 @@ class Configuration(msgspec.Struct, frozen=True, gc=False, tag="configuration", 
     voters: tuple[str, ...] = ()
     old: tuple[str, ...] = ()
     learners: tuple[str, ...] = ()
-    members: tuple[Member, ...] = ()  # The addresses and incarnations of the nodes, where they are known.
+    members: tuple[Member, ...] = ()  # The addresses and data directory ids of the nodes, where they are known.
 
 
 Command = Noop | Register | Put | Delete | Cas | Append | Batch | Txn | Configuration
@@ -151,7 +151,10 @@ DIGEST_BYTES = 8
 
 @final
 class Base(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """Describes the entry that precedes a log's first entry: its index, its term, and the log's digest up to it."""
+    """Identifies the entry just before a range of log entries, such as the last entry that a snapshot replaces.
+
+    The fields are the entry's index, its term, and the log's digest up to it.
+    """
 
     index: Count
     term: Count
@@ -167,14 +170,14 @@ class Snapshot(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
     last: Base  # The last log entry that the snapshot includes.
     configured: tuple[Count, Configuration]  # The configuration at `last`, with its index (thesis 4.1).
-    frames: Count  # The number of parts of the content.
+    frames: Count  # The number of parts in which the snapshot's content is stored and sent.
     size: Count  # The total size of the parts in bytes.
     id: str  # The hexadecimal digest of the metadata and the content.
 
 
 # --- peer messages (figure 2) -----------------------------------------------------------------------------------------
-# `round` matches a reply to its request, which ReadIndex needs (thesis 6.4). In every message but ReadIndexReply, the
-# second field names the sender; `wire.py` relies on that.
+# The field `round` matches a reply to its request, which ReadIndex needs (thesis 6.4).
+# In every message but ReadIndexReply, the second field names the sender; `wire.py` relies on that.
 
 
 @final
@@ -184,9 +187,9 @@ class RequestVote(msgspec.Struct, frozen=True, gc=False, tag="vote", array_like=
     last_index: Count
     last_term: Count
     pre: bool  # A pre-vote changes no state on either side (thesis 9.6).
-    round: Count  # Numbers the candidate's elections. A vote granted in another election does not count.
+    round: Count  # The number of the candidate's election attempt. Votes from other attempts do not count.
     transfer: bool = False  # Part of a leadership transfer, so voters do not withhold their votes (thesis 4.2.3).
-    # This identifies the candidate's data directory. A node that returns with an empty disk counts as a different node.
+    # The id of the candidate's data directory. A node that returns with an empty disk counts as a different node.
     incarnation: Count = 0
 
 
@@ -198,7 +201,7 @@ class VoteReply(msgspec.Struct, frozen=True, gc=False, tag="voted", array_like=T
     pre: bool
     round: Count
     incarnation: Count = 0  # Identifies the voter's data directory.
-    excluded: Count = 0  # The index of a committed configuration that lacks the candidate, or 0.
+    excluded: Count = 0  # If the candidate was removed, the index of a committed configuration without it; otherwise 0.
 
 
 @final
@@ -209,10 +212,10 @@ class AppendEntries(msgspec.Struct, frozen=True, gc=False, tag="append", array_l
     prev_term: Count
     entries: tuple[Entry, ...]
     commit: Count
-    # This numbers the leader's heartbeat rounds. With round 0, the message only announces a commit index, and the
-    # follower replies only if it rejects the message.
+    # The number of the leader's heartbeat round, which the follower repeats in its reply.
+    # A message with round 0 only announces a commit index, and gets a reply only if the follower rejects it.
     round: Count
-    incarnation: Count = 0  # Identifies the leader's data directory. Nodes of release 9a751d1 send 0.
+    incarnation: Count = 0  # The id of the leader's data directory. Nodes of an old release (9a751d1) send 0.
     origin: Count = 0  # Identifies the leader's cluster (see `configuration.py`), or 0 if it is not recorded yet.
     lost: Count = 0  # If not 0, the follower had acknowledged the log up to this index but has lost some of it.
 
@@ -223,14 +226,14 @@ class AppendReply(msgspec.Struct, frozen=True, gc=False, tag="appended", array_l
     follower: str
     success: bool
     match: Count  # On success, prev_index + len(entries). On rejection, the rejected prev_index.
-    # On rejection, the first index of the conflicting term, or the index after the follower's last entry. It is 0 if
-    # the leader's term was rejected.
+    # On rejection, the first index of the conflicting term, or the index after the follower's last entry.
+    # The value is 0 if the follower rejected the message because its term was stale.
     hint_index: Count
     hint_term: Count  # On rejection, the conflicting term, or 0 if the log was too short.
     round: Count
     incarnation: Count = 0  # Identifies the follower's data directory.
-    # The follower promises not to vote for this many nanoseconds after it received the AppendEntries. Leases rely on
-    # this.
+    # The follower promises not to vote for this many nanoseconds after it received the AppendEntries.
+    # The leader's lease relies on that promise.
     patience: Count = 0
 
 
@@ -247,7 +250,7 @@ class ReadIndex(msgspec.Struct, frozen=True, gc=False, tag="read", array_like=Tr
 class ReadIndexReply(msgspec.Struct, frozen=True, gc=False, tag="readable", array_like=True):
     term: Count
     ticket: Count
-    index: Annotated[int, msgspec.Meta(ge=-1)]  # -1 rejects the request; retry later or on another node.
+    index: Annotated[int, msgspec.Meta(ge=-1)]  # The read index, or -1 if the request is rejected and may be retried.
 
 
 @final
@@ -267,10 +270,10 @@ class InstallSnapshot(msgspec.Struct, frozen=True, gc=False, tag="install", arra
     term: Count
     leader: str
     snapshot: Snapshot
-    # This is the part number, counted from 0. The value `snapshot.frames` carries no part, and asks the follower which
-    # part it expects next.
+    # The number of the snapshot part in this message, counted from 0.
+    # A message whose number is past the last part has no data, and asks the follower which part it expects next.
     offset: Count
-    data: bytes  # The driver fills this in, because the core has no access to the disk.
+    data: bytes  # The server fills in the bytes of the part, because the Raft core has no access to the disk.
     incarnation: Count = 0  # `incarnation` and `origin` identify the leader's data directory and its cluster.
     origin: Count = 0
 
@@ -280,7 +283,7 @@ class InstallReply(msgspec.Struct, frozen=True, gc=False, tag="installed", array
     term: Count
     follower: str
     id: str  # The snapshot's id.
-    offset: Count  # The part that the follower expects next, which lets an interrupted transfer resume.
+    offset: Count  # The number of the snapshot part that the follower expects next, so that a transfer can resume.
     done: bool  # All entries that the snapshot includes are durable on the follower.
     match: Count  # If `done` is true, this is the snapshot's last included index.
     incarnation: Count = 0  # Identifies the follower's data directory.
@@ -344,7 +347,7 @@ RequestPayload = Query | Command | Change | Transfer
 
 @final
 class Request(msgspec.Struct, frozen=True, gc=False):
-    """A client request as the driver passes it to the core. The reply carries the same `token`."""
+    """A client request as the server passes it to the Raft core. `token` is a request id, which the reply repeats."""
 
     token: int
     ask: RequestPayload
@@ -413,7 +416,7 @@ class Transferred(msgspec.Struct, frozen=True, gc=False):
 
 @final
 class NotTransferred(msgspec.Struct, frozen=True, gc=False):
-    """The leadership transfer failed. If `definite`, it never started; otherwise the target may still campaign."""
+    """The leadership transfer failed. If `definite` is true, it never started; otherwise the target may still win."""
 
     why: str
     definite: bool
@@ -448,7 +451,7 @@ class Arrived(msgspec.Struct, frozen=True, gc=False):
 
 @final
 class Ticked(msgspec.Struct, frozen=True, gc=False):
-    """Tells the core that its timer has expired: the time in `core.deadline` has been reached."""
+    """Tells the Raft core that its timer has expired: the time in `core.deadline` has been reached."""
 
 
 @final
@@ -460,7 +463,10 @@ class Persisted(msgspec.Struct, frozen=True, gc=False):
 
 @final
 class ConnectionLost(msgspec.Struct, frozen=True, gc=False):
-    """Messages to this peer since its last reply may be lost, so a leader falls back to probing (thesis 10.2.1)."""
+    """Tells the Raft core that the connection to a peer broke, so messages since the peer's last reply may be lost.
+
+    A leader then sends that peer one message at a time until the peer accepts one (thesis 10.2.1).
+    """
 
     peer: str
 
@@ -479,7 +485,7 @@ class SnapshotWanted(msgspec.Struct, frozen=True, gc=False):
 
 @final
 class SnapshotReady(msgspec.Struct, frozen=True, gc=False):
-    """A snapshot is durable. `data` and `sessions` are set if it came from the leader, and None if it is local."""
+    """Tells the Raft core that a snapshot is durable. `data` and `sessions` are set only if it came from the leader."""
 
     snapshot: Snapshot
     data: dict[str, Value] | None = None
@@ -510,7 +516,7 @@ Event = Arrived | Ticked | Persisted | ConnectionLost | Forgotten | SnapshotWant
 
 @final
 class HardState(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """The persistent state of figure 2, without the log."""
+    """The current term and vote: Raft's persistent state (figure 2), without the log."""
 
     term: int
     vote: str  # "" if the node has not voted in this term.
@@ -518,11 +524,12 @@ class HardState(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 @final
 class Persist(msgspec.Struct, frozen=True, gc=False):
-    """Makes the hard state and `entries` durable in one record. The entries replace the log from index `first` on.
+    """Instructs the server to write the term, the vote and new log entries to disk, atomically and durably.
 
-    `number` counts from 1 after each start of the node. If `first` is 0, the log does not change. If `first` is set and
-    there are no entries, the log is only truncated. `anew` means that a durable snapshot replaces the whole log before
-    `first`.
+    - `number` counts these writes, from 1 after each start of the node.
+    - `entries` replace the log from index `first` on. Without entries, the log is only truncated.
+    - If `first` is 0, the log does not change.
+    - `anew` means that a durable snapshot replaces the whole log before `first`.
     """
 
     number: int
@@ -554,7 +561,7 @@ class Reply(msgspec.Struct, frozen=True, gc=False):
 
 @final
 class SaveSnapshot(msgspec.Struct, frozen=True, gc=False):
-    """Writes a snapshot of this content in the background. The driver reports `SnapshotReady` once it is durable."""
+    """Instructs the server to write a snapshot in the background, and to report `SnapshotReady` once it is durable."""
 
     last: Base
     configured: tuple[int, Configuration]
@@ -564,7 +571,10 @@ class SaveSnapshot(msgspec.Struct, frozen=True, gc=False):
 
 @final
 class KeepSnapshot(msgspec.Struct, frozen=True, gc=False):
-    """Verifies and writes a snapshot from the leader. The driver reports `SnapshotReady` or `SnapshotSpoilt`."""
+    """Instructs the server to verify and store a snapshot that the leader has sent.
+
+    The server reports `SnapshotReady` on success, and `SnapshotSpoilt` if the snapshot is corrupt.
+    """
 
     snapshot: Snapshot
     frames: tuple[bytes, ...]
@@ -586,7 +596,7 @@ Effect = Persist | Send | Reply | SaveSnapshot | KeepSnapshot | Note
 
 @final
 class Limits(msgspec.Struct, frozen=True, gc=False, forbid_unknown_fields=True):
-    """All tunable parameters of a node. They are an input, so that a seed or a planted bug can choose them.
+    """The timeouts, size limits and feature switches of a node. The simulator and planted bugs can vary all of them.
 
     Times are in nanoseconds, and sizes in entries or bytes. The default election timeout is 300-600 ms, and the default
     heartbeat interval is 60 ms.
@@ -599,18 +609,17 @@ class Limits(msgspec.Struct, frozen=True, gc=False, forbid_unknown_fields=True):
     check_quorum: int = 600_000_000
     pre_vote: bool = True  # Run a pre-vote before each election (thesis 9.6).
     sticky: bool = True  # Withhold votes while a leader is alive (thesis 4.2.3).
-    # Enables lease reads (thesis 6.4.1) if not 0: the most by which one node's clock may run slower than another's, in
-    # parts per million. If clocks drift more, or stop while a machine is suspended, a deposed leader can serve stale
-    # reads.
+    # The maximum clock drift between nodes, in parts per million. A nonzero value enables lease reads (thesis 6.4.1).
+    # If clocks drift more, or stop while a machine is suspended, a deposed leader can serve stale reads.
     lease_drift: int = 0
-    # When its connection to the leader breaks, a follower starts a pre-vote after a delay between `hint` and `3 *
-    # hint`. The value 0 disables these early pre-votes.
+    # The shortest delay before a follower starts a pre-vote when its connection to the leader breaks.
+    # The actual delay is random, and up to three times as long. The value 0 disables these early pre-votes.
     hint: int = 0
     entries_per_message: int = 256
-    # This limits the entries in one AppendEntries, which still holds at least one. It is well below the frame size
-    # limit.
+    # The maximum size of the entries in one AppendEntries, which is well below the size limit of a message.
+    # A single entry is sent even if it is larger.
     bytes_per_message: int = 1024 * 1024
-    window: int = 64  # The most AppendEntries in flight to a follower that is not being probed.
+    window: int = 64  # The maximum number of unacknowledged AppendEntries messages to a follower whose log matches.
     uncommitted_bytes: int = 16 * 1024 * 1024  # With more uncommitted bytes, the leader rejects writes as `Busy`.
     # The leader stops waiting for a node that is catching up after this long without a reply.
     catch_up: int = 5_000_000_000
@@ -621,9 +630,9 @@ class Limits(msgspec.Struct, frozen=True, gc=False, forbid_unknown_fields=True):
     kept_entries: int = 10_000  # Compaction keeps this many entries, so that a slow follower needs no snapshot.
     # Compaction keeps at most this many bytes of entries, even if that is fewer than `kept_entries`.
     kept_bytes: int = 16 * 1024 * 1024
-    # A step applies at most this many entries, so a leader that replays its log after a restart misses no heartbeat.
+    # The maximum number of entries applied per event, so that a leader replaying its log misses no heartbeat.
     apply_entries: int = 10_000
-    # A step applies at most this many bytes of entries, but always at least one entry. Batches can make entries large.
+    # The maximum size of the entries applied per event. At least one entry is applied, however large it is.
     apply_bytes: int = 2 * 1024 * 1024
     snapshot_part: int = 256 * 1024  # The approximate size of a snapshot part, on disk and on the wire.
     snapshot_window: int = 16  # The most snapshot parts in flight to one follower.

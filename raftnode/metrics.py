@@ -72,7 +72,8 @@ class Metrics:
     # This holds one latency histogram for each route.
     request_seconds: defaultdict[str, Histogram] = field(default_factory=lambda: defaultdict(Histogram))
     events: Counter[str] = field(default_factory=Counter)  # protocol events, by kind
-    # This counts dropped frames by reason: any `FrameError.reason`, "not-connected", "buffer-full" or "no-address".
+    # The number of dropped peer messages by reason.
+    # The reason is a `FrameError.reason`, "not-connected", "buffer-full" or "no-address".
     frames_dropped: Counter[str] = field(default_factory=Counter)
     frames_sent: int = 0
     frames_received: int = 0
@@ -87,7 +88,9 @@ def _collect_counter_samples(metrics: Metrics) -> list[MetricSample]:
         labels = (("route", route), ("status", str(status)))
         samples.append(MetricSample("requests_total", "Answers to clients.", count, labels))
     for route, histogram in sorted(metrics.request_seconds.items()):
-        samples += histogram.samples("request_seconds", "From a request's first byte to its answer.", ("route", route))
+        samples += histogram.samples(
+            "request_seconds", "From a request's first byte to its response.", ("route", route)
+        )
     events = dict(sorted(metrics.events.items()))
     dropped = dict(sorted(metrics.frames_dropped.items()))
     return [

@@ -43,7 +43,7 @@ from .bodies import (
 )
 from .client_addresses import ClientAddresses
 
-ATTEMPT_TIMEOUT_NS = 2_500_000_000  # This is slightly longer than a node's own request timeout.
+ATTEMPT_TIMEOUT_NS = 2_500_000_000  # The timeout of one attempt is slightly longer than a node's own request timeout.
 MIN_DEADLINE_NS = 50_000_000
 # These errors come from the state machine, so every attempt with the same idempotency key gets the same error.
 _STATE_MACHINE_ERRORS = frozenset({"cas-mismatch", "wrong-type", "key-not-found", "answer-too-large"})
@@ -89,7 +89,7 @@ class Attempt(msgspec.Struct, frozen=True):
     status: int  # The HTTP status, or 0 if there was no response.
     code: str  # The error code, or "" on success.
     message: str
-    trace: tuple[Step, ...]  # The steps that the node reported.
+    trace: tuple[Step, ...]  # The processing steps that the node reported for this request.
 
 
 @dataclass(slots=True)
@@ -183,7 +183,7 @@ class Operations(Asker):
             if error.code == "nothing-changes":
                 return
             # An earlier attempt whose response was lost may have removed the members that are now reported as unknown.
-            # A change is atomic, so the current members show whether it was applied.
+            # A membership change is atomic, so the current members show whether it was applied.
             may_have_applied = error.code == "unknown-member" and not error.definite
             if not may_have_applied or not (yield from self._has_change_applied(body)):
                 raise
@@ -251,13 +251,15 @@ class Operations(Asker):
             except _SessionLostError:
                 continue  # The session expired before this sequence number was used, so nothing was applied.
             except BaseException:
-                # The session can be reused. If this request arrives after the next one, the cluster rejects its old
-                # sequence number.
+                # The session can be reused even if this request is still in flight.
+                # If this request arrives after the next one, the cluster rejects its old sequence number.
                 self._idle_sessions.append(session)
                 raise
             self._idle_sessions.append(session)
             return result
-        raise KvError("unknown-session", "each new session is unknown to the next node that is asked", definite=True)
+        raise KvError(
+            "unknown-session", "each new session was unknown to the next node that was contacted", definite=True
+        )
 
     def _open_session(self) -> Plan[_ClientSession]:
         # A retry is harmless: at worst it opens an extra session, which expires eventually.

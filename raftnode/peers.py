@@ -61,11 +61,11 @@ class PeerContext:
     port: int  # the port on which this node listens for peers
     metrics: Metrics
     on_message: Callable[[Message], None]
-    # This is called with a peer's id when its connection breaks, so that messages sent to it may have been lost.
+    # Called with a peer's id when its connection breaks, which means that messages sent to the peer may be lost.
     on_disconnect: Callable[[str], None]
     log_line: Callable[[str], None]
     get_configuration: Callable[[], Configuration]
-    tls: ssl.SSLContext | None = None  # for outbound connections; None disables TLS
+    tls: ssl.SSLContext | None = None  # The TLS context for outbound connections, or None to disable TLS.
 
 
 def _set_socket_options(transport: asyncio.BaseTransport) -> None:
@@ -96,7 +96,8 @@ class _OutboundPeerConnection(asyncio.Protocol):
     def __init__(self, context: PeerContext, peer_id: str) -> None:
         loop = asyncio.get_running_loop()
         self.transport: asyncio.Transport | None = None
-        self.handshake: asyncio.Future[bool] = loop.create_future()  # the result is True if the Welcome arrived
+        # The future's result is True if the handshake succeeded.
+        self.handshake: asyncio.Future[bool] = loop.create_future()
         self.closed: asyncio.Future[None] = loop.create_future()
         self._context = context
         self._peer_id = peer_id
@@ -237,7 +238,7 @@ class InboundPeerConnection(asyncio.Protocol):
         self._peers = peers
         self._reader = FrameReader(GREETING_LIMIT)
         self._transport: asyncio.Transport | None = None
-        self._peer_id: str | None = None  # None until the Hello arrives
+        self._peer_id: str | None = None  # The id of the peer, or None until its handshake message arrives.
         self._hello_timer: asyncio.TimerHandle | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -257,7 +258,7 @@ class InboundPeerConnection(asyncio.Protocol):
         if self._peer_id is not None and self._peers.inbound.get(self._peer_id) is self:
             del self._peers.inbound[self._peer_id]
         if self._reader.has_partial_frame:
-            message = f"the connection of {self._peer_id or 'a stranger'} ended in a frame"
+            message = f"the connection of {self._peer_id or 'an unidentified peer'} closed in the middle of a frame"
             _report_frame_error(self._context, FrameError("truncated", message))
 
     def data_received(self, data: bytes) -> None:
@@ -297,7 +298,7 @@ class InboundPeerConnection(asyncio.Protocol):
             self._transport.write(encode(Welcome(VERSION, context.cluster, context.id)))
 
     def _on_hello_timeout(self) -> None:
-        message = f"a stranger said nothing for {HELLO_TIMEOUT_SECONDS:.0f} s"
+        message = f"an unidentified peer sent no Hello for {HELLO_TIMEOUT_SECONDS:.0f} s"
         _report_frame_error(self._context, FrameError("no-hello", message))
         self.abort()
 
@@ -314,7 +315,8 @@ class Peers:
     """
 
     def __init__(self, context: PeerContext, static_addresses: Mapping[str, Address]) -> None:
-        self.anonymous: dict[InboundPeerConnection, None] = {}  # inbound connections without a Hello, oldest first
+        # The inbound connections whose peer has not identified itself yet, oldest first.
+        self.anonymous: dict[InboundPeerConnection, None] = {}
         self.inbound: dict[str, InboundPeerConnection] = {}  # the accepted connection of each peer, by id
         self.member_ids: tuple[str, ...] | None = None  # the peers that this node currently dials
         self._context = context

@@ -26,7 +26,7 @@ def report_lost_entries(core: Core, peer: str, last: int, acknowledged: int) -> 
 def report_removal_from_cluster(core: Core, index: int) -> None:
     """Reports that the committed entry at `index` removed this node. The node's own log may not have that entry."""
     advice = (
-        f"this node was removed from the cluster by log entry {index}, and takes part in nothing any more: "
+        f"this node was removed from the cluster by log entry {index}, and no longer takes part: "
         f"stop it, or add it again (splitbrain kv join {core.id})"
     )
     _report_problem(core, core.id, "removed", advice, index=index)

@@ -12,8 +12,8 @@ from .metrics import MetricSample
 START_TIME_SECONDS = time.time()
 MAX_CONNECTIONS = 4096
 MIN_CONNECTIONS = 16
-# These file descriptors are reserved for the log, for peers, for unidentified connections to the peer port, and as a
-# safety margin.
+# The number of file descriptors that client connections may not use.
+# They are for the log, for peers, for unidentified connections to the peer port, and a safety margin.
 RESERVED_FILES = 400
 
 

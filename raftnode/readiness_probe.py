@@ -16,7 +16,7 @@ PROBE_REQUEST = Asked("pulse", Read(""), None, "")
 
 
 class ReadinessProbe:
-    """Submits linearizable reads. The server treats the probe like a `ClientConnection`."""
+    """Periodically submits a linearizable read to its own node, through the same interface as a client connection."""
 
     def __init__(self, submit_request: Callable[[Asked, ReadinessProbe], int]) -> None:
         self._submit_request = submit_request

@@ -163,9 +163,9 @@ def serve_reads(core: Core) -> None:
 
 
 def _release_read_if_confirmed(core: Core, read: UnconfirmedRead, acked_rounds: dict[str, int]) -> bool:
-    """Marks a read as confirmed if a quorum has acknowledged its heartbeat round. Returns True if so.
+    """Marks a read as confirmed if a quorum has acknowledged heartbeats sent after it arrived. Returns True if so.
 
-    A released read only waits for its index to be applied, either here or on the follower that requested it.
+    A confirmed read only waits for its index to be applied, either here or on the follower that requested it.
     """
     if not core.rules.is_read_confirmed(core.rules.quorum, core.voter_sets, acked_rounds, read.round):
         return False

@@ -73,39 +73,42 @@ class FollowerProgress:
 
     match: int = 0  # Invariant: the follower has stored the leader's log durably up to this index.
     next: int = 1  # The index of the next entry to send. Invariant: next > match.
-    probing: bool = True  # Send one message at a time until the follower accepts one (thesis 10.2.1).
-    # While probing, this is true if a message awaits its reply. Only that reply changes `next`.
+    # True while the leader sends one message at a time, until the follower accepts one (thesis 10.2.1).
+    probing: bool = True
+    # True if the leader, while it sends one message at a time, awaits a reply. Only that reply changes `next`.
     probe_sent: bool = False
     in_flight: deque[int] = field(default_factory=deque)  # The last index of each unacknowledged message.
     commit_sent: int = 0
     round_sent: int = 0
-    round_acked: int = 0  # The latest round that the follower has acknowledged in this term.
-    no_vote_period_ns: int = 0  # How long the follower promised not to vote when it acknowledged `round_acked`.
+    round_acked: int = 0  # The latest heartbeat round that the follower has acknowledged in this term.
+    no_vote_period_ns: int = 0  # How long the follower promised not to vote, in its latest heartbeat acknowledgement.
     contact_at: int = 0  # The time of the follower's last reply, in nanoseconds.
     incarnation: int = 0  # The id of the follower's data directory, or 0 if it has not reported one.
 
     # The snapshot that is being sent, because the entries that the follower needs have been compacted.
     snapshot: Snapshot | None = None
     offset: int = 0  # The snapshot part that the follower expects next, or `snapshot.frames` if that is unknown.
-    # The snapshot parts in `range(offset, next_part)` are in flight. If `next_part` is `snapshot.frames + 1`, the
-    # leader is waiting for the follower to report which part it expects.
+    # The next snapshot part to send. The parts in `range(offset, next_part)` are in flight.
+    # The value `snapshot.frames + 1` means that the leader has asked the follower which part it expects.
     next_part: int = 0
-    # When the follower acknowledges this heartbeat round, the snapshot parts sent before it have either arrived or been
-    # lost.
+    # Once the follower acknowledges this heartbeat round, all snapshot parts sent before it have arrived or are lost.
     part_round: int = 0
     retain_log_from: int = 0  # If not 0, the entries after this index are not compacted until the follower has them.
 
-    # The heartbeat round in which the leader rechecks a follower that rejected an entry it had acknowledged, or 0.
+    # If the follower has rejected an entry that it acknowledged earlier, the leader checks again for data loss.
+    # This is the heartbeat round of that second check, or 0 if none is pending.
     recheck_round: int = 0
-    # If the follower has lost acknowledged entries, the last index that it had acknowledged; 0 once it has them again.
+    # If the follower has lost acknowledged entries, this is the last index that it had acknowledged.
+    # The value returns to 0 once the follower has those entries again.
     lost_index: int = 0
 
 
 @dataclass(slots=True)
 class UnconfirmedRead:
-    """A read that waits at the leader until a quorum has acknowledged its heartbeat round.
+    """A read that waits at the leader until a quorum has acknowledged heartbeats that were sent after it arrived.
 
-    A read from a client has `token` and `query`. A ReadIndex request from a follower has `follower` and `ticket`.
+    A read from a client sets the fields `token` (the request id) and `query`. A ReadIndex request from a follower sets
+    `follower` and `ticket` (the follower's id for the request).
     """
 
     index: int
@@ -123,7 +126,7 @@ class LeadershipTransfer:
     target: str
     term: int  # The term of the leader that started the transfer.
     deadline: int  # The time at which the transfer is aborted, in nanoseconds.
-    tokens: list[int] = field(default_factory=list)  # The clients that requested the transfer.
+    tokens: list[int] = field(default_factory=list)  # The ids of the client requests that wait for the transfer.
     deferred: list[tuple[Request, Command]] = field(default_factory=list)  # Commands that arrived in the meantime.
     deferred_bytes: int = 0
 
@@ -144,7 +147,7 @@ class MembershipChange:
     """A membership change that this leader has started."""
 
     target: Configuration
-    token: int  # The client that waits for the result, or 0 if there is none.
+    token: int  # The id of the client request that waits for the result, or 0 if there is none.
     new_voters: dict[str, CatchUp]
     entered_joint: bool = False  # All new voters have caught up, and C_old,new is in the log.
 
@@ -175,18 +178,19 @@ class Core:
     incarnation: int = 0  # Identifies this node's data directory, or 0 if the node reports none.
     no_vote_period_ns: int = 0  # How long this node promises not to vote after hearing from a leader, or 0.
 
-    # Membership: `configurations` holds the oldest configuration that is still needed, followed by the later ones in
-    # the log. `activate_configuration` derives the other membership fields from it.
+    # The cluster configurations: the oldest one that is still needed, followed by the later ones in the log.
+    # `activate_configuration` derives the other membership fields from this list.
     configurations: list[IndexedConfiguration] = field(default_factory=lambda: [(0, Configuration())])
     configuration: Configuration = field(default_factory=Configuration)  # The active configuration.
     configured_at: int = 0  # The log index of the active configuration.
     voter_sets: VoterSets = ()  # A quorum needs a majority of each of these sets.
     voters: tuple[str, ...] = ()  # The union of `voter_sets`.
     peers: tuple[str, ...] = ()  # All other nodes in the last committed configuration and in later ones.
-    known: dict[str, int] = field(default_factory=dict)  # The incarnation of each node, and the cluster's settings.
-    has_unrecorded_ids: bool = False  # The configuration may lack a voter's incarnation or a cluster setting.
-    # This maps each ignored peer to the unexpected data directory id that it sent, so that the peer is logged only
-    # once.
+    # The data directory id of each node, and the cluster-wide settings.
+    known: dict[str, int] = field(default_factory=dict)
+    # True if the configuration may lack a voter's data directory id or a cluster-wide setting.
+    has_unrecorded_ids: bool = False
+    # The unexpected data directory id that each ignored peer sent. It is kept so that the peer is logged only once.
     ignored_peers: dict[str, int] = field(default_factory=dict)
 
     # Persistent state (figure 2), which `Persist` effects write to disk.
@@ -200,10 +204,11 @@ class Core:
     commit: int = 0  # Invariant: never decreases.
     applied: int = 0  # Invariant: never decreases, and never exceeds `commit`.
     state: State = field(default_factory=State)  # The result of applying the entries 1..applied.
-    behind: bool = False  # True if entries or reads are left over, so the driver must call `step` again at once.
+    # True if entries or reads are still waiting to be processed, so `step` must be called again at once.
+    behind: bool = False
     started: bool = False
-    # This is the time at which the driver must send a `Ticked` event. It is 0 before the first step, and while work is
-    # left over.
+    # The time at which the server must send the next timer event (`Ticked`).
+    # The value is 0 before the first event, and while entries or reads are waiting to be processed.
     deadline: int = 0
     election_attempt: int = 0  # The number of election timeouts drawn since this node started.
     election_timeout_ns: int = 0
@@ -215,17 +220,17 @@ class Core:
     round: int = 0  # The candidate's election attempt, or the leader's heartbeat round. Never decreases.
     votes: dict[str, int] = field(default_factory=dict)  # How often each voter granted its vote in this election.
 
-    # Disk writes (`Persist` effects) are numbered from 1. `issued` is the last one requested, and `persisted` is the
-    # last one that is durable, so persisted <= issued.
+    # Disk writes (`Persist` effects) are numbered from 1.
+    # `issued` is the last write requested, and `persisted` is the last durable one, so persisted <= issued.
     issued: int = 0
     persisted: int = 0
-    dirty: bool = False  # True if this step changed persistent state, so it must end with disk write `issued + 1`.
+    dirty: bool = False  # True if handling the current event has changed persistent state, so a disk write must follow.
     dirty_from: int = 0  # The first log index that the current step has changed, or 0.
     # The disk writes that are not durable yet, as (write number, last log index, time of the request).
     unsynced: deque[tuple[int, int, int]] = field(default_factory=deque)
     durable: int = 0  # The local log is durable up to this index. Invariant: durable <= log.last_index.
-    # This is the number of the disk write that holds a new term or vote. It is reset to 0 once a "durable" event has
-    # been logged for it.
+    # The number of the disk write that holds a new term or vote.
+    # The value is reset to 0 once the event log has reported that write as durable.
     hard_state_persist: int = 0
     durable_event_at: int = 0  # When the next periodic "durable" event must be logged.
     candidacy_persist: int = 0  # The number of the disk write that holds this node's vote for itself in this term.
@@ -255,27 +260,26 @@ class Core:
     unacked_rounds: deque[tuple[int, int]] = field(default_factory=deque)
     lease_end: int = -NEVER  # Until this time, the leader may serve reads without contacting a quorum.
     told_to_stand: bool = False  # This leader has sent TimeoutNow in this term, which voids all of its leases.
-    # This is the leadership transfer in progress. It stays set after the leader steps down, until the next leader is
-    # known.
+    # The leadership transfer in progress. It stays set after the leader steps down, until the next leader is known.
     handover: LeadershipTransfer | None = None
     changing: MembershipChange | None = None
 
-    # These are the client requests that wait for a reply. They keep waiting even if this node is no longer the leader.
-    # This maps a log index to the (token, term) of each request that waits for the entry there.
+    # Client requests keep waiting for their log entries even if this node is no longer the leader.
+    # This maps a log index to the (request id, term) of each request that waits for the entry there.
     waiters: dict[int, list[tuple[int, int]]] = field(default_factory=dict)
-    # This maps each request token to the log index that the request waits for.
+    # This maps each request id to the log index that the request waits for.
     waiting_at: dict[int, int] = field(default_factory=dict)
-    # Reads for which this follower has sent ReadIndex to the leader: ticket -> [(token, query)].
+    # The reads for which this follower has sent ReadIndex to the leader: ReadIndex id -> [(request id, query)].
     tickets: dict[int, list[tuple[int, Query]]] = field(default_factory=dict)
     last_ticket: int = 0
-    # Confirmed reads that wait until their index is applied, as (index, token, query).
+    # The confirmed reads that wait until their index is applied, as (index, request id, query).
     ready_reads: list[tuple[int, int, Query]] = field(default_factory=list)
 
     # Problems that need an operator; see `problems.py`.
     problems: dict[str, str] = field(default_factory=dict)  # Maps a node id to a description of its problem.
     removed_at: int = 0  # The index of the entry that removed this node while it was unreachable, or 0.
 
-    # The output of the current step so far.
+    # The output (messages, replies and event lines) that handling the current event has produced so far.
     effects: list[Effect] = field(default_factory=list)
     appended_from: int = 0  # The first index that the current step has appended, or 0.
     last_logged_commit: int = 0  # The commit index in the last "committed" event that was logged.
@@ -287,7 +291,7 @@ def persist_number_required_to_send(core: Core, kind: str) -> int:
 
 
 def get_incarnation_and_origin(core: Core) -> tuple[int, int]:
-    """Returns the `incarnation` and `origin` fields, which identify a leader's data directory and its cluster."""
+    """Returns the id of this node's data directory and the id of its cluster, which a leader sends in its messages."""
     return core.incarnation, core.known.get(ORIGIN, 0)
 
 
@@ -444,7 +448,10 @@ def emit_configuration_event(core: Core) -> None:
 
 
 def append_step_persist_and_events(core: Core, now: int) -> None:
-    """Ends a step: adds its disk write as the first effect, and its "appended" and "committed" events as the last."""
+    """Finishes handling an event: puts the disk write first in the output, and the log events last.
+
+    The log events report which entries were appended and committed.
+    """
     log = core.log
     effects = core.effects
     last = log.last_index

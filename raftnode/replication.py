@@ -82,9 +82,10 @@ def propose_command(core: Core, request: Request, command: Command) -> None:
 
 
 def _find_cached_answer(core: Core, identity: Identity | None) -> Answer | None:
-    """Looks for a cached answer to a client request before the request is appended to the log.
+    """Looks for the cached result of a retried request before the request is appended to the log.
 
-    The correct state machine always returns None here. Planted bugs replace the two functions that this one calls.
+    A correct node always returns None here, because it detects retries when it applies entries. The lookup exists so
+    that planted bugs can get this wrong.
     """
     if identity is None:
         return None
@@ -243,7 +244,8 @@ def on_append_reply(core: Core, now: int, message: AppendReply) -> None:
     if message.match >= progress.lost_index:
         progress.lost_index = 0
     if message.match > progress.match:
-        # Only a buggy follower acknowledges more than the leader has. Its match index must still stay within the log.
+        # Only a buggy follower acknowledges more entries than the leader has.
+        # The follower's match index must still stay within the leader's log.
         progress.match = match = min(message.match, core.log.last_index)
         progress.next = max(progress.next, match + 1)
         if progress.next > core.log.base:
@@ -276,8 +278,8 @@ def _on_rejection(core: Core, progress: FollowerProgress, message: AppendReply) 
     is_for_earlier_probe = progress.probing and rejected != progress.next - 1
     if rejected <= progress.match or is_for_earlier_probe:
         return
-    # Continue after the leader's last entry of the conflicting term, if it has one before the rejected index. Otherwise
-    # continue at the follower's first entry of that term.
+    # If the leader has entries of the conflicting term before the rejected index, continue after the last of them.
+    # Otherwise continue at the follower's first entry of that term.
     hint = message.hint_index
     if message.hint_term:
         last_shared = core.log.last_of_term(message.hint_term)
@@ -315,7 +317,7 @@ def _start_probing(core: Core, progress: FollowerProgress, next_index: int) -> N
 
 
 def on_connection_lost(core: Core, peer: str) -> None:
-    """Probes again from the peer's match index, because the messages in flight may be lost."""
+    """Resends entries to a peer from its match index on, one message at a time, because those in flight may be lost."""
     progress = core.progress.get(peer)
     if progress is not None:
         _start_probing(core, progress, progress.match + 1)
@@ -395,8 +397,8 @@ def replicate_to_followers(core: Core, now: int) -> None:
     for peer, progress in core.progress.items():
         has_more = True
         if progress.next <= core.log.base:
-            # Heartbeats continue during a snapshot transfer. The follower rejects them because its log is too short,
-            # but a rejection still acknowledges the heartbeat round.
+            # Heartbeats continue during a snapshot transfer.
+            # The follower rejects them because its log is too short, but a rejection still counts as a reply.
             snapshots.send_snapshot_parts(core, peer, progress, now)
             has_more = heartbeat_due or progress.round_sent < core.round
         while has_more:

@@ -63,7 +63,7 @@ class Parameter:
 class Route:
     """One method on one path. `responses` is keyed by HTTP status."""
 
-    name: str  # the label for metrics
+    name: str  # the name of the route in metrics
     method: str
     path: str
     description: str

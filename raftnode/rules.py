@@ -27,7 +27,7 @@ MILLION = 1_000_000
 LEASE_MARGIN_DIVISOR = 20
 """A lease is shortened by one twentieth of the election timeout, because the driver reads its clock with a delay."""
 
-# The kinds of messages that `required_persist` distinguishes.
+# The kinds of outgoing messages. `required_persist` receives the kind when it decides how long a message waits.
 VOTE = "vote"
 ACKNOWLEDGEMENT = "acknowledgement"
 REFUSAL = "refusal"
@@ -42,7 +42,10 @@ def voter_sets(configuration: Configuration) -> VoterSets:
 
 
 def quorum_value(quorum: Quorum, voter_sets: VoterSets, values: Mapping[str, int]) -> int:
-    """Returns the highest value that a majority of every voter set has reached, or 0 without voters (thesis 4.3).
+    """Returns the highest value that a majority of the voters has reached, such as the highest replicated index.
+
+    For example, the values 5, 3 and 1 of three voters give 3. A joint configuration has two voter sets, and the lower
+    of their results counts (thesis 4.3). Without voters, the result is 0.
 
     All quorums are counted here: match indexes, votes, heartbeat rounds and times of contact.
     """
@@ -108,28 +111,31 @@ def must_step_down(node_id: str, configuration: Configuration, configured_at: in
     return node_id not in configuration.voters and node_id not in configuration.old and configured_at <= commit
 
 
-def is_same_incarnation(known: int, reported: int) -> bool:
+def is_same_incarnation(recorded_id: int, reported_id: int) -> bool:
     """Checks whether a peer still has the data directory that the configuration records for it.
 
     A node that has lost its disk has forgotten its votes and acknowledgements, so it must not vote under its old name
-    (figure 2). If the configuration records no incarnation (`known` is 0), any incarnation is accepted.
+    (figure 2). If the configuration records no directory id (`recorded_id` is 0), any id is accepted.
     """
-    return known in {0, reported}
+    return recorded_id in {0, reported_id}
 
 
-def may_follow_leader(known: int, reported: int, local_origin: int, origin: int) -> bool:
-    """Decides whether to follow a leader, based on its data directory id (incarnation) and its cluster id (origin).
+def may_follow_leader(recorded_id: int, reported_id: int, local_cluster_id: int, leader_cluster_id: int) -> bool:
+    """Decides whether to follow a leader that may have lost its disk or may belong to another cluster.
 
-    - A leader of release 9a751d1 reports no incarnation (0), and is always followed.
-    - A leader with a new incarnation has lost its disk, and so may the nodes that elected it (figure 2). It is followed
-      only if it certainly leads this very cluster. In that case it was added again by an entry that this node lacks.
-    - An unknown leader (`known` is 0) is assumed to be a new member, unless it certainly leads another cluster.
+    `recorded_id` is the leader's data directory id in this node's configuration, and `reported_id` is the one in its
+    message. The value 0 means that an id is unknown.
+
+    - A leader of an old release (9a751d1) reports no id, and is always followed.
+    - A leader with a new id has lost its disk, and so may the nodes that elected it (figure 2). It is followed only if
+      it certainly leads this very cluster. In that case it was added again by an entry that this node lacks.
+    - A leader without a recorded id is assumed to be a new member, unless it certainly leads another cluster.
     """
-    if reported in {0, known}:
+    if reported_id in {0, recorded_id}:
         return True
-    if known:
-        return local_origin == origin != 0
-    return local_origin in {0, origin}
+    if recorded_id:
+        return local_cluster_id == leader_cluster_id != 0
+    return local_cluster_id in {0, leader_cluster_id}
 
 
 # --- elections --------------------------------------------------------------------------------------------------------
@@ -157,12 +163,12 @@ def vote_after_term_change(vote: str, local_term: int, term: int) -> str:
     return vote
 
 
-def hears_leader(heard_at: int, now: int, election_min: int, _pre: bool) -> bool:
+def hears_leader(leader_heard_at: int, now: int, min_election_timeout: int, _is_pre_vote: bool) -> bool:
     """Checks whether a leader was heard within the minimum election timeout (thesis 4.2.3, 9.6).
 
     Such a leader counts as alive, so the node withholds both votes and pre-votes.
     """
-    return now - heard_at < election_min
+    return now - leader_heard_at < min_election_timeout
 
 
 def same_attempt(reply_round: int, current_round: int) -> bool:
@@ -186,12 +192,12 @@ def may_remain_leader(last_contact: int, now: int, limit: int) -> bool:
     return limit == 0 or now - last_contact < limit
 
 
-def last_contact(heard_at: int, disk_at: int) -> int:
+def last_contact(quorum_replied_at: int, disk_replied_at: int) -> int:
     """Returns the last time at which the leader was able to commit (thesis 6.2; hashicorp/raft#503).
 
     That requires responses from both a majority and the leader's own disk.
     """
-    return min(heard_at, disk_at)
+    return min(quorum_replied_at, disk_replied_at)
 
 
 def may_send_timeout_now(match: int, last_index: int) -> bool:
@@ -215,21 +221,23 @@ def reply_forces_step_down(reply_term: int, local_term: int) -> bool:
 # --- durability -------------------------------------------------------------------------------------------------------
 
 
-def required_persist(_kind: str, issued: int, dirty: bool) -> int:
+def required_persist(_message_kind: str, last_write_number: int, has_unwritten_changes: bool) -> int:
     """Returns the number of the disk write that must be durable before a message is sent (figure 2).
 
-    That is the current step's persist if the step changed anything, and otherwise the last one issued. Every kind of
-    message waits: its term may be new, and it may repeat an acknowledgement whose entries are still being written.
+    If handling the current event has changed persistent state, that is the upcoming write. Otherwise it is the last
+    write requested. Every kind of message waits: its term may be new, and it may repeat an acknowledgement whose
+    entries are still being written.
     """
-    if dirty:
-        return issued + 1
-    return issued
+    if has_unwritten_changes:
+        return last_write_number + 1
+    return last_write_number
 
 
 def durable_index_after_truncation(last: int, truncated_from: int) -> int:
-    """Returns the last log index that a disk write, finished or not, still covers after the log was truncated.
+    """Returns the last log index that an earlier disk write still makes durable after the log was truncated.
 
-    The persist says nothing about the entries that replace the truncated ones.
+    For example, a write of the entries up to 9 counts only up to 6 after a truncation from 7. It says nothing about the
+    entries that replace the truncated ones.
     """
     return min(last, truncated_from - 1)
 
@@ -343,9 +351,9 @@ def is_snapshot_due(entries: int, size: int, max_entries: int, max_bytes: int) -
     return max_entries > 0 and (entries >= max_entries or size >= max_bytes)
 
 
-def last_index_to_compact(durable: int, _newest: int) -> int:
+def last_index_to_compact(durable_snapshot_index: int, _newest_snapshot_index: int) -> int:
     """Allows compaction only up to a durable snapshot, and not up to one that is still being written (section 7)."""
-    return durable
+    return durable_snapshot_index
 
 
 def should_install_snapshot(last_included: int, commit: int) -> bool:
@@ -358,9 +366,9 @@ def should_keep_log_after_snapshot(local_term: int | None, snapshot_term: int) -
     return local_term == snapshot_term
 
 
-def is_same_snapshot(one: str, other: str) -> bool:
+def is_same_snapshot(digest: str, other_digest: str) -> bool:
     """Compares two snapshot digests, to detect mixed or corrupt snapshot parts (figure 13; thesis 5.1)."""
-    return one == other
+    return digest == other_digest
 
 
 def snapshot_configuration(configurations: Sequence[IndexedConfiguration], last_included: int) -> IndexedConfiguration:
@@ -402,13 +410,13 @@ def same_entry(waiter_term: int, entry_term: int) -> bool:
     return waiter_term == entry_term
 
 
-def read_index(commit: int, first_of_term: int) -> int:
-    """Returns an index that covers every write that completed before the read arrived (thesis 6.4, steps 1 and 2).
+def read_index(commit_index: int, first_index_of_term: int) -> int:
+    """Returns the log index that a linearizable read must wait for (thesis 6.4, steps 1 and 2).
 
-    A new leader may not know yet which entries earlier leaders have committed, but all of them precede the first entry
-    of its term.
+    The index covers every write that completed before the read arrived. A new leader may not know yet which entries
+    earlier leaders have committed, but all of them precede the first entry of its term.
     """
-    return max(commit, first_of_term)
+    return max(commit_index, first_index_of_term)
 
 
 def lease_start(sent_at: int, _acknowledged_at: int) -> int:
@@ -416,13 +424,13 @@ def lease_start(sent_at: int, _acknowledged_at: int) -> int:
     return sent_at
 
 
-def patience(election_min: int, sticky: bool, drift: int) -> int:
+def patience(min_election_timeout: int, withholds_votes: bool, max_clock_drift: int) -> int:
     """Returns how long a voter promises to withhold its vote after it has heard from a leader.
 
     Only a node with leases enabled keeps this promise across a restart, so other nodes promise nothing.
     """
-    if sticky and drift:
-        return election_min
+    if withholds_votes and max_clock_drift:
+        return min_election_timeout
     return 0
 
 
@@ -474,7 +482,7 @@ def is_read_ready(applied: int, index: int) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class Rules:
-    """The safety decisions of a node. Each field defaults to the correct function, which documents it."""
+    """The functions that make Raft's safety decisions. Each defaults to the correct one; a planted bug replaces one."""
 
     quorum: Quorum = majority
     voter_sets: Callable[[Configuration], VoterSets] = voter_sets

@@ -168,17 +168,19 @@ class RunningNode:
     cancelled_tokens: list[int] = field(default_factory=list)
     disconnected_peers: list[str] = field(default_factory=list)
     snapshot_events: list[SnapshotEvent] = field(default_factory=list)
-    durable: int = 0  # the highest Persist number that the log thread has reported as durable
+    durable: int = 0  # The number of the last disk write that the log thread has reported as durable.
 
-    # Work in progress. Each client request is identified by a token.
+    # The following fields track work in progress. Each client request has a numeric id, called its token.
     persists: list[Persist] = field(default_factory=list)  # the disk writes that the current batch has requested
-    persisted: int = 0  # the highest Persist number reported to the core. Invariant: persisted <= durable
-    # These messages and replies wait for a disk write, keyed by its number. Invariant: every key > persisted.
+    # The number of the last durable disk write reported to the Raft core. Invariant: persisted <= durable.
+    persisted: int = 0
+    # The messages and replies that wait for a disk write, keyed by its number. Invariant: every key > persisted.
     deferred: dict[int, list[Send | Reply]] = field(default_factory=dict)
-    # This maps each request token to the connection that waits for the response.
+    # This maps the id of each request to the connection that waits for the response.
     waiting_clients: dict[int, ClientConnection | ReadinessProbe] = field(default_factory=dict)
     traces: dict[int, RequestTrace] = field(default_factory=dict)  # the traces of open requests, by request token
-    timeouts: deque[tuple[int, int]] = field(default_factory=deque)  # (deadline in ns, token), earliest first
+    # The (deadline in ns, request id) of each request, earliest first.
+    timeouts: deque[tuple[int, int]] = field(default_factory=deque)
     last_token: int = 0
     shutdown_transfer_token: int | None = None  # the leadership transfer that a graceful shutdown waits for
     is_batch_scheduled: bool = False
@@ -261,7 +263,7 @@ def on_storage_error(node: RunningNode, error: Exception) -> None:
 
 
 def process_input_batch(node: RunningNode) -> None:
-    """Passes all queued input to the core and performs the resulting effects."""
+    """Passes all queued input to the Raft core, and performs the disk writes, messages and replies that result."""
     node.is_batch_scheduled = False
     if node.exit_code is not None:
         return
@@ -273,8 +275,8 @@ def process_input_batch(node: RunningNode) -> None:
             step_core(node, event, now_ns)
         if now_ns >= node.core.deadline:
             step_core(node, Ticked(), now_ns)
-        # Write the event log before anything goes to the disk or to a peer. Even if the node is killed, the event log
-        # then explains all of its visible effects.
+        # Write the event log before anything goes to the disk or to a peer.
+        # The event log then explains everything that the node has done, even if the node is killed.
         node.events.write()
         for persist in node.persists:
             node.log_writer.put(persist)
@@ -303,7 +305,7 @@ def sync_peers_with_configuration(node: RunningNode) -> None:
 
 
 def step_core(node: RunningNode, event: Event, now_ns: int) -> None:
-    """Passes one event to the core and performs the resulting effects."""
+    """Passes one event to the Raft core, and performs the disk writes, messages and replies that the core requests."""
     effects = step(node.core, event, now_ns)
     if node.traces:
         record_core_step_in_traces(node.traces.values(), node.core, event, effects, time.monotonic_ns())
@@ -502,11 +504,11 @@ def collect_server_metrics(node: RunningNode) -> list[MetricSample]:
         *build_samples_per_label_value(
             "peer_buffered_bytes", "Bytes that wait to be sent to the peer.", "peer", buffered_bytes
         ),
-        MetricSample("requests_waiting", "Clients that wait for an answer.", len(node.waiting_clients)),
+        MetricSample("requests_waiting", "Clients that wait for a response.", len(node.waiting_clients)),
         MetricSample("connections", "Open connections of clients.", len(connections)),
         MetricSample("bodies_buffered_bytes", "Bodies of waiting and incomplete requests.", connections.buffered_bytes),
         MetricSample("connections_evicted_total", "Clients' connections closed to make room.", connections.evicted),
-        MetricSample("event_lines_lost_total", "Event lines that nobody read.", node.events.lost),
+        MetricSample("event_lines_lost_total", "Event lines that were dropped.", node.events.lost),
         MetricSample("fsyncs_total", "Syncs of the log.", node.log.syncs),
         *node.log_writer.write_seconds.samples("fsync_seconds", "A write and sync of the log."),
         MetricSample("log_written_bytes_total", "Bytes appended to the log.", node.log.bytes_written),
@@ -551,7 +553,7 @@ def drain_and_stop(node: RunningNode, deadline_seconds: float) -> None:
     if node.waiting_clients and time.monotonic() < deadline_seconds:
         node.loop.call_later(DRAIN_POLL_SECONDS, drain_and_stop, node, deadline_seconds)
     else:
-        stop_node(node, EXIT_OK, "the leadership is handed over, or nobody takes it")
+        stop_node(node, EXIT_OK, "the leadership transfer has ended or timed out")
 
 
 def stop_after_internal_error(node: RunningNode, error: BaseException) -> None:

@@ -72,7 +72,7 @@ def _join_fragments(parts: Iterable[bytes | memoryview]) -> Iterator[bytes | byt
         else:
             yield part
     if fragments:
-        raise ContentError("a part that was cut is not there to its end")
+        raise ContentError("the last fragment of a split part is missing")
 
 
 def _encode_pairs(kind: int, pairs: Mapping[str, Any], target_bytes: int) -> Iterator[bytearray]:
@@ -136,7 +136,7 @@ def decode_snapshot_parts(parts: Iterable[bytes | memoryview]) -> tuple[SortedSt
                     _chunk_lists(pairs)
                 data.add_all(pairs)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        raise ContentError(f"a part is none of a snapshot: {error}") from error
+        raise ContentError(f"invalid snapshot part: {error}") from error
     return data, sessions
 
 

@@ -131,9 +131,10 @@ def _compact_log(core: Core) -> None:
 
 
 def _release_retained_entries(core: Core, base: int) -> None:
-    """Allows compaction of the entries that were kept for followers which are receiving a snapshot.
+    """Stops holding back log compaction for followers that are receiving a snapshot, where that is possible.
 
-    The entries are released for a follower that needs none up to `base`, and for all if the log has grown too long.
+    Entries are no longer kept for a follower that needs none up to `base`. If the log has grown too long, they are no
+    longer kept for any follower.
     """
     max_entries, max_bytes = _limits_during_transfer(core)
     log = core.log
@@ -302,7 +303,8 @@ def send_snapshot_parts(core: Core, peer: str, progress: FollowerProgress, now: 
     if progress.offset < frames:
         end = min(progress.offset + core.limits.snapshot_window, frames)
     else:
-        end = frames + 1  # Part number `frames` carries no data, and asks the follower for its offset.
+        # A message with the part number after the last one has no data, and asks the follower what it expects.
+        end = frames + 1
     for part in range(progress.next_part, end):
         message = InstallSnapshot(core.term, core.id, progress.snapshot, part, b"", *get_incarnation_and_origin(core))
         core.effects.append(Send(peer, message, core.candidacy_persist))

@@ -20,8 +20,8 @@ MAX_UNSORTED_KEYS = 4096
 """New keys are sorted into a run once there are this many. That takes a millisecond or two."""
 MAX_MERGED_RUN_KEYS = 16 * MAX_UNSORTED_KEYS
 """Runs of this length are not merged further, so that no write takes more than a few milliseconds."""
-# A removed key stays in its run, and scans skip it. After every REMOVALS_PER_PURGE removals, the next KEYS_PER_PURGE
-# keys of the runs are examined, and the removed ones among them are dropped.
+# A removed key stays in the sorted index for a while, and scans skip it.
+# After every REMOVALS_PER_PURGE removals, the next KEYS_PER_PURGE keys of the index are checked and cleaned up.
 KEYS_PER_PURGE = 1024
 REMOVALS_PER_PURGE = 64
 
@@ -34,13 +34,14 @@ class SortedStore(dict[str, Value]):
     def __init__(self, items: Mapping[str, Value] | None = None) -> None:
         super().__init__()
         self.response_bytes = 0  # the total size of all values returned to commands, as a measure of their cost
-        # A run is a sorted list of keys. Invariant: every key of the dict and every tombstone is in exactly one run or
-        # in `_unsorted_keys`.
+        # The index consists of several sorted lists of keys, called runs.
+        # Invariant: every key of the dict and every tombstone is in exactly one run or in `_unsorted_keys`.
         self._runs: list[list[str]] = []
         self._unsorted_keys: list[str] = []
         self._tombstones: dict[str, None] = {}  # removed keys that are still in the index
         self._removals = 0
-        self._purge_cursor = (0, 0)  # the run, and the position within it, at which the next purge starts
+        # The next purge of removed keys starts at this (number of a sorted list, position in it).
+        self._purge_cursor = (0, 0)
         if items:
             self.add_all(items)
 

@@ -53,9 +53,9 @@ class _StorageThread(Generic[Task]):
 
 
 class LogWriterThread(_StorageThread[Persist | None]):
-    """Makes Persist effects durable. After an error, the thread writes nothing more.
+    """Writes and syncs the log changes that the Raft core requests. After an error, it writes nothing more.
 
-    `on_durable(number)` reports that all effects up to that number are durable.
+    Each write (`Persist`) has a number. `on_durable(number)` reports that all writes up to that number are durable.
     """
 
     def __init__(
@@ -129,8 +129,8 @@ class SnapshotWriterThread(_StorageThread[SaveSnapshot | KeepSnapshot]):
 
     def _process_queue(self) -> None:
         while True:
-            # A snapshot task holds the entire store. It is not assigned to a variable, so its memory is freed while the
-            # thread waits for the next task.
+            # A snapshot task holds the entire store, so it is not assigned to a variable.
+            # Its memory is then freed while the thread waits for the next task.
             self._write_snapshot(self._queue.get())
 
     def _write_snapshot(self, effect: SaveSnapshot | KeepSnapshot) -> None:

@@ -43,9 +43,9 @@ FREQUENT_SNAPSHOTS = Limits(snapshot_entries=20, kept_entries=2)
 @caught_by("register and append: a leader answers with an entry that no other node has, and is then cut off or killed")
 @similar_public_bugs('"aborted reads" in Jepsen\'s analysis of Redis-Raft 1b3fbf6')
 @planted(34, RAFT.last_index_to_apply, bare=True)
-def applies_on_append(_commit: int, last: int) -> int:
+def applies_on_append(_commit_index: int, last_log_index: int) -> int:
     """Applies entries, and replies to their clients, before they are committed."""
-    return last
+    return last_log_index
 
 
 @breaks("every committed entry is applied, in the order of the log (paper 5.3, figure 3)")
@@ -88,7 +88,10 @@ def dedup_at_propose(session: Session, sequence: int, proposed: bool) -> Answer 
 @similar_public_bugs("atomix/atomix#982: there, each node expired sessions by its own clock; here, by counting uses")
 @planted(40, KEY_VALUE.get_session_without_touching, Limits(sessions=4))
 def session_expiry_by_own_use(sessions: dict[str, Session], name: str) -> Session | None:
-    """Marks a session as recently used when only the leader looks it up, so replicas expire different sessions."""
+    """Marks a session as recently used when the leader looks it up, which the followers never see.
+
+    The replicas then expire different sessions.
+    """
     session = sessions.pop(name, None)
     if session is not None:
         sessions[name] = session
@@ -100,7 +103,7 @@ def session_expiry_by_own_use(sessions: dict[str, Session], name: str) -> Sessio
 @similar_public_bugs("a former bug of the built-in Raft store")
 @planted(0, KEY_VALUE.session_limit)
 def sessions_by_own_limit(_entry_limit: int, local_limit: int) -> int:
-    """Takes the session limit from each node's own options."""
+    """Takes the session limit from each node's own options instead of from the log, so replicas can diverge."""
     return local_limit
 
 
@@ -135,9 +138,9 @@ def read_without_quorum(
 @caught_by("read-safety: a client reads right after an election")
 @similar_public_bugs("etcd-io/etcd#7331, RedisLabs/redisraft#22, tikv/tikv#9239")
 @planted(27, RAFT.read_index, SLOW_REPLICATION)
-def read_before_noop(commit: int, _first_of_term: int) -> int:
+def read_before_noop(commit_index: int, _first_index_of_term: int) -> int:
     """Reads at a new leader's commit index, which may precede writes that have already completed."""
-    return commit
+    return commit_index
 
 
 @breaks("a read is confirmed only by heartbeats that were sent after it arrived (thesis 6.4, step 3)")
@@ -177,9 +180,9 @@ def reply_by_index(_waiter_term: int, _entry_term: int) -> bool:
 @caught_by("register and append: a write that was answered as failed is read later")
 @similar_public_bugs("sofastack/sofa-jraft#1071")
 @planted(64, HONEST.timed_out, Limits(check_quorum=8 * SECOND, request_timeout=SECOND // 5), bare=True)
-def timeout_says_no(asked: Asked) -> HttpAnswer:
+def timeout_says_no(request: Asked) -> HttpAnswer:
     """Reports a request that was not committed in time as a definite failure."""
-    del asked
+    del request
     return error_response(504, "timeout", "not committed in time", definite=True)
 
 
@@ -229,8 +232,8 @@ def txn_in_two_entries(entry: Entry) -> tuple[Entry, ...]:
         return (entry,)
     first, rest = txn.then[:1], txn.then[1:]
     other_compares = tuple(compare for compare in txn.compares if compare.key != first[0].key)
-    # The client gets the second entry's response, which needs one result for each operation of the request. So a read
-    # takes the place of the first operation; otherwise the node would crash before a client could see the bug.
+    # The client gets the response of the second entry, which needs one result for each operation of the request.
+    # So a read stands in for the first operation. Otherwise the node would crash before a client could see the bug.
     second = Txn(other_compares, (Get(first[0].key), *rest), txn.otherwise)
     return (Entry(entry.term, Txn(txn.compares, first)), Entry(entry.term, second, entry.identity))
 
@@ -302,7 +305,7 @@ def snapshot_keeps_bad_suffix(local_term: int | None, _snapshot_term: int) -> bo
 @caught_by("same-state: a transfer breaks off, and a new leader continues it, or a newer snapshot")
 @similar_public_bugs("etcd-io/etcd#18055 (similar)")
 @planted(47, RAFT.is_same_snapshot, Limits(snapshot_entries=10, kept_entries=0, snapshot_part=1))
-def snapshot_chunks_mixed(_one: str, _other: str) -> bool:
+def snapshot_chunks_mixed(_digest: str, _other_digest: str) -> bool:
     """Assembles parts by their offset alone, even if they belong to different snapshots."""
     return True
 
@@ -311,9 +314,9 @@ def snapshot_chunks_mixed(_one: str, _other: str) -> bool:
 @caught_by("recovery: the process dies while it writes a snapshot, and its log is gone")
 @similar_public_bugs("ClickHouse/ClickHouse#111339, hashicorp/consul#3362")
 @planted(48, RAFT.last_index_to_compact, Limits(snapshot_entries=10, kept_entries=0, segment_bytes=1))
-def compacts_before_durable(_durable: int, newest: int) -> int:
+def compacts_before_durable(_durable_snapshot_index: int, newest_snapshot_index: int) -> int:
     """Compacts the log as soon as a snapshot is taken, while it is still being written."""
-    return newest
+    return newest_snapshot_index
 
 
 # --- disks ------------------------------------------------------------------------------------------------------------
@@ -334,7 +337,7 @@ def ack_before_fsync(_batch: Sequence[Persist]) -> bool:
 @caught_by("log-matching, or a node that cannot start: a power cut tears the last record")
 @similar_public_bugs("valkey-io/valkey#3951")
 @planted(50, DURABLE.is_intact)
-def torn_tail_accepted(_computed: int, _stored: int) -> bool:
+def torn_tail_accepted(_computed_checksum: int, _stored_checksum: int) -> bool:
     """Ignores checksums, so a torn record is replayed."""
     return True
 
@@ -345,16 +348,16 @@ def torn_tail_accepted(_computed: int, _stored: int) -> bool:
 )
 @similar_public_bugs("pmcfadin/cqlite#1390, amelielabs/amelie#17")
 @planted(51, DURABLE.size_after_tear)
-def appends_after_torn_tail(_good: int, size: int) -> int:
+def appends_after_torn_tail(_valid_size: int, file_size: int) -> int:
     """Skips a torn record but leaves it in the file, so new records are written after it."""
-    return size
+    return file_size
 
 
 @breaks("a node whose log is damaged must not start: it may have lost votes and acknowledged entries (paper figure 2)")
 @caught_by("promise-kept: a bit flips in an old record")
 @similar_public_bugs("samyama-ai/samyama-graph#1335 (the opposite)")
 @planted(52, DURABLE.is_torn_write)
-def damage_read_as_end(_valid: int | None) -> bool:
+def damage_read_as_end(_next_valid_offset: int | None) -> bool:
     """Ends the log at the first corrupt record, even if valid records follow."""
     return True
 
@@ -362,9 +365,9 @@ def damage_read_as_end(_valid: int | None) -> bool:
 @breaks("a term is on stable storage no later than its entries (paper figure 2; etcd-io/raft node.go)")
 @caught_by("form: a power cut between two records leaves entries of a term that the node does not know")
 @planted(53, DURABLE.split_into_records)
-def entries_before_term(batch: Sequence[Persist], last: HardState) -> Sequence[Sequence[Persist]]:
+def entries_before_term(batch: Sequence[Persist], stored_term_and_vote: HardState) -> Sequence[Sequence[Persist]]:
     """Writes entries in one record and the term and vote in the next. A power failure may keep only the first."""
-    entries = [structs.replace(persist, hard_state=last) for persist in batch if persist.first]
+    entries = [structs.replace(persist, hard_state=stored_term_and_vote) for persist in batch if persist.first]
     states = [Persist(persist.number, persist.hard_state) for persist in batch]
     if not entries:
         return (states,)

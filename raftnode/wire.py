@@ -38,7 +38,7 @@ class Hello(msgspec.Struct, frozen=True, tag="hello"):
     cluster: str
     sender: str = msgspec.field(name="from")
     to: str
-    port: int = 0  # the port on which the sender listens for peers, on the host that it dials from
+    port: int = 0  # the port on which the sender listens for peers; its host is the connection's source address
 
 
 class Welcome(msgspec.Struct, frozen=True, tag="welcome"):
@@ -118,7 +118,7 @@ def decode_hello(payload: bytes | memoryview, cluster: str, to: str) -> Hello:
     if hello.to != to:
         raise FrameError("wrong-receiver", f"{hello.sender!r} dialled {hello.to!r}, but this is {to}")
     if hello.sender in {to, ""}:
-        raise FrameError("wrong-sender", f"{hello.sender!r} is no peer of {to}")
+        raise FrameError("wrong-sender", f"{hello.sender!r} is not a peer of {to}")
     return hello
 
 
@@ -134,19 +134,19 @@ def decode_welcome(payload: bytes | memoryview, cluster: str, peer: str) -> Welc
     """Decodes the reply to a Hello. Raises FrameError if it does not come from the peer that was dialled."""
     welcome = _decode_greeting(payload)
     if not isinstance(welcome, Welcome):
-        raise FrameError("malformed", "the answer to a Hello is not a Welcome")
+        raise FrameError("malformed", "the reply to a Hello is not a Welcome")
     _check_greeting(welcome.version, welcome.cluster, cluster)
     if welcome.id != peer:
-        raise FrameError("wrong-receiver", f"dialled {peer}, but {welcome.id!r} answered")
+        raise FrameError("wrong-receiver", f"dialled {peer}, but {welcome.id!r} replied")
     return welcome
 
 
 def _check_greeting(version: int, cluster: str, expected_cluster: str) -> None:
     if version != VERSION:
-        raise FrameError("wrong-version", f"the other side speaks version {version} of the wire, this side {VERSION}")
+        raise FrameError("wrong-version", f"the other side speaks protocol version {version}, but this side {VERSION}")
     if cluster != expected_cluster:
         raise FrameError(
-            "wrong-cluster", f"the other side is of cluster {cluster!r}, this side of {expected_cluster!r}"
+            "wrong-cluster", f"the other side is in cluster {cluster!r}, this side in {expected_cluster!r}"
         )
 
 
@@ -157,7 +157,8 @@ class FrameReader:
 
     def __init__(self, limit: int = FRAME_LIMIT) -> None:
         self.limit = limit  # the largest payload, in bytes
-        self._partial_frame = bytearray()  # always shorter than LENGTH_BYTES + limit
+        # The bytes of an incomplete frame. They are always fewer than LENGTH_BYTES + limit.
+        self._partial_frame = bytearray()
         self._bytes_needed = LENGTH_BYTES  # parsing can only make progress once this many bytes are available
 
     def feed(self, data: bytes) -> list[bytes]:

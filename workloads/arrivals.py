@@ -44,7 +44,9 @@ class Invocation(NamedTuple):
 
 
 class Load(Protocol):
-    """Supplies the run loop with operations.
+    """A source of operations for the main loop of a test run. It decides when each is invoked, and by which worker.
+
+    Times are nanoseconds since the start of the run, and `free` holds the numbers of the idle workers.
 
     Times are nanoseconds since the start of the run, and `free` holds the numbers of the idle workers.
     """

@@ -12,7 +12,7 @@ from splitbrain.workloads.keys import KeyedGenerator
 from splitbrain.workloads.workload import Workload
 
 NAME = "bank"
-# Few keys and short histories keep the check fast: it must search for the indeterminate transfers that took effect.
+# Few keys and short histories keep the check fast, because it must guess which indeterminate transfers took effect.
 ACTIVE_KEYS = 2
 USES_PER_KEY = 60
 ACCOUNTS = tuple(f"account-{number}" for number in range(5))

@@ -17,7 +17,7 @@ ACTIVE_KEYS = 5
 USES_PER_KEY = 60
 RELEASE_PROBABILITY = 0.5  # the probability of releasing a lock that is or may be held
 REACQUIRE_PROBABILITY = 0.4  # the probability that the holder of a reentrant lock acquires it again
-# This holder acquires each lock at the end of a run. The generator never uses it, because its values start at 1.
+# The holder that acquires each lock at the end of a run. Generated holders start at 1, so they never equal it.
 FINAL_HOLDER = 0
 
 

@@ -53,8 +53,8 @@ KAFKA = replace(
     kinds=("send", "poll"),
     make=lambda seed: PileGenerator(seed, "kafka", "log", "send", "poll"),
     update="send",
-    # Messages may arrive late, as in Maelstrom. Every poll is still checked, because it continues from the offset
-    # that its client had reached.
+    # Messages may arrive late, as in Maelstrom.
+    # Every poll is still checked, because it continues from the offset that its client had reached.
     eventual=True,
     final="poll",
     answers=frozenset({"send", "poll"}),
@@ -76,7 +76,7 @@ WORK_QUEUE = replace(
     QUEUE,
     name="work-queue",
     model="work-queue",
-    says="receive elements and acknowledge them; finds those that are lost, out of order, or come again after that",
+    says="receive elements and acknowledge them; finds those that are lost, out of order, or redelivered afterwards",
     kinds=("enqueue", "receive"),
     make=lambda seed: PileGenerator(seed, "work-queue", "wq", "enqueue", "receive"),
     final=DRAIN,

@@ -89,7 +89,7 @@ REGISTER = Workload(
 LIN_KV = replace(
     REGISTER,
     name="lin-kv",
-    says="the same as register, by the name that it has in Maelstrom",
+    says="the same as register, under its Maelstrom name",
     make=lambda seed: RegisterGenerator(seed, "lin-kv", "y"),
 )
 

@@ -35,7 +35,10 @@ class PlannedOp(msgspec.Struct, frozen=True):
 
 
 def planned_ops_from_events(events: Iterable[Mapping[str, Any]]) -> tuple[PlannedOp, ...]:
-    """Extracts the operations of a recorded history, except the final reads, which a replay derives by itself."""
+    """Extracts the operations of a recorded history, so that they can be replayed.
+
+    The reads at the end of the run are left out, because a replay generates them from the keys that it used.
+    """
     return tuple(
         PlannedOp(
             event["t"],
@@ -52,10 +55,11 @@ def planned_ops_from_events(events: Iterable[Mapping[str, Any]]) -> tuple[Planne
 
 
 class ScriptedLoad:
-    """A `Load` of planned operations. The operations of a busy worker wait, in order, until that worker is free."""
+    """Supplies a fixed list of operations. Those of a busy worker wait, in order, until that worker is free."""
 
     def __init__(self, operations: Sequence[PlannedOp], timeouts: TimeoutSampler) -> None:
-        self._upcoming = sorted(operations, key=lambda planned: planned.at)[::-1]  # the next operation is last
+        # The operations in reverse order of time, so that `pop` returns the next one.
+        self._upcoming = sorted(operations, key=lambda planned: planned.at)[::-1]
         self._overdue: list[PlannedOp] = []
         self._timeouts = timeouts
         self._lock_owners: dict[str, int] = {}  # Maps each lock's key to the process that acquired the lock.

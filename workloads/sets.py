@@ -84,7 +84,7 @@ class ElementGenerator(KeyedGenerator):
 ELEMENT_SET = Workload(
     name="elements",
     model="set",
-    says="add, remove and look up single elements; finds answers that contradict earlier operations",
+    says="add, remove and look up single elements; finds responses that contradict earlier operations",
     kinds=("add", "remove", "contains"),
     make=ElementGenerator,
     update="add",

@@ -17,7 +17,7 @@ from splitbrain.workloads.keys import KeyedGenerator
 from splitbrain.workloads.workload import Workload
 
 NAME = "txn-list-append"
-KEY = "txn"  # the `Op.key` of every transaction; the real keys are in its steps
+KEY = "txn"  # A placeholder for `Op.key`. A transaction's real keys are in its micro-operations.
 ACTIVE_KEYS = 6
 USES_PER_KEY = 80
 MAX_STEPS = 4
@@ -29,7 +29,7 @@ READS_PER_FORK_GROUP = 8
 
 ACTIVE_PAIRS = 2
 USES_PER_PAIR = 150
-DISTINCT_VALUES = 5  # The exact search that checks `multi` does not need unique values.
+DISTINCT_VALUES = 5  # The `multi` workload may repeat values, because its checker tries all orders of the transactions.
 
 Step = list[Any]
 """A micro-operation [function, key, value]. The value of a read is None until the response arrives."""
@@ -46,7 +46,7 @@ def keys_used_by(transactions: Iterable[Sequence[Step]]) -> list[str]:
 
 
 def used_key_groups(transactions: Iterable[Sequence[Step]]) -> list[str]:
-    """Returns the groups of keys that the transactions use. A key in a group is named `<group>-<suffix>`."""
+    """Returns the groups of keys that the transactions use. For example, "m3-a" and "m3-b" form the group "m3"."""
     return list(dict.fromkeys(key.rpartition("-")[0] for key in keys_used_by(transactions)))
 
 
@@ -58,12 +58,12 @@ def split_reads_into_transactions(keys: Sequence[str]) -> list[list[Step]]:
 
 
 def long_fork_group_keys(groups: Iterable[str]) -> list[str]:
-    """Returns the keys of these groups of the `long-fork` workload."""
+    """Returns all keys in the given groups of the `long-fork` workload, such as "f0-0", "f0-1" and "f0-2" for "f0"."""
     return [f"{group}-{number}" for group in groups for number in range(KEYS_PER_FORK_GROUP)]
 
 
 def keys_of_pair(group: str) -> tuple[str, str]:
-    """Returns the two keys of a group of the `multi` workload."""
+    """Returns the two keys that a transaction of the `multi` workload uses, such as "m3-a" and "m3-b" for "m3"."""
     return f"{group}-a", f"{group}-b"
 
 
@@ -107,7 +107,10 @@ class ForkGenerator(KeyedGenerator):
 
 
 class GroupGenerator(KeyedGenerator):
-    """Generates transactions on one pair of keys each, so that an exact search can check them even if values repeat."""
+    """Generates transactions that each read and write one pair of keys.
+
+    Each pair has a short, separate history. The checker can therefore try all orders, and values need not be unique.
+    """
 
     def __init__(self, seed: int) -> None:
         super().__init__(seed, "multi", "m", ACTIVE_PAIRS, USES_PER_PAIR)

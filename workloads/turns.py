@@ -1,4 +1,4 @@
-"""Alternates the load between the two runs of a comparison, so that one run is idle while the other is measured.
+"""Alternates the load between two concurrent runs that benchmark two builds, so that only one is busy at a time.
 
 The runs take turns in short time slices. That exposes both builds to the same fluctuations in the machine's speed, so
 the remaining difference is due to the builds. The schedule depends only on the seed and the time. Two runs that start
@@ -28,7 +28,9 @@ MIN_OPS_PER_SECOND = 20.0
 
 
 class AlternatingLoad:
-    """Sends load in every other time slice, alternating with a second run, and then switches to the regular load.
+    """Sends load in every other time slice, while a concurrent benchmark run uses the remaining slices.
+
+    When the alternation ends, this class switches to the regular load.
 
     Args:
         closed_loop: The load during this run's turns.

@@ -32,7 +32,7 @@ class RepeatingGenerator:
 UNIQUE_IDS = Workload(
     name="unique-ids",
     model="unique-ids",
-    says="ask for unique identifiers; finds one that was given twice",
+    says="request unique identifiers; finds one that was issued twice",
     kinds=("generate",),
     make=lambda _seed: RepeatingGenerator(GENERATE_OP),
     update="generate",
@@ -44,7 +44,7 @@ ECHO = replace(
     UNIQUE_IDS,
     name="echo",
     model="echo",
-    says="send texts, each of which must come back; finds an answer that belongs to another request",
+    says="send texts, each of which must come back; finds a response that belongs to another request",
     kinds=("echo",),
     make=lambda _seed: RepeatingGenerator(ECHO_OP),
     update="echo",

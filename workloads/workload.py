@@ -13,7 +13,7 @@ from splitbrain.workloads.generator import Generator, Op
 
 
 class Workload(msgspec.Struct, frozen=True):
-    """Describes a workload. Each of its keys is checked as a separate object."""
+    """Describes a workload: the operations that clients send, and the model that checks each key's history."""
 
     name: str
     model: str
@@ -56,7 +56,7 @@ class Workload(msgspec.Struct, frozen=True):
         return make_model(self.model, **self.options)
 
     def asked(self, f: str) -> str:
-        """Returns the name of the request that clients send for the function `f`."""
+        """Returns the request that clients send for the operation `f`. It is `f` unless `asked_as` renames it."""
         return self.asked_as.get(f, f)
 
     def final_ops(self, asked: Iterable[tuple[str, Any]]) -> list[Op]:
