@@ -1,1 +1,1 @@
-"""Explains why a history is not linearizable, with the first impossible operation, a minimal core and a message."""
+"""Explains why a history is not linearizable: finds the first operation that fails, and a minimal counterexample."""

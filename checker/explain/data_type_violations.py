@@ -31,10 +31,11 @@ _OPPOSITE = {"acquire": "release", "release": "acquire"}
 def diagnose_data_type_violation(
     model: Model, impossible: Op, prefix: Sequence[Op], all_ops: Sequence[Op]
 ) -> Diagnosis | None:
-    """Explains why the last operation to return in `prefix` cannot be linearized.
+    """Explains a violation in a queue, stack, set, counter, lock or ID generator by a rule of that data type.
 
-    Returns None for other models, and if the reason takes a search. `all_ops` holds all operations on the object,
-    including later and failed ones.
+    `impossible` is the operation that cannot be linearized, and `prefix` is the history up to its return. `all_ops`
+    holds all operations on the object, including later and failed ones. Returns None for other models, and if no simple
+    rule explains the violation.
     """
     if isinstance(model, ElementContainer):
         return _diagnose_queue_or_stack(model, impossible, prefix, all_ops)
@@ -82,7 +83,7 @@ def _diagnose_queue_or_stack(
     takes = {freeze(op.result): op for op in evidence if op.f == model.takes and not model.is_empty_response(op)}
     has_indeterminate_take = any(op.f == model.takes and op.returned is None for op in prefix)
     if has_indeterminate_take and any(freeze(op.value) not in takes for op in puts):
-        # The explanation would claim that an element was never removed, but an indeterminate take may have removed it.
+        # Give up: the message would say that an element was never removed, but a timed-out removal may have removed it.
         return None
 
     contents = text_formatting.join_first_few(
@@ -90,7 +91,7 @@ def _diagnose_queue_or_stack(
     )
     empty_take = next((op for op in evidence if model.is_empty_response(op)), None)
     if empty_take is not None:
-        reason = f"at each moment something was certainly inside: {contents}"
+        reason = f"it held at least one element at every moment: {contents}"
         if empty_take is not impossible:
             request = text_formatting.describe_request(empty_take)
             reason = f"{request} by process {empty_take.process} found nothing, though {reason}"
@@ -104,7 +105,7 @@ def _diagnose_queue_or_stack(
 def _diagnose_unexpected_element(
     model: ElementContainer, impossible: Op, prefix: Sequence[Op], all_ops: Sequence[Op]
 ) -> Diagnosis | None:
-    """Checks whether the element that `impossible` took was taken more often than it had been inserted."""
+    """Checks whether the element that a dequeue or pop returned was removed more often than it had been inserted."""
     element = freeze(impossible.result)
     puts = [op for op in prefix if op.f == model.puts and freeze(op.value) == element]
     if not puts and element not in model.init:
@@ -141,7 +142,7 @@ def _diagnose_uninserted_element(model: ElementContainer, impossible: Op, all_op
         return Diagnosis(reason, [impossible], rule=rules.INVENTED)
     put = text_formatting.describe_op_with_invocation_time(source)
     if source.type == FAIL:
-        return Diagnosis(f"{put} was answered as failed", [source, impossible], rule=rules.REFUSED)
+        return Diagnosis(f"{put} was reported as failed", [source, impossible], rule=rules.REFUSED)
     return Diagnosis(f"{put} began only later", [source, impossible], rule=rules.EARLY)
 
 
@@ -165,7 +166,7 @@ def _describe_fifo_violation(puts: Sequence[Op], takes: dict[Hashable, Op]) -> s
 
 
 def _was_dequeued_out_of_order(first: Op, second: Op, takes: dict[Hashable, Op]) -> bool:
-    """Checks whether the element of `second` was dequeued although the element of `first` had been enqueued before it.
+    """Checks whether the element of the enqueue `second` was dequeued, although `first` was enqueued before it.
 
     The return of either the enqueue or the dequeue of an element proves that it had been enqueued.
     """
@@ -202,7 +203,7 @@ def _diagnose_grow_only_set(
     attempted = {freeze(op.value) for op in prefix if op.f != "read"} | set(model.init)
     unexpected = [element for element in elements if element not in attempted]
     if unexpected:
-        reason = f"it holds {text_formatting.format_value(unexpected[0])}, which nobody had begun to add"
+        reason = f"it holds {text_formatting.format_value(unexpected[0])}, which no client had begun to add"
         return Diagnosis(reason, [impossible], rule=rules.INVENTED)
 
     missing = diagnose_missing_elements(elements, impossible, all_ops)
@@ -216,8 +217,9 @@ def _diagnose_grow_only_set(
 
 
 def _diagnose_conflicting_set_read(elements: set[Hashable], impossible: Op, prefix: Sequence[Op]) -> Diagnosis | None:
-    """Looks for an earlier read with an element that `impossible` lacks, or for a read that is neither subset nor
-    superset.
+    """Looks for another read of the set that contradicts this one.
+
+    That is an earlier read with an element that this read lacks, or a read that is neither a subset nor a superset.
     """
     reads = [op for op in prefix if op.f == "read" and op.returned is not None and op is not impossible]
     for other in reads:

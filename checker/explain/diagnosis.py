@@ -1,4 +1,4 @@
-"""Defines the result of the modules that explain a violation by a direct argument instead of a search."""
+"""Defines `Diagnosis`: the reason why an operation cannot be linearized, and the operations that show it."""
 
 from __future__ import annotations
 

@@ -88,7 +88,7 @@ _OpsByKey = dict[Hashable, Sequence[Op]]
 
 
 class InvalidObject(NamedTuple):
-    """The operations on a non-linearizable object, with the evidence of the algorithm that refuted them, if any."""
+    """The operations on one non-linearizable key or object, and those that the checking algorithm blamed, if any."""
 
     operations: Sequence[Op]
     evidence: Sequence[Op] = ()
@@ -163,7 +163,7 @@ def _explain_worst_object(
 
     ops_by_key = {other_key: invalid_object.operations for other_key, invalid_object in invalid.items()}
     if violations[key].operations is ops_by_key[key]:
-        # `location.operations` holds the same operations, already converted from columns to `Op` objects.
+        # Reuse the `Op` objects in `location.operations`, so that they need not be built from the arrays again.
         ops_by_key[key] = location.operations
     verdict.rule = violations[key].rule or ""
     verdict.key = key
@@ -190,8 +190,9 @@ def _explain_worst_object(
 
 
 class _FailureLocation(NamedTuple):
-    """The first event of an object that cannot be linearized. `encoded_failure` is set if arrays were used, else
-    `failure`.
+    """Identifies the first event of an object that cannot be linearized.
+
+    `encoded_failure` is set for a large register, which is analyzed as arrays. Otherwise `failure` is set.
     """
 
     key: Hashable
@@ -286,7 +287,7 @@ def _explain_from_all_operations(
 
 
 def _diagnose_without_search(model: Model, failure: FirstFailure, all_ops: Sequence[Op]) -> Diagnosis | None:
-    """Tries to explain the violation by a direct argument for the model's data type, without a search."""
+    """Tries to explain the violation by a simple rule of the data type, such as "the value was already overwritten"."""
     if isinstance(model, Register) and not any(op.f == "append" for op in failure.prefix):
         return register_violations.diagnose_register_violation(
             failure.impossible, collect_value_lifetimes(model, failure.prefix), all_ops
@@ -353,7 +354,11 @@ def _store_analysis_in_verdict(
 
 
 def _refine_diagnosis(model: Model, impossible: Op, diagnosis: Diagnosis, object_rule: str) -> Diagnosis:
-    """Applies `object_rule`, the classification of the whole object, if it is more informative than the diagnosis."""
+    """Relabels the first violation as a lost update or a stale read, if the object's whole history shows that.
+
+    `object_rule` is the most severe kind of violation in that history. A more specific diagnosis is not replaced by
+    "stale read".
+    """
     if object_rule == rules.LOST:
         reason = diagnosis.reason
         if reason and isinstance(model, AppendList | GrowOnlySet):
@@ -415,7 +420,9 @@ def _format_state(model: Model, state: State) -> str:
 
 
 def _format_core_rows(core: MinimalCore, recorded: Sequence[Op]) -> list[dict[str, Any]]:
-    """Returns the operations of the minimal core as recorded. The field `taken_as` says how the core weakened each one.
+    """Returns the operations of the minimal counterexample as they were recorded, for the verdict.
+
+    Minimization may have simplified an operation. The field `taken_as` says how:
 
     - "ok" or "fail": The operation is used as it was recorded.
     - "info": Its response is not needed.

@@ -1,10 +1,11 @@
 """Finds the first event of a history after which no linearization exists, by checking prefixes of the history.
 
-An algorithm may notice a contradiction before it arises, because it looks ahead, or only afterwards. Its evidence
-therefore does not identify the event. The evidence only suggests which prefixes to check first, and usually two checks
-are enough.
+When a checking algorithm rejects a history, it blames some operations, which are called its evidence. These need not
+include the first bad event: an algorithm may look ahead, or notice a contradiction late. So the evidence only suggests
+which prefixes to check first. Usually two checks are enough.
 
-Throughout this package, a position is the number of an event in the history, as in `Op.invoked` and `Op.returned`.
+Throughout this package, a position is the number of an event in the history, as in `Op.invoked` and `Op.returned`. The
+"impossible" operation is the first one whose return cannot be linearized.
 """
 
 from __future__ import annotations
@@ -109,15 +110,16 @@ def find_first_failure(
 def bisect_first_impossible_return(
     returns: Sequence[int], evidence_end: int, refute_prefix: Callable[[int], int | None]
 ) -> int:
-    """Finds by bisection the first return that cannot be linearized, and returns its index in the sorted list
-    `returns`.
+    """Finds the first completion that makes the history non-linearizable, by bisecting over prefixes.
 
-    `evidence_end` is the position of the last return in the evidence against the whole history, or -1 if it is not
-    known. `refute_prefix(end)` checks the history up to the position `end`. It returns the same kind of position for
-    that prefix if the prefix is invalid, and None otherwise.
+    `returns` has the sorted positions of all completions, and the result is an index into it.
 
-    The event at which the evidence ends is usually the first impossible one, so the search starts with the prefixes
-    that end at and just before that event. If that does not settle it, the search bisects.
+    `evidence_end` is a hint: the position of the last completion among the operations that the checking algorithm
+    blamed, or -1 if that is not known. `refute_prefix(end)` checks the history up to the position `end`. It returns
+    such a hint if that prefix is invalid, and None otherwise.
+
+    The hint is usually right, so the search starts with the prefixes that end at and just before that event. If that
+    does not settle it, the search bisects.
     """
     low, high = 0, len(returns) - 1
     steps_back = 0
@@ -142,7 +144,7 @@ def bisect_first_impossible_return(
 def build_failure_at_position(
     model: Model, key: Hashable, operations: Sequence[Op], end: int, meter: BudgetMeter
 ) -> FirstFailure:
-    """Builds the `FirstFailure` of a history whose first impossible event is already known to be at `end`."""
+    """Builds the `FirstFailure` of a history that is already known to become non-linearizable at position `end`."""
     relevant = [op for op in operations if can_affect_verdict(model, op)]
     outcome_before = algorithms.check_object_linearizability(
         model, truncate_history_at(model, relevant, end - 1), meter
@@ -157,7 +159,7 @@ def _build_failure(
     prefix = truncate_history_at(model, relevant, end)
     in_prefix = {op.invoked for op in prefix}
     if not all(op.invoked in in_prefix and (op.returned or 0) <= end for op in evidence):
-        evidence = ()  # The evidence proves a longer prefix invalid, and may not apply to this shorter prefix.
+        evidence = ()  # These operations were blamed in a longer prefix, and may prove nothing about this shorter one.
     return FirstFailure(key, relevant, impossible, prefix, tuple(evidence), outcome_before)
 
 

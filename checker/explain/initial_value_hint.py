@@ -63,7 +63,7 @@ def suggest_initial_value(model: Model, failure: FirstFailure, invalid: _OpsByKe
         ):
             return (
                 f"With the initial value {format_frozen_value(freeze(value))} {subject} would be linearizable. "
-                f"If it began so, use --init {shlex.quote(text)}."
+                f"If that was the initial value, use --init {shlex.quote(text)}."
             )
     may_differ_by_key = bool(candidates) and len(invalid) > 1
     if (
@@ -71,9 +71,7 @@ def suggest_initial_value(model: Model, failure: FirstFailure, invalid: _OpsByKe
         and isinstance(model, Register)
         and _are_all_objects_valid(UnknownInitModel(model), sample, meter)
     ):
-        return (
-            f"With an initial value of its own {subject} would be linearizable. If they began so, use --init unknown."
-        )
+        return f"With an initial value of its own {subject} would be linearizable. If so, use --init unknown."
     return None
 
 

@@ -1,9 +1,11 @@
-"""Finds the first violation in a large register, and the operations around it, using NumPy arrays and numba.
+"""Finds the first violation in a register with many operations, using NumPy arrays and numba for speed.
 
-If the theorem of `fast/register_zones.py` applies, the returns are bisected as in `first_failure.py`, which costs a few
-checks. Otherwise, a single sweep runs until it stops at the first impossible event. To find the states that the
-impossible operation could have observed, each candidate is probed from the sweep's position at that operation's
-invocation, so a probe costs only a few events.
+If the Gibbons-Korach algorithm (`fast/register_zones.py`) applies, prefixes of the history are bisected as in
+`first_failure.py`, which costs a few checks. Otherwise, the general search (the frontier sweep) processes the events in
+order until it reaches one that cannot be linearized.
+
+To find the states that the failing operation could have observed, the search is paused at that operation's invocation
+and each candidate state is tried from there. So a candidate costs only a few events.
 
 The reason itself comes from the same code as for small registers. That code gets only a window: the last operations
 before the failure and, for each state that they involve, the most recent updates that produced it.
@@ -91,7 +93,7 @@ class EncodedObject:
 
 
 class EncodedFailure(NamedTuple):
-    """The first event of an `EncodedObject` that cannot be linearized."""
+    """The first event that cannot be linearized, in a register whose operations are stored as arrays."""
 
     register: EncodedObject
     impossible_index: int
@@ -102,7 +104,7 @@ class EncodedFailure(NamedTuple):
 
     @property
     def impossible(self) -> Op:
-        """The operation whose return is the first impossible event."""
+        """The first operation whose return cannot be linearized."""
         return self.register.get_operation(self.impossible_index)
 
     @property
@@ -127,7 +129,9 @@ class EncodedFailure(NamedTuple):
 def locate_first_impossible_event(
     model: Model, operations: Sequence[Op], evidence: Sequence[Op], meter: BudgetMeter
 ) -> EncodedFailure | None:
-    """Finds the first event that cannot be linearized. Returns None if the zone check and a bounded sweep both give up.
+    """Finds the first event of a large register that cannot be linearized.
+
+    Returns None if the Gibbons-Korach algorithm does not apply and a size-limited search gives up too.
 
     Raises `OutOfBudgetError` if the budget runs out.
     """
@@ -181,17 +185,18 @@ def _decide_with_zones(prefix: ProblemArrays, *, witness: bool = False) -> Order
 
 
 def _locate_with_sweep(register: EncodedObject, evidence: Sequence[Op], meter: BudgetMeter) -> EncodedFailure | None:
-    """Locates the violation with the frontier sweep, which pauses at a suspected operation to find the states it could
-    see.
+    """Locates the violation with the search that processes events in order (the frontier sweep).
 
-    If there is no suspect or the sweep stops at another operation, that operation is the suspect in the next sweep.
+    The search pauses at the operation that is suspected to fail, to record which states that operation could see. If
+    there is no suspect yet, or another operation fails, the search is repeated with the failing operation as the
+    suspect.
     """
     encoded = register.encoded
     suspect = None
     if len(evidence) == 1 and evidence[0].returned is not None:
         suspect = next(iter(np.flatnonzero(encoded.invoked == evidence[0].invoked).tolist()), None)
     for _ in range(_MAX_SWEEPS):
-        # State merging is turned off because it looks ahead at later events.
+        # The optimization that merges equivalent states is turned off, because it looks ahead at later events.
         sweep = CompiledSweep(encoded, None, meter, _MAX_SWEEP_WIDTH, reductions=Reductions(merging=False))
         possible = None
         if suspect is not None:
@@ -224,7 +229,7 @@ def _linearize_before_failure(register: EncodedObject, impossible_index: int, me
 def _find_observable_states(
     register: EncodedObject, op_index: int, sweep: CompiledSweep, meter: BudgetMeter
 ) -> PossibleStates:
-    """Returns the states that an operation could observe. `sweep` must be paused at that operation's invocation."""
+    """Returns the states that an operation could observe. The search `sweep` must be paused at its invocation."""
     encoded = register.encoded
     end = encoded.returned[op_index]
     updates = np.flatnonzero((encoded.produces != NONE) & (encoded.invoked <= end))
@@ -268,8 +273,7 @@ def extract_operations_around_failure(failure: EncodedFailure, key: Hashable) ->
     is_old = encoded.returned <= start
     recent = np.flatnonzero(is_in_prefix & ~is_old)
 
-    # For each state that a recent operation reads or writes, add the latest writes of that state from before the
-    # window.
+    # For each value that a recent operation reads or writes, also keep the latest older writes of that value.
     states = np.union1d(encoded.requires[recent], encoded.produces[recent])
     producers = np.flatnonzero(is_in_prefix & is_old & np.isin(encoded.produces, states[states != NONE]))
     producers = producers[np.argsort(-encoded.returned[producers])]
@@ -279,8 +283,8 @@ def extract_operations_around_failure(failure: EncodedFailure, key: Hashable) ->
         old_ops += producers[latest].tolist()
         producers = np.delete(producers, latest)
 
-    # For the observed state and the states of indeterminate updates, add the first old operation that observed them.
-    # It proves that the state had become current by then, so such an update cannot take effect later.
+    # Also keep the first old operation that saw the failing operation's value, or the value of an indeterminate update.
+    # That operation proves that the value had been written by then, so the update cannot take effect later.
     indeterminate = recent[encoded.returned[recent] > end]
     states = np.append(encoded.produces[indeterminate], encoded.requires[failure.impossible_index])
     observers = np.flatnonzero(is_old & np.isin(encoded.requires, states[states != NONE]))
@@ -294,7 +298,7 @@ def extract_operations_around_failure(failure: EncodedFailure, key: Hashable) ->
 
 
 def possible_states_in_window(failure: EncodedFailure, window: FirstFailure, meter: BudgetMeter) -> PossibleStates:
-    """Returns the states that the impossible operation could have observed."""
+    """Returns the states that the non-linearizable operation could have observed, given the operations near it."""
     if failure.possible is not None:
         return failure.possible
     model = failure.register.model
@@ -304,8 +308,7 @@ def possible_states_in_window(failure: EncodedFailure, window: FirstFailure, met
     for op, effect in zip(window.prefix, effects, strict=True):
         is_old_cas = op.f == "cas" and op.type == OK and (op.returned or 0) <= window.window_start
         if is_old_cas and effect and effect.requires not in produced:
-            # The value that this cas replaced was written outside of the window, so the cas is treated as a plain
-            # write.
+            # The write of the value that this cas replaced is not among the kept operations, so treat it as a write.
             prefix.append(msgspec.structs.replace(op, f="write", value=op.value[1]))
         else:
             prefix.append(op)
@@ -313,7 +316,7 @@ def possible_states_in_window(failure: EncodedFailure, window: FirstFailure, met
 
 
 def find_late_or_failed_writers(failure: EncodedFailure, all_ops: Sequence[Op]) -> list[Op]:
-    """Returns the failed or too late writes of the observed value, if no operation before the violation wrote it."""
+    """If a value was observed before any write of it began, returns the later writes and the failed writes of it."""
     register = failure.register
     encoded = register.encoded
     observed = encoded.requires[failure.impossible_index]

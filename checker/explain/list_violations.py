@@ -22,7 +22,10 @@ _Appends = dict[Hashable, list[Op]]
 
 
 def diagnose_list_read(model: Model, impossible: Op, prefix: Sequence[Op], all_ops: Sequence[Op]) -> Diagnosis | None:
-    """Explains why the read that returns last in `prefix` is impossible, or returns None if that takes a search."""
+    """Explains why a read of a list cannot be linearized, or returns None if no simple rule explains it.
+
+    `impossible` is the read, and `prefix` is the history up to its return.
+    """
     if impossible.f != "read":
         return None
     elements = get_elements_returned_by_read(impossible)
@@ -37,7 +40,7 @@ def diagnose_list_read(model: Model, impossible: Op, prefix: Sequence[Op], all_o
 
 
 def remove_unrelated_elements_from_core(model: Model, core: Sequence[Op], prefix: Sequence[Op]) -> list[Op]:
-    """Removes from the core's reads the elements that were appended only by operations outside of the core.
+    """Simplifies the reads of a counterexample (`core`): removes the elements whose appends are not part of it.
 
     This keeps a valid history valid: if an element's appends are removed from a linearization, and the element is
     removed from every read, then all reads are still correct.
@@ -96,7 +99,7 @@ def _diagnose_unexpected_element(
         if failed:
             reason = (
                 f"it holds {name} from {text_formatting.describe_op_with_completion_time(failed[0])}, which was "
-                "answered as failed"
+                "reported as failed"
             )
             return Diagnosis(reason, [failed[0], impossible], rule=rules.REFUSED)
         if not_failed:
@@ -105,7 +108,7 @@ def _diagnose_unexpected_element(
                 f"{text_formatting.describe_op_with_invocation_time(not_failed[0])}"
             )
             return Diagnosis(reason, [impossible, not_failed[0]], rule=rules.EARLY)
-        return Diagnosis(f"it holds {name}, which nobody ever appended", [impossible], rule=rules.INVENTED)
+        return Diagnosis(f"it holds {name}, which was never appended", [impossible], rule=rules.INVENTED)
     return None
 
 
@@ -172,7 +175,7 @@ def diagnose_missing_elements(
 
 def _diagnose_wrong_order(elements: _Elements, impossible: Op, appends: _Appends) -> Diagnosis | None:
     """Looks for two elements whose order in the list contradicts the real-time order of their appends."""
-    latest: Op | None = None  # `latest` is the most recently invoked of the appends of the elements seen so far.
+    latest: Op | None = None  # Among the appends of the elements seen so far, the one that was invoked last.
     for element in elements:
         append = _find_first_append(appends, element)
         if append is None:
@@ -181,7 +184,7 @@ def _diagnose_wrong_order(elements: _Elements, impossible: Op, appends: _Appends
             reason = (
                 f"it has {text_formatting.format_value(latest.value)} before "
                 f"{text_formatting.format_value(append.value)}, although "
-                f"{text_formatting.describe_op_with_completion_time(append)} was over before "
+                f"{text_formatting.describe_op_with_completion_time(append)} completed before "
                 f"{text_formatting.describe_op_with_invocation_time(latest)} began"
             )
             return Diagnosis(reason, [append, latest, impossible], rule=rules.REORDERED)

@@ -1,4 +1,4 @@
-"""Finds a minimal core: a small set of operations that is not linearizable by itself.
+"""Finds a minimal counterexample, called a core: a small set of operations that is not linearizable by itself.
 
 A history is shrunk only by steps that keep every valid history valid. So if the result is invalid, it proves that the
 original is invalid. The steps are:
@@ -51,9 +51,10 @@ _IsInvalid = Callable[[Sequence[Op]], bool]
 
 
 class MinimalCore(NamedTuple):
-    """A minimal set of operations that is not linearizable, in weakened form.
+    """A minimal counterexample: a small set of operations that is not linearizable by itself.
 
-    A completed update may have become indeterminate, a cas a write, and a read of a list may have lost elements.
+    The operations may be simplified. A completed update may have become indeterminate, a cas may have become a write,
+    and a read of a list may have lost elements.
     """
 
     operations: list[Op]
@@ -69,7 +70,7 @@ def copy_model_with_initial_state(model: Model, state: State) -> Model:
 
 
 def list_relevant_initial_states(model: Model, operations: Sequence[Op]) -> list[State]:
-    """Returns the states that the operations require, plus one state that represents all others."""
+    """Returns the starting states to try: those that the operations require, and one that stands for the rest."""
     effects = (model.effect(op) for op in operations)
     required = (effect.requires for effect in effects if effect is not None and effect.requires is not NOTHING)
     return [*dict.fromkeys(required), _OTHER_STATE]
@@ -78,10 +79,12 @@ def list_relevant_initial_states(model: Model, operations: Sequence[Op]) -> list
 def minimize_candidates_to_core(
     model: Model, failure: FirstFailure, candidates: Sequence[Op], meter: BudgetMeter, *, from_any_state: bool = False
 ) -> MinimalCore | None:
-    """Shrinks the suspected operations to a minimal core. Returns None unless they are non-linearizable on their own.
+    """Shrinks the suspected operations to a minimal counterexample.
 
-    Some candidates may not be in the prefix. Failed ones stay in the core only to show where a value cannot have come
-    from. The others were invoked after the impossible event, and count as indeterminate.
+    Returns None unless they are non-linearizable on their own.
+
+    Some candidates may not be in `failure.prefix`, the history up to the violation. Failed ones are kept only to show
+    where a value cannot have come from. The others were invoked after the violation, and count as indeterminate.
     """
     candidate_positions = {op.invoked for op in candidates}
     inside = [op for op in failure.prefix if op.invoked in candidate_positions]
@@ -104,10 +107,10 @@ def minimize_candidates_to_core(
 
 
 def add_writers_of_required_values(model: Model, failure: FirstFailure, evidence: Sequence[Op]) -> list[Op]:
-    """Returns the evidence plus the operations that wrote the values it depends on, and their own sources in turn.
+    """Adds to the blamed operations (`evidence`) the writes of all values that they depend on, transitively.
 
-    An algorithm's evidence can omit these producers because the algorithm's proof of correctness accounts for them. A
-    core has to be self-contained.
+    A checking algorithm can omit these writes, because its proof of correctness accounts for them. A counterexample has
+    to be self-contained.
     """
     lifetimes = collect_value_lifetimes(model, failure.prefix)
     included = {op.invoked for op in evidence}
@@ -122,7 +125,10 @@ def add_writers_of_required_values(model: Model, failure: FirstFailure, evidence
 
 
 def search_for_minimal_core(model: Model, failure: FirstFailure, meter: BudgetMeter) -> MinimalCore | None:
-    """Shrinks the prefix to a core. Returns None if not even the whole prefix can be refuted within the budget."""
+    """Shrinks the history up to the violation to a minimal counterexample.
+
+    Returns None if the budget is too small to prove even that whole history invalid.
+    """
     recent = failure.prefix[-2 * _MAX_OPS_WITHOUT_WINDOW :]
     if all(model.effect(op) is not None for op in recent) and len(failure.prefix) > _MAX_OPS_WITHOUT_WINDOW:
         core = _search_core_in_recent_operations(model, failure, meter)
@@ -139,7 +145,7 @@ def search_for_minimal_core(model: Model, failure: FirstFailure, meter: BudgetMe
 
 
 def _verify_core_by_brute_force(model: Model, core: MinimalCore) -> MinimalCore | None:
-    """Returns the core, or None if the brute-force search finds a linearization of it within the budget."""
+    """Double-checks a counterexample. Returns it, or None if a brute-force search finds a linearization of it."""
     start_states = [model.init]
     if core.from_any_state:
         start_states = list_relevant_initial_states(model, core.operations)
@@ -175,12 +181,14 @@ def _make_invalidity_check(model: Model, meter: BudgetMeter, *, from_any_state: 
 
 
 def _search_core_in_recent_operations(model: Model, failure: FirstFailure, meter: BudgetMeter) -> MinimalCore | None:
-    """Looks for a core among the last operations before the failure, assuming nothing about the state before them.
+    """Looks for a counterexample among the last operations before the violation, from any starting state.
 
-    This needs operations in assignment form. It is sound for the following reason. Take any linearization, and let s be
-    its state at the start of the window. Its remainder is a linearization, starting from s, of the operations that
-    were invoked later and some of the updates that were in flight or indeterminate at that point. So if the window has
-    no linearization from any state, the whole history has none.
+    The operations tried are called the window. The model must define `effect` for each of them.
+
+    This is sound for the following reason. Take any linearization, and let s be its state at the start of the window.
+    Its remainder is a linearization, starting from s, of the operations that were invoked later and some of the updates
+    that were in flight or indeterminate at that point. So if the window has no linearization from any state, the whole
+    history has none.
     """
     is_invalid = _make_invalidity_check(model, meter, from_any_state=True)
     all_returns = (op.returned for op in failure.prefix if op.returned is not None)
@@ -214,7 +222,10 @@ def _select_operations_after(model: Model, prefix: Sequence[Op], start: int) -> 
 def _shrink_invalid_operations(
     model: Model, operations: Sequence[Op], impossible: Op, is_invalid: _IsInvalid, meter: BudgetMeter
 ) -> list[Op]:
-    """Weakens chunks of the operations as long as the result stays invalid, as in delta debugging.
+    """Shrinks a non-linearizable list of operations by delta debugging.
+
+    Each attempt takes one chunk, drops its reads and makes its updates indeterminate. The change is kept if the result
+    is still invalid.
 
     The chunk size is halved after each pass. Passes over single operations repeat until nothing changes.
     """
@@ -240,8 +251,9 @@ def _shrink_invalid_operations(
 
 
 def _weaken_chunk(model: Model, operations: Sequence[Op], start: int, stop: int, impossible: Op) -> list[Op]:
-    """Weakens `operations[start:stop]`: drops the reads and makes the updates indeterminate. `impossible` is left
-    unchanged.
+    """Drops the reads in `operations[start:stop]` and makes the updates there indeterminate.
+
+    The failing operation, `impossible`, is left unchanged.
     """
     weakened = []
     for index, op in enumerate(operations):
@@ -257,9 +269,10 @@ def _weaken_chunk(model: Model, operations: Sequence[Op], start: int, stop: int,
 
 
 def _drop_unobservable_operations(model: Model, operations: Sequence[Op]) -> list[Op]:
-    """Drops indeterminate operations whose effect nothing observes. This needs the declared effect of every operation.
+    """Drops the indeterminate operations whose effect no other operation observes.
 
-    This is reduction 5, which is proved in `search/resolve_info_ops.py`.
+    Nothing is dropped unless the model defines `effect` for every operation. `search/resolve_info_ops.py` proves that
+    this does not change the verdict (reduction 5).
     """
     lifetimes = collect_value_lifetimes(model, operations)
     if not lifetimes.is_assignment_form:
@@ -273,7 +286,7 @@ def _drop_unobservable_operations(model: Model, operations: Sequence[Op]) -> lis
 
 
 def _weaken_ops_with_external_writers(model: Model, failure: FirstFailure, operations: Sequence[Op]) -> list[Op]:
-    """Weakens each operation that depends on a value which was written in the prefix, but not by any of `operations`.
+    """Makes `operations` self-contained: simplifies each one that depends on a value written only outside of them.
 
     Such a cas becomes a write of its new value, because the write is legal wherever the cas is and leaves the same
     state. Such a read is dropped.

@@ -1,7 +1,8 @@
 """Finds the states that a non-linearizable operation could have observed, given all the other operations.
 
-If values are unique, these states follow from the blocks of `value_lifetimes.py`. Otherwise, each candidate state is
-probed: the impossible operation is replaced by one that merely requires this state, and the prefix is checked again.
+If each value is written only once, `value_lifetimes.py` computes these states directly. Otherwise, each candidate state
+is tested: the operation is replaced by a "probe", a read that is legal only in this state, and the history up to the
+violation is checked again.
 """
 
 from __future__ import annotations
@@ -102,10 +103,10 @@ def _candidates_from_lifetimes(lifetimes: ValueLifetimes, invoked: int) -> list[
 
 
 def _candidates_from_sweep(model: Model, failure: FirstFailure, meter: BudgetMeter) -> tuple[list[State], bool]:
-    """Returns the states that the frontier sweep visits while the failing operation is open, and whether the list is
-    complete.
+    """Returns the states that the search visits while the failing operation is in flight, and whether that is all.
 
-    The reduction for hidden writes is turned off, because it skips states that those writes pass through.
+    The search (the frontier sweep) normally skips the states of writes that are overwritten before anything reads them.
+    That optimization is turned off here.
     """
     operations = []
     for op in failure.prefix:
@@ -128,8 +129,9 @@ def _candidates_from_sweep(model: Model, failure: FirstFailure, meter: BudgetMet
 def _filter_possible_states(
     model: Model, failure: FirstFailure, candidates: Iterable[State], meter: BudgetMeter
 ) -> PossibleStates:
-    """Returns the candidate states that the operation could have observed. Marks the result incomplete if any is
-    undecided.
+    """Returns those candidate states that the failing operation could have observed.
+
+    The result is marked as incomplete if some candidate could not be checked.
     """
     probe_model = _ProbeModel(model)
     others = [op for op in failure.prefix if op is not failure.impossible]

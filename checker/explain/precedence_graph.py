@@ -1,4 +1,4 @@
-"""Converts the operations that prove a violation (the core) to a networkx graph of which must precede which."""
+"""Converts the operations of a counterexample to a networkx graph that shows which must precede which."""
 
 from __future__ import annotations
 

@@ -1,9 +1,9 @@
 """Explains a register operation that cannot be linearized, and names the operations that contradict it.
 
-Most arguments rely on values with a single producer. Such a value is current during one unbroken period, so it is a
-contradiction if each of two values must have been current before the other. This is the argument of
-`fast/register_zones.py`, applied to single values. If no argument applies, for example because values repeat,
-`minimal_core.py` searches for a core.
+A value that is written only once is in the register for one unbroken period. So it is a contradiction if a must have
+been there before b, and also b before a. Most explanations use this argument, which is that of `fast/register_zones.py`
+applied to single values. If none applies, for example because values repeat, `minimal_core.py` searches for a
+counterexample.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _READS = {"read", "get"}
 
 
 def diagnose_register_violation(impossible: Op, lifetimes: ValueLifetimes, all_ops: Sequence[Op]) -> Diagnosis | None:
-    """Explains why the operation is impossible, or returns None if that takes a search.
+    """Explains why a register operation cannot be linearized, or returns None if no simple rule explains it.
 
     `lifetimes` describes the prefix that ends with the return of `impossible`. `all_ops` holds all operations on the
     object, including later and failed ones.
@@ -30,7 +30,7 @@ def diagnose_register_violation(impossible: Op, lifetimes: ValueLifetimes, all_o
     model = lifetimes.model
     effect = model.effect(impossible)
     if effect is None and impossible.type == FAIL:
-        reason = "a cas that meets the value it expects is not refused"
+        reason = "a cas must succeed if it finds the expected value"
         return Diagnosis(reason, [impossible], rule=rules.REFUSED_WRONGLY)
     if effect is None or effect.requires is NOTHING:
         return None
@@ -48,7 +48,7 @@ def diagnose_register_violation(impossible: Op, lifetimes: ValueLifetimes, all_o
         reason = (
             f"{text_formatting.describe_op_with_completion_time(rivals[0])} replaced {model.describe(observed)} as "
             "well, "
-            "and nothing brought it back"
+            "and no update restored it"
         )
         core = sort_and_deduplicate_operations([lifetime.first_producer, rivals[0], impossible])
         return Diagnosis(reason, core, rule=rules.REPLACED_TWICE)
@@ -60,7 +60,7 @@ def diagnose_register_violation(impossible: Op, lifetimes: ValueLifetimes, all_o
 def _diagnose_superseded_producers(
     lifetimes: ValueLifetimes, impossible: Op, producers: Sequence[Op]
 ) -> Diagnosis | None:
-    """Looks for an update that ran entirely after all writes of the observed value and before `impossible` began."""
+    """Looks for an update that overwrote the observed value: after all writes of it, and before it was observed."""
     if not producers:
         return None
     last_return = max(op.returned or NEVER for op in producers)
@@ -78,7 +78,7 @@ def _diagnose_superseded_producers(
                 subject = "it"
                 rule = rules.REPLACED_TWICE
             reason = (
-                f"nothing brought {observed} after {text_formatting.describe_op_with_completion_time(last_producer)}, "
+                f"no update wrote {observed} after {text_formatting.describe_op_with_completion_time(last_producer)}, "
                 f"and {text_formatting.describe_op_with_completion_time(update)} replaced it before {subject} began"
             )
             core = sort_and_deduplicate_operations([last_producer, update, impossible])
@@ -99,7 +99,7 @@ def _diagnose_unwritten_value(model: Model, impossible: Op, observed: State, all
         producer = failed_producers[0]
         reason = (
             f"{value} could only come from {text_formatting.describe_op_with_completion_time(producer)}, which was "
-            "answered as failed"
+            "reported as failed"
         )
         return Diagnosis(reason, [producer, impossible], rule=rules.REFUSED)
     if later_producers:
@@ -130,9 +130,9 @@ class _Overwrite(NamedTuple):
 
 
 def _diagnose_overwritten_value(lifetimes: ValueLifetimes, impossible: Op, observed: State) -> Diagnosis | None:
-    """Looks for a value that became current after the observed one and before `impossible` was invoked.
+    """Looks for a newer value that had replaced the observed one before the failing operation was invoked.
 
-    If there are several, this picks the one with the smallest core, and among those the most recent.
+    If there are several, this picks the one whose proof needs the fewest operations, and among those the most recent.
     """
     overwrites = _find_overwrites(lifetimes, impossible, observed)
     if not overwrites:
@@ -208,10 +208,10 @@ def _describe_overwrite(lifetimes: ValueLifetimes, impossible: Op, observed: Sta
     finished = text_formatting.describe_op_with_interval(before_impossible)
     if not lifetimes.lifetime_of(observed).producers:
         # The observed value is the initial value, so no operation is needed to show that it came first.
-        return f"{new} had overwritten {old}: {finished} was over {deadline}"
+        return f"{new} had overwritten {old}: {finished} completed {deadline}"
     if after_old is before_impossible:
         finished = "that"
     return (
         f"{new} had overwritten {old}: {old} was there before {text_formatting.describe_op_with_interval(after_old)}, "
-        f"and {finished} was over {deadline}"
+        f"and {finished} completed {deadline}"
     )

@@ -8,8 +8,8 @@ STALE = "stale-read"
 STALE_VALUE = "stale-refusal"  # A cas was refused because of an outdated value.
 REFUSED_WRONGLY = "wrong-refusal"  # A cas was refused although it found the value that it expected.
 LOST = "lost-update"  # An acknowledged update appears in no later response.
-# This is the equivalent of LOST for transactions and logs. It needs another name because in Elle's terms a "lost
-# update" means that two transactions replaced the same version.
+# An acknowledged write of a transaction, or a message in a log, was lost.
+# This is not called "lost-update", which in Elle means that two transactions replaced the same version.
 LOST_WRITE = "lost-write"
 REFUSED = "refused-update-happened"
 TWICE = "update-happened-twice"
@@ -53,10 +53,10 @@ _FIRST_GENERAL_RANK = 3
 
 
 def severity(rule: str) -> int:
-    """Returns the rank of a violated rule. Lower ranks are worse.
+    """Returns the severity rank of a kind of violation. Lower ranks are worse.
 
-    From worst to mildest, the ranks are: an acknowledged update was lost; a response contains a value that never
-    existed, or a duplicate; any other specific contradiction; and the rules in `GENERAL`, which end with stale reads.
+    The worst is the loss of an acknowledged update. Next comes a value that never existed, or a duplicate. Then comes
+    any other specific contradiction. The unspecific kinds in `GENERAL` are last, and end with stale reads.
     """
     if rule in _LOSSES:
         return 0

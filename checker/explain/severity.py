@@ -153,7 +153,10 @@ class _ReadAnalysis:
         return self._check_linearizability(operations)
 
     def _find_reads_missing_update(self) -> Sequence[Op]:
-        """Returns the last consecutive reads with equal results if they show a lost update, or else no reads."""
+        """Looks for a lost update: the final reads all return the same result, which misses an acknowledged update.
+
+        Returns those reads, or an empty list if they show no loss.
+        """
         results = [self._get_read_result(op) for op in self._reads]
         run_start = len(results) - 1
         while run_start > 0 and results[run_start - 1] == results[-1]:
@@ -210,7 +213,7 @@ class _ReadAnalysis:
         return WorstViolation(rules.DIVERGED, ())
 
     def _bisect_reads(self, reads: Sequence[Op], *extra_reads: Op) -> int:
-        """Returns the index of the first read that contradicts the reads before it together with `extra_reads`."""
+        """Finds by bisection the first read that contradicts the earlier reads and `extra_reads`. Returns its index."""
 
         def is_invalid_up_to(index: int) -> bool:
             return isinstance(self._check_allowing_stale([*reads[: index + 1], *extra_reads]), Invalid)

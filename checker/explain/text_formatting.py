@@ -57,7 +57,7 @@ def describe_request(op: Op) -> str:
 def describe_op_with_completion_time(op: Op) -> str:
     """Identifies an operation by its completion, such as "write 2 (process 1, completed at 11.870 s)"."""
     if op.returned is None:
-        return f"{describe_request(op)} (process {op.process}, invoked {format_invocation_time(op)}, never answered)"
+        return f"{describe_request(op)} (process {op.process}, invoked {format_invocation_time(op)}, no response)"
     if op.type == FAIL:
         return f"{describe_request(op)} (process {op.process}, failed {format_completion_time(op)})"
     return f"{describe_request(op)} (process {op.process}, completed {format_completion_time(op)})"
@@ -80,7 +80,7 @@ def describe_op_with_interval(op: Op) -> str:
 
     start = format_invocation_time(op).removeprefix("at ")
     if op.returned is None:
-        return f"{text} (process {op.process}, from {start} on, never answered)"
+        return f"{text} (process {op.process}, from {start} on, no response)"
     end = format_completion_time(op).removeprefix("at ")
     if end.endswith(" s"):
         start = start.removesuffix(" s")
@@ -95,7 +95,7 @@ def describe_response(op: Op) -> str:
     end = format_completion_time(op)
     if op.type == FAIL and op.f == "cas":
         request = capitalize_first(describe_request(op))
-        return f"{request} by {origin} was refused {end}, since it met {format_value(op.error[1])}"
+        return f"{request} by {origin} was refused {end}, because it found {format_value(op.error[1])}"
     if op.f in {"dequeue", "pop"} and op.result is None:
         return f"{op.f.capitalize()} by {origin} found nothing {end}"
     if op.f in _RETURNS_VALUE:
@@ -104,7 +104,7 @@ def describe_response(op: Op) -> str:
     if op.type != OK:
         return f"{request} by {origin} was sent {end}"
     if isinstance(op.result, bool) and op.f in {"add", "remove", "contains"}:
-        return f"{request} by {origin} was answered {format_value(op.result)} {end}"
+        return f"{request} by {origin} returned {format_value(op.result)} {end}"
     return f"{request} by {origin} succeeded {end}"
 
 

@@ -43,7 +43,7 @@ def describe_type_mismatch(model: Model, impossible: Op, all_ops: Sequence[Op], 
     if model.init == _parse_integers(model.init) and isinstance(
         algorithms.check_object_linearizability(model, converted, meter), Valid
     ):
-        return f"{text}. If they were, this object would be linearizable: types are all that is wrong with it"
+        return f"{text}. If they were, this object would be linearizable: the type mismatch is its only problem"
     return text
 
 

@@ -16,7 +16,9 @@ from .diagnosis import Diagnosis
 def diagnose_update_result(
     model: Versioned | ResultCheckingModel, impossible: Op, prefix: Sequence[Op]
 ) -> Diagnosis | None:
-    """Names the rule that `impossible`, the last operation of `prefix`, violates. The operations that prove it are
+    """Names the kind of violation if an update's result is impossible, such as a cas that was wrongly refused.
+
+    `prefix` is the history up to the return of the operation `impossible`. The operations that prove the violation are
     found later.
     """
     if isinstance(model, Versioned):

@@ -1,8 +1,8 @@
-"""Traces each value of a register: which operations produced it, which observed it, and when it could be current.
+"""Traces each value of a register: which operations wrote it, which observed it, and when it could be current.
 
-This works for operations in assignment form, which means that `Model.effect` describes each one by the state that it
-requires and the state that it produces. The model is asked for each effect only once. `register_violations.py` turns
-the result into reasons, and `possible_states.py` uses it to find the states that were possible.
+This needs `Model.effect`, which describes each operation by the state that it requires and the state that it produces.
+The model is asked for each effect only once. `register_violations.py` turns the result into reasons, and
+`possible_states.py` uses it to find the states that were possible.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ class ValueLifetimes(NamedTuple):
 
     model: Model
     by_state: dict[State, ValueLifetime]
-    effects: dict[int, Effect]  # The keys are the positions of the invocations.
+    effects: dict[int, Effect]  # the effect of each operation, by the position of its invocation
     is_assignment_form: bool  # False if the model cannot state the effect of some operation
 
     def lifetime_of(self, state: State) -> ValueLifetime:
@@ -100,10 +100,11 @@ def get_produced_state(effect: Effect) -> State:
 
 
 class ValueBlock(msgspec.Struct):
-    """A written value, the chain of values that cas operations derived from it, and the reads of all these values.
+    """A write, the chain of cas operations that builds on it, and the reads of all the values in that chain.
 
-    The operations of a block are contiguous in every linearization; see `fast/register_zones.py`. Block a must precede
-    block b if and only if `a.first_return < b.last_invocation`.
+    For example, write 1, read 1, cas from 1 to 2 and read 2 form one block. The operations of a block are contiguous in
+    every linearization; see `fast/register_zones.py`. Block a must precede block b if and only if `a.first_return <
+    b.last_invocation`.
     """
 
     first_return: int
@@ -118,7 +119,9 @@ class ValueBlock(msgspec.Struct):
 
 
 def group_into_cas_chain_blocks(lifetimes: ValueLifetimes) -> list[ValueBlock] | None:
-    """Groups linearizable operations into blocks. Returns None unless each required value has exactly one source.
+    """Groups the operations of a valid history into blocks: a write, the cas chain after it, and their reads.
+
+    Returns None unless each value that an operation depends on has exactly one source: one write, or the initial value.
 
     Indeterminate updates whose value no operation requires are left out, because a linearization need not contain them.
     """
@@ -143,9 +146,10 @@ def group_into_cas_chain_blocks(lifetimes: ValueLifetimes) -> list[ValueBlock] |
 
 
 def _build_block(lifetimes: ValueLifetimes, replaced_by: dict[State, Op], state: State, write: Op | None) -> ValueBlock:
-    """Builds the block that starts with `write`, or with the initial value if `write` is None.
+    """Collects a write, the chain of cas operations that builds on it, and their reads into one `ValueBlock`.
 
-    The loop terminates because a cyclic chain would give some required value two sources, which the caller excludes.
+    If `write` is None, the chain starts at the initial value. The loop terminates because a chain with a cycle would
+    write some value twice, which the caller has ruled out.
     """
     block = ValueBlock(NEVER, BEFORE_ALL, [])
     if write is None:
@@ -183,27 +187,30 @@ def find_readable_values(
 ) -> tuple[list[State], list[State]]:
     """Returns the values that a read could return if it were invoked at `invoked` and completed after all other events.
 
-    The first list holds the values from `blocks`. Adding the read to a block moves the block's last invocation to
-    `invoked` or later. The other operations are linearizable without the read, so by the theorem in
-    `fast/register_zones.py`, the only possible new conflict is with a block that must both precede and follow the
-    extended block. Within its block, the read must also be invoked before any operation on a later value of the chain
-    has returned.
+    There are two lists. The first has values that belong to `blocks` (see `ValueBlock`). The second has values that
+    only indeterminate updates produce, and that no operation has observed.
 
-    The second list holds the values that only unobserved indeterminate updates produce. Such a write can always be
-    linearized just before the read, because the first return in its block is that of the read, which comes after every
-    invocation. Such a cas extends the block whose last value it requires.
+    First list: adding the read to a block moves the block's last invocation to `invoked` or later. The other operations
+    are linearizable without the read. So by the theorem in `fast/register_zones.py`, the only possible new conflict is
+    with a block that must both precede and follow the extended block. Within its block, the read must also be invoked
+    before any operation on a later value of the chain has returned.
+
+    Second list: an unobserved write can always be linearized just before the read, because the first return in its
+    block is that of the read, which comes after every invocation. An unobserved cas extends the block whose last value
+    it requires.
     """
     unobserved = _group_unobserved_updates(lifetimes)
-    # Maps each value of the second list to the last invocation of its block, or to BEFORE_ALL if that is irrelevant.
+    # The values that only unobserved indeterminate updates produce.
+    # Each maps to the position of the last invocation in its block, or to BEFORE_ALL if that does not matter.
     extra_values = {get_produced_state(lifetimes.effects[op.invoked]): BEFORE_ALL for op in unobserved.get(NOTHING, ())}
-    # Every block with a return before `invoked` must precede the read. The horizon is the last invocation in those
-    # blocks.
+    # A block of operations must precede the read if one of them returned before the read was invoked.
+    # `horizon` is the position of the latest invocation in any such block.
     horizon = max((block.last_invocation for block in blocks if block.first_return < invoked), default=BEFORE_ALL)
     values: dict[State, None] = {}  # This dict serves as an ordered set.
 
     def can_extend(block: ValueBlock, last_invocation: int) -> bool:
         if block.first_return < horizon and block.last_invocation < horizon:
-            # As a shortcut, reject this block at once: it conflicts with the block whose invocation sets the horizon.
+            # Shortcut: this block would have to come both before and after the block invoked at `horizon`.
             return False
         return not any(
             other.first_return < last_invocation and block.first_return < other.last_invocation
@@ -240,9 +247,10 @@ def _group_unobserved_updates(lifetimes: ValueLifetimes) -> dict[State, list[Op]
 def _find_values_reachable_by_cas(
     lifetimes: ValueLifetimes, unobserved: dict[State, list[Op]], last_value: State, last_invocation: int
 ) -> dict[State, int]:
-    """Returns the values that a chain of indeterminate, unobserved cas operations could make of a block's last value.
+    """Returns the values that timed-out cas operations could have produced from `last_value`, one after the other.
 
-    Each value maps to the earliest position that the block's last invocation can have with such a chain.
+    Only cas operations whose new value nothing observed are considered. They would join the `ValueBlock` that ends with
+    `last_value`. Each value maps to the earliest position that this block's last invocation could then have.
     """
     earliest: dict[State, int] = {}
     stack = [(last_value, last_invocation)]

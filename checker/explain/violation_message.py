@@ -33,7 +33,7 @@ class FailureAnalysis(NamedTuple):
 
 
 def find_original_operations(operations: Sequence[Op], recorded: Sequence[Op]) -> dict[int, Op]:
-    """Maps the invocation position of each operation to its recorded form, from before minimization weakened it."""
+    """Maps each operation's invocation position to the operation as recorded, before minimization simplified it."""
     positions = {op.invoked for op in operations}
     return {op.invoked: op for op in recorded if op.invoked in positions}
 
@@ -63,10 +63,10 @@ def compose_violation_message(model: Model, impossible: Op, analysis: FailureAna
 
 
 def _describe_contradiction(model: Model, impossible: Op, possible: PossibleStates) -> str:
-    """Lists the states that the other operations can lead to, unless the state that `impossible` needs is among them.
+    """Returns a phrase such as "every order of the operations leaves 2", which lists the possible states.
 
-    That exception can occur: a cas may find the value that it expects, and still be impossible because of its effect
-    on the operations after it.
+    The states are not listed if the failing operation needs one of them. That can happen: a cas may find the value that
+    it expects, and still be impossible because of its effect on the operations after it.
     """
     contradicts_itself = isinstance(model, Register) and impossible.type == FAIL and model.effect(impossible) is None
     if _could_observe(model, possible, impossible) or contradicts_itself:
@@ -95,12 +95,12 @@ def _describe_states(model: Model, possible: PossibleStates) -> str:
     texts = [text_formatting.shorten_with_ellipsis(model.describe(state)) for state in possible.states]
     definite_count = len(texts) - possible.indeterminate_count
     if possible.indeterminate_count > _MAX_INDETERMINATE_STATES and definite_count:
-        texts[definite_count:] = [f"what one of {possible.indeterminate_count} unanswered updates would leave"]
+        texts[definite_count:] = [f"what one of {possible.indeterminate_count} indeterminate updates would leave"]
     return text_formatting.join_alternatives(texts)
 
 
 def _describe_core(model: Model, analysis: FailureAnalysis) -> str:
-    """Lists the operations of the core in their original form."""
+    """Returns a sentence that lists the operations of the minimal counterexample, as they were recorded."""
     core = analysis.core
     if core is None:
         return "the budget was too small to find the operations that show it"

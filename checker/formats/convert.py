@@ -89,8 +89,7 @@ def _write_atomically(histories: dict[str, History], write: HistoryFileWriter, s
             with open(temporary_path, "wb") as file:
                 messages = write(histories[target], file)
             if len(histories) > 1:
-                # The text after the colon holds counts for a single file. It is cut off so that equal messages can be
-                # merged.
+                # Cut off the per-file counts after the colon, so that the messages of different files can be merged.
                 messages = [message.partition(": ")[0] for message in messages]
             losses += messages
         for target, temporary_path in temporary_paths.items():
@@ -159,7 +158,7 @@ def _resolve_output_path(target: Path, source: str | Path) -> Path:
     try:
         return target.resolve()
     except RuntimeError:  # Python 3.11 raises this for a symlink loop.
-        raise HistoryError(f"the target {target} is a link that leads back to itself") from None
+        raise HistoryError(f"the target {target} is a symlink loop") from None
 
 
 def writable_formats() -> list[str]:
@@ -172,5 +171,5 @@ def format_for_filename(path: str | Path) -> str:
     matching_suffixes = [suffix for suffix in formats_by_suffix if str(path).endswith(suffix)]
     if not matching_suffixes:
         known = ", ".join(f"{FORMATS[name].suffix} ({name})" for name in writable_formats())
-        raise HistoryError(f"the name {Path(path).name} has no known ending: expected one of {known}, or --to")
+        raise HistoryError(f"the name {Path(path).name} has no known suffix: expected one of {known}, or --to")
     return formats_by_suffix[max(matching_suffixes, key=len)]

@@ -66,13 +66,13 @@ class FastEvent(msgspec.Struct, gc=False, forbid_unknown_fields=True):
     node: str | UnsetType | None = UNSET
     op: str | None = None
     workload: str | None = None
-    # Only `jsonl.convert_to_fast_reader_event` sets this field. No file uses its serialized name, so the decoders never
-    # fill it in.
+    # The event's non-standard fields, set only by `jsonl.convert_to_fast_reader_event`.
+    # The serialized name is one that no file uses, so that the decoders never fill this field in.
     extra: dict[str, Any] | None = msgspec.field(default=None, name="extra fields of the event")
 
 
 class FastRunEvent(FastEvent, kw_only=True):
-    """An event recorded by the harness. Its bookkeeping fields (`history.RUN_FIELDS`) are accepted but not decoded."""
+    """An event from a Splitbrain run. Its extra fields, such as `attempts`, are accepted but not decoded."""
 
     worker: int
     workload: str
@@ -94,8 +94,8 @@ class FastHistoryBuilder:
         self._last_index = -1
         self._open_rows: dict[int, int] = {}  # The row of each process's pending operation.
         self._skipped = IgnoredTally()
-        # Whether a `fail` or `info` event had a list value that differs from its invocation's value. If the values turn
-        # out to be [key value] pairs, only the general reader can split such a value.
+        # True if a `fail` or `info` event had a list value that differs from its invocation's value.
+        # If the values turn out to be [key value] pairs, only the general reader can split such a value.
         self._has_differing_list_value = False
 
     def add_events(self, events: Sequence[FastEvent], lines: Iterable[int]) -> None:
@@ -246,7 +246,10 @@ def _make_zero_column(length: int) -> array[int]:
 
 
 def _has_keyed_transactions(columns: Columns) -> bool:
-    """Checks whether the first value that is a pair has the form [key steps]; see `flatten_keyed_transaction`."""
+    """Checks whether transactions are wrapped as [key transaction], as by `jepsen.independent`.
+
+    Only the first value that is a pair is tested. See `flatten_keyed_transaction`.
+    """
     first_items, _ = columns.values.element_codes()
     pair_codes = columns.value[first_items[columns.value] >= 0]
     if not len(pair_codes):

@@ -227,7 +227,7 @@ def detect_text_format(text: str) -> str:
     if not first_line or first_line.startswith(("{", "[", "(", "#")):
         return "edn"
     raise HistoryError(
-        "not a history: expected JSON lines, EDN, JSON, Jepsen log lines or a table with names of columns; "
+        "not a history: expected JSON lines, EDN, JSON, Jepsen log lines or a table with column names; "
         f"this begins with {first_line[:40]!r}; known formats are {', '.join(FORMATS)}",
         1,
     )
@@ -379,7 +379,7 @@ def _iter_client_events(raw_events: NumberedEvents, skipped: IgnoredTally) -> It
 
 
 def _normalize_event(raw_event: Mapping[Any, Any]) -> dict[str, Any]:
-    """Translates an event into our field names and conventions. It accepts the same aliases as the table reader."""
+    """Translates an event to Splitbrain's field names and conventions, with the same aliases as for table columns."""
     event = strip_edn_keyword_colons(raw_event)
     if "type" in event and event["type"] not in TYPES:
         event["type"] = normalize_event_type(event["type"])

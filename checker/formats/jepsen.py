@@ -138,7 +138,8 @@ def _decode_simple_lines(lines: Sequence[str]) -> list[FastEvent]:
     if not lines:
         return []
     segments = "\n".join(lines).split('"')  # The odd-numbered segments are the contents of strings.
-    pieces = _SYMBOLS.split("\0".join(segments[::2]))  # The odd-numbered pieces are the matches of `_SYMBOLS`.
+    # Every second piece is a run of EDN keywords or symbols that needs translating.
+    pieces = _SYMBOLS.split("\0".join(segments[::2]))
     pieces[1::2] = map(_symbols_to_json, pieces[1::2])
     segments[::2] = "".join(pieces).replace('"time":-1', '"time":null').replace(" ", ",").split("\0")
     return decode_json_lines_block('"'.join(segments).encode(), len(lines))
@@ -153,7 +154,7 @@ def _symbols_to_json(text: str) -> str:
         if text[-1] == " ":
             json_values += ","
         return json_values
-    if not symbols[0].startswith(":"):  # The comma does not precede a field name.
+    if not symbols[0].startswith(":"):  # This comma separates values, not fields.
         return text.replace(" ", "")
     field_name = symbols[0][1:]
     values = symbols[1:]

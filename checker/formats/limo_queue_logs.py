@@ -99,7 +99,7 @@ def _format_call(f: str, argument: Any) -> str:
 def _format_return(f: str, argument: Any, result: Any) -> str:
     if f not in _REMOVE_FUNCTIONS:
         if result is not None and result != argument:
-            raise HistoryError(f"LiMo's logs hold no answer of {f}, here {result!r}")
+            raise HistoryError(f"LiMo's logs can't hold a result of {f}, here {result!r}")
         return "return"
     if result is None:
         return f"return {_EMPTY}"

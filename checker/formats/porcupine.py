@@ -60,7 +60,7 @@ class PagePartition(msgspec.Struct, frozen=True):
 def build_visualization(
     partitions: Sequence[PagePartition], annotations: Sequence[PageAnnotation] = ()
 ) -> dict[str, Any]:
-    """Returns the JSON data of a Porcupine visualization. Positions become ranks, so that events are evenly spaced."""
+    """Returns the JSON data of a Porcupine visualization, with the events evenly spaced on the time axis."""
     spans: list[PageOperation | PageAnnotation] = list(annotations)
     for partition in partitions:
         spans += partition.operations
@@ -288,7 +288,10 @@ def _parse_call(f: str, arguments: list[Any], key: Any) -> Op:
 
 
 def _with_tuple_response(op: Op, response: list[Any], description: str) -> Op:
-    """Reads the response of a versioned key-value server. Raises `HistoryError` for any other tuple."""
+    """Fills in an operation from a versioned key-value server's response, such as (value, version, "OK").
+
+    Raises `HistoryError` for any other tuple.
+    """
     match op.f, op.value, response:
         case "put", [value, version], [str(status)] if status in _VERSIONED_OUTCOMES and str(version).isdecimal():
             op = msgspec.structs.replace(op, value={"value": value, "version": int(version)})

@@ -146,7 +146,7 @@ def _row_to_operation(row: dict[str, Any], line: int) -> Op:
     if fields["type"] == INFO:
         fields.pop("returned", None)
     elif "returned" not in fields and "return_time" not in fields:
-        raise HistoryError(f"an operation that ended as {fields['type']} needs a time of its return", line)
+        raise HistoryError(f"an operation that ended as {fields['type']} needs a return time", line)
     fields["key"] = freeze(fields.get("key"))
     fields.setdefault("invoked", 0)
     return Op(**fields)

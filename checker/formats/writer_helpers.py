@@ -87,7 +87,7 @@ def _rows_with_info_event(columns: Columns) -> Integers:
 
 
 def _info_event_positions(columns: Columns, rows: Integers) -> Integers:
-    """Chooses a position for the `info` event of each row: first the unused positions, then new ones at the end.
+    """Chooses where in the event order to write each `info` event: in the unused positions first, then at the end.
 
     The only requirement is that an `info` event comes after its invocation. If the history was built from events, the
     unused positions are exactly the original positions of the `info` events.
@@ -177,7 +177,7 @@ def remove_fail_and_info_events(history: History, format_name: str) -> tuple[His
 
 
 def _start_new_process_after_info(history: History, format_name: str) -> tuple[History, list[str]]:
-    """Renumbers the processes that continue after an `info`, for formats in which that operation never returns."""
+    """Gives a process a new number after each `info` operation, for formats in which that operation stays pending."""
     first_unused = next_number = int(history.columns.process.max(initial=0)) + 1
     numbers: dict[int | str, int | str] = {}
     operations = []

@@ -31,7 +31,7 @@ class _UnknownBalances(msgspec.Struct, frozen=True):
 
 
 class Bank(Model):
-    """Accounts with whole balances: transfer {from, to, amount}, and read, which gives a map of all balances.
+    """Bank accounts with integer balances: transfer {from, to, amount} moves money, and read returns all balances.
 
     The initial value is a map of balances, or their total. By default this is Jepsen's check: every read must add up
     to the total (or, if none is given, to the same total), and no balance may be negative unless `negative_balances`
@@ -85,10 +85,11 @@ class Bank(Model):
         return verdict
 
     def _expected_total(self, reads: Sequence[Op], history: History) -> tuple[int, str]:
-        """Returns the total that all reads should have, and a phrase that names its source.
+        """Returns the total that all reads should have, and a phrase that says where this total comes from.
 
-        The verdict does not depend on this choice, but which read is blamed does. The first read sets the total, unless
-        no other read agrees with it and it is itself suspect: it lacks accounts, or it may have seen half a transfer.
+        If no initial balances are given, the first read normally sets the total. Later reads set it instead if none of
+        them agrees with the first read, and that read is suspect: it lacks accounts, or it may have seen half a
+        transfer. This choice only affects which read is blamed, and not the verdict.
         """
         if self._total is not None or not reads:
             return self._total or 0, "the initial balances have"
@@ -155,12 +156,14 @@ class Bank(Model):
         return _make_balances_state(balances)
 
     def _step_first_read(self, state: _UnknownBalances, op: Op) -> State | None:
-        """Applies the first read, which must list every account used so far, with balances that the earlier transfers
-        allow.
+        """Applies the first read of a bank whose initial balances are unknown.
 
-        Let s be the net change of an account and m the lowest net change that it ever had. From an initial balance b,
-        the account never falls below b + m and ends at b + s. So a suitable b exists unless the read returns less than
-        s - m.
+        The read must list every account used so far. Unless balances may be negative, it must also fit the earlier
+        transfers. For example, an account that sent 5 and then received 8 must now hold at least 8.
+
+        In general, let s be the net change of an account and m the lowest net change that it ever had. From an initial
+        balance b, the account never falls below b + m and ends at b + s. So a suitable b exists unless the read returns
+        less than s - m.
         """
         if op.type != OK:
             return state
@@ -175,7 +178,7 @@ class Bank(Model):
         return _make_balances_state(balances)
 
     def _step_transfer_before_read(self, state: _UnknownBalances, op: Op) -> State | None:
-        """Records a transfer before the first read.
+        """Records a transfer that happens while the balances are still unknown, before the first read.
 
         An account whose net change fell to -m must have started with at least m. These minimum balances together must
         not exceed the total, unless negative balances are allowed.
@@ -199,16 +202,16 @@ class Bank(Model):
 
     def describe(self, state: State) -> str:
         if isinstance(state, _UnknownBalances):
-            return "balances that no read has told yet"
+            return "balances that no read has returned yet"
         return "{" + ", ".join(f"{account}: {balance}" for account, balance in state) + "}"
 
     def refuses(self, op: Op) -> str:
         if op.f == "transfer":
             source, target, amount = _parse_transfer(op.value)
             if source is None or target is None or type(amount) is not int:
-                return f"the value of a transfer must be a map of from, to and a whole amount, this is {op.value!r}"
+                return f"the value of a transfer must be a map of from, to and an integer amount, this is {op.value!r}"
         elif op.type == OK and not _is_balance_map(op.result):
-            return f"a read of a bank must give a map of whole balances, this is {op.result!r}"
+            return f"a read of a bank must return a map of integer balances, this is {op.result!r}"
         return ""
 
 

@@ -34,15 +34,16 @@ NO_STATE = -1
 
 
 class Start(enum.Enum):
-    """Marks the initial value as unknown: the history is valid if some initial value explains it."""
+    """The marker for an unknown initial value. With it, a history is valid if some initial value explains it."""
 
     UNKNOWN = "unknown"
 
 
 class Effect(NamedTuple):
-    """An operation in *assignment form*: it requires one state and produces one. Either may be `NOTHING`.
+    """Describes an operation by the state that it requires and the state that it produces.
 
-    A read of v is (v, NOTHING), a write of v is (NOTHING, v), and a cas from a to b is (a, b).
+    A cas from a to b is (a, b). `NOTHING` means "no requirement" or "no change", so a read of v is (v, NOTHING) and a
+    write of v is (NOTHING, v). An operation that can be described in this way is said to be in *assignment form*.
     """
 
     requires: Any
@@ -50,11 +51,11 @@ class Effect(NamedTuple):
 
 
 class Assignment(NamedTuple):
-    """Holds the `Effect` of n operations as arrays of shape (n,). States are numbered, and `NO_STATE` stands for
-    `NOTHING`.
+    """The states that many operations require and produce, as arrays with one entry per operation; see `Effect`.
 
-    `matters` is False for operations that appear in no linearization, such as failures that observed nothing.
-    `initial` is the number of the initial state, and `states` is the count of state numbers.
+    States are represented by numbers, and `NO_STATE` stands for `NOTHING`. `matters` is False for operations that
+    appear in no linearization, such as failures that observed nothing. `initial` is the number of the initial state,
+    and `states` is the count of state numbers.
     """
 
     requires: Integers
@@ -111,16 +112,25 @@ class Model:
         return repr(state)
 
     def readonly(self, op: Op) -> bool:
-        """May return True only if `step(state, op)` is `state` or None for *every* state."""
+        """Returns whether the operation never changes the state.
+
+        This is an optional hint for the search. Return True only if `step(state, op)` is `state` or None for *every*
+        state.
+        """
         return False
 
     def blind(self, op: Op) -> bool:
-        """May return True only if `step(state, op)` is the same for every state, and is never None."""
+        """Returns whether the operation overwrites the state without looking at it, as a plain write does.
+
+        This is an optional hint for the search. Return True only if `step(state, op)` is the same for every state, and
+        is never None.
+        """
         return False
 
     def effect(self, op: Op) -> Effect | None:
-        """Returns the state that the operation requires and the state that it produces, or None if it does not fit that
-        form.
+        """Returns the state that the operation requires and the state that it produces, such as (a, b) for a cas.
+
+        Returns None if no single pair of states describes the operation, as with an increment.
         """
         return None
 
@@ -132,7 +142,10 @@ class Model:
         return None
 
     def identity(self, op: Op) -> Hashable:
-        """Returns any other part of the operation that `step` depends on, such as the holder of a lock, or None."""
+        """Returns extra data that `step` depends on besides the operation's function, value, type and result, or None.
+
+        For example, a lock model returns the client that acquires or releases the lock.
+        """
         return None
 
     def observes(self, op: Op) -> bool:
@@ -147,7 +160,10 @@ class Model:
         return None
 
     def narrowed(self, operations: Sequence[Op]) -> Model:
-        """Returns a model with fewer states that accepts the same orders of these operations, or this model."""
+        """Returns a model that is specialized for these operations, to speed up the search. The default is `self`.
+
+        The specialized model has fewer states, but must accept exactly the same orders of these operations.
+        """
         return self
 
     def prepared(self, history: History) -> Model:
@@ -155,14 +171,16 @@ class Model:
         return self
 
     def unfolded(self, op: Op, operations: Sequence[Op]) -> Sequence[Op] | None:
-        """Expands a composite operation into its parts, in order. Returns None if the operation is not composite.
+        """Expands a composite operation, such as the drain of a queue, into a sequence of simple operations.
+
+        Returns None if the operation is not composite.
 
         `operations` is the whole history, with aliases resolved.
         """
         return None
 
     def suits(self, history: History) -> bool:
-        """Returns whether the responses look like this model's. Only called when the model is inferred."""
+        """Returns whether the history's responses look typical for this model. Only used if the user names no model."""
         return True
 
     def remarks(self, history: History) -> list[str]:
@@ -174,7 +192,10 @@ class Model:
         return ""
 
     def doubtful(self, columns: Columns) -> Flags | None:
-        """Returns a mask that includes every operation that `refuses` may reject, or None to check all of them."""
+        """Preselects the operations that may be malformed, so that `refuses` need not be called on all the others.
+
+        Returns a boolean mask that includes every operation that `refuses` may reject, or None to validate all of them.
+        """
         return None
 
 
@@ -204,7 +225,7 @@ class BuiltInModel(Model):
         return None
 
     def step(self, state: State, op: Op) -> State | None:
-        """Applies the operation's `effect`."""
+        """Returns the state after the operation, or None if it is illegal. This default derives both from `effect`."""
         effect = self.effect(op)
         if effect is None:
             if op.type == FAIL:
@@ -244,8 +265,9 @@ def validate_operations(history: Iterable[Op], model: Model) -> None:
 
 
 def _select_suspect_operations(history: History, model: Model) -> Iterable[Op]:
-    """Returns, in order, the operations that the model may reject. A columnar history creates no `Op` for the other
-    rows.
+    """Returns, in order, the operations that may be malformed for this model and therefore need to be validated.
+
+    If the history is stored as arrays, this avoids creating an `Op` object for each of the other operations.
     """
     operations = history.operations
     if not isinstance(operations, ColumnarOperations):
@@ -263,10 +285,11 @@ def _select_suspect_operations(history: History, model: Model) -> Iterable[Op]:
 
 
 def is_override_still_applicable(model: type[Model], hook: str, dependencies: set[str]) -> bool:
-    """Returns whether a model overrides `hook`, and no subclass has overridden one of its `dependencies` since.
+    """Returns whether the model's override of the optional method `hook` is safe to use.
 
-    A vectorized hook such as `assignment` mirrors methods such as `effect`. If a subclass changes only those methods,
-    the inherited hook no longer agrees with them and must not be used.
+    For example, `assignment` is a vectorized copy of the logic in `effect`. If a subclass overrides only `effect`, the
+    inherited `assignment` is out of date and must not be used. `dependencies` names the methods that `hook` copies. The
+    result is also False if the model does not override `hook` at all.
     """
     for cls in model.__mro__:
         if hook in vars(cls):
@@ -282,7 +305,7 @@ def is_integer(value: Any) -> bool:
 
 
 def format_frozen_value(value: Hashable) -> str:
-    """Formats a frozen value for messages: strings in quotes, None as nil, maps as {a: 10}, and sets as #{1 2}."""
+    """Formats a hashable value for messages: strings in quotes, None as nil, maps as {a: 10}, and sets as #{1 2}."""
     if value is None:
         return "nil"
     if isinstance(value, str):

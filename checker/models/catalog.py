@@ -142,12 +142,13 @@ _SAMPLE_SIZE = 1000
 
 
 def find_models_supporting_functions(functions: Collection[str]) -> list[str]:
-    """Returns the names of the best models that have all these functions.
+    """Returns the names of the most suitable models that support all of these functions.
 
-    Models that have the functions under these very names beat those that need aliases. Models of single objects beat
-    models of whole histories, which would take plain reads and writes for transactions. Secondary models come last.
+    Three preferences apply, in this order. A model that has the exact function names beats one that needs aliases. A
+    model that checks each key separately beats one that needs the whole history, which would mistake plain reads and
+    writes for transactions. Finally, the models in `_SECONDARY_MODELS` are returned only if no other model is left.
     """
-    # `infer_model_name` chooses the versioned model by fields and values, not by functions.
+    # The versioned model is left out: it is inferred from a history's fields and values, not from function names.
     models = {name: model for name, model in MODELS.items() if model is not Versioned}
     names = [name for name, model in models.items() if (model.functions | model.unfolds).issuperset(functions)]
     if not names:
@@ -186,10 +187,10 @@ def infer_model_name(history: History) -> str:
         if _accepts_history(name, history) and make_model(name).suits(history):
             return name
     if len(suitable) == 1:
-        return suitable[0]  # The check will report the operation that this model rejects.
+        return suitable[0]  # The model rejects one of the operations, and the check will report that as an error.
     raise ModelError(
         f"model {candidates[0]} knows the functions of this history ({function_list}), "
-        "but the answers do not look like its own: "
+        "but the responses do not fit it: "
         f"expected --model with one of {', '.join([*candidates, *fallbacks])}"
     )
 
@@ -206,9 +207,10 @@ def _advice_for_unknown_functions(functions: Collection[str]) -> str:
 
 
 def list_alternative_models(name: str, history: History) -> list[str]:
-    """Returns the models other than the inferred model `name` that the history might also be meant for.
+    """Returns other models that could also fit the history, besides the inferred model `name`.
 
-    A model that is preferred for the history's functions counts even if the responses do not look like its own.
+    For example, a history that looks like a mutex may come from a reentrant lock. An alternative is listed if the
+    responses look typical for it, or if it is among the best matches for the history's function names.
     """
     if name == Versioned.name and versions_may_be_metadata(history):
         return [other for other in _UNVERSIONED_MODELS if _accepts_history(other, history)]

@@ -20,8 +20,8 @@ from .transactions import RegisterTransactions
 
 
 class Comments(InvariantModel, GrowOnlySet):
-    """A table of rows: write one, read all; no row is visible without those acknowledged before its write began \
-(Cockroach's comments).
+    """CockroachDB's comments workload: write inserts a row, and read returns all rows. A read that sees a row must \
+also see all rows that were acknowledged before that row's write began.
 
     Reads may be stale, unless `linearizable` is set.
     """
@@ -32,13 +32,13 @@ class Comments(InvariantModel, GrowOnlySet):
     options = frozenset({"linearizable"})
 
     def analyze_key(self, operations: Sequence[Op], meter: BudgetMeter) -> KeyAnalysis:
-        """Checks that each read contains every write that completed before its latest visible write was invoked.
+        """Checks that a read which sees a row also sees all rows acknowledged before that row's write began.
 
-        Checking the latest visible write is enough, because the earlier ones require a subset of the same rows.
+        For each read, only the visible row whose write began last is checked, because the other rows require a subset
+        of the same earlier rows.
         """
         writes = [op for op in operations if op.f == "write" and op.type != FAIL]
-        # If several writes have equal values, the first is kept, because it requires the fewest other rows to be
-        # visible.
+        # If a row was written several times, keep the first write: it requires the fewest other rows to be visible.
         first_writes: dict[Hashable, Op] = {}
         for op in writes:
             first_writes.setdefault(freeze(op.value), op)
@@ -51,7 +51,7 @@ class Comments(InvariantModel, GrowOnlySet):
                 row for row in get_elements_returned_by_read(read) if row in new_rows and row not in first_writes
             ]
             if unwritten:
-                error = f"holds {text_formatting.format_value(unwritten[0])}, which no write brought"
+                error = f"holds {text_formatting.format_value(unwritten[0])}, which was never written"
                 return make_invalid_read_anomaly("unexpected", error, read)
             if not new_rows:
                 continue
@@ -72,8 +72,8 @@ class Comments(InvariantModel, GrowOnlySet):
 
 
 class Sequential(InvariantModel):
-    """Write k inserts its rows one after the other; read k asks for them from the last to the first \
-(Cockroach's sequential).
+    """CockroachDB's sequential workload: write k inserts the rows of key k in order, and read k reads them in reverse \
+order.
 
     Each row is accessed in a separate transaction. Once a read has seen a row, it must also find the rows that were
     inserted earlier, which it reads later. A read returns [key, rows] or just the rows, with nil for a missing row.
@@ -82,7 +82,7 @@ class Sequential(InvariantModel):
     name = "sequential"
     algorithm = "rows in order"
     functions = frozenset({"write", "read"})
-    fixed_init_reason = "no row is there at the start"
+    fixed_init_reason = "the table starts empty"
 
     def analyze_key(self, operations: Sequence[Op], meter: BudgetMeter) -> KeyAnalysis:
         """Looks for a read in which a missing row follows a present one."""
@@ -108,7 +108,7 @@ class Sequential(InvariantModel):
 
     def refuses(self, op: Op) -> str:
         if op.f == "read" and op.type == OK and _parse_rows(op) is None:
-            return f"a read must answer with [key, rows], this is {op.result!r}"
+            return f"a read must return [key, rows], this is {op.result!r}"
         return ""
 
 
@@ -126,8 +126,8 @@ def _parse_rows(read: Op) -> list[Any] | None:
 
 
 class Monotonic(RegisterTransactions):
-    """Numbers by key: inc adds 1 to one of them, read asks for several; all see them grow in one order \
-(TiDB's monotonic).
+    """TiDB's monotonic workload: inc increments one key, and read returns several keys. All clients must see the \
+increments in the same order.
 
     A result is a map of keys to numbers. An inc returns the new number. An empty map carries no information.
     """
@@ -135,7 +135,7 @@ class Monotonic(RegisterTransactions):
     name = "monotonic"
     functions = frozenset({"txn", "read"})
     aliases: ClassVar[Mapping[str, str]] = {"inc": "txn"}
-    fixed_init_reason = "the least number that was seen of a key is taken for its first one"
+    fixed_init_reason = "each key is assumed to start at the lowest number observed for it"
 
     def judge(self, history: History, meter: BudgetMeter) -> Verdict:
         """Checks the history as register transactions: an inc reads one number and writes the next.
@@ -146,15 +146,15 @@ class Monotonic(RegisterTransactions):
 
     def refuses(self, op: Op) -> str:
         if op.type == OK and not (isinstance(op.result, Mapping) and all(map(is_integer, op.result.values()))):
-            return f"the answer must be a map of keys to whole numbers, this is {op.result!r}"
+            return f"the result must be a map of keys to integers, this is {op.result!r}"
         return ""
 
 
 def _to_register_transactions(history: History) -> Iterator[Op]:
-    """Yields the operations of a monotonic history as transactions.
+    """Converts the increments and reads of TiDB's monotonic workload to read/write transactions on registers.
 
-    A number may be observed although no successful inc returned it. For each such number, other than the initial one,
-    an indeterminate write comes first.
+    A client may observe a number that no successful increment returned. For each such number, other than a key's
+    initial one, this first yields a synthetic write with an unknown outcome.
     """
     written: set[tuple[Hashable, int]] = set()
     observed: set[tuple[Hashable, int]] = set()
@@ -206,7 +206,7 @@ def _to_micro_operations(
 
 
 def _get_number_before_inc(op: Op, returned_number: int) -> int:
-    """Returns the number that the operation read. An inc returns one more than that."""
+    """Returns the number that the operation read: the result of a read, or the result of an increment minus 1."""
     if op.f == "txn":
         return returned_number - 1
     return returned_number

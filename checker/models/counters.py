@@ -43,15 +43,15 @@ class Counter(BuiltInModel):
     def refuses(self, op: Op) -> str:
         """Accepts only integers, because a floating-point sum depends on the order of its terms."""
         if op.f == "add" and not is_integer(op.value):
-            return f"the amount of an add must be a whole number, this is {op.value!r}"
+            return f"the amount of an add must be an integer, this is {op.value!r}"
         if op.f == "read" and op.type == OK and not is_integer(op.result):
-            return f"a read of a counter must give a whole number, this is {op.result!r}"
+            return f"a read of a counter must return an integer, this is {op.result!r}"
         return ""
 
 
 class EventualCounter(InvariantModel, Counter):
-    """A counter whose nodes may lag behind: in the end, each client must read the sum \
-(Maelstrom's g-counter and pn-counter).
+    """An eventually consistent counter: each client's final read must return the sum (Maelstrom's g-counter and \
+pn-counter).
 
     Only final reads are checked. A final read is the last operation of its process, and was invoked after all
     acknowledged adds had completed.

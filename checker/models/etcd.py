@@ -61,16 +61,14 @@ class EtcdState(NamedTuple):
     """The state of the whole store."""
 
     revision: int = 1
-    compacted: int = -1  # Revisions below this one can no longer be read.
+    compacted: int = -1  # The revision of the last compaction. Earlier revisions can no longer be read.
     keys: Entries = ()
     leases: frozenset[int] = frozenset()
-    past: tuple[tuple[int, Entries], ...] = ()  # This holds the contents of the store at earlier revisions.
+    past: tuple[tuple[int, Entries], ...] = ()  # the contents of the store at earlier revisions, by revision
 
 
 class EtcdModel(BuiltInModel):
-    """An etcd cluster: ranges, transactions, leases and compaction, with the revision of each answer \
-(etcd's robustness tests).
-    """
+    """An etcd cluster with ranges, transactions, leases, compaction and revisions, as in etcd's robustness tests."""
 
     name = "etcd"
     functions = FUNCTIONS
@@ -91,7 +89,7 @@ class EtcdModel(BuiltInModel):
         if lowest_revision <= _FIRST_WRITE_REVISION + indeterminate_updates:
             return None
         reason = (
-            f"the least revision in any answer is {lowest_revision}: "
+            f"the lowest revision in any response is {lowest_revision}: "
             "the store was not empty at the start, or operations are missing"
         )
         return Verdict(verdict=UNKNOWN, reason=reason, model=self.name, way="revisions", operations=len(history))
@@ -175,7 +173,7 @@ class EtcdModel(BuiltInModel):
 
     def refuses(self, op: Op) -> str:
         if not isinstance(op.value, Mapping) or (op.type == OK and not isinstance(op.result, Mapping)):
-            return f"the value and the answer of a {op.f} must be objects as etcd's tests record them"
+            return f"the value and the result of a {op.f} must be objects as etcd's tests record them"
         for branch in _BRANCHES:
             for step in op.value.get(branch) or ():
                 if step["Type"] not in TXN_STEP_TYPES:
@@ -184,8 +182,10 @@ class EtcdModel(BuiltInModel):
 
 
 class _NarrowedEtcd(EtcdModel):
-    """An etcd model for one history. It prunes orders that contradict a recorded revision, and forgets unread
-    revisions.
+    """An etcd model that uses the revisions in one history's responses to speed up the search.
+
+    It rejects early any order of operations that contradicts a recorded revision. It also keeps no snapshot of
+    revisions that no request reads.
 
     Proof: each revision is created once. So an indeterminate operation cannot have created a revision that an
     acknowledged update created. And if any response shows that a key was modified at a revision, the key must have that
@@ -389,10 +389,10 @@ def _require_single_step(op: Op, model_name: str) -> Any:
         reason = "it has several operations"
         if op.f == REVOKE or steps:
             reason = "leases delete keys"
-        raise HistoryError(f"{op.f}: {reason}, which only the model etcd can judge, not {model_name}", op.line)
+        raise HistoryError(f"{op.f}: {reason}, which only the model etcd can check, not {model_name}", op.line)
     if any(step.get("Type") != "range-operation" for step in op.value.get("OperationsOnFailure") or []):
-        reason = "what it does instead where its conditions fail"
-        raise HistoryError(f"{op.f}: {reason}, only the model etcd can judge, not {model_name}", op.line)
+        reason = "a branch for failed conditions"
+        raise HistoryError(f"{op.f}: {reason}, only the model etcd can check, not {model_name}", op.line)
     return steps[0]
 
 

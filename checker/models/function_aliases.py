@@ -1,4 +1,4 @@
-"""Translates the function names of a history to those of a model, and expands composite operations into their parts."""
+"""Translates a history's function names to the model's, and splits composite operations such as a queue drain."""
 
 from __future__ import annotations
 
@@ -12,8 +12,9 @@ from .base import Model
 
 
 def normalize_history_functions(history: History, model: Model) -> History:
-    """Returns the history with aliases resolved and composite operations expanded, or the same object if it has
-    neither.
+    """Renames the history's functions to the model's names, and splits composite operations into simple ones.
+
+    Returns the same object if there is nothing to change.
 
     A composite operation, such as the drain of a queue, is expanded into its parts, which run one after the other
     between its invocation and its completion. If other operations have events in that interval, the history does not
@@ -94,7 +95,10 @@ def _build_expanded_history(operations: Sequence[Op], expansions: Sequence[Seque
 
 
 def _reposition_sub_operation(part: Op, original: Op, invoked: int, returned: int | None) -> Op:
-    """Returns `part` at new positions. It keeps the event indices of `original`, which messages refer to."""
+    """Moves one step of a composite operation to new positions in the event order.
+
+    The step keeps the event indices of the composite operation `original`, because messages refer to those.
+    """
     invoke_index = original.invoke_index
     if invoke_index is None:
         invoke_index = original.invoked

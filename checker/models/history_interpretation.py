@@ -11,7 +11,7 @@ from .base import Model
 
 
 class MeaningChoice(NamedTuple):
-    """The meaning that an interpretation gives to the results of a function, or to a field.
+    """One assumption about an ambiguous history, such as "the result of add is the previous value".
 
     `--meaning subject=meaning` makes the same choice. `clause` completes the sentence "The history is valid if ...".
     `is_guess` is true if the history would also fit another meaning, so that the verdict has to name this one.
@@ -28,10 +28,11 @@ class MeaningChoice(NamedTuple):
 
 
 class Interpretation(NamedTuple):
-    """A history and a model in which all ambiguous results have been given one meaning, ready to be checked.
+    """A history and a model, together with assumptions about what the history's ambiguous results mean.
 
-    A fallback is a plausible interpretation that checks less than the others. If only a fallback makes the history
-    valid, the user has to choose: accepting it could hide a violation, and rejecting it could blame a correct store.
+    For example, false from a cas may mean "the comparison failed" or just "not applied". The second interpretation is
+    plausible but checks less, and is called a fallback. If only a fallback makes the history valid, the user has to
+    choose: accepting it could hide a violation, and rejecting it could blame a correct store.
 
     `relaxed` is the same interpretation without the results of updates, or without versions. It allows more histories,
     so any violation of it also violates this one, and the fast algorithms can find and explain such a violation.
@@ -46,7 +47,10 @@ class Interpretation(NamedTuple):
 
 
 def make_ignored_results_record(name: str, operations: Iterable[Op]) -> list[Ignored]:
-    """Returns the record that lists the results of these operations as ignored, or no record if there are none."""
+    """Returns an entry for the verdict which says that the results of these operations were not checked.
+
+    The returned list is empty if there are no operations.
+    """
     lines = [op.line for op in operations]
     if not lines:
         return []

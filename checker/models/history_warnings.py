@@ -22,7 +22,7 @@ _BATCH_SIZE = 64
 
 
 def collect_history_warnings(history: History, model: Model) -> list[str]:
-    """Returns the warnings about a history that was checked against this model. The model's own come last."""
+    """Returns the warnings about a checked history: first the general ones, then those specific to the model."""
     return [*_coverage_warnings(history, model), *_key_type_warnings(history), *model.remarks(history)]
 
 
@@ -43,7 +43,7 @@ def collect_type_mismatch_warnings(history: History) -> list[str]:
     value = requested_by_text[format_ignoring_type(result)]
     return [
         (
-            f"the answer {format_frozen_value(result)} and the value {format_frozen_value(value)} are different: types "
+            f"the result {format_frozen_value(result)} and the value {format_frozen_value(value)} are different: types "
             "are never converted"
         )
     ]
@@ -61,7 +61,7 @@ def _iter_field(history: History, name: str) -> Iterator[Any]:
 
 
 def _collect_nested_scalars(values: Iterator[Any]) -> set[Hashable]:
-    """Returns the `iter_nested_scalars` of many values.
+    """Returns the set of all numbers, strings and booleans that occur in these values, at any depth.
 
     Lists are flattened one level at a time, because a function call per element would take longer than the check.
     """

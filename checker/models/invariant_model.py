@@ -55,7 +55,7 @@ def make_invalid_read_anomaly(kind: str, error: str, *operations: Op) -> KeyAnal
 
 
 class InvariantModel(BuiltInModel):
-    """A model that checks each key with `analyze_key`.
+    """Base class for models that look for anomalies in each key's operations, instead of searching for an order.
 
     A subclass that also has a `step` can offer the option `linearizable`, which runs the search instead. The class
     attributes `waits` and `any_start` describe `analyze_key`, so that option turns them off.

@@ -74,7 +74,7 @@ class Kafka(InvariantModel):
     algorithm = "logs"
     fixed_init_reason = "every log begins empty"
     functions = _TRANSACTION_FUNCTIONS | _ASSIGNMENT_FUNCTIONS | {"crash", "debug-topic-partitions"}
-    waits = True  # A message that looks lost may still be polled.
+    waits = True  # The verdict must wait for the end of the history: a message that looks lost may still be polled.
 
     def partition(self, op: Op) -> Hashable:
         """Puts all keys into one object, because an operation may touch several."""
@@ -115,7 +115,7 @@ class Kafka(InvariantModel):
                     f"a step must be [send, key, message] or [poll, {{key: [[offset, message], ...]}}], this is {mop!r}"
                 )
             if op.type == OK and len(mop) == 3 and not _is_offset_pair(mop[2]) and mop not in invoked_mops:
-                return f"a send must be answered with [send, key, [offset, message]], this is {mop!r}"
+                return f"a send must return [send, key, [offset, message]], this is {mop!r}"
         return ""
 
 
@@ -226,7 +226,7 @@ class _LogIndex:
             if len(offsets) > 1:
                 first, second = sorted(offsets)[:2]
                 log = self._witnesses[key]
-                text = f"message {format_frozen_value(value)} of key {key} lies at the offsets {first} and {second}"
+                text = f"message {format_frozen_value(value)} of key {key} appears at the offsets {first} and {second}"
                 yield KeyAnomaly("duplicate", text, [log[first][value], log[second][value]])
 
     def resolve_offset(self, message: KafkaMessage) -> int | None:
@@ -288,13 +288,11 @@ class _PollIndex:
 
     def __init__(self, transactions: Sequence[_KafkaTransaction], logs: _LogIndex) -> None:
         self.polled: set[_MessageId] = set()
-        # For each key, this holds the last successful poll that seeks to an offset, which counts as a read of the whole
-        # log.
+        # For each key, the last successful poll that seeks to an offset. Such a poll counts as a read of the whole log.
         self.last_full_polls = {
             format_ignoring_type(op.key): op for op, *_ in transactions if _is_seeking_poll(op) and op.type == OK
         }
-        # These are the messages returned by a poll that seeks, or by a poll invoked after the last such poll of their
-        # key.
+        # The messages returned by a seeking poll, or by a poll that began after the last seeking poll of their key.
         self.survivors: set[_MessageId] = set()
         # For each key, the highest offset that a successful operation polled, and that operation.
         self.highest_offsets: dict[str, tuple[int, Op]] = {}
@@ -327,7 +325,7 @@ def _find_lost_writes(transactions: Sequence[_KafkaTransaction], logs: _LogIndex
             elif (key, value) in polls.polled:
                 continue
             elif offsets and max(offsets) <= highest_offset:
-                evidence = f"nobody polled it, and process {poll.process} polled offset {highest_offset}"
+                evidence = f"it was never polled, and process {poll.process} polled offset {highest_offset}"
             else:
                 unseen_count += 1
                 continue
@@ -348,10 +346,10 @@ def _describe_commit(op: Op) -> str:
 
 
 def _describe_unpolled_messages(count: int) -> str:
-    middle = "behind the last one that was polled: nothing shows whether"
+    middle = "after the last polled one: nothing shows whether"
     if count == 1:
-        return f"1 acknowledged message lies {middle} it is there"
-    return f"{count:,} acknowledged messages lie {middle} they are there"
+        return f"1 acknowledged message comes {middle} it is there"
+    return f"{count:,} acknowledged messages come {middle} they are there"
 
 
 def _find_order_anomalies(
@@ -408,7 +406,7 @@ def _check_consecutive_messages(
         return
     if distance < 1:
         kind = f"nonmonotonic-{action}"
-        error = "which does not lie behind it"
+        error = "which does not come after it"
     else:
         kind = "poll-skip"
         error = f"and left out {distance - 1} between them"
@@ -455,12 +453,13 @@ def _find_cycles(transactions: Sequence[_KafkaTransaction], meter: BudgetMeter) 
                 f"that process {cause.process} began only {text_formatting.format_invocation_time(cause)}"
             )
             yield KeyAnomaly("G1c-realtime", text, [cause, op])
-            earliest[index] = op.invoked, index  # Do not report the same anomaly again for its dependents.
+            # Reset the bound, so that transactions which depend on this one do not report the same anomaly again.
+            earliest[index] = op.invoked, index
         sorter.done(*ready)
     if cycle:
         cycle_ops = [transactions[index].op for index in cycle]
         processes = ", ".join(f"process {op.process}" for op in cycle_ops)
-        text = f"{len(cycle)} operations each polled what another one of them sent, in a circle ({processes})"
+        text = f"{len(cycle)} operations each polled what another one of them sent, in a cycle ({processes})"
         yield KeyAnomaly("G1c", text, cycle_ops)
 
 

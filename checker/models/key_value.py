@@ -13,8 +13,8 @@ from .string_key_value import ObservedPrefixModel
 
 
 class KeyValue(Register):
-    """One key of a key-value store: get, put, delete, cas and append, which adds an element to a list \
-(absent: an empty one).
+    """A key-value store with get, put, delete, cas and append. Append adds an element to a list, and treats a missing \
+key as an empty list.
 
     A cas that fails with the error ["cas-mismatch", actual] observes `actual`. An append to a non-list cannot succeed.
     """
@@ -39,14 +39,20 @@ class KeyValue(Register):
         return super().effect(op)
 
     def narrowed(self, operations: Sequence[Op]) -> Model:
-        """Merges all unobservable lists into one state. Without that, k concurrent appends produce k! states."""
+        """Returns a model that uses one state for all lists that no operation of this history can observe.
+
+        Without this optimization, k concurrent appends produce k! states.
+        """
         if any(op.f == "append" for op in operations):
             return _NarrowedKeyValue(self, operations)
         return self
 
 
 class _NarrowedKeyValue(ObservedPrefixModel, KeyValue):
-    """A key-value model that merges all lists which are not a prefix of a list that some operation observes.
+    """A key-value model with fewer states, which speeds up the search.
+
+    If a list is not a prefix of any list that the history observes, no further appends can make it match one. All such
+    lists share one state.
 
     The proof is the same as for `string_key_value._NarrowedStrings`. Values other than lists are never merged, because
     they reject appends.

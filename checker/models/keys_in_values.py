@@ -39,7 +39,11 @@ def split_keys_from_values(history: History) -> History:
 
 
 def _are_pairs_plain_values(lookups: Sequence[Op], updates: Sequence[Op]) -> bool:
-    """Returns whether pairs are plain values: reads return whole pairs, and some pair does not start with the key."""
+    """Returns whether two-element lists are ordinary stored values, and not [key, value] pairs.
+
+    That is the case if reads return the whole lists that were written, and some read returns a list that does not start
+    with the requested key.
+    """
     written = {freeze(op.value) for op in updates}
     responses: set[tuple[Hashable, Any]] = {
         (freeze(_lookup_key(op)), freeze(op.result)) for op in lookups if op.type == OK and op.result is not None
@@ -93,7 +97,7 @@ def reject_reads_with_key_like_arguments(history: History, model: Model) -> None
         first, second, *_ = reads_by_argument.values()
         raise HistoryError(
             f"reads ask for {short_repr(first.value)} and {short_repr(second.value)}, "
-            'and nothing says which of them other operations are of: put the keys into a field "key"',
+            'and the other operations do not name their key: put the keys into a field "key"',
             second.line,
         )
 
@@ -108,7 +112,7 @@ def _is_lookup_by_key(op: Op) -> bool:
 
 
 def _lookup_key(op: Op) -> Any:
-    """Returns the key of a lookup, whose value is a bare key or, as in Jepsen's independent keys, [key, nil]."""
+    """Returns the key that a read asks for. Its value is either the key or, as in `jepsen.independent`, [key, nil]."""
     if isinstance(op.value, list | tuple) and len(op.value) == 2 and op.value[1] is None:
         return op.value[0]
     return op.value

@@ -31,7 +31,7 @@ def lock_holder(op: Op) -> Hashable:
 
 
 class Mutex(_LockModel):
-    """A lock that does not know its holder: acquire takes it if it is free, release gives it back if it is held.
+    """A lock without an owner: acquire succeeds only if the lock is free, and release only if it is held.
 
     As in Knossos, the holder does not matter: if two clients hold the lock at once, the history has two successful
     acquires without a release between them.
@@ -66,7 +66,7 @@ class Mutex(_LockModel):
 
 
 class OwnerLock(_LockModel):
-    """A lock that only its holder can release: the holder is the operation's value if it has one, else its process.
+    """A lock that only its holder can release. The holder is the operation's value, or its process if it has no value.
 
     The state is () or (holder,). A failed acquire or release says nothing about the state.
     """
@@ -122,8 +122,8 @@ class ReentrantLock(OwnerLock):
 
 
 class FencingLock(_LockModel):
-    """A lock whose acquire answers with a token, a whole number greater than all before; \
-only the holder can release it.
+    """A lock that only its holder can release. Each acquire returns a fencing token, an integer greater than all \
+earlier tokens.
 
     The holder is the process. The state is a pair: () or (holder,), and the last token or None.
 
@@ -133,7 +133,7 @@ only the holder can release it.
 
     name = "fencing-lock"
     init = ((), None)
-    expected_init = "the last token, a whole number"
+    expected_init = "the last token, an integer"
 
     def parse_initial_value(self, init: Any) -> State | None:
         if is_integer(init):
@@ -169,17 +169,18 @@ only the holder can release it.
         return text
 
     def refuses(self, op: Op) -> str:
-        # The result false normally means that the acquire was refused. In two cases it is a malformed token instead: in
-        # Splitbrain's runs, which record refusals as failures, and in a user's subclass, whose results are not
-        # interpreted.
+        # An acquire that returns false was normally refused. There are two exceptions, in which false is a malformed
+        # token.
+        # Splitbrain's own runs record a refusal as a failed operation instead.
+        # A user-defined subclass gets no interpretation of results at all.
         is_refusal = op.result is False and not op.workload and is_builtin_model(self)
         if op.f == "acquire" and op.type == OK and not is_integer(op.result) and not is_refusal:
-            return f"an acquire must answer with its token, a whole number, this is {op.result!r}"
+            return f"an acquire must return its token, an integer, this is {op.result!r}"
         return ""
 
 
 class Semaphore(_LockModel):
-    """A semaphore: so many permits can be held at once, and only a holder can release one; `init` is their number.
+    """A semaphore with `init` permits. Only a client that holds a permit can release one.
 
     The holder is the operation's value if it has one, else its process. The state lists a holder once for each permit
     that it has. If the number of permits is not given, a large enough number explains all acquires, so only releases

@@ -17,7 +17,7 @@ _WriteOrder = dict[tuple[Hashable, Hashable], Op]
 
 
 class LongFork(BuiltInModel):
-    """Keys that are written once, and reads of several keys in one transaction.
+    """Jepsen's long-fork workload: each key is written once, and transactions read several keys.
 
     A long fork consists of two keys x and y, a read that saw x but not y, and another that saw y but not x. Parallel
     snapshot isolation allows this, and snapshot isolation forbids it (Sovran et al., SOSP 2011). The cycle can also
@@ -55,8 +55,8 @@ class LongFork(BuiltInModel):
                     )
                     return verdict
                 writer = writers.get((key, value))
-                # If a key has no write at all, the history may be incomplete, so a read of that key is not reported as
-                # an anomaly.
+                # A value that was never written is an anomaly only if its key has some write. Otherwise the history may
+                # be partial.
                 if writer is None and value is not None and key in written_keys:
                     message = f"{_describe_read(op, key, value)}, which nobody wrote"
                     return _mark_invalid(verdict, "garbage-read", [op], message)
@@ -64,7 +64,7 @@ class LongFork(BuiltInModel):
                     message = f"{_describe_read(op, key, value)}, which process {writer.process} had failed to write"
                     return _mark_invalid(verdict, "G1a", [writer, op], message)
             if internal_error is not None:
-                message = f"A transaction of process {op.process} {internal_error}: its reads are of no one snapshot"
+                message = f"A transaction of process {op.process} {internal_error}: its reads fit no single snapshot"
                 return _mark_invalid(verdict, "internal", [op], message)
             present = [key for key, value in snapshot.items() if value is not None]
             missing = [key for key, value in snapshot.items() if value is None]

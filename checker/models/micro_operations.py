@@ -43,8 +43,8 @@ def find_request_response_mismatch(request: Any, response: Any) -> str:
     if len(request) == len(response) and all(map(_is_same_micro_operation, request, response)):
         return ""
     return (
-        f"was asked {_format_briefly(request)}, but answered {_format_briefly(response)}: "
-        "the answer of a transaction must hold the micro-operations that were asked, in their order, "
+        f"requested {_format_briefly(request)}, but returned {_format_briefly(response)}: "
+        "the result of a transaction must have the requested micro-operations, in their order, "
         "with the values written"
     )
 

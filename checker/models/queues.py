@@ -23,10 +23,12 @@ EMPTY = "empty"
 
 
 class QueueMarker(enum.Enum):
-    """A placeholder that stands among the real elements in the state of a queue."""
+    """A placeholder that the queue models store between the real elements of a state."""
 
-    STUCK = "an element that nobody takes"  # See `ElementContainer.narrowed`.
-    TAKEN = "one of these, or none"  # See `UnorderedQueue`.
+    # Replaces an element that is never removed and all elements after it; see `ElementContainer.narrowed`.
+    STUCK = "an element that nobody takes"
+    # Records a dequeue with an unknown outcome, which may have removed an earlier element; see `UnorderedQueue`.
+    TAKEN = "one of these, or none"
 
 
 class ElementContainer(BuiltInModel):
@@ -43,7 +45,8 @@ class ElementContainer(BuiltInModel):
     """The name of the function that inserts an element."""
     takes: str
     """The name of the function that removes an element."""
-    taken_elements: frozenset[Hashable] | None = None  # In a narrowed model, the elements that some take returns.
+    # The elements that some dequeue or pop of the history returns. Only `narrowed` sets this.
+    taken_elements: frozenset[Hashable] | None = None
 
     def put(self, state: tuple[Hashable, ...], element: Hashable) -> tuple[Hashable, ...]:
         """Returns the state with the element inserted."""
@@ -67,20 +70,20 @@ class ElementContainer(BuiltInModel):
         return self.is_empty_response(op)
 
     def is_empty_response(self, op: Op) -> bool:
-        """Returns whether the operation is a take that found the container empty."""
+        """Returns whether the operation is a dequeue or pop that found the container empty."""
         if op.type == FAIL:
             return self.observes(op)
         return op.f == self.takes and op.type == OK and op.result is None
 
     def observes(self, op: Op) -> bool:
-        """Returns whether a take failed with the error "empty", which is a keyword in EDN."""
+        """Returns whether a dequeue or pop failed with the error "empty" (or `:empty` in EDN)."""
         error = op.error
         if isinstance(error, list) and error:
             error = error[0]
         return op.f == self.takes and isinstance(error, str) and error.removeprefix(":") == EMPTY
 
     def narrowed(self, operations: Sequence[Op]) -> Model:
-        """Returns a model whose states are cut off at the first element that is never removed.
+        """Returns a model with fewer states: it forgets the first element that is never removed, and all after it.
 
         Proof: in every order of these operations that element stays in the container, and so do the elements after it
         in a queue, or below it in a stack. All that matters about them is that the container is not empty.
@@ -102,7 +105,7 @@ class ElementContainer(BuiltInModel):
         return state
 
     def refuses(self, op: Op) -> str:
-        """Rejects nil as an element, because a take returns nil for an empty container."""
+        """Rejects nil as an element, because a dequeue or pop returns nil to say that the container is empty."""
         if op.f == self.puts and op.value is None:
             return f"{op.f} needs an element"
         return ""
@@ -146,7 +149,7 @@ class DrainableQueue(ElementContainer):
 
 
 class Queue(DrainableQueue):
-    """A queue: enqueue an element, dequeue the oldest one (answer nothing, or failure with "empty": there was none)."""
+    """A FIFO queue with enqueue and dequeue. On an empty queue, dequeue returns nil or fails with the error "empty"."""
 
     name = "queue"
 
@@ -159,7 +162,7 @@ class Queue(DrainableQueue):
 
 
 class Stack(ElementContainer):
-    """A stack: push an element, pop the one pushed last (answer nothing, or failure with "empty": there was none)."""
+    """A stack with push and pop. On an empty stack, pop returns nil or fails with the error "empty"."""
 
     name = "stack"
     functions = frozenset({"push", "pop"})
@@ -172,8 +175,8 @@ class Stack(ElementContainer):
 
 
 class UnorderedQueue(DrainableQueue):
-    """A queue without an order: enqueue an element, dequeue any that is inside \
-(answer nothing, or failure with "empty": there was none).
+    """A queue whose dequeue may return any element. On an empty queue, dequeue returns nil or fails with the error \
+"empty".
 
     An indeterminate dequeue removed one of the elements that were in the queue, or none. The model does not choose
     which. It appends a `TAKEN` marker to the state instead, and each marker can account for one element before it when
@@ -181,7 +184,8 @@ class UnorderedQueue(DrainableQueue):
     """
 
     name = "unordered-queue"
-    all_dequeues_completed = False  # Only `narrowed`, which sees all operations, can set this to True.
+    # True if no dequeue of the history has an unknown outcome. Only `narrowed` sets this.
+    all_dequeues_completed = False
 
     def parse_initial_value(self, init: Any) -> State | None:
         if isinstance(init, list | tuple):
@@ -201,14 +205,16 @@ class UnorderedQueue(DrainableQueue):
         element = freeze(op.result)
         if element not in state:
             return None
-        # Among equal elements, remove the last one: more indeterminate dequeues (markers) could have removed the
-        # earlier ones.
+        # If the element occurs several times, remove its last copy, which leaves the most options open.
+        # An earlier copy has more `TAKEN` markers after it, so more indeterminate dequeues could have removed it.
         index = len(state) - 1 - state[::-1].index(element)
         return _canonical_state(state[:index] + state[index + 1 :])
 
     def readonly(self, op: Op) -> bool:
-        """Returns True for an empty response if no dequeue is indeterminate. Otherwise such a response clears the
-        markers.
+        """Returns True for a dequeue that found the queue empty, provided that no dequeue has an unknown outcome.
+
+        Otherwise, finding the queue empty changes the state: it shows that those dequeues removed the remaining
+        elements.
         """
         return self.all_dequeues_completed and self.is_empty_response(op)
 
@@ -224,7 +230,11 @@ class UnorderedQueue(DrainableQueue):
 
 
 def _canonical_state(state: tuple[Hashable, ...]) -> tuple[Hashable, ...]:
-    """Makes equivalent states equal: sorts the elements between markers, and drops markers that have no element."""
+    """Normalizes the state of an unordered queue, so that equivalent states compare equal.
+
+    A `TAKEN` marker records a dequeue with an unknown outcome. The elements between two markers are sorted, and a
+    marker is dropped if no earlier element is left for it to remove.
+    """
     items: list[Hashable] = []
     group: list[Hashable] = []
     unclaimed_count = 0
@@ -240,7 +250,10 @@ def _canonical_state(state: tuple[Hashable, ...]) -> tuple[Hashable, ...]:
 
 
 def _may_be_empty(state: Sequence[Hashable]) -> bool:
-    """Returns whether indeterminate dequeues may have emptied the queue: each element needs its own later marker."""
+    """Returns whether dequeues with an unknown outcome may have emptied the queue.
+
+    Each such dequeue left a `TAKEN` marker in the state, and can have removed one element before that marker.
+    """
     free_markers = 0
     for item in reversed(state):
         if item is QueueMarker.TAKEN:
@@ -253,8 +266,8 @@ def _may_be_empty(state: Sequence[Hashable]) -> bool:
 
 
 class TotalQueue(InvariantModel, UnorderedQueue):
-    """A queue that is drained in the end: all that was acknowledged comes out, and nothing else does \
-(Jepsen's total-queue).
+    """Jepsen's total-queue: the queue is drained at the end. Every acknowledged element must be dequeued, and every \
+dequeued element must have been enqueued.
 
     As in Jepsen, an element may be dequeued more than once, unless `linearizable` is set. An element is lost if it was
     never dequeued, although a dequeue or a drain found the queue empty after its enqueue was acknowledged. The verdict
@@ -278,7 +291,7 @@ class TotalQueue(InvariantModel, UnorderedQueue):
         anomalies = []
         unexpected = [op for op in dequeues if freeze(op.result) not in attempt_counts]
         if unexpected:
-            message = f"{text_formatting.describe_response(unexpected[0])}, which was never put in"
+            message = f"{text_formatting.describe_response(unexpected[0])}, which was never enqueued"
             anomalies.append(KeyAnomaly("unexpected", message, [unexpected[0]], len(unexpected)))
         duplicated = [element for element, count in dequeue_counts.items() if 0 < attempt_counts[element] < count]
         if duplicated:
@@ -300,14 +313,14 @@ class TotalQueue(InvariantModel, UnorderedQueue):
         if not lost:
             return KeyAnalysis(anomalies, f"{summary}, but nothing shows that the queue was empty")
         if len(lost) <= indeterminate_count:
-            reason = f"{summary}, but {indeterminate_count:,} unanswered dequeues may have taken them"
+            reason = f"{summary}, but {indeterminate_count:,} indeterminate dequeues may have taken them"
             return KeyAnalysis(anomalies, reason)
         message = (
             f"{summary} ({text_formatting.describe_op_with_completion_time(lost[0])}), and the queue was empty in the "
             "end"
         )
         if indeterminate_count:
-            message += f", and only {indeterminate_count:,} dequeues were never answered"
+            message += f", and only {indeterminate_count:,} dequeues got no response"
         anomalies.append(KeyAnomaly("lost", message, [lost[0]], len(lost)))
         return KeyAnalysis(anomalies)
 

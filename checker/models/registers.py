@@ -21,7 +21,7 @@ _UNUSED_CODE = -2
 
 
 class Register(BuiltInModel):
-    """One value: read, write, cas (value: [expected, new]) and delete (leaves None).
+    """A single value with read, write, cas (whose value is [expected, new]) and delete (which sets it to nil).
 
     A cas that fails with the error ["cas-mismatch", actual] observes `actual`. Other failures are ignored, as in
     Knossos and Porcupine. A state is a tuple of one frozen value, because None is a valid value but not a valid state.
@@ -42,7 +42,11 @@ class Register(BuiltInModel):
         return op.f in {"write", "put", "delete"}
 
     def effect(self, op: Op) -> Effect | None:
-        """Returns None for a read without a result, and for a failed cas that saw no value or the expected one."""
+        """Returns the value that the operation requires the register to hold, and the value that it leaves there.
+
+        Returns None for a read that did not succeed, and for a failed cas unless it reports a value other than the
+        expected one.
+        """
         if op.f in {"read", "get"}:
             if op.type != OK:
                 return None
@@ -62,7 +66,7 @@ class Register(BuiltInModel):
         return Effect((actual,), NOTHING)
 
     def assignment(self, columns: Columns) -> Assignment | None:
-        """Computes the effects of all operations at once. Each state is numbered with the code of its value."""
+        """Computes `effect` for all operations at once. States are numbered by their index in the value table."""
         values = columns.values
         first_of_pair, second_of_pair = values.element_codes()
         is_read = columns.f == columns.function_code("read")
@@ -81,7 +85,8 @@ class Register(BuiltInModel):
             return None
         initial = values.find_code(thaw(self.init[0]))
         if initial is None:
-            initial = len(values)  # The initial value does not occur in the history, so it gets the spare number.
+            # The initial value is not in the history's value table, so it gets the next free number.
+            initial = len(values)
         written = np.where(is_cas, second_of_pair[columns.value], np.where(is_write, columns.value, NONE_CODE))
         return Assignment(
             requires=np.where(is_write | is_delete, NO_STATE, actual),
@@ -109,7 +114,7 @@ class Register(BuiltInModel):
         return not has_read_collection
 
     def unfolded(self, op: Op, operations: Sequence[Op]) -> Sequence[Op] | None:
-        """Translates the requests of etcd's robustness tests."""
+        """Translates a request recorded by etcd's robustness tests into register operations."""
         return to_register_operations(op, self.name)
 
     def describe(self, state: State) -> str:
@@ -122,7 +127,11 @@ class Register(BuiltInModel):
         )
 
     def doubtful(self, columns: Columns) -> Flags:
-        """Selects each cas whose value is not a list of two, or that returned false to a user's subclass."""
+        """Returns a mask of the cas operations that may be malformed.
+
+        These are the ones whose value is not [expected, new] and, for a user-defined subclass, those that returned
+        false.
+        """
         first_of_pair, _ = columns.values.element_codes()
         is_malformed = first_of_pair[columns.value] < 0
         if not is_builtin_model(self):

@@ -11,7 +11,9 @@ from .update_result_meanings import Meaning
 
 
 class ResultCheckingModel(Model):
-    """Checks the results of the functions in `checked_meanings`, and leaves all other operations to the wrapped model.
+    """Wraps a model to also check what updates returned, such as the previous value from a put.
+
+    `checked_meanings` says what the results of each function mean. All other operations go to the wrapped model.
 
     The fast algorithms recognize their models by class, so none of them mistakes this one for the model that it wraps.
     """

@@ -35,7 +35,7 @@ class _SetModel(BuiltInModel):
 
 
 class ElementSet(_SetModel):
-    """A set, each element by itself: add, remove (answer: whether it changed anything, or none) and contains.
+    """A set with add, remove and contains. Add and remove may return whether they changed the set.
 
     Each element is checked as a separate object with two states: the initial set with that element, and without it.
     A failed operation had no effect and observed nothing. An add of an element that is already present is not a
@@ -46,7 +46,11 @@ class ElementSet(_SetModel):
     functions = frozenset({"add", "remove", "contains"})
 
     def partition(self, op: Op) -> Hashable:
-        """Returns (element,) or (key, element). The lengths differ, so an element that is a pair cannot collide."""
+        """Returns (element,) or (key, element), so that each element of each set is checked separately.
+
+        The two forms have different lengths, so an element that is itself a pair cannot be confused with (key,
+        element).
+        """
         if op.key is None:
             return (freeze(op.value),)
         return (op.key, freeze(op.value))
@@ -84,12 +88,12 @@ class ElementSet(_SetModel):
             return ""
         if isinstance(op.result, bool):
             if isinstance(op.value, bool) and op.f != "contains":
-                return "a set of booleans can't be checked: an answer of true may be the element"
+                return "a set of booleans can't be checked: the result true may be the element"
             return ""
         if op.f == "contains":
-            return f"the answer of contains must be true or false, this is {op.result!r}"
+            return f"the result of contains must be true or false, this is {op.result!r}"
         if op.result is not None and freeze(op.result) != freeze(op.value):
-            return f"the answer of {op.f} must be true, false, the element or nothing, this is {op.result!r}"
+            return f"the result of {op.f} must be true, false, the element or nothing, this is {op.result!r}"
         return ""
 
 
@@ -100,14 +104,15 @@ def _boolean_result(op: Op) -> bool | None:
 
 
 class GrowOnlySet(_SetModel):
-    """A set that only grows: add one element, read the whole (Jepsen's set; reads may come at any time).
+    """Jepsen's set: add inserts an element, and read returns the whole set. Reads may occur at any time.
 
     A read must not contain an element twice. A failed add had no effect.
     """
 
     name = "grow-only-set"
     functions = frozenset({"add", "read"})
-    observed_elements: frozenset[Hashable] | None = None  # In a narrowed model, the elements that some read returns.
+    # The elements that some read of the history returns. Only `narrowed` sets this.
+    observed_elements: frozenset[Hashable] | None = None
 
     def step(self, state: State, op: Op) -> State | None:
         if op.f == "read":
@@ -125,13 +130,13 @@ class GrowOnlySet(_SetModel):
         return state | {element}
 
     def suits(self, history: History) -> bool:
-        """Without reads, only the results distinguish a set from a counter, whose adds return sums."""
+        """Tells a set from a counter by the results: without reads, the only clue is whether adds return sums."""
         if "read" in history.functions():
             return True
         return not any(is_integer(op.result) and op.result not in (0, 1, op.value) for op in history)
 
     def narrowed(self, operations: Sequence[Op]) -> Model:
-        """Merges all sets that contain an element which no read returns into one state.
+        """Returns a model with fewer states: all sets that hold an element which no read returns share one state.
 
         Proof: elements are never removed, so once such an element is in the set, every later read is illegal, whatever
         else the set contains.
@@ -143,26 +148,26 @@ class GrowOnlySet(_SetModel):
 
     def refuses(self, op: Op) -> str:
         if op.f == "read" and op.type == OK and not isinstance(op.result, (*_COLLECTION_TYPES, type(None))):
-            return f"a read of a set must give a list or a set, this is {op.result!r}"
+            return f"a read of a set must return a list or a set, this is {op.result!r}"
         return ""
 
 
 def get_elements_returned_by_read(op: Op) -> tuple[Hashable, ...]:
-    """Returns the frozen elements in the result of a read."""
+    """Returns the elements in the result of a read, converted to hashable values."""
     return tuple(freeze(item) for item in op.result or ())
 
 
 class _ElementTimeline(NamedTuple):
-    """Holds the operations that show whether one element of a set-full test was lost. Reads count by invocation."""
+    """The operations that show whether one element of a set was lost. "Last read" means the last to be invoked."""
 
     add: Op
     known: Op | None  # the first operation whose completion proves that the element was added
     last_present: Op | None  # the last read that contains the element
-    last_absent: Op | None  # the last read that lacks it
+    last_absent: Op | None  # the last read that does not contain the element
 
 
 class FullSet(InvariantModel, GrowOnlySet):
-    """A set that only grows and is read all along: nothing that was acknowledged may stay lost (Jepsen's set-full).
+    """Jepsen's set-full: a grow-only set that is read throughout the test. No acknowledged element may be lost.
 
     An element is known once its add, or a read that contains it, has completed. It is lost if the last read after that
     lacks it. It is stale if such a read lacks it and a later read contains it again. Lost elements are forbidden. As in
@@ -224,7 +229,7 @@ class FullSet(InvariantModel, GrowOnlySet):
             element = next(
                 item for item in get_elements_returned_by_read(unexpected[0]) if item not in expected_elements
             )
-            message = f"a read holds {text_formatting.format_value(element)}, which nobody added: {_ALLOWED_NOTE}"
+            message = f"a read holds {text_formatting.format_value(element)}, which was never added: {_ALLOWED_NOTE}"
             anomalies.append(KeyAnomaly("unexpected", message, [unexpected[0]], len(unexpected), forbidden=False))
         return anomalies
 
@@ -277,7 +282,10 @@ def _build_timelines(adds: Mapping[Hashable, Op], reads: Sequence[Op], meter: Bu
 
 
 def _pick_example_element(timelines: Sequence[_ElementTimeline]) -> tuple[Op, Op, Op]:
-    """Returns `add`, `known` and `last_absent` of the lost or stale element whose `last_absent` is the earliest."""
+    """Picks the element to show in the report: the one whose last read without it was invoked earliest.
+
+    Returns the element's add, the operation that proved it was added, and that read.
+    """
     examples = []
     for add, known, _, absent in timelines:
         assert known is not None

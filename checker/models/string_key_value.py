@@ -15,8 +15,8 @@ _SAMPLE_SIZE = 100
 
 
 class KeyValueStrings(BuiltInModel):
-    """One key of a map of strings: get, put, append, delete, cas (Porcupine's kv logs); \
-an absent key is the empty string.
+    """A key-value store of strings with get, put, append, delete and cas, as in Porcupine's kv logs. A missing key \
+reads as the empty string.
 
     A failed cas says nothing about the state.
     """
@@ -50,7 +50,10 @@ an absent key is the empty string.
         return op.f in {"put", "delete"}
 
     def narrowed(self, operations: Sequence[Op]) -> Model:
-        """Merges all unobservable strings into one state. Without that, k concurrent appends produce k! states."""
+        """Returns a model that uses one state for all strings that no operation of this history can observe.
+
+        Without this optimization, k concurrent appends produce k! states.
+        """
         observed = {op.result or "" for op in operations if op.f == "get" and op.type == OK}
         observed |= {op.value[0] or "" for op in operations if op.f == "cas"}
         return _NarrowedStrings(self, sorted(observed))
@@ -70,12 +73,12 @@ an absent key is the empty string.
         if not isinstance(op.value, str | None):
             return f"the value of a {op.f} must be a string, this is {op.value!r}"
         if op.f == "get" and not isinstance(op.result, str | None):
-            return f"the answer of a get must be a string, this is {op.result!r}"
+            return f"the result of a get must be a string, this is {op.result!r}"
         return ""
 
 
 class ObservedPrefixModel(BuiltInModel):
-    """Mixin for values that grow by appends. It merges all states that are not a prefix of an observed value.
+    """Mixin that reduces the number of states of a model whose values grow by appends.
 
     A value is unobservable if no get or cas of the history can match it, even after more appends. All such values
     behave alike, so they share the state `unobservable`.
@@ -100,10 +103,13 @@ class ObservedPrefixModel(BuiltInModel):
 
 
 class _NarrowedStrings(ObservedPrefixModel, KeyValueStrings):
-    """A string model that merges all strings which are not a prefix of one that a get returned or a cas expected.
+    """A string model with fewer states, which speeds up the search.
 
-    Proof: any other string equals none of those, and appends only make it longer. So until the next put or delete,
-    every get and cas is illegal, whichever string it is. The state after a put or delete does not depend on it either.
+    A string is "observed" if a get returned it or a cas expected it. All strings that are not a prefix of an observed
+    string share one state. For example, if only "ab" is observed, then "b" and "ba" are the same state.
+
+    Proof: such a string equals no observed one, and appends only make it longer. So until the next put or delete, every
+    get and cas is illegal, whichever string it is. The state after a put or delete does not depend on it either.
     """
 
     def __init__(self, model: KeyValueStrings, sorted_observations: Sequence[str]) -> None:
@@ -112,7 +118,7 @@ class _NarrowedStrings(ObservedPrefixModel, KeyValueStrings):
         self.init = self.narrow_state(model.init)
 
     def narrow_state(self, state: State) -> State:
-        # If the string is a prefix of any observation, it is a prefix of the next one in sorted order.
+        # Observed strings are sorted, so only the first one that is not less than `state` needs to be tested.
         index = bisect_left(self._observations, state)
         if index < len(self._observations) and self._observations[index].startswith(state):
             return state

@@ -76,15 +76,15 @@ class DependencyGraphModel(BuiltInModel):
 
 
 class ListAppend(DependencyGraphModel):
-    """Transactions that append to lists and read them: reads tell the order in which elements were appended."""
+    """Elle's list-append: transactions append to lists and read them. The reads reveal the order of the appends."""
 
     name = "list-append"
     updates = APPENDS
 
 
 class RegisterTransactions(DependencyGraphModel):
-    """Transactions that write and read registers: they tell the order of a key's values in part, \
-and some order must fit the rest.
+    """Elle's rw-register: transactions write and read registers. Some order of each key's versions must explain all \
+reads.
     """
 
     name = "rw-register"
@@ -92,8 +92,7 @@ and some order must fit the rest.
 
 
 class Transactions(Model):
-    """A map of keys, and transactions of reads, writes and appends that take effect at once: \
-strict serializability by search.
+    """Transactions of reads, writes and appends on several keys, checked for strict serializability by a search.
 
     This model suits small histories, and does not need unique values. The state holds the written keys and their
     values as sorted pairs. Keys that are connected by a chain of transactions form one object; `prepared` finds these
@@ -188,7 +187,7 @@ strict serializability by search.
         functions = READS | WRITES | APPENDS
         error = find_transaction_format_error(op.value, functions, "r, w or append", "the value of a transaction")
         if not error and op.type == OK:
-            error = find_transaction_format_error(op.result, functions, "r, w or append", "the answer of a transaction")
+            error = find_transaction_format_error(op.result, functions, "r, w or append", "the result of a transaction")
         if error:
             return error
         if self._is_init_unknown and any(function in APPENDS for function, _, _ in op.value):

@@ -13,7 +13,7 @@ from .invariant_model import InvariantModel, KeyAnalysis, KeyAnomaly
 
 
 class UniqueIds(BuiltInModel):
-    """A generator of identifiers: no two operations that succeeded got the same one (Jepsen's unique-ids).
+    """Jepsen's unique-ids: an ID generator that must never return the same ID twice.
 
     Failed and indeterminate operations have no identifier, so they constrain nothing.
     """
@@ -39,12 +39,12 @@ class UniqueIds(BuiltInModel):
 
     def refuses(self, op: Op) -> str:
         if op.type == OK and op.result is None:
-            return "an operation that succeeded needs an identifier as its answer"
+            return "an operation that succeeded must return an identifier"
         return ""
 
 
 class Echo(InvariantModel):
-    """A server that sends back what it got (Maelstrom's echo): as the answer, or in a field `echo` of it."""
+    """Maelstrom's echo: the server must return the request's value, either as the response or in its field `echo`."""
 
     name = "echo"
     algorithm = "answers"
@@ -57,7 +57,7 @@ class Echo(InvariantModel):
             if op.type == OK and freeze(op.value) not in _echo_candidates(op.result):
                 message = (
                     f"Process {op.process} sent {text_formatting.format_value(op.value)} "
-                    f"and was answered with {text_formatting.format_value(op.result)} "
+                    f"and received {text_formatting.format_value(op.result)} "
                     f"{text_formatting.format_completion_time(op)}"
                 )
                 return KeyAnalysis([KeyAnomaly("unexpected", message, [op])])

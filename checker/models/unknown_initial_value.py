@@ -24,8 +24,9 @@ from .string_key_value import KeyValueStrings
 class _UnrevealedState(msgspec.Struct, frozen=True):
     """The state of an object whose initial value is unknown, until a response reveals the value.
 
-    For an accumulating model, `updates` is the result of applying the updates so far to an empty object. For other
-    models it is None. This class is not a NamedTuple, because it would then equal the state (None,) of a register.
+    If updates accumulate, as in a counter or a list, `updates` is the result of applying the updates so far to an empty
+    object. Otherwise it is None. This class is not a NamedTuple, because it would then equal the state (None,) of a
+    register.
     """
 
     updates: State
@@ -76,8 +77,8 @@ _ACCUMULATING_MODELS: Mapping[type[Model], _InferState] = {
 class UnknownInitModel(Model):
     """Wraps a model so that it can start in any state.
 
-    If the model's operations have an assignment form, the first one that requires a state reveals it. If its updates
-    accumulate, the first read reveals it.
+    In a register, the first operation that depends on the value, such as a read or a cas, reveals it. The same holds
+    for any model that defines `effect`. If updates accumulate, as in a counter or a list, the first read reveals it.
     """
 
     def __init__(self, model: Model) -> None:
@@ -134,7 +135,7 @@ class UnknownInitModel(Model):
         return state
 
     def _step_accumulating(self, infer_state: _InferState, state: _UnrevealedState, op: Op) -> State | None:
-        """Applies an operation to a value of which only the updates since the start are known."""
+        """Applies an operation to a counter or collection whose initial value is unknown, given the updates so far."""
         if self.model.blind(op):
             return self.model.step(state.updates, op)
         if op.f not in {"read", "get", "cas"}:
@@ -147,8 +148,8 @@ class UnknownInitModel(Model):
         return self.model.step(before, op)
 
     def readonly(self, op: Op) -> bool:
-        """Returns True only for an indeterminate read-only operation, because any response may reveal the unknown
-        value.
+        """Returns True only for a read with an unknown outcome. A completed read can change the state from unknown to
+        known.
         """
         return op.type == INFO and self.model.readonly(op)
 
@@ -162,11 +163,11 @@ class UnknownInitModel(Model):
         return None
 
     def narrowed(self, operations: Sequence[Op]) -> Model:
-        """Unwraps the model if the operations determine the initial value, or if none of them can observe it.
+        """Returns a plain model with a fixed initial value, if that gives the same verdict for these operations.
 
-        If an operation requires a state and completed before any operation that produces this state was invoked, that
-        state is the initial one. If all operations that require a state were invoked after some update had completed,
-        the initial value does not matter.
+        There are two such cases. First, an operation observed a value and completed before any write of that value
+        began. That value must be the initial one. Second, some update completed before any operation that observes the
+        value began. Then the initial value does not matter.
         """
         if self._infer_state is not None:
             return self
@@ -201,5 +202,5 @@ class UnknownInitModel(Model):
 
     def describe(self, state: State) -> str:
         if isinstance(state, _UnrevealedState):
-            return "a first value that no answer has told"
+            return "an initial value that no response has revealed"
         return self.model.describe(state)

@@ -19,7 +19,7 @@ _PROBED_OPERATIONS = 256
 
 
 def find_unused_results(history: History, model: Model, meter: BudgetMeter) -> list[Ignored]:
-    """Returns the records that list such results and failures as ignored in the verdict."""
+    """Returns the results and failures that a user-defined model does not check, for the verdict to list as ignored."""
     if type(model).step is Model.step:
         return []  # The model checks whole histories with its own algorithm.
     ignored = []
@@ -68,7 +68,7 @@ def _functions_that_ignore_results(history: History, model: Model, meter: Budget
 
 
 def _depends_on_result(model: Model, state: State, op: Op, after: State | None) -> bool:
-    # A model may test the result's truth, compare it with null, or compare it with the state.
+    # Substitute other results. These cover a `step` that tests truthiness, compares with null or with the state.
     other_results: Sequence[object] = (None, False, True, "\0 a result that no store returns")
     try:
         return any(model.step(state, msgspec.structs.replace(op, result=other)) != after for other in other_results)

@@ -1,8 +1,9 @@
-"""Infers what the results of updates mean in a history, for the built-in models.
+"""Infers what the results of updates mean in a history. For example, add may return the old or the new sum.
 
-The models' own `step` ignores these results, and the fast algorithms rely on that. A history in which they are all null
-or echo the argument, as in Jepsen and in Splitbrain's runs, is therefore checked as it is. Otherwise
-`list_result_interpretations` returns one interpretation for each combination of meanings that fits, and
+The `step` of a built-in model ignores these results, and the fast algorithms rely on that. If all results are null or
+repeat the argument, as in Jepsen and in Splitbrain's runs, the history is checked as it is.
+
+Otherwise `list_result_interpretations` returns one interpretation for each combination of meanings that fits, and
 `ResultCheckingModel` wraps the model so that the general search checks the results. Results that no meaning fits are
 listed as ignored.
 """
@@ -131,7 +132,10 @@ def _unwrap_model(model: Model) -> Model:
 
 
 def list_possible_result_meanings(model: Model) -> Mapping[str, tuple[Meaning, ...]]:
-    """Returns the candidate meanings for each update of a built-in model. User-defined models have none."""
+    """Maps each update function of a built-in model to the things that its result could mean, such as "old value".
+
+    Returns no entries for a user-defined model.
+    """
     if not is_builtin_model(model):
         return {}
     inner = _unwrap_model(model)
@@ -154,12 +158,15 @@ def _index_by_name(options: Sequence[Meaning]) -> dict[str, Meaning]:
 
 
 def _is_conditional_update(options: Sequence[Meaning]) -> bool:
-    """Returns whether these are the meanings of a conditional update, such as a cas or an acquire."""
+    """Returns whether these candidate result meanings belong to an update that can be refused, such as a cas."""
     return any(meaning.name == _STRICT.name for meaning in options)
 
 
 def has_informative_result(model: Model, op: Op) -> bool:
-    """Returns whether the result of this update can only be interpreted together with the whole history."""
+    """Returns whether this update returned something whose meaning must be inferred from the whole history.
+
+    A null result or a copy of the argument needs no inference.
+    """
     if op.type != OK or op.result is None or result_repeats_argument(op):
         return False
     options = list_possible_result_meanings(model).get(op.f)
@@ -177,7 +184,9 @@ def _is_fencing_token_result(model: Model, op: Op) -> bool:
 
 
 def _functions_with_results(recorded: History, model: Model) -> set[str]:
-    """Returns the updates, by the model's names, that ever returned anything but null or their argument."""
+    """Returns the model's names for the update functions that ever returned something other than null or their
+    argument.
+    """
     options = list_possible_result_meanings(model)
     names = {f: model.aliases.get(f, f) for f in recorded.functions()}
     updates = {f for f, name in names.items() if name in options}
@@ -206,10 +215,10 @@ def _is_part_of_request(model: Model, op: Op) -> bool:
 
 
 def list_result_interpretations(recorded: History, history: History, model: Model) -> list[Interpretation]:
-    """Returns the possible interpretations of the results of updates. The lenient fallback interpretations come last.
+    """Lists the ways to interpret what the history's updates returned. The more lenient ways come last.
 
-    `history` is `recorded` with the model's names for the functions. Raises `ModelError` if the results do not fit a
-    meaning that the user chose.
+    `recorded` is the history as it was read, and `history` is the same with the model's function names. Raises
+    `ModelError` if the results do not fit a meaning that the user chose with `--meaning`.
     """
     if not list_possible_result_meanings(model):
         return [Interpretation(history, model)]
@@ -219,7 +228,7 @@ def list_result_interpretations(recorded: History, history: History, model: Mode
     if not functions:
         return [Interpretation(history, model, ignored=ignored)]
     samples, fitting = _select_meanings_per_function(history, model, functions)
-    # Even if no meaning fits all results of a function, calls that were clearly refused must not count as successes.
+    # Calls that were clearly refused must not count as successes, even if the other results cannot be interpreted.
     unfitting = (samples[f] for f, options in fitting.items() if options == [_IGNORED] and f not in model.meanings)
     refusals = {op.invoked: FAIL for sample in unfitting for op in _find_evident_refusals(sample)}
     if refusals:
@@ -249,9 +258,7 @@ def list_result_interpretations(recorded: History, history: History, model: Mode
 def _select_meanings_per_function(
     history: History, model: Model, functions: Sequence[str]
 ) -> tuple[dict[str, ResultSample], dict[str, list[Meaning]]]:
-    """Returns the successful calls of each function, and the meanings to try for each function with informative
-    results.
-    """
+    """For each function, returns its successful calls and, if its results are informative, what they could mean."""
     operations = list(history)
     samples = {}
     fitting = {}
@@ -269,8 +276,8 @@ def _find_evident_refusals(sample: ResultSample) -> list[Op]:
     refusals = [op for op in sample.calls if _is_refusal(op)]
     if refusals or sample.calls[0].f != "acquire":
         return refusals
-    # Acquires that return null instead of a token were refused, unless they are needed to explain the releases: either
-    # there are more releases than other acquires, or a client released the lock after getting null.
+    # An acquire that returns null instead of a token was refused, unless the releases show that it got the lock.
+    # They show that if they outnumber the other acquires, or if a client released the lock after getting null.
     nulls = [op for op in sample.calls if op.result is None]
     possible_acquires = sum(op.f == "acquire" and op.type != FAIL for op in sample.operations) - len(nulls)
     releases = sum(op.f == "release" and op.type == OK and not _is_refusal(op) for op in sample.operations)
@@ -303,12 +310,12 @@ def _is_refusal(op: Op) -> bool:
 
 
 def _is_fallback_meaning(meaning: Meaning, options: Sequence[Meaning]) -> bool:
-    """Returns whether the meaning is marked as a fallback and a meaning without that mark fits too."""
+    """Returns whether this way to interpret results is a lenient last resort, because a stricter way fits too."""
     return meaning.is_fallback and not all(option.is_fallback for option in options)
 
 
 def _is_guessed_meaning(options: Sequence[Meaning]) -> bool:
-    """Returns whether the verdict has to name the chosen meaning, because the results could mean something else."""
+    """Returns whether the meaning of the results is only a guess, which the verdict must then mention."""
     return _HTTP in options or sum(not meaning.is_fallback for meaning in options) > 1
 
 
@@ -323,7 +330,7 @@ def _list_ignored_counter_results(history: History, model: Model, interpreted: S
 
 
 def _select_meanings_for_function(f: str, sample: ResultSample) -> list[Meaning]:
-    """Returns the meanings to try for one function, or none if its results add nothing to the check."""
+    """Returns what the results of one function could mean, or nothing if they add nothing to the check."""
     options = list_possible_result_meanings(sample.model)[f]
     informative = [
         op for op in sample.calls if op.result is not None and not _is_fencing_token_result(sample.model, op)
@@ -350,13 +357,15 @@ def _build_interpretation(
     samples: Mapping[str, ResultSample],
     relaxations: dict[Hashable, Interpretation],
 ) -> Interpretation:
-    """Builds the interpretation for one choice of meanings. `relaxations` caches the shared variants that ignore
-    results.
+    """Builds the history and the model to check, given one assumed meaning for the results of each function.
+
+    `relaxations` caches the variants that ignore the results, which several interpretations can share.
     """
     choices = [MeaningChoice(f, meaning.name, meaning.clause.format(f=f)) for f, meaning in chosen.items()]
     ignored = []
-    # Both dicts map an invocation to its new type. `outcomes` has every call that did not plainly succeed, for the
-    # relaxed interpretation. `excused` has only the calls whose results are not checked against the state.
+    # Both dicts map the position of a call's invocation to the type (`fail` or `info`) that its result implies.
+    # `outcomes` has every call that did not plainly succeed, and is used for the variant that ignores results.
+    # `excused` has only the calls whose results are not checked against the state.
     excused: dict[int, str] = {}
     outcomes: dict[int, str] = {}
     checked_meanings: dict[str, Meaning] = {}

@@ -1,8 +1,10 @@
 """Defines what the result of an update can mean: a success flag, the previous value, the new length, and so on.
 
-Clients record whatever their store's API returns, and a history does not say which API that was. Each `Meaning` tests
-whether the recorded results have its shape, and then checks them against the state. A meaning that observes the value
-does so with a read of the underlying model, so it cannot disagree with that model about what a read would return.
+Clients record whatever their store's API returns, and a history does not say which API that was. Each `Meaning` is one
+possibility. It tests whether the recorded results look as it expects, and then checks them against the state.
+
+If a result is the stored value, it is checked as a read of the underlying model. So it cannot disagree with that model
+about what a read would return.
 """
 
 from __future__ import annotations
@@ -69,11 +71,14 @@ class ResultSample(NamedTuple):
 
 
 class Meaning:
-    """Defines one way to interpret the results of an update function. This base class ignores the results.
+    """One way to interpret the results of an update function, such as "a put returns the previous value".
 
-    `name` is the value that `--meaning` takes, and `clause` completes the sentence "The history is valid if ...".
-    `is_fallback` marks a meaning that checks less than its competitors; see `Interpretation`. Unless `uses_results` is
-    set, the verdict lists the results as ignored. `checks_state` is set if `step` compares them with the state.
+    This base class ignores the results. `name` is the value that `--meaning` takes, and `clause` completes the sentence
+    "The history is valid if ...".
+
+    `is_fallback` marks a lenient meaning, which checks less than the others; see `Interpretation`. Unless
+    `uses_results` is set, the verdict lists the results as ignored. `checks_state` is set if `step` compares them with
+    the state.
     """
 
     name = "ignored"
@@ -83,11 +88,11 @@ class Meaning:
     checks_state = False
 
     def fits(self, sample: ResultSample) -> bool:
-        """Returns whether the recorded results have the shape that this meaning expects."""
+        """Returns whether the recorded results look as this interpretation expects, for example all booleans."""
         return False
 
     def can_interpret_results(self, sample: ResultSample) -> bool:
-        """Returns whether `step` can handle the results. Unlike `fits`, this also accepts an unlikely meaning."""
+        """Returns whether the results can be interpreted in this way at all, even if `fits` finds that unlikely."""
         return True
 
     def needs_check(self, op: Op) -> bool:
@@ -129,7 +134,7 @@ class OpaqueStatus(Meaning):
 
 
 class ConstantStatus(OpaqueStatus):
-    """Treats the results of a counter's adds as a constant status. Growing numbers are sums, not revisions."""
+    """Treats the results of a counter's adds as a fixed status code. Results that grow are taken to be sums instead."""
 
     clause = "the results of {f} are only acknowledgements"
 
@@ -249,9 +254,9 @@ class AppliedOrUnknown(Success):
 
 
 class DeleteSuccess(Success):
-    """Treats a delete's result as a success flag, although such a flag usually says whether the key existed.
+    """Assumes that false from a delete means "not applied", instead of the usual "the key did not exist".
 
-    If every false result came when the key may have been missing, the usual meaning applies, and this one does not fit.
+    This interpretation is considered only if some delete returned false although the key certainly existed.
     """
 
     is_fallback = True
@@ -284,7 +289,8 @@ class DeleteSuccess(Success):
 class AddSuccess(Success):
     """Treats the result of an add to a set as a success flag.
 
-    For boolean results, this fits only if some refused element was not added by any other call.
+    False usually means that the element was already present. So for boolean results, this interpretation is considered
+    only if some add returned false for an element that no other call added.
     """
 
     is_fallback = True
@@ -334,9 +340,10 @@ def _is_zero(result: Any) -> bool:
 
 
 def _is_cas_with_only_zeros(sample: ResultSample) -> bool:
-    """Returns whether every cas returned 0.
+    """Returns whether all calls are cas operations that returned 0.
 
-    Only the states can show whether that is a refusal, a stored value or a success code.
+    Such a 0 may be a refusal, a stored value or a success code. Only checking it against the register's values can
+    tell.
     """
     return bool(sample.calls) and all(op.f == "cas" and _is_zero(op.result) for op in sample.calls)
 
@@ -435,8 +442,8 @@ class TokenOrFalse(StrictCondition):
         return OK
 
     def step(self, model: Model, state: State, op: Op) -> State | None:
-        # The refusal is passed on as indeterminate. Otherwise a fencing lock would treat false as a token that is too
-        # small, and so wrongly accept the refusal.
+        # Remove the result before the lock model sees the call.
+        # A fencing lock would otherwise take false for a token that is too small, and so wrongly accept the refusal.
         return super().step(model, state, msgspec.structs.replace(op, type=INFO, result=None))
 
 
@@ -495,7 +502,7 @@ def _has_ambiguous_zero(sample: ResultSample) -> bool:
 
 
 def _apply_result_as_read(model: Model, state: State | None, op: Op) -> State | None:
-    """Applies a read that returns the result of `op`. Returns None if no read can return that in this state."""
+    """Checks an update's result as if a read had returned it. Returns None if that read is illegal in this state."""
     if state is None:
         return None
     read = msgspec.structs.replace(op, f="read" if "read" in model.functions else "get", value=None)

@@ -56,7 +56,7 @@ def validate_model_instance(model: Any) -> None:
         )
     if model.init is None:
         raise ModelError(
-            f"the init of {name} must not be None, because step returns None for an impossible answer; "
+            f"the init of {name} must not be None, because step returns None for an impossible response; "
             'use a value of your own, for example "nil" or ()'
         )
     _require_hashable(model.init, f"the init of {name} is")
@@ -165,7 +165,7 @@ def smoke_test_user_model(model: Model, operations: Sequence[Op], meter: BudgetM
 
 
 def make_smoke_test_budget_meter(meter: BudgetMeter) -> BudgetMeter:
-    """Returns the share of the remaining budget that probing a user-defined model may use."""
+    """Returns a meter for the share of the remaining time that a trial run of a user-defined model may use."""
     seconds = meter.seconds_left()
     if seconds is not None:
         seconds /= _PROBE_TIME_DIVISOR
@@ -201,12 +201,12 @@ class _StepGuard:
                 f"step of {self._name} changed the state that it was given, at {_describe_op(op)}: "
                 "return a new state instead"
             )
-        # A boolean from `step` most likely means "legal" or "illegal" by mistake, unless states or values contain
+        # `step` must return a state. A boolean is probably a mistake for "legal" or "illegal", unless the data has
         # booleans.
         if isinstance(after, bool) and not _has_boolean((model.init, state, op.value, op.result)):
             raise ModelError(
                 f"step of {self._name} returned {after} for {_describe_op(op)}, which is not a state: "
-                "step must return the state after the operation, or None if a correct machine would not answer so"
+                "step must return the state after the operation, or None if the response is impossible"
             )
         self._step_count += 1
         if self._step_count <= _REPEATED_STEPS:

@@ -70,7 +70,7 @@ class CallOutcome(enum.StrEnum):
     APPLIED = "applied"  # For a read, this means that the store returned the key's state.
     REFUSED = "the condition did not hold"
     MISSING = "the key did not exist"
-    # This is the outcome of a delete that returned false.
+    # `DECLINED` is the outcome of a delete that returned false, which can have either cause.
     DECLINED = "the key did not exist, or the condition did not hold"
     FAILED = "failed"  # The call failed for a reason that says nothing about the key.
     UNKNOWN = "unknown"
@@ -172,11 +172,11 @@ def _is_versioned_pair(value: Any) -> bool:
 
 
 class ParsedPayload(NamedTuple):
-    """A request or a response, split into the stored value and the parts that belong to the protocol."""
+    """A request or a response, split into the stored value and protocol fields such as a version or a status."""
 
     value: Any
     parts: dict[str, Any]
-    unused: Sequence[Any] = ()  # These are the names of the other entries beside the value.
+    unused: Sequence[Any] = ()  # the names of the entries that are neither the value nor a known protocol field
 
 
 class VersionLayout:
@@ -290,7 +290,7 @@ class VersionLayout:
         return payload._replace(parts=outer | payload.parts)
 
     def written_version(self, op: Op) -> Hashable:
-        """Returns the version that an update's request names without saying whether it is expected or new."""
+        """Returns the version in an update's request, if it could be either the expected or the new version."""
         if op.f in READS or self.has_match_conditions:
             return None
         return _normalize_version(self.parse_request(op).parts.get(self.version_name))
@@ -394,7 +394,7 @@ class VersionLayout:
 
 
 def _choose_version_name(names: set[str]) -> str:
-    """Returns which of the names in a history holds the versions, or an empty string if none does."""
+    """Returns which of a history's field names holds the versions, such as "etag", or "" if none does."""
     words = [word for name in _MATCH_NAMES if name in names for word in name.split("_")]
     named_by_conditions = [name for word in words for name in _VERSION_NAMES_BY_WORD.get(word, ())]
     return next((name for name in (*named_by_conditions, *VERSION_NAMES) if name in names), "")
@@ -431,7 +431,7 @@ def _is_status(content: Any) -> bool:
 
 
 def _explicit_conditions(op: Op, parts: Mapping[str, Any]) -> list[VersionCondition]:
-    """Returns the conditions that the function or the names of the request's parts state explicitly."""
+    """Returns the preconditions that a request states explicitly, such as an If-Match field or a create function."""
     conditions = []
     match = _normalize_version(_get_first_present_field(parts, _MATCH_NAMES))
     if match == _ANY:

@@ -112,7 +112,8 @@ class VersionedEntry(NamedTuple):
 
 
 class Versioned(Model):
-    """Keys with versions: conditional puts and deletes by ETag or version number, their refusals, and reads.
+    """A key-value store with versions: reads, and puts and deletes that may be conditional on an ETag or version \
+number.
 
     `step` only works on the copies that `interpretations` returns, which know the layout and numbering of one history.
     """
@@ -127,8 +128,8 @@ class Versioned(Model):
         self.layout = VersionLayout()
         self.numbering = Numbering.OPAQUE
         self.first_version = 1
-        self.versions_are_known = False  # True if counting the writes gives every version.
-        # The keys of the next dict, and the elements of the three sets, are (key, version) or (key, value) pairs.
+        self.versions_are_known = False  # True if every version can be computed by counting the writes.
+        # In the next dict and the three sets, each version or value is stored together with its key, as a pair.
         self.values_by_version: Mapping[Hashable, set[Hashable]] = {}
         self.tombstones: set[Hashable] = set()  # the versions of deletes
         self.unseen_values: set[Hashable] = set()  # the values that only occur in one indeterminate write
@@ -161,13 +162,17 @@ class Versioned(Model):
         return not (layout.has_inline_versions and _reads_return_what_was_written(operations))
 
     def prepared(self, history: History) -> Model:
-        """Returns the model unchanged. Overriding this makes `needs_whole_history` true, which `interpretations`
-        requires.
+        """Returns the model unchanged.
+
+        The override exists only to make `needs_whole_history` true, because `interpretations` must see all operations.
         """
         return self
 
     def interpretations(self, history: History) -> list[Interpretation]:
-        """Returns the possible interpretations, fallbacks last. Raises `ModelError` for a meaning that does not fit."""
+        """Lists the ways to interpret the history's versions and refusals, with the more lenient ways last.
+
+        Raises `ModelError` if a choice made with `--meaning` does not fit the history.
+        """
         operations = list(history)
         candidates = []
         for layout, layout_choices, is_unusual_layout in self._candidate_layouts(operations):
@@ -194,7 +199,10 @@ class Versioned(Model):
         return sorted(candidates, key=lambda reading: reading.is_fallback)
 
     def _candidate_layouts(self, operations: Sequence[Op]) -> Iterator[tuple[VersionLayout, list[MeaningChoice], bool]]:
-        """Yields each `VersionLayout` that fits, with the meanings that it chooses and whether it is a fallback."""
+        """Yields each plausible way to read the version fields of this history.
+
+        Each item has the parser, the assumptions that it makes, and whether it is only a lenient last resort.
+        """
         for layout, choices, is_fallback in self._candidate_write_layouts(operations):
             revisions = (layout.parse_call(op).version for op in operations if op.f in READS)
             if layout.version_name != "revision" or not any(map(is_integer, revisions)):
@@ -216,7 +224,7 @@ class Versioned(Model):
     def _candidate_write_layouts(
         self, operations: Sequence[Op]
     ) -> Iterator[tuple[VersionLayout, list[MeaningChoice], bool]]:
-        """Yields one `VersionLayout` for each possible meaning of an unlabeled version in a write request."""
+        """Yields a parser for each meaning of the version in a write request: the expected or the new version."""
         layout = VersionLayout(operations)
         ambiguous = [op for op in operations if layout.written_version(op) is not None]
         if not ambiguous:
@@ -230,8 +238,8 @@ class Versioned(Model):
             names = ["expected"]
         else:
             names = ["expected", "new"]
-        # A table row does not show whether its version belongs to the request or the response, unless such a write was
-        # refused.
+        # In a table, one row holds both request and response, so its version could be the expected or the new one.
+        # If such a write was refused, it created no version, which makes "expected" more likely.
         are_equally_likely = not layout.has_inline_versions and all(call.outcome not in _REFUSALS for call in calls)
         for name in names:
             choice = _make_meaning_choice("written-version", name)._replace(
@@ -241,7 +249,7 @@ class Versioned(Model):
             yield VersionLayout(operations, versions_are_new=name == "new"), [choice], is_fallback
 
     def _candidate_numberings(self, layout: VersionLayout, calls: Sequence[VersionedCall]) -> list[Numbering]:
-        """Returns the numberings that fit the names and the values of the versions, the most likely first."""
+        """Returns how the store may assign versions (by 1, increasing, or unordered), the most likely scheme first."""
         are_numbers = all(map(is_integer, _collect_versions(calls) - {""}))
         if "version" in self.meanings:
             numbering = Numbering(self.meanings["version"])
@@ -263,7 +271,7 @@ class Versioned(Model):
     def _configure_copy(
         self, layout: VersionLayout, numbering: Numbering, operations: Sequence[Op], calls: Sequence[VersionedCall]
     ) -> Versioned:
-        """Returns a copy of the model that is set up for one history, layout and numbering."""
+        """Returns a copy of the model that knows where this history records versions and how the store assigns them."""
         model = copy.copy(self)
         model.layout = layout
         model.numbering = numbering
@@ -340,7 +348,11 @@ class Versioned(Model):
         return model
 
     def _refusal_variants(self, model: Versioned, operations: list[Op]) -> Iterator[tuple[str, list[Op]]]:
-        """Yields the operations with all refused writes, and then without the refusals that a race may explain."""
+        """Yields a strict and a lenient variant of the operations.
+
+        In the strict one, a refused write proves that its condition was false. In the lenient one, a refused write that
+        overlaps another update may just have lost a race, and proves nothing.
+        """
         updates = [op for op in operations if op.f not in READS]
         refusals = [op for op in updates if op.type == FAIL and model.observes(op)]
         chosen = self.meanings.get("refusal")
@@ -355,7 +367,11 @@ class Versioned(Model):
             yield chosen or "contended", [_as_plain_failure(op) if op.invoked in excused else op for op in operations]
 
     def _canonical_call(self, op: Op) -> VersionedCall:
-        """Returns the parsed operation. All values that are never observed become the same placeholder."""
+        """Parses the operation. If a timed-out write has a value that nothing observes, a placeholder replaces the
+        value.
+
+        This makes such writes interchangeable in the search.
+        """
         cached = self.calls.get(id(op))
         if cached is not None and cached[0] is op:
             call = cached[1]
@@ -420,7 +436,10 @@ class Versioned(Model):
     def _assume_condition(
         self, entry: VersionedEntry, key: Hashable, condition: VersionCondition, *, holds: bool
     ) -> VersionedEntry | None:
-        """Returns the entry refined by the fact that the condition is true or false, or None if that is impossible."""
+        """Updates what is known about a key, given that a condition on its version was true (`holds`) or false.
+
+        Returns None if that contradicts the key's state.
+        """
         test, version = condition
         if test in {ConditionKind.EXISTS, ConditionKind.ABSENT}:
             if (entry.exists == (test is ConditionKind.EXISTS)) == holds:
@@ -464,7 +483,7 @@ class Versioned(Model):
         return self._version_means_missing_key(version) == wants_equal
 
     def is_exclusive(self, condition: VersionCondition) -> bool:
-        """Returns whether a write that meets this condition also makes it false."""
+        """Returns whether a successful write makes its own condition false, so that a second such write must fail."""
         return condition.test in {ConditionKind.EQUALS, ConditionKind.ABSENT}
 
     def _version_means_missing_key(self, version: Hashable) -> bool:
@@ -545,7 +564,7 @@ class Versioned(Model):
         return op.f in READS or call.outcome in _REFUSALS
 
     def _may_reveal_hidden_version(self, op: Op, call: VersionedCall) -> bool:
-        """Returns whether a read or a refusal can say something about a hidden version, and so change the state."""
+        """Returns whether a read or a refused write may reveal a version that was unknown, and so change the state."""
         if self.init.value in {SpecialValue.ANYTHING, SpecialValue.ANY_VALUE} or isinstance(
             self.init.version, HiddenVersion
         ):
@@ -664,7 +683,7 @@ def _may_have_versions(history: History) -> bool:
 
 
 def _reads_return_what_was_written(operations: Sequence[Op]) -> bool:
-    """Returns whether the versions are just a part of stored documents, which the store does not interpret."""
+    """Returns whether reads return exactly what was written. Any version field is then just part of the user's data."""
     written = {freeze(op.value) for op in operations if op.f in WRITES}
     returned = {freeze(op.result) for op in operations if op.f in READS and op.result is not None}
     return bool(returned) and returned <= written
@@ -717,7 +736,7 @@ def _as_plain_failure(op: Op) -> Op:
 def _list_ignored_input(
     layout: VersionLayout, operations: Sequence[Op], calls: Sequence[VersionedCall]
 ) -> list[Ignored]:
-    """Returns the records of the results, failures and fields that this layout does not check."""
+    """Returns the results, failures and fields that are not checked, for the verdict to list as ignored."""
     ignored = []
     if not layout.uses_plain_results():
         for f in sorted({op.f for op in operations}):

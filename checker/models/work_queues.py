@@ -18,7 +18,7 @@ NEVER = 2**63
 
 
 class WorkQueue(InvariantModel):
-    """A queue that delivers at least once: enqueue an element, receive the oldest one, and acknowledge it.
+    """A FIFO queue with at-least-once delivery: clients enqueue elements, and receive and acknowledge them.
 
     A receive returns the element, or {"unacknowledged": element} if its acknowledgement may have been lost. It may also
     return nil, which proves nothing, because other consumers may be holding the elements. An indeterminate receive has
@@ -41,14 +41,14 @@ class WorkQueue(InvariantModel):
         """Follows each element from its enqueue to its last delivery."""
         enqueues: dict[Hashable, Op] = {}
         deliveries: dict[Hashable, list[Op]] = {}
-        # These are the invocation positions of the receives that are indeterminate or returned nil.
+        # The positions at which the receives that returned nil or have an unknown outcome were invoked.
         empty_receive_starts: list[int] = []
         last_empty_drain = -1
         for op in meter.iter_with_budget(sorted(operations, key=_end_position)):
             if op.f == "enqueue":
                 if op.type != FAIL and enqueues.setdefault(freeze(op.value), op) is not op:
                     reason = (
-                        f"{text_formatting.format_value(op.value)} was put in twice: which one came out is not known"
+                        f"{text_formatting.format_value(op.value)} was enqueued twice, so its deliveries are ambiguous"
                     )
                     return KeyAnalysis(unknown_reason=reason)
             elif op.type == OK and op.result is not None:
@@ -75,7 +75,7 @@ class WorkQueue(InvariantModel):
 
 
 class UnorderedWorkQueue(WorkQueue):
-    """A queue that delivers at least once, and in any order."""
+    """A queue with at-least-once delivery, which may deliver its elements in any order."""
 
     name = "unordered-work-queue"
     ordered = False
@@ -115,7 +115,7 @@ def _find_invalid_deliveries(
     for element, receives in deliveries.items():
         first = receives[0]
         if element not in enqueues or _end_position(first) < enqueues[element].invoked:
-            yield KeyAnomaly("unexpected", f"{_describe_delivery(first)}, and nobody had put it in", [first])
+            yield KeyAnomaly("unexpected", f"{_describe_delivery(first)}, but it had not been enqueued", [first])
         acknowledgement = next(filter(_is_acknowledged, receives), None)
         if acknowledgement is None:
             continue
@@ -156,7 +156,7 @@ def _find_reordering(
         if bisect_left(empty_receive_starts, end) <= excuses_used:
             message = (
                 f"{_describe_delivery(overtaker)} before {text_formatting.format_value(enqueue.value)}, "
-                f"which had been put in earlier: {text_formatting.describe_op_with_completion_time(enqueue)}"
+                f"which had been enqueued earlier: {text_formatting.describe_op_with_completion_time(enqueue)}"
             )
             yield KeyAnomaly("reordered", message, [enqueue, enqueue_of(overtaker), overtaker])
             return

@@ -38,7 +38,7 @@ from tests.support.sampling import scaled_count, seeds
             "stack",
             [("push", 1, None), ("pop", None, None)],
             (
-                "Pop by process 1 found nothing at 3.000 s, but at each moment something was certainly inside: "
+                "Pop by process 1 found nothing at 3.000 s, but it held at least one element at every moment: "
                 "1 (put in by process 0, done at 1.000 s; never taken)."
             ),
         ),

@@ -232,7 +232,7 @@ def test_a_store_that_did_not_start_empty_is_unknown() -> None:
     )
     assert verdict.verdict == "unknown"
     assert verdict.warnings == [], "that one key was found has nothing to do with the value that it has"
-    assert "the least revision in any answer is 900: the store was not empty at the start" in verdict.reason
+    assert "the lowest revision in any response is 900: the store was not empty at the start" in verdict.reason
 
 
 def test_register_models_check_the_single_key_requests() -> None:
@@ -245,7 +245,7 @@ def test_register_models_check_the_single_key_requests() -> None:
     for name in ("register", "key-value"):
         assert check(history(*operations), make_model(name)).verdict == "valid"
         assert check(history(*operations, stale), make_model(name)).verdict == "invalid"
-    with pytest.raises(HistoryError, match="leases delete keys, which only the model etcd can judge, not register"):
+    with pytest.raises(HistoryError, match="leases delete keys, which only the model etcd can check, not register"):
         check(history((GRANT, {}), (REVOKE, {})), make_model("register"))
     assert to_register_operations(Op(process=0, f="write", invoked=0), "register") is None
 
@@ -256,7 +256,7 @@ def test_a_failed_transaction_is_not_translated_as_its_success_branch() -> None:
         return Op(process=0, invoked=0, f=f, value=value, type="ok", result=txn_response(2, failure=True))
 
     write = failed_transaction(txn(put("a", "1"), otherwise=[put("a", "2")]))
-    with pytest.raises(HistoryError, match="only the model etcd can judge"):
+    with pytest.raises(HistoryError, match="only the model etcd can check"):
         to_register_operations(write, "register")
     read = failed_transaction(txn({"Type": "range-operation", "Range": {"Start": "a"}}))
     assert to_register_operations(read, "register") == []

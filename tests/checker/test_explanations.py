@@ -163,7 +163,7 @@ def test_message_names_the_operation_its_response_and_the_possible_states(model:
         if claim:
             texts = [text_formatting.shorten_with_ellipsis(state) for state in verdict.possible_states]
             listed_states = claim[1] or claim[3]
-            if "unanswered updates" in listed_states:
+            if "indeterminate updates" in listed_states:
                 assert listed_states.startswith(text_formatting.join_alternatives(texts[:1]))
             else:
                 assert listed_states.removeprefix("the lock ") == text_formatting.join_alternatives(texts)

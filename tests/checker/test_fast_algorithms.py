@@ -284,7 +284,7 @@ def test_a_result_that_no_meaning_fits_is_listed_as_ignored(f: str, model: str, 
 
 
 def test_a_counter_rejects_fractional_amounts() -> None:
-    with pytest.raises(HistoryError, match=r"the amount of an add must be a whole number, this is 0\.1"):
+    with pytest.raises(HistoryError, match=r"the amount of an add must be an integer, this is 0\.1"):
         check(History([Op(process=0, f="add", value=0.1, invoked=0)]), make_model("counter"))
 
 

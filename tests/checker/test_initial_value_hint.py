@@ -46,7 +46,9 @@ def test_suggested_initial_value_makes_the_history_valid(name: str, calls: list[
     verdict = check_sequential(name, None, calls)
     assert verdict.verdict == "invalid"
     assert verdict.warnings == []
-    option = re.search(r"would be linearizable\. If it began so, use (--init .*?)\.( |$)", verdict.explanation)
+    option = re.search(
+        r"would be linearizable\. If that was the initial value, use (--init .*?)\.( |$)", verdict.explanation
+    )
     assert option, verdict.explanation
     _, value = shlex.split(option[1])
     assert check_sequential(name, json.loads(value), calls).verdict == "valid"

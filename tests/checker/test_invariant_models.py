@@ -127,18 +127,18 @@ def test_a_work_queue_delivers_in_order_and_redelivers_until_acknowledged() -> N
         (
             [("receive", None, 2), ("receive", None, 1)],
             (
-                "2 came out at event 5 (process 2) before 1, which had been put in earlier: "
+                "2 came out at event 5 (process 2) before 1, which had been enqueued earlier: "
                 "enqueue 1 (process 0, completed at event 1)"
             ),
         ),
-        ([("receive", None, 3)], "3 came out at event 5 (process 2), and nobody had put it in"),
+        ([("receive", None, 3)], "3 came out at event 5 (process 2), but it had not been enqueued"),
     ]
     for receives, reason in cases:
         assert check(sequential_history(*calls, *receives), model).reason == reason
     assert check(sequential_history(*calls, ("receive", None, 1)), model).reason.startswith(
         "1 acknowledged elements never came out"
     )
-    assert check(sequential_history(calls[0], calls[0]), model).reason.startswith("1 was put in twice")
+    assert check(sequential_history(calls[0], calls[0]), model).reason.startswith("1 was enqueued twice")
 
 
 def test_the_last_of_two_equal_elements_may_still_be_in_the_queue() -> None:
@@ -200,7 +200,7 @@ def test_model_inference_uses_both_functions_and_results() -> None:
     ):
         assert infer_model_name(sequential_history(*calls)) == expected, calls
     ambiguous = sequential_history(("write", 1, 1), ("cas", [1, 2], [1, 2]), ("read", None, [1, 2]))
-    with pytest.raises(ModelError, match=r"model cas-register knows the functions .* but the answers do not look like"):
+    with pytest.raises(ModelError, match=r"model cas-register knows the functions .* but the responses do not fit"):
         infer_model_name(ambiguous)
     with pytest.raises(ModelError, match=r"several models know the functions of this history \(add\)"):
         infer_model_name(sequential_history(("add", 1, 1)))
@@ -219,7 +219,7 @@ def test_untested_histories_and_type_mismatches_cause_warnings() -> None:
     verdict = check(History.from_events(keyed), make_model("register"))
     assert 'keys 1 and "1" are different keys: types are never converted' in verdict.warnings
     mixed = check(sequential_history(("enqueue", 1, 1), ("drain", None, ["1"])), make_model("total-queue"))
-    assert 'the answer "1" and the value 1 are different: types are never converted' in mixed.warnings
+    assert 'the result "1" and the value 1 are different: types are never converted' in mixed.warnings
 
 
 @pytest.mark.parametrize("written,read,verdict", [(1, 1.0, "valid"), (1, "1", "invalid"), (1, True, "invalid")])

@@ -140,7 +140,7 @@ def test_polls_may_skip_messages_after_a_subscribe() -> None:
 def test_messages_after_the_last_poll_cause_a_warning() -> None:
     verdict = check(history(SENT, (1, poll(x=[[0, 10]]))), make_model("kafka"))
     assert verdict.verdict == "valid"
-    assert verdict.warnings[0].startswith("2 acknowledged messages lie behind the last one that was polled")
+    assert verdict.warnings[0].startswith("2 acknowledged messages come after the last polled one")
 
 
 def test_the_model_is_inferred_and_rejects_malformed_operations() -> None:

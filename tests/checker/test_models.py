@@ -191,7 +191,7 @@ def test_every_model_describes_its_initial_state(name: str) -> None:
         (Register(), make_op("cas", 3), r"the value of a cas must be \[expected, new\], this is 3"),
         (AppendList(), make_op("read", result=3), "a read of a list must give a list, this is 3"),
         (KeyValueStrings(), make_op("put", 0), "the value of a put must be a string, this is 0"),
-        (KeyValueStrings(), make_op("get", result=["x"]), r"the answer of a get must be a string, this is \['x'\]"),
+        (KeyValueStrings(), make_op("get", result=["x"]), r"the result of a get must be a string, this is \['x'\]"),
     ],
 )
 def test_malformed_operations_are_rejected(model: Model, op: Op, message: str) -> None:

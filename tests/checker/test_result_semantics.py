@@ -59,7 +59,7 @@ def sequential_history(*calls: Call) -> History:
             make_model("comments"),
             [(0, "ok", "write", 1, None), (1, "ok", "read", None, [1, None])],
             "invalid",
-            "holds nil, which no write brought",
+            "holds nil, which was never written",
         ),
         (
             make_model("grow-only-set", ["a"]),

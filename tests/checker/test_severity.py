@@ -74,7 +74,7 @@ def check_script(model: str, script: str) -> Verdict:
         ("queue", "0e1 0e2 0e3 1d2 1d1 1d 2d", rules.LOST, "a", "3 (put in by process 0"),
         # These results were never correct.
         ("register", "0w1 0w2 1r1 2r2 2r9", rules.INVENTED, "a", "no operation ever wrote 9"),
-        ("register", "0w1 0w2 1r1 2r2 0w7! 2r7", rules.REFUSED, "a", "which was answered as failed"),
+        ("register", "0w1 0w2 1r1 2r2 0w7! 2r7", rules.REFUSED, "a", "which was reported as failed"),
         ("append", "0a1 0a2 1r1, 1r1,2 1r1,2,2", rules.TWICE, "a", "it holds 2 twice"),
         ("queue", "0e1 0e2 1d2 1d7", rules.INVENTED, "a", "7 was never put in"),
         ("counter", "0i1 0i2 1r1 1r3 1r9", rules.WRONG_SUM, "a", "9 was read"),

@@ -34,7 +34,7 @@ def test_an_echo_may_be_the_whole_result_or_a_field_of_it() -> None:
     assert check(sequential_history(*right), Echo()).verdict == "valid"
     verdict = check(sequential_history(*right, ("echo", "b", {**body, ":echo": "a"})), Echo())
     assert verdict.verdict == "invalid"
-    assert verdict.explanation.startswith('Process 4 sent "b" and was answered with {')
+    assert verdict.explanation.startswith('Process 4 sent "b" and received {')
 
 
 def test_a_broadcast_may_arrive_late_but_must_not_be_lost() -> None:
@@ -69,5 +69,5 @@ def test_concurrent_monotonic_reads_must_agree_on_the_order() -> None:
     completions = [{**event, "type": "ok", "value": result} for event, result in zip(events, results, strict=True)]
     verdict = check(History.from_events([*events, *completions]), Monotonic())
     assert (verdict.verdict, verdict.rule) == ("invalid", "G-nonadjacent")
-    with pytest.raises(HistoryError, match="the answer must be a map of keys to whole numbers, this is 5"):
+    with pytest.raises(HistoryError, match="the result must be a map of keys to integers, this is 5"):
         check(sequential_history(("read", None, 5)), Monotonic())

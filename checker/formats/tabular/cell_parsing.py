@@ -59,7 +59,7 @@ def parse_cell_value(cell: Any) -> Any:
     number_text = unicodedata.normalize("NFKC", text).replace("\u2212", "-")
     if _GROUPED_DIGITS.fullmatch(number_text):
         digits = re.sub(r"[^0-9-]", "", number_text)
-        raise CellError(f"{text!r} may mean {digits} or a fraction: write numbers without separators of thousands")
+        raise CellError(f"{text!r} may mean {digits} or a fraction: write numbers without thousands separators")
     if text in _SPREADSHEET_ERRORS:
         raise CellError(f"{text} is an error of the spreadsheet, not a value")
     if text.casefold() in _NULL_WORDS:

@@ -133,7 +133,7 @@ def _find_aliases(names: tuple[str, ...]) -> dict[str, str]:
 
 
 class ResultFields:
-    """Uses a field such as `result` as the value of a completion whose `value` only repeats the argument.
+    """Moves a field such as `result` into a completion's `value`, if `value` only repeats the argument.
 
     The rows of a table are read in the same way.
     """
@@ -170,14 +170,14 @@ def reject_unrecognized_value_field(events: Sequence[Mapping[str, Any]]) -> None
         candidates = [event for event in events if event.get("f") == f and event.get("type") in {None, event_type}]
         if any("value" in event for event in candidates):
             continue
-        # A field that other functions have in addition to their value must mean something else.
+        # A field cannot hold this function's values if other functions have it next to their own `value` field.
         other_functions = functions_with_values - {f}
         unrelated_names = set(chain.from_iterable(event for event in events if event.get("f") in other_functions))
         for name in chain.from_iterable(candidates):
             if name in unrelated_names or is_known_column_name(name):
                 continue
             if event_type == OK:
-                raise HistoryError(f"no {f} has an answer: if {name!r} holds it, name it 'result', otherwise remove it")
+                raise HistoryError(f"no {f} has a result: if {name!r} holds it, name it 'result', otherwise remove it")
             raise HistoryError(f"no {f} has a value: if {name!r} holds it, name it 'value', otherwise remove it")
 
 
@@ -242,11 +242,14 @@ def _trim_row(row: TableRow, width: int) -> TableRow:
         advice = "put values that hold a separator in quotes"
     else:
         advice = "keep the separators of empty cells"
-    raise HistoryError(f"a row with {len(cells)} cells under {width} names of columns: {advice}", row.number)
+    raise HistoryError(f"a row with {len(cells)} cells under {width} column names: {advice}", row.number)
 
 
 class _TableReader:
-    """Converts the rows below a header into a history. With `typed_cells`, the cells are values and are not parsed."""
+    """Converts the rows below a header into a history.
+
+    Set `typed_cells` if the cells are already Python values, and not text that must be parsed.
+    """
 
     def __init__(
         self,
@@ -312,7 +315,8 @@ class _TableReader:
             or not self._has_http_statuses(result)
         ):
             return False
-        if value is None:  # The results would be mistaken for the written values, which may be in an unknown column.
+        # Without a value column, status codes in the result column would be mistaken for the written values.
+        if value is None:
             codes = {status_code(row.cells[result.position]) for row in self._rows} - {None}
             has_unknown_column = not all(is_known_column_name(column.name) for column in self._extra_columns)
             return has_unknown_column and 200 in codes and codes <= USUAL_STATUSES
@@ -324,11 +328,11 @@ class _TableReader:
         )
 
     def _treat_columns_as_extra(self, *roles: str) -> None:
-        """Turns the columns with roles that have no meaning in this kind of table into extra columns."""
+        """Treats the columns that do not apply to this kind of table as extra, user-defined columns."""
         self._extra_columns += [self._columns.pop(role) for role in roles if role in self._columns]
 
     def _iter_filled_cells(self, event_types: Sequence[str | None]) -> Iterator[dict[str, Any]]:
-        """Yields the non-empty cells of each row under the field names of events. Whole operations have no type."""
+        """Yields each row's non-empty cells as an event. Its type is None if the rows are whole operations."""
         names = {column.position: role for role, column in self._columns.items()}
         if "result" in self._columns:
             names[self._columns["result"].position] = "value"
@@ -427,7 +431,7 @@ class _TableReader:
         if error:
             evidence = f"the error {error!r}"
         elif is_failure_word(result):
-            evidence = f"the answer {result!r}"
+            evidence = f"the result {result!r}"
         else:
             return OK
         raise HistoryError(
@@ -437,7 +441,7 @@ class _TableReader:
         )
 
     def _is_result_in_value_column(self, f: str) -> bool:
-        """Decides whether the value column holds the results of a function that has none in a result column."""
+        """Returns whether to take this function's results from the value column, given that no result cell has any."""
         if self._has_result_column:
             return f in _QUERY_FUNCTIONS
         return f not in _UPDATE_FUNCTIONS
@@ -510,7 +514,7 @@ class _TableReader:
         problem = f"the time {example} may mean {example.replace('.', '')} or a fraction"
         if self._decimal_comma:
             raise HistoryError(
-                f"{problem}: write the times without separators of thousands, or give fractions a fourth digit",
+                f"{problem}: write the times without thousands separators, or give fractions a fourth digit",
                 self._rows[0].number,
             )
         self._warnings.append(f"{problem}: a fraction was assumed, which matters only for times in messages")
@@ -541,7 +545,7 @@ def _validate_interval(row: TableRow, outcome: str, start: int | None, end: int 
         return start, None
     if end is None:
         if outcome == OK:
-            raise HistoryError("an operation that ended as ok needs an end", row.number)
+            raise HistoryError("a successful operation needs an end time", row.number)
         return start, start
     if end < start:
         raise HistoryError(

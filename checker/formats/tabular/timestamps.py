@@ -122,8 +122,8 @@ def infer_time_unit(numbers: npt.NDArray[Any], *, has_decimal_point: bool = Fals
 
     epoch_units = set(np.unique(_epoch_units_ns(numbers)).tolist())
     if 0 not in epoch_units:
-        # Numbers that look like Unix seconds or milliseconds could also be the nanoseconds since a recent boot, so they
-        # need more evidence. To look like Unix microseconds, the machine would have to be up for weeks.
+        # A number that looks like Unix seconds or milliseconds could also be nanoseconds since a recent boot.
+        # That mix-up is unlikely for Unix microseconds, because the machine would have to be up for weeks.
         is_unambiguous = len(epoch_units) > 1 or epoch_units <= {_MICROSECOND, 1}
         if is_unambiguous or is_fractional or too_fast_for_nanoseconds:
             return TimeUnit(nanoseconds=None)
@@ -185,13 +185,13 @@ def reject_thousands_separators(timestamps: Iterable[Timestamp | None]) -> None:
     if set(map(_count_decimal_places, numbers)) == {0, 3}:
         example = next(number for number in numbers if _count_decimal_places(number) == 3)
         raise CellError(
-            f"{example} may mean {str(example).replace('.', '')} or a fraction: write times without separators of "
-            "thousands, or all with the same number of digits"
+            f"{example} may mean {str(example).replace('.', '')} or a fraction: write times without thousands "
+            "separators, or all with the same number of digits"
         )
 
 
 def find_time_with_ambiguous_point(cells: Iterable[Any]) -> str | None:
-    """Returns the first time if all are written like 1.500, so that their points may separate thousands."""
+    """Returns the first time if all times look like 1.500, where the point could be a thousands separator."""
     texts = [str(cell).strip() for cell in cells if normalize_cell(cell) and not is_never_returned_sentinel(cell)]
     if texts and all(map(_THOUSANDS_WITH_POINT.fullmatch, texts)):
         return texts[0]

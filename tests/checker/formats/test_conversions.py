@@ -311,7 +311,7 @@ def test_update_without_result_echoes_its_argument_in_jepsen_formats(target: str
             "parquet holds whole numbers of 64 bits: push of process 0 has others",
         ),
         (STACK_EVENTS, "a.operations.json", "can't write the format 'etcd', expected one of jsonl"),
-        (STACK_EVENTS, "a", "has no known ending: expected one of .jsonl"),
+        (STACK_EVENTS, "a", "has no known suffix: expected one of .jsonl"),
     ],
 )
 def test_unrepresentable_history_is_rejected_and_leaves_no_files(
@@ -329,7 +329,7 @@ def test_target_must_be_a_regular_file_and_symlinks_are_kept(tmp_path: Path) -> 
     os.mkfifo(pipe)
     folder.mkdir()
     loop.symlink_to(loop)
-    for target, message in ((pipe, "not a regular file"), (folder, "not a regular file"), (loop, "back to itself")):
+    for target, message in ((pipe, "not a regular file"), (folder, "not a regular file"), (loop, "symlink loop")):
         with pytest.raises(HistoryError, match=message):
             convert_events(tmp_path, STACK_EVENTS, target.name, "jsonl")
     link.symlink_to(pipe)
@@ -388,7 +388,7 @@ def test_data_frame_round_trips_and_rejects_incomplete_tables() -> None:
     for bad_frame, message in (
         (frame.drop(columns="type"), "it lacks type"),
         (frame.assign(type="done"), r"line 1: expected a process, a function and a type \(ok, fail, info\)"),
-        (frame.assign(returned=pandas.NA, return_time=pandas.NA), "ended as ok needs a time of its return"),
+        (frame.assign(returned=pandas.NA, return_time=pandas.NA), "ended as ok needs a return time"),
     ):
         with pytest.raises(HistoryError, match=message):
             History.from_frame(bad_frame)
@@ -440,5 +440,5 @@ def test_named_processes_are_renumbered_for_formats_with_numeric_processes(tmp_p
         "jepsen-log numbers its processes: they are numbered in the order in which they began, 'bob' as 0"
     ]
     assert [op.process for op in load(tmp_path / "a.log")] == [0, 1, 2]
-    with pytest.raises(HistoryError, match=r"no known ending: expected one of .*\(parquet\), or --to"):
+    with pytest.raises(HistoryError, match=r"no known suffix: expected one of .*\(parquet\), or --to"):
         convert(tmp_path / "a.jsonl", tmp_path / "a.xyz")

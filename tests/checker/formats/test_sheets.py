@@ -99,9 +99,9 @@ def test_table_variants_give_the_same_history(text: str) -> None:
         (TABLE.replace("result", "arg"), "the columns 'value' and 'arg' may both be the value of an operation"),
         (
             TABLE.replace('"[1, 2]"', "[1, 2]"),
-            "line 4: a row with 8 cells under 7 names of columns: put values that hold",
+            "line 4: a row with 8 cells under 7 column names: put values that hold",
         ),
-        (TABLE + "dave,write,x\n", "a row with 3 cells under 7 names of columns: keep the separators of empty cells"),
+        (TABLE + "dave,write,x\n", "a row with 3 cells under 7 column names: keep the separators of empty cells"),
         (
             TABLE.replace(",end", ",duration"),
             (
@@ -133,7 +133,7 @@ def test_table_variants_give_the_same_history(text: str) -> None:
         (TABLE.replace("1500", "2001"), "line 2: an operation that ended before it started"),
         (TABLE.replace("1500", ""), "line 2: an operation without a start"),
         (TABLE + "Total,,,,,12500,15000\n", "line 6: an operation without a function: remove rows that are"),
-        (TABLE.replace("1,2500", "timeout,2500"), "line 3: the answer 'timeout' may say that the operation failed"),
+        (TABLE.replace("1,2500", "timeout,2500"), "line 3: the result 'timeout' may say that the operation failed"),
         (
             TABLE.replace("result", "status").replace(",,1,", ",,failed,"),
             "'failed' does not say how the operation ended",

@@ -89,7 +89,7 @@ def test_response_that_does_not_match_its_request_is_rejected(name: str, *, colu
         history = History.from_events(events)
         if not columns:
             history = History(list(history))
-        with pytest.raises(HistoryError, match=r"line 1: txn of process 0: was asked \[\[.*, but answered \["):
+        with pytest.raises(HistoryError, match=r"line 1: txn of process 0: requested \[\[.*, but returned \["):
             check(history, make_model(name))
     matching_events = [{**event, "value": request} for event in events]
     assert check(History.from_events(matching_events), make_model(name)).verdict == "valid"
@@ -128,7 +128,7 @@ def test_linearizable_bank_with_known_balances_checks_each_transfer() -> None:
     with pytest.raises(ModelError, match="must be a map of balances or their total"):
         make_model("bank", "much")
     for event in (("read", {0: "6"}), ("transfer", (0, 1, None))):
-        with pytest.raises(HistoryError, match=r"must be a map|must give a map"):
+        with pytest.raises(HistoryError, match=r"must be a map|must return a map"):
             check(_bank_history(event), make_model("bank"))
 
 

@@ -124,7 +124,7 @@ def test_convert_reports_its_result_and_leaves_no_file_after_an_error(tmp_path: 
     for arguments, message in (
         ((source, str(tmp_path / "h.txt")), "h.jsonl: porcupine-kv can't hold write"),
         ((source, source), "h.jsonl is the history itself: choose another file"),
-        ((source, str(tmp_path / "h")), "the name h has no known ending"),
+        ((source, str(tmp_path / "h")), "the name h has no known suffix"),
         ((source, str(tmp_path / "no" / "h.edn")), "No such file or directory"),
         ((str(tmp_path / "none"), str(tmp_path / "h.edn")), "none: No such file or directory"),
         ((source, "h.edn", "--from", "ednn"), "unknown format 'ednn'; did you mean edn"),
