@@ -191,7 +191,7 @@ def build_app(arguments: list[str]) -> typer.Typer:
         help_text, function, settings = summary, _placeholder_for_unloaded_command, None
         if name == requested:
             module = importlib.import_module(MODULE_OVERRIDES.get(name, f"splitbrain.harness.commands.{name}"))
-            help_text, function = _reflow_help_text(module.HELP), module.command
+            help_text, function = _reflow_help_text(module.HELP), module.run_cli_command
             settings = getattr(module, "CONTEXT_SETTINGS", None)
         register = app.command(
             name, cls=TidyHelpCommand, help=help_text, rich_help_panel=panel, context_settings=settings

@@ -1,4 +1,8 @@
-"""Aggregates a campaign's job results: counts the outcomes of each cell, and groups failures by their likely cause."""
+"""Counts the outcomes of a campaign's runs for each configuration, and groups failures by their likely cause.
+
+A "cell" is one configuration in the campaign's test matrix. A failure's "signature" is a short label for its symptom,
+such as `stale-read/follower`.
+"""
 
 from __future__ import annotations
 
@@ -24,10 +28,11 @@ from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.stats import Estimate, wilson_interval
 from splitbrain.harness.util.text import format_count
 
-# A cell keeps at most this many different reasons for runs that were inconclusive or could not start.
+# The most distinct error messages that are kept, per configuration, for runs that were inconclusive or could not start.
 MAX_NO_RESULT_REASONS = 20
-# Failures that are further apart than this cosine distance have different causes. A distance of 0 means that they show
-# the same signatures, and 1 that they share none. `benchmarks/triage.py` measures how well this threshold works.
+# The threshold for clustering failures: at a larger cosine distance, two failures count as having different causes. A
+# distance of 0 means that they show the same symptoms, and 1 that they share none. `benchmarks/triage.py` measures how
+# well this threshold works.
 MAX_DISTANCE_WITHIN_CAUSE = 0.7
 
 
@@ -37,7 +42,7 @@ class FailureExample(msgspec.Struct, frozen=True):
     cell: int
     seed: int
     build: str
-    reason: str  # This reason describes only this failure. The run may have other failures too.
+    reason: str  # The message for this one failure. The run may have other failures too.
     operation_count: int
     command: str
     run: str = ""  # This is the path of the run's folder, or "" if the run has no folder yet.
@@ -46,18 +51,18 @@ class FailureExample(msgspec.Struct, frozen=True):
 
 
 class FailureBucket(msgspec.Struct):
-    """The failures of one cell that have the same signature, with the smallest of them as the example."""
+    """All failures with the same signature (symptom) in one campaign configuration. The smallest is the example."""
 
     signature: str
     cell: int
     example: FailureExample
     runs: int = 0
-    # This counts the signatures that the same scenarios produced in simulations with other delays, disks and clocks.
+    # How often each failure signature occurred when these failing runs were simulated again with other random timing.
     variant_signatures: Counter[str] = msgspec.field(default_factory=Counter)
 
 
 class FailureGroup(msgspec.Struct):
-    """The failures that probably have the same cause. The group is named after its most frequent signature."""
+    """The failures that probably have the same cause. The group is named after its most frequent symptom."""
 
     buckets: list[FailureBucket]
 
@@ -96,7 +101,11 @@ class FailureGroup(msgspec.Struct):
 
     @property
     def best_bucket(self) -> FailureBucket:
-        """Returns the bucket with the best example: one that has a folder, has the usual signature, and is small."""
+        """Returns the subset of the group's failures that has the best example run.
+
+        In order of importance, a good example has a results folder, shows the group's most frequent signature, and has
+        few operations.
+        """
         usual_signature = self.signatures[0]
         return min(
             self.buckets,
@@ -109,16 +118,17 @@ class FailureGroup(msgspec.Struct):
 
 
 class CellTally(msgspec.Struct):
-    """The totals over all runs of one cell."""
+    """The totals over all runs of one campaign configuration."""
 
     outcomes: Counter[str] = msgspec.field(default_factory=Counter)
-    idle_runs: int = 0  # These runs were inconclusive only because too little happened in them.
+    idle_runs: int = 0  # The number of runs that were inconclusive only because too few operations or faults happened.
     ok_operations: int = 0
     wall_seconds: float = 0.0
     simulated_seconds: float = 0.0
-    violations: Counter[str] = msgspec.field(default_factory=Counter)  # The keys are failure signatures.
+    # The number of failing runs for each failure signature.
+    violations: Counter[str] = msgspec.field(default_factory=Counter)
     retries: int = 0  # This counts the runs that were repeated after an infrastructure error.
-    # This counts the runs that were inconclusive or had an infrastructure error, by the first reason of each run.
+    # Counts the runs that were inconclusive or had an infrastructure error. The key is the run's first error message.
     no_result_reasons: Counter[str] = msgspec.field(default_factory=Counter)
 
     @property
@@ -126,9 +136,10 @@ class CellTally(msgspec.Struct):
         return sum(self.outcomes.values())
 
     def decide_outcome(self, cell: Cell, known_signatures: Container[str]) -> Outcome:
-        """Returns the worst outcome of the cell's runs, ignoring known failures.
+        """Returns the worst outcome among the runs of one campaign configuration, ignoring known failures.
 
-        A cell with many seeds also ignores idle runs, as long as more than half of its runs were conclusive.
+        With many seeds, some runs are inconclusive only because too little happened in them. Such runs are ignored too,
+        as long as more than half of all runs were conclusive.
         """
         outcomes = {outcome for outcome in Outcome if self.outcomes[outcome]} - {Outcome.VIOLATION}
         if any(signature not in known_signatures for signature in self.violations):
@@ -147,10 +158,12 @@ class CampaignResults:
         self.cells = cells
         self.folder = folder
         self.tallies = [CellTally() for _ in cells]
-        self.buckets: dict[tuple[int, str], FailureBucket] = {}  # The key is the cell's index and the signature.
+        # The failures, by the index of their campaign configuration and by their failure signature.
+        self.buckets: dict[tuple[int, str], FailureBucket] = {}
         self.records: list[RunResult] = []
         self.records_by_cell: list[list[RunResult]] = [[] for _ in cells]
-        self.probe_counts: Counter[str] = Counter()  # This counts the runs that hit each simulator coverage probe.
+        # The number of runs that reached each of the simulator's coverage probes (markers for rare situations).
+        self.probe_counts: Counter[str] = Counter()
         self.elapsed_seconds = 0.0
 
     @property
@@ -195,7 +208,10 @@ class CampaignResults:
                 tally.no_result_reasons[row.reasons[0]] += 1
 
     def _add_failure(self, result: JobResult, row: SeedResult, plain_signature: str, reason: str) -> None:
-        """Adds one failure of a run to its bucket. A run with several signatures goes into several buckets."""
+        """Counts one failure of a run, together with earlier failures of the same configuration and signature.
+
+        A run with several different failures is counted once for each of them.
+        """
         signature = self.qualify_signature(result.cell, plain_signature)
         self.tallies[result.cell].violations[signature] += 1
         run_folder = command = ""
@@ -207,18 +223,24 @@ class CampaignResults:
         )
         bucket = self.buckets.setdefault((result.cell, signature), FailureBucket(signature, result.cell, example))
         bucket.runs += 1
-        # Only simulated failures have variants. Any other failure counts as its own single variant.
+        # Only simulated failures are rerun with other timing. Any other failure contributes just its own signature.
         bucket.variant_signatures.update(result.variant_signatures.get(plain_signature, {signature: 1}))
         if run_folder and (not bucket.example.run or example.operation_count < bucket.example.operation_count):
             bucket.example = example
 
     def qualify_signature(self, cell_index: int, signature: str) -> str:
-        """Prefixes a signature with the cell's store, unless that is the built-in one, to keep stores apart."""
+        """Prefixes a failure signature with the store's name, so that failures of different stores are not grouped.
+
+        Signatures of the built-in store get no prefix.
+        """
         system = self.cells[cell_index].plan.system
         return signature if system == BUILTIN else f"{Path(system).stem}: {signature}"
 
     def _attach_rerun_folder(self, rerun: JobResult) -> None:
-        """Links the results of a seed that failed in memory to the folder that the rerun of that seed has written."""
+        """Adds the path of a results folder to the records of a failing seed.
+
+        The seed was first simulated without writing any files. `rerun` has repeated that seed to write the folder.
+        """
         for records in (self.records, self.records_by_cell[rerun.cell]):
             for index, record in enumerate(records):
                 is_same_run = record.seed == rerun.number and record.build == rerun.record.build and not record.run
@@ -239,8 +261,8 @@ class CampaignResults:
             if len(bucket.variant_signatures) > 1:
                 signature_counts.append(bucket.variant_signatures)
             elif general_signature in all_signatures:
-                # If any node can show a failure, then some runs show it only on restarted nodes by chance. Those runs
-                # do not indicate a second cause.
+                # The same failure also occurred on nodes that had not restarted. So the restart is a coincidence, and
+                # not a sign of a second cause.
                 signature_counts.append({general_signature: 1})
             else:
                 signature_counts.append({bucket.signature: 1})
@@ -250,17 +272,18 @@ class CampaignResults:
         return sorted(map(FailureGroup, buckets_by_cause.values()), key=lambda group: (-group.run_count, group.id))
 
     def estimate_failure_rate(self, group: FailureGroup) -> Estimate:
-        """Estimates the share of runs that show the group's failure, among the cells in which it occurred."""
+        """Estimates the fraction of runs that show a failure, counting only configurations in which it occurred."""
         total_runs = sum(self.tallies[index].run_count for index in group.cell_indexes)
-        # A run with two signatures of the group is counted twice, so the group's count can exceed the total.
+        # A run that shows two symptoms of the same failure is counted twice, so the count can exceed the number of
+        # runs.
         return wilson_interval(min(group.run_count, total_runs), total_runs)
 
 
 def cluster_by_cause(failures: Sequence[Mapping[str, int]]) -> list[int]:
-    """Returns a cluster number for each failure. Failures that show similar signatures get the same number.
+    """Clusters failures by their symptoms, and returns a cluster number for each failure.
 
-    Each failure is given as the counts of its signatures. The method is hierarchical clustering with average linkage
-    and cosine distance.
+    Each failure is given as a mapping from a signature (a label for a symptom) to how often that signature occurred.
+    The method is hierarchical clustering with average linkage and cosine distance.
     """
     if len(failures) < 2:
         return [0] * len(failures)

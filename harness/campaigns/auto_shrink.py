@@ -1,4 +1,4 @@
-"""Shrinks the example of each new group of simulated failures at the end of a campaign."""
+"""Reduces one example of each newly found simulator failure to a minimal scenario, at the end of a campaign."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ SHRUNK_SCENARIO_FILE = "smallest.json"
 
 
 def shrink_new_failures(report: CampaignReport, progress: ProgressReporter) -> None:
-    """Adds a minimal scenario to each group's example. Ctrl-C stops the shrinking, but not the campaign."""
+    """Shrinks one example of each new failure. Ctrl-C stops the shrinking, but not the campaign."""
     groups = [group for group in report.groups if _should_shrink_group(report, group)]
     if not groups:
         return
@@ -52,8 +52,8 @@ def _shrink_example(example: FailureExample, budget_seconds: float) -> FailureEx
             return example
         shrunk = shrink_simulated_run(scenario, budget_seconds, SilentProgress()).scenario
     except (OSError, UsageError, ClusterError):
-        # The failure is too rare in other simulations, or the run tested another revision. The whole run then remains
-        # the example.
+        # Shrinking is impossible if the failure rarely recurs, or if the run tested another git revision. The example
+        # then stays the original, unshrunk run.
         return example
     (folder / SHRUNK_SCENARIO_FILE).write_bytes(encode_scenario(shrunk))
     return replace(example, scenario=str(folder / SHRUNK_SCENARIO_FILE), story=shrunk.summary)

@@ -1,10 +1,12 @@
-"""Estimates which commit is the first bad one when a failure occurs in only some of the runs.
+"""Estimates which commit introduced a failure that occurs in only some of the runs.
 
-A failing run proves that the first bad commit is the tested commit or an earlier one. A passing run only makes that
-less likely, depending on the failure rate, which is estimated during the search. So every commit keeps a posterior
-probability, the next run tests the commit with the highest expected information gain, and the search ends when one
-commit is likely enough. R. Waeber, P. Frazier and S. Henderson describe a similar method in "Bisection search with
-noisy responses" (2013).
+A failing run proves that the tested commit is bad. A passing run proves nothing, but makes it more likely that the
+commit is good. How much more likely depends on the failure rate, which is estimated along the way.
+
+So each commit has a probability of being the first bad one, which Bayes' rule updates after every run. The next run
+tests the commit with the highest expected information gain. The search ends when one commit is likely enough.
+
+R. Waeber, P. Frazier and S. Henderson describe a similar method in "Bisection search with noisy responses" (2013).
 """
 
 from __future__ import annotations
@@ -13,9 +15,9 @@ import numpy as np
 from numpy.typing import NDArray
 from scipy import special
 
-# The prior gives the same probability to all of these failure rates of a bad commit.
+# The possible values for the fraction of runs that fail on a bad commit. At first, all are equally likely.
 FAILURE_RATES = np.geomspace(0.005, 1.0, 50)
-# This is the prior probability that later commits changed the failure rate, so that each bad commit has a separate one.
+# The prior probability that the bad commits have different failure rates, rather than one common rate.
 VARYING_RATE_PRIOR = 0.1
 GOOD_COMMIT_FAILURE_RATE = 1e-9
 MIN_INFORMATION_GAIN_BITS = 1e-4
@@ -42,9 +44,10 @@ class CommitPosterior:
         return probabilities
 
     def highest_probability(self) -> float:
-        """Returns the probability of the most likely commit.
+        """Returns the probability that the most suspicious commit is the first bad one.
 
-        Untestable commits count together with the next testable commit, because no run can distinguish them from it.
+        A commit that cannot be tested is counted together with the next testable commit, because no run can tell the
+        two apart.
         """
         highest = accumulated = 0.0
         for index, probability in enumerate(self.first_bad_probabilities()):
@@ -76,9 +79,10 @@ class CommitPosterior:
         return best_index
 
     def find_credible_set(self, confidence: float) -> list[int]:
-        """Returns the fewest commits that include the first bad one with this probability, the most likely first.
+        """Returns the smallest set of commits that contains the first bad commit with the given probability.
 
-        Of two equally likely commits, a testable one comes first, because an untestable one is broken in another way.
+        The most likely commit comes first. In a tie, a testable commit comes before one that cannot be tested, because
+        the latter is broken in another way.
         """
         probabilities = self.first_bad_probabilities()
         is_untestable = np.isin(np.arange(len(probabilities)), list(self.untestable))
@@ -91,9 +95,10 @@ class CommitPosterior:
         return indexes
 
     def _compute_joint_posterior(self) -> NDArray[np.float64]:
-        """Returns the posterior with one row per first bad commit and one column per failure rate.
+        """Returns a table of probabilities: how likely each combination of first bad commit and failure rate is.
 
-        The last column is for rates that vary between commits. All commits before the first bad one count as good.
+        There is one row per commit, and one column per failure rate. An extra last column covers the case that the bad
+        commits have different rates. All commits before the first bad one count as good.
         """
         if_bad = np.column_stack([self._log_likelihood_by_rate(0), self._log_likelihood_any_rate(0)])
         if_good = self.failures[:, None] * np.log(GOOD_COMMIT_FAILURE_RATE)
@@ -106,7 +111,10 @@ class CommitPosterior:
         return weights
 
     def _log_likelihood_by_rate(self, extra_passes: int) -> NDArray[np.float64]:
-        """Returns the log-likelihood of each commit's runs plus `extra_passes` passing runs, for each failure rate."""
+        """Returns how well each failure rate explains each commit's passes and failures, as log-likelihoods.
+
+        `extra_passes` passing runs are added to the observed runs.
+        """
         log_pass = np.log(np.maximum(1 - FAILURE_RATES, GOOD_COMMIT_FAILURE_RATE))
         likelihoods: NDArray[np.float64] = (
             self.failures[:, None] * np.log(FAILURE_RATES) + (self.passes + extra_passes)[:, None] * log_pass
@@ -114,7 +122,10 @@ class CommitPosterior:
         return likelihoods
 
     def _log_likelihood_any_rate(self, extra_passes: int) -> NDArray[np.float64]:
-        """Returns the log-likelihood of each commit's runs, averaged over all failure rates."""
+        """Returns the log-likelihood of each commit's passes and failures if its failure rate is unknown.
+
+        The likelihood is averaged over all possible failure rates.
+        """
         by_rate = self._log_likelihood_by_rate(extra_passes)
         likelihoods: NDArray[np.float64] = special.logsumexp(by_rate, axis=1) - np.log(len(FAILURE_RATES))
         return likelihoods

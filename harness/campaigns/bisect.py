@@ -1,7 +1,8 @@
 """Finds the commit that introduced a failure, even if the failure occurs in only some of the runs.
 
-The failing run is replayed on revisions between a good and a bad one. The simulator uses another salt for each replay,
-and so other delays, disks and clocks. `bayesian_bisect.py` chooses the next revision and decides when to stop.
+The failing run is replayed on revisions between a good and a bad one. In the simulator, each replay has the same
+operations and faults, but other random network, disk and clock behaviour. `bayesian_bisect.py` chooses the next
+revision and decides when to stop.
 """
 
 from __future__ import annotations
@@ -118,12 +119,13 @@ class _BisectSearch:
         if not self._posterior.failures[bad_index]:
             runs = f"{format_count(self._run_count - self._batch_size, 'run')} of {self._commits[bad_index][0][:12]}"
             raise UsageError(f"the failure did not occur in {runs}: is that the revision that the run tested?")
-        # The bad commit has the failure, so the runs that `shrink` made earlier count as runs of that commit.
+        # The last commit is known to have the failure. So the runs that `shrink` made earlier are counted for that
+        # commit.
         earlier_failures, earlier_runs = earlier_recurrence
         self._posterior.record_runs(bad_index, earlier_failures, earlier_runs - earlier_failures)
 
     def narrow_down_suspects(self, error_probability: float) -> None:
-        """Tests commits until one of them is likely enough, or until further runs would add no information."""
+        """Tests commits until one of them is very probably the first bad commit, or until more runs would not help."""
         while self._posterior.highest_probability() < 1 - error_probability:
             index = self._posterior.choose_next_commit(self._batch_size)
             if index is None:
@@ -133,9 +135,9 @@ class _BisectSearch:
             raise UsageError(f"{self._commits[0][0]} fails in the same way: choose an earlier revision as the good one")
 
     def _test_commit(self, index: int) -> None:
-        """Replays one batch on a commit, or marks the commit as untestable.
+        """Replays the failing run several times on one commit, or marks that commit as untestable.
 
-        A single run without a result is repeated, because the machine may just have been too busy.
+        If a single run gives no result, it is repeated, because the machine may just have been too busy.
         """
         commit, title = self._commits[index]
         skip_reason = ""
@@ -182,6 +184,6 @@ def _format_bisect_message(suspects: list[TestedCommit], certainty: float, *, in
         return f"interrupted: the likeliest commit so far is {likeliest}, with {suspects[0].probability:.0%}"
     if len(suspects) == 1:
         error_bound = 1 - certainty + 0.0005  # Adding half of the last printed digit rounds the bound up.
-        return f"{likeliest} introduced the failure; such an answer is wrong in less than {error_bound:.1%} of searches"
+        return f"{likeliest} introduced the failure; such a result is wrong in less than {error_bound:.1%} of searches"
     others = ", ".join(suspect.commit[:12] for suspect in suspects[1:])
     return f"{likeliest} introduced the failure, or one of these, which no run can rule out: {others}"

@@ -1,8 +1,8 @@
-"""Runs a campaign from start to end. A campaign is a matrix of runs, with as many in parallel as the machine allows.
+"""Runs a campaign, which is a test matrix, from start to end. As many runs as the machine allows execute in parallel.
 
-`config.py` reads the campaign's file, and `matrix.py` expands it into cells with seeds. `campaign_folder.py` creates or
-resumes the campaign's folder. `job_dispatcher.py` takes jobs from `scheduler.py`, has an executor run them, appends the
-results to the journal (`journal.py`), and counts them (`aggregate.py`).
+`config.py` reads the campaign's file. `matrix.py` expands it into "cells": configurations, each with its seeds.
+`campaign_folder.py` creates or resumes the results folder. `job_dispatcher.py` takes jobs from `scheduler.py`, has an
+executor run them, appends the results to the journal (`journal.py`), and counts them (`aggregate.py`).
 
 Outcomes are final: only a run that says nothing about the store is ever repeated.
 """
@@ -130,14 +130,14 @@ def _write_final_results(report: CampaignReport, fatal_error: str | None, progre
 
 
 def _build_comparison_spec(cell: Cell, folder: Path) -> ComparisonSpec:
-    """Returns the settings for comparing a cell's build (B) with the build that the cell names in `against` (A)."""
+    """Returns the settings for comparing a configuration's build (B) with its baseline (A), which `against` names."""
     rate = 0.0 if builds_take_turns(cell.plan) else cell.plan.rate
     plan = replace(cell.plan, seconds=0.0, rate=rate, block=1, out=str(folder / COMPARISONS_FOLDER))
     return ComparisonSpec(plan, cell.against, cell.plan.build, limits=parse_limits(cell.limit))
 
 
 def _run_comparisons(report: CampaignReport, progress: ProgressReporter) -> CampaignReport:
-    """Runs the comparisons that the cells request, and returns the report with their results.
+    """Compares builds with their baselines, where the campaign's file requests that, and returns the updated report.
 
     If a comparison is interrupted or fails, the campaign counts as unfinished, but keeps its other results.
     """
@@ -165,7 +165,10 @@ def _run_comparisons(report: CampaignReport, progress: ProgressReporter) -> Camp
 
 
 def _compute_campaign_digest(cells: Sequence[Cell], progress: ProgressReporter) -> str:
-    """Hashes the cells, the code of their builds, and the harness. Raises an error if a cell cannot run here."""
+    """Hashes the campaign's configurations, the code under test and the harness, to detect changes before resuming.
+
+    Raises an error if one of the configurations cannot run on this machine.
+    """
     targets = sorted({(cell.plan.system, cell.plan.build, cell.plan.cluster, cell.plan.options) for cell in cells})
     store_digests = []
     for system, build, cluster, options in targets:

@@ -1,7 +1,7 @@
 """Creates the results folder of a campaign, or resumes the folder of an interrupted campaign.
 
 A campaign's folder is `<out>/<name>-<utc>`, and the symlink `<out>/<name>` points to the newest one. An interrupted
-campaign is resumed only if its cells, its builds and the harness are all unchanged.
+campaign is resumed only if its configurations, the code under test and the harness are all unchanged.
 """
 
 from __future__ import annotations
@@ -43,7 +43,8 @@ def open_campaign_folder(
     known_failures_file = path_to_text((file.parent / campaign.known).absolute())
     budget_seconds = parse_duration_seconds(campaign.time, "time")
     if not fresh and (metadata := _lock_resumable_campaign(link.resolve(), digest, progress, locks)):
-        # The user may change these two settings without starting over, so the digest does not include them.
+        # The time budget and the file of known failures may change when a campaign is resumed, so both are updated
+        # here.
         metadata = replace(metadata, known_failures_file=known_failures_file, budget_seconds=budget_seconds)
         write_campaign_metadata(link.resolve(), metadata)
         return link.resolve(), metadata
@@ -85,7 +86,7 @@ def _point_link_to_folder(link: Path, folder: Path, progress: ProgressReporter) 
 def _lock_resumable_campaign(
     folder: Path, digest: str, progress: ProgressReporter, locks: contextlib.ExitStack
 ) -> CampaignMetadata | None:
-    """Locks a campaign's folder, and returns its metadata if the campaign is unfinished and has the same digest.
+    """Locks a campaign's folder, and returns its metadata if the campaign is unfinished and nothing has changed since.
 
     Raises:
         UsageError: Another process is still running the campaign.

@@ -23,7 +23,7 @@ NonNegativeInt = Annotated[int, msgspec.Meta(ge=0)]
 
 
 class Matrix(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """One `[[matrix]]` table. Every combination of its lists is a cell, and every cell runs with every seed.
+    """One `[[matrix]]` table. Every combination of its lists is one configuration, which runs with every seed.
 
     One entry of `workloads`, `faults` or `settings` describes one run: "register,append" is a run with both workloads.
     """
@@ -34,8 +34,8 @@ class Matrix(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     systems: tuple[str, ...] = (DEFAULT_PLAN.system,)
     builds: tuple[str, ...] = (DEFAULT_PLAN.build,)
     clusters: tuple[str, ...] = (DEFAULT_PLAN.cluster,)
-    # A field that the file does not mention is UNSET. It then gets the default of `splitbrain run`, a value that suits
-    # the adapter, or a random value from chaos.
+    # A field that the file omits is UNSET. It then gets the default of `splitbrain run`, a value that suits the store,
+    # or, with the fault `chaos`, a random value.
     workloads: tuple[str, ...] | UnsetType = UNSET
     faults: tuple[str, ...] | UnsetType = UNSET
     settings: tuple[str, ...] = ("",)  # Each entry has adapter settings, such as "flush=1,cache=off".
@@ -43,13 +43,16 @@ class Matrix(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     nodes: int | UnsetType = UNSET
     rate: float | UnsetType = UNSET
     concurrency: int | UnsetType = UNSET
-    # With chaos in the simulator, one job runs this many seeds in memory, and only failing seeds get a folder.
+    # The number of seeds per job when the simulator injects random faults (`chaos`). Only failing seeds write any
+    # files.
     block: Annotated[int, msgspec.Meta(ge=1)] = DEFAULT_PLAN.block
-    weight: Annotated[float, msgspec.Meta(gt=0)] = 1.0  # Cells share the time budget in proportion to their weights.
-    least: NonNegativeInt = 1  # Each cell gets this many runs before the weights apply.
-    enough: NonNegativeInt = 0  # A cell gets no more runs after this many violations. 0 means no limit.
-    against: str = ""  # At the end, each cell's build is compared with this build, such as the last release.
-    limit: str = ""  # This limits how much worse than `against` a cell's build may be, for example "p99=20%".
+    # Configurations share the time budget in proportion to their weights.
+    weight: Annotated[float, msgspec.Meta(gt=0)] = 1.0
+    least: NonNegativeInt = 1  # Each configuration gets at least this many runs, whatever its weight.
+    enough: NonNegativeInt = 0  # A configuration gets no more runs after this many violations. 0 means no limit.
+    # A baseline build, such as the last release. Each build is compared with it when the campaign ends.
+    against: str = ""
+    limit: str = ""  # How much worse than the baseline a build's metrics may be, for example "p99=20%".
     skip_adapter_check: bool = False
 
 
@@ -61,7 +64,10 @@ class ScenarioEntry(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Retention(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The `[keep]` table, which limits the run folders of all campaigns with the same name. 0 means no limit."""
+    """The `[keep]` table, which limits the age and the total size of a campaign's stored runs. 0 means no limit.
+
+    The limits cover all campaigns with the same name together.
+    """
 
     days: Annotated[float, msgspec.Meta(ge=0)] = 0.0  # The folders of passing runs are deleted after this many days.
     gigabytes: Annotated[float, msgspec.Meta(ge=0)] = 0.0

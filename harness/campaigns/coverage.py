@@ -1,4 +1,4 @@
-"""Combines the coverage of a campaign's runs, for each store that has its own search memory."""
+"""Adds up, for each store, which faults and crash points the runs of a campaign have tried."""
 
 from __future__ import annotations
 
@@ -17,7 +17,10 @@ from splitbrain.harness.util.text import format_count
 
 
 def coverage_by_store(results: CampaignResults) -> dict[str, CoverageMap]:
-    """Maps names such as "etcd, 3 nodes" to their coverage. Stores without a search on real nodes are left out."""
+    """Maps names such as "etcd, 3 nodes" to the faults and crash points that the campaign has tried on that store.
+
+    Only runs with `--faults chaos` on real nodes record this information. Stores without such runs are left out.
+    """
     runs_by_store: dict[str, list[RunResult]] = defaultdict(list)
     for cell, runs in zip(results.cells, results.records_by_cell, strict=True):
         for run in runs:
@@ -27,7 +30,10 @@ def coverage_by_store(results: CampaignResults) -> dict[str, CoverageMap]:
 
 
 def combine_run_coverage(runs: Sequence[RunResult]) -> CoverageMap:
-    """Returns the coverage after all of these runs. The fields for a single run contain the sum over these runs."""
+    """Merges the records of which faults and crash points several runs have tried.
+
+    The fields that normally describe the latest run hold the sum over all of `runs`.
+    """
     coverages = [run.coverage for run in runs if run.coverage is not None]
     kinds = _combine_fault_kind_counts(coverages)
     allowed_fault_types = {kind.fault_type for kind in kinds}
@@ -46,9 +52,10 @@ def combine_run_coverage(runs: Sequence[RunResult]) -> CoverageMap:
 
 
 def _compute_total_after_all_runs(counts: Sequence[tuple[float, float]]) -> float:
-    """Takes each run's own count and the total that it reported, and returns the total after all of the runs.
+    """Returns the final value of a cumulative counter, such as the number of faults ever injected into a store.
 
-    The largest total is not enough: runs that happen in parallel on other machines do not count each other.
+    Each element of `counts` has the amount that one run added, and the total that this run saw at its end. The largest
+    total can be too low, because parallel runs on other machines do not see each other's additions.
     """
     before_campaign = min(total - own for own, total in counts)
     return max(before_campaign + sum(own for own, _ in counts), *(total for _, total in counts))

@@ -34,13 +34,15 @@ COLUMN_HEADINGS = (
 class RealClusterReplays(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The result of replaying a shrunk scenario on a real cluster, with its faults triggered by events."""
 
-    same: int  # This many of the replays had the same kind of failure.
+    same: int  # The number of replays that had the same kind of failure as the simulation.
     times: int
-    by_events: int  # In this many of the failing replays, the history was linearizable and only node events showed it.
+    # The number of failing replays whose history was linearizable, so that only the nodes' Raft events showed the
+    # failure.
+    by_events: int
 
 
 class ShrunkFailureStats(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The size and the reliability of a planted bug's recorded failure after shrinking."""
+    """How small a planted bug's failing scenario became by shrinking, and how reliably it still fails."""
 
     faults: int
     operations: int
@@ -48,33 +50,35 @@ class ShrunkFailureStats(msgspec.Struct, frozen=True, forbid_unknown_fields=True
     nodes: int
     lines: int
     minimal: bool
-    # Each pair says in how many of how many simulations a smaller candidate had to fail in order to be accepted.
+    # A pair (k, n) means that shrinking accepted a smaller scenario only if it failed in k of n simulations.
     thresholds: tuple[tuple[int, int], ...] = msgspec.field(name="asked")
-    recurs: tuple[int, int]  # These are the failing and the total simulations, with salts that shrinking did not use.
-    wall_seconds: float = msgspec.field(name="wall")  # The shrinking used all cores.
+    # A pair (k, n): the shrunk scenario failed in k of n new simulations, whose random timing was not used for
+    # shrinking.
+    recurs: tuple[int, int]
+    wall_seconds: float = msgspec.field(name="wall")  # The wall-clock time that shrinking took on all cores.
     revision: str
-    # A cluster is missing here if it cannot inject the faults that the failure needs.
+    # The replay results by type of cluster. A type is missing if it cannot inject the faults that the failure needs.
     real_clusters: dict[str, RealClusterReplays] = msgspec.field(default_factory=dict, name="elsewhere")
 
 
 class Detection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The results of several seed searches for one planted bug.
+    """How quickly random simulation finds one planted bug, measured in several independent searches.
 
-    Each search uses one core, starts from a different seed, and ends at the first failure or at the CPU time limit.
-    The medians cover all searches. A search that found nothing counts with what it has spent, so the medians are too
-    low unless every search found the bug.
+    Each search simulates seeds on one core until the first failure, or until its CPU time limit. The medians cover all
+    searches, including those that gave up. So the medians are too low unless every search found the bug.
     """
 
     bug: str
     searches: int = msgspec.field(name="hunts")
-    found: int  # This many of the searches found the bug.
+    found: int  # The number of searches that found the bug.
     limit_seconds: float = msgspec.field(name="limit")
     seeds: float  # This is the median number of seeds that a search tried.
-    simulated_seconds: float = msgspec.field(name="simulated")  # This is the median over all searches.
-    cpu_seconds: float = msgspec.field(name="cpu")  # This is the median over all searches.
-    failures: dict[str, int]  # This counts the searches by the check that detected the bug.
-    strategies: dict[str, int]  # This counts the searches by the chaos strategy of the failing seed.
-    seed: int | None  # Of all failing seeds, this one has the fewest events.
+    simulated_seconds: float = msgspec.field(name="simulated")  # The median simulated time per search.
+    cpu_seconds: float = msgspec.field(name="cpu")  # The median CPU time per search.
+    failures: dict[str, int]  # For each check, the number of searches in which that check detected the bug.
+    # For each strategy of generating random faults, the number of searches in which it triggered the bug.
+    strategies: dict[str, int]
+    seed: int | None  # The failing seed with the fewest simulated events.
     failure: Failure | None  # This is the failure that `seed` produces.
     revision: str
     date: str
@@ -88,7 +92,7 @@ def read_detections() -> list[Detection]:
 
 
 def format_detection_row(detection: Detection) -> tuple[str, ...]:
-    """Returns one text for each of the `COLUMN_HEADINGS`."""
+    """Returns the table row for one planted bug, with one string for each of the `COLUMN_HEADINGS`."""
     return (
         detection.bug,
         f"{detection.found} of {detection.searches}",

@@ -47,7 +47,7 @@ class CampaignOutline(msgspec.Struct, frozen=True):
 
 
 def read_campaign_outline(folder: Path) -> CampaignOutline:
-    """Reads the outline from a campaign's folder. Raises `OSError` or `msgspec.DecodeError`."""
+    """Reads the basic facts about a campaign from its campaign.json. Raises `OSError` or `msgspec.DecodeError`."""
     return msgspec.json.decode((folder / METADATA_FILE).read_bytes(), type=CampaignOutline)
 
 
@@ -59,18 +59,19 @@ class GroupSummary(msgspec.Struct, frozen=True):
     other_signatures: list[str] = msgspec.field(name="also")
     status: GroupStatus
     runs: int
-    rate: Estimate  # This is the share of failing runs, among the cells in which the failure occurred.
+    rate: Estimate  # The fraction of runs that failed, counting only the configurations in which the failure occurred.
     builds: dict[str, int]
     cells: list[str]
     reason: str
-    active_faults: list[str] = msgspec.field(name="during")  # These faults were active at the example's violation.
+    # The faults that were active when the example run had its violation.
+    active_faults: list[str] = msgspec.field(name="during")
     command: str
     run: str = ""  # This is the example's folder, relative to the results folder.
     scenario: str = ""  # This is the file of the shrunk example, relative to the results folder.
     story: tuple[str, ...] = ()
-    first_seen: str = ""  # The failure has occurred in every campaign since the one with this date and revision.
+    first_seen: str = ""  # The date and git revision of the campaign since which the failure has occurred every time.
     last_without: str = ""  # This is the date and revision of the last campaign without the failure.
-    # The failure also occurred in this many campaigns directly before this one.
+    # The number of consecutive earlier campaigns that also had this failure.
     earlier_campaigns: int = msgspec.field(default=0, name="nights")
     build_signatures: list[tuple[str, str]] = msgspec.field(default_factory=list, name="shown")
     note: str = ""  # This is the user's note from the list of known failures.
@@ -102,7 +103,10 @@ class CampaignSummary(msgspec.Struct, frozen=True):
 
 
 def read_campaign_summary(folder: Path) -> CampaignSummary:
-    """Reads a campaign's summary, and converts old signatures. Raises `OSError` or `msgspec.DecodeError`."""
+    """Reads a campaign's summary, and upgrades failure signatures that an earlier release wrote.
+
+    Raises `OSError` or `msgspec.DecodeError`.
+    """
     summary = msgspec.json.decode((folder / SUMMARY_FILE).read_bytes(), type=CampaignSummary)
     groups = []
     for group in summary.groups:
@@ -113,7 +117,11 @@ def read_campaign_summary(folder: Path) -> CampaignSummary:
 
 
 def decide_group_status(known: Sequence[KnownFailure], build_signatures: Sequence[tuple[str, str]]) -> GroupStatus:
-    """Returns a group's status. One unlisted signature makes the group new, even if its cause is probably known."""
+    """Returns whether a group of failures is new, is known, or has come back after it was marked as fixed.
+
+    The group is known only if the list of known failures has all of its signatures (symptoms). Otherwise it is new,
+    even if its cause is probably known.
+    """
     statuses = {lookup_known_status(known, signature, build) for build, signature in build_signatures}
     if TriageStatus.FIXED in statuses:
         return GroupStatus.BACK

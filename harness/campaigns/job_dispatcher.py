@@ -29,7 +29,8 @@ from splitbrain.harness.util.signals import defer_interrupts
 from splitbrain.harness.util.text import format_count
 
 MIN_OUTPUT_INTERVAL_SECONDS = 60.0
-# If writing the output files is slow, the pause between two writes is this many times as long as one write.
+# The output files are rewritten periodically. If that is slow, the pause between writes is this multiple of a write's
+# duration.
 OUTPUT_INTERVAL_FACTOR = 20.0
 CAMPAIGN_INTERRUPTED_MESSAGE = (
     "interrupted: running clusters end their faults and are checked; the same command runs the other seeds"
@@ -53,7 +54,8 @@ class JobDispatcher:
         )
         self._results = CampaignResults(metadata.cells, folder)
         self._known_failures = read_known_failures(Path(metadata.known_failures_file))
-        # A rerun with a folder is already planned or finished for these pairs of cell index and signature.
+        # The failures, as (configuration index, failure signature), for which a rerun has already been queued to save
+        # the results.
         self._rerun_signatures: set[tuple[int, str]] = set()
         self._priority_jobs: list[Job] = []  # Reruns and retries wait here, and start before any new job.
         self._submitted_jobs: dict[JobKey, Job] = {}
@@ -211,10 +213,10 @@ class JobDispatcher:
             self._queue_reruns_of_failed_seeds(cell, result)
 
     def _queue_reruns_of_failed_seeds(self, cell: Cell, result: JobResult) -> None:
-        """Queues reruns, which write a folder, for some of the seeds that failed in memory.
+        """Queues reruns of some failing seeds that were simulated without writing files, to save their results.
 
-        Each signature gets one rerun per cell. If the campaign's file lists the seeds, the first failing seed of each
-        job gets a rerun too.
+        Each configuration gets one rerun per failure signature. If the campaign's file lists the seeds, the first
+        failing seed of each job gets a rerun too.
         """
         failed_rows = [row for row in result.rows if row.outcome == Outcome.VIOLATION]
         for index, row in enumerate(failed_rows):
@@ -228,7 +230,7 @@ class JobDispatcher:
         try:
             self._known_failures = read_known_failures(Path(self._metadata.known_failures_file))
         except UsageError as error:
-            # The user may be editing the file at this moment.
+            # The user may be editing the file of known failures at this moment.
             self._progress.print_message(f"using the list of known failures as it was before: {error}")
         return CampaignReport(
             folder=self._folder,

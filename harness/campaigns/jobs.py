@@ -1,5 +1,6 @@
-"""Defines and runs the jobs of a campaign. A job is either one run with a folder, or many seeds simulated in memory.
+"""Defines and runs the jobs of a campaign.
 
+A job is either one run that writes a results folder, or a batch of seeds that are simulated without writing files.
 A job contains everything that is needed to run it, so any process on any machine can run it.
 """
 
@@ -39,24 +40,28 @@ from splitbrain.harness.util.text import format_count
 
 logger = logging.getLogger("splitbrain")
 
-MAX_REASONS_PER_SEED = 3  # A seed without a folder keeps this many reasons, or one per signature if that is more.
-VARIANT_SALTS = range(1, 7)  # A failing seed is simulated again with each of these salts.
+# The most failure messages that are kept for a seed without a results folder. Each distinct violation always keeps one.
+MAX_REASONS_PER_SEED = 3
+# A failing seed is simulated again with each of these salts, which change the random network, disk and clock behaviour.
+VARIANT_SALTS = range(1, 7)
 
 JobKey = tuple[int, int, bool]
 """Identifies a job by its cell's index, its number within that cell, and whether it is a rerun."""
 
 
 class Job(msgspec.Struct, frozen=True):
-    """One or more seeds of one cell of a campaign."""
+    """A unit of work in a campaign: one or more seeds to run with one configuration."""
 
-    cell: int  # This is the cell's index in the campaign.
-    number: int  # This is the job's index within its cell. For a rerun, it is the seed.
-    plan: Plan  # The plan contains the job's first seed.
+    cell: int  # The index of the job's configuration in the campaign's test matrix.
+    number: int  # The job's index among the jobs of its configuration. For a rerun, this is the seed.
+    plan: Plan  # The run settings, including the job's first seed.
     seeds: tuple[int, ...]
-    keeps_folder: bool = True  # A job that keeps a folder has exactly one seed.
-    is_rerun: bool = False  # A rerun repeats a seed that failed in memory, in order to write a folder for it.
+    keeps_folder: bool = True  # Whether the job writes a results folder. Such a job has exactly one seed.
+    is_rerun: bool = False  # Whether the job repeats a failing seed that wrote no files, in order to save its results.
     scenario: str = ""  # If this is set, the job runs this scenario file instead of generating one from the plan.
-    memory: SearchMemory | None = None  # The search memory is sent to workers that cannot read the results folder.
+    # The search history (which faults earlier runs have tried), for workers that cannot read it from the results
+    # folder.
+    memory: SearchMemory | None = None
 
     @property
     def key(self) -> JobKey:
@@ -71,10 +76,11 @@ class SeedResult(msgspec.Struct, array_like=True, omit_defaults=True):
     operations: tuple[int, int, int]  # These are the numbers of ok, fail and info operations.
     wall_seconds: float
     simulated_seconds: float = 0.0
-    reasons: tuple[str, ...] = ()  # A pass has no reasons. The first reasons belong to `signatures`, in the same order.
+    # The messages that explain why the run did not pass. The first ones describe `signatures`, in the same order.
+    reasons: tuple[str, ...] = ()
     run: str = ""  # This is the name of the run's folder, if it has one.
-    signatures: tuple[str, ...] = ()  # The most specific signature of a violation comes first.
-    is_idle: bool = False  # An idle run is inconclusive only because too little happened in it.
+    signatures: tuple[str, ...] = ()  # Short labels for the run's violations, the most specific one first.
+    is_idle: bool = False  # Whether the run was inconclusive only because too few operations or faults happened.
 
     @property
     def reasons_by_signature(self) -> dict[str, str]:
@@ -88,13 +94,15 @@ class JobResult(msgspec.Struct, frozen=True):
     number: int
     record: RunResult
     rows: list[SeedResult]
-    # This counts the simulated runs that hit each coverage probe.
+    # The number of simulated runs that reached each coverage probe (a marker for a rare situation).
     probe_counts: dict[str, int] = msgspec.field(default_factory=dict, name="seen")
-    # This maps the signature of each simulated failure to the result of `count_variant_signatures`.
+    # For each failure signature, how often each signature occurred when the failing run was simulated with other
+    # timing.
     variant_signatures: dict[str, dict[str, int]] = msgspec.field(default_factory=dict, name="ways")
     tries: int = 1
     is_rerun: bool = msgspec.field(default=False, name="witness")
-    elapsed_seconds: float = msgspec.field(default=0.0, name="at")  # The job ended this long into the campaign.
+    # The time from the campaign's start to the job's end.
+    elapsed_seconds: float = msgspec.field(default=0.0, name="at")
 
     @property
     def key(self) -> JobKey:
@@ -105,12 +113,18 @@ PlanRunner = Callable[[Plan, ProgressReporter, list[str] | None], RunResult]
 
 
 def run_campaign_plan(plan: Plan, progress: ProgressReporter, argv: list[str] | None = None) -> RunResult:
-    """Makes one run of a campaign. The recorded command repeats the run without writing to the campaign's folder."""
+    """Executes one run of a campaign.
+
+    The run records a command for repeating it. That command does not write into the campaign's folder.
+    """
     return run_plan(plan, progress, argv, format_standalone_command(plan))
 
 
 def run_comparison_plan(plan: Plan, progress: ProgressReporter, argv: list[str] | None = None) -> RunResult:
-    """Makes one of the two runs of a comparison. It ignores the search memory, so that both get the same faults."""
+    """Executes one of the two runs that compare two builds.
+
+    The choice of faults ignores what earlier runs have tried, so that both builds get the same faults.
+    """
     return run_plan(plan, progress, argv, format_standalone_command(plan), use_search_memory=False)
 
 
@@ -137,7 +151,10 @@ def run_job(job: Job, runner: PlanRunner = run_campaign_plan) -> JobResult:
 
 
 def _find_variants_of_failures(plan: Plan, rows: Sequence[SeedResult]) -> dict[str, dict[str, int]]:
-    """Counts the variant signatures for each main signature, using the first seed that failed with that signature."""
+    """Simulates failing seeds again with other timing, and counts the symptoms (failure signatures) that appear.
+
+    For each main signature, only the first seed that failed with that signature is simulated again.
+    """
     variants: dict[str, dict[str, int]] = {}
     for row in rows:
         if row.signatures and row.signatures[0] not in variants:
@@ -147,10 +164,10 @@ def _find_variants_of_failures(plan: Plan, rows: Sequence[SeedResult]) -> dict[s
 
 
 def count_variant_signatures(scenario: Scenario, signature: str) -> dict[str, int]:
-    """Counts a failing scenario's signature, and the signatures that it produces with other delays, disks and clocks.
+    """Simulates a failing scenario with other random timing, and counts how often each failure signature occurs.
 
     One bug can break several rules, and chance decides which rule breaks first. `aggregate.cluster_by_cause` uses these
-    counts to group the failures that turn into one another.
+    counts to recognize different symptoms of the same bug. The counts include the original signature.
     """
     counts = Counter([signature])
     for salt in VARIANT_SALTS:
@@ -159,7 +176,10 @@ def count_variant_signatures(scenario: Scenario, signature: str) -> dict[str, in
 
 
 def _simulate_signatures_with_salt(scenario: Scenario, salt: int) -> tuple[str, ...]:
-    """Returns the scenario's failure signatures with another salt, or () if it passes or cannot be simulated."""
+    """Simulates a scenario with other random timing, which `salt` selects, and returns its failure signatures.
+
+    Returns () if the run passes or cannot be simulated.
+    """
     try:
         simulation = simulate(replace(scenario, salt=salt))
     except Exception:  # noqa: BLE001 - a variant that cannot be simulated says nothing about the failure
@@ -168,7 +188,10 @@ def _simulate_signatures_with_salt(scenario: Scenario, salt: int) -> tuple[str, 
 
 
 def format_reasons_by_signature(findings: Sequence[Finding]) -> dict[str, str]:
-    """Maps each signature of a violation, the most specific first, to the text of its first finding."""
+    """Returns one message for each distinct violation of a run, keyed by its failure signature.
+
+    The most specific signature comes first. Of several findings with one signature, the first gives the message.
+    """
     reasons = {finding_signature(finding): format_reason(finding) for finding in reversed(findings)}
     return {signature: reasons[signature] for signature in violation_signatures(findings)}
 

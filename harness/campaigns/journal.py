@@ -31,7 +31,8 @@ class CampaignMetadata(msgspec.Struct, frozen=True):
     digest: str
     began: str  # The time is in UTC, like the one in the folder's name.
     cells: tuple[Cell, ...]
-    planned_jobs: int = msgspec.field(name="asked")  # Cells with an unlimited number of seeds are not counted.
+    # The number of jobs to run, without the configurations that have unlimited seeds.
+    planned_jobs: int = msgspec.field(name="asked")
     revision: str = ""  # This is the git revision of Splitbrain.
     dirty: bool = False  # This is true if Splitbrain's working tree had uncommitted changes.
     known_failures_file: str = msgspec.field(default="", name="known")

@@ -42,8 +42,8 @@ class KnownFailure(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     signature: str
     also: tuple[str, ...] = ()  # These are further signatures of the same failure.
-    # If the failure occurred only in builds with a planted bug, this lists those builds. The entry then applies only to
-    # them, and every other failure of those builds counts as known too.
+    # If the failure occurred only in builds with a deliberately planted bug, this lists those builds. The entry then
+    # applies to no other build, and any failure of the listed builds counts as known.
     planted: tuple[str, ...] = ()
     status: TriageStatus = TriageStatus.KNOWN
     since: dt.date | None = None
@@ -56,13 +56,13 @@ class KnownFailure(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return set(upgrade_signatures([self.signature, *self.also]))
 
     def overlaps_with(self, other: KnownFailure) -> bool:
-        """Returns whether both entries cover the same failure. Entries for planted bugs must also share a build."""
+        """Returns whether two known failures share a signature. Entries for planted bugs must also share a build."""
         if (self.planted or other.planted) and not set(self.planted) & set(other.planted):
             return False
         return bool(self.signatures & other.signatures)
 
     def subtract_entry(self, other: KnownFailure) -> KnownFailure | None:
-        """Returns the part of this entry that `other` does not cover, or None if `other` covers all of it."""
+        """Returns a copy of this entry without the failures that `other` covers, or None if none remain."""
         if remaining_builds := tuple(build for build in self.planted if build not in other.planted):
             return replace(self, planted=remaining_builds)
         if remaining_signatures := sorted(self.signatures - other.signatures):
@@ -75,7 +75,7 @@ class _KnownFailuresFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True
 
 
 def compute_group_id(signature: str) -> str:
-    """Returns a short hash of a signature, which identifies a group of failures across campaigns."""
+    """Returns a short hash of a failure signature. Users refer to a group of failures by this id in all campaigns."""
     return blake2b(signature.encode(), digest_size=3).hexdigest()
 
 
@@ -107,7 +107,7 @@ def read_known_failures(path: Path) -> tuple[KnownFailure, ...]:
 
 
 def find_misspelled_signatures(known: Sequence[KnownFailure]) -> Iterator[str]:
-    """Yields a warning for each signature whose rule or node role is unknown, but close to a valid name."""
+    """Yields a warning for each likely typo in the list of known failures, such as a misspelled rule or node role."""
     for signature in sorted({signature for entry in known for signature in entry.signatures}):
         rule, _, role = signature.rpartition(": ")[2].partition("/")
         if rule in RULE_PHRASES:
@@ -143,9 +143,10 @@ def write_known_failures(path: Path, failures: Sequence[KnownFailure]) -> None:
 
 
 def _insert_or_replace_entry(text: str, failure: KnownFailure) -> str:
-    """Puts `failure` in place of the first entry that overlaps with it, or at the end of the file.
+    """Adds a known failure to the text of the TOML file.
 
-    Every overlapping entry keeps only the part that `failure` does not cover.
+    The new entry replaces the first entry for the same failure, or else goes at the end. Existing entries lose the
+    signatures or builds that the new entry covers, and keep the rest.
     """
     overlapping = _locate_overlapping_entries(text, failure)
     if not overlapping:

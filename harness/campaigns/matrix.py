@@ -1,7 +1,7 @@
-"""Expands a campaign's matrices into cells. A cell is one combination of settings, with the seeds to run it with.
+"""Expands a campaign's test matrices into "cells". A cell is one combination of settings, with the seeds to run.
 
-Fresh seeds are derived from the cell and from the name of the campaign's folder, which contains the start time. So each
-campaign gets other seeds, and the folder's name is enough to compute them again.
+A campaign may request "fresh" seeds, which differ each time it runs. They are derived from the settings and from the
+name of the results folder, which contains the start time. So that name is enough to compute them again.
 """
 
 from __future__ import annotations
@@ -35,7 +35,8 @@ from splitbrain.harness.runner.other_revision import is_other_revision
 from splitbrain.harness.util.errors import UsageError
 
 MAX_JOBS = 100_000
-# This limits the fresh seeds of one cell. The first seeds of two campaigns differ by a multiple of this number.
+# The most seeds that are generated for one configuration. The first seeds of two campaigns differ by a multiple of this
+# number.
 MAX_FRESH_SEEDS = 10_000_000
 FRESH_SEEDS_PATTERN = re.compile(r"fresh(?:\s+(\d+))?")
 # A comma separates two settings only if NAME= follows it, because a value may contain commas.
@@ -44,26 +45,29 @@ FRESH_SEEDS_PER_SIMULATED_JOB = 50
 
 
 class Cell(msgspec.Struct, frozen=True):
-    """One combination of a matrix. Its seeds are `listed_seeds`, or else `count` seeds starting from `plan.seed`."""
+    """One configuration in a campaign's test matrix, with the seeds to run.
+
+    The seeds are `listed_seeds`, or else `count` consecutive seeds that start at `plan.seed`.
+    """
 
     plan: Plan
     count: int
     listed_seeds: tuple[int, ...] = msgspec.field(default=(), name="listed")
-    fresh: bool = False  # Fresh seeds are different in each campaign.
-    unlimited: bool = False  # An unlimited cell runs as many seeds as the campaign's budget allows.
+    fresh: bool = False  # Whether new seeds are generated each time the campaign runs.
+    unlimited: bool = False  # Whether to keep running more seeds until the campaign's budget is spent.
     weight: float = 1.0
     min_runs: int = msgspec.field(default=1, name="least")
     max_violations: int = msgspec.field(default=0, name="enough")
-    regression: bool = False  # A regression cell repeats an earlier failure that `splitbrain keep` has saved.
-    scenario: str = ""  # If this is set, every job of the cell runs this scenario file.
-    against: str = ""  # At the end of the campaign, the cell's build is compared with this build.
-    limit: str = ""  # This limits how much worse than `against` the cell's build may be.
+    regression: bool = False  # Whether this is a regression test: an earlier failure that `splitbrain keep` has saved.
+    scenario: str = ""  # The path of a scenario file that every job runs, or "" to generate scenarios from the seeds.
+    against: str = ""  # A baseline build with which the tested build is compared at the end of the campaign.
+    limit: str = ""  # How much worse than the baseline the tested build's metrics may be, such as "p99=20%".
 
     @property
     def in_memory(self) -> bool:
-        """Returns whether the seeds are simulated in memory, so that only failing seeds get a folder.
+        """Returns whether the seeds are simulated in batches without writing files, except for the seeds that fail.
 
-        This is impossible for the node of another revision, which has to run in a separate process.
+        That is impossible for a build from another git revision, which has to run in a separate process.
         """
         has_many_seeds = self.fresh or self.plan.block > 1
         return self.plan.cluster == "sim" and has_many_seeds and not is_other_revision(self.plan.build)
@@ -90,7 +94,7 @@ class Cell(msgspec.Struct, frozen=True):
 
 
 def expand_campaign(campaign: Campaign, file: Path, folder_name: str) -> tuple[Cell, ...]:
-    """Returns all cells of a campaign, starting with its regression tests.
+    """Returns all configurations that a campaign will run, starting with its regression tests.
 
     Raises:
         UsageError: A cell is invalid, a run is listed twice, or the campaign has no runs or too many.
@@ -121,7 +125,8 @@ def _reject_duplicate_runs(campaign_name: str, cells: Iterable[Cell]) -> None:
         if cell.regression or cell.scenario:
             continue
         earlier_seeds = seeds_by_plan.setdefault(replace(cell.plan, seed=0, explicit_fields=()), set())
-        # Two equal cells get the same fresh seeds, so the placeholder -1 represents all of them.
+        # Equal configurations would generate the same random seeds, so the placeholder -1 stands for all of those
+        # seeds.
         seeds = (-1,) if cell.fresh else cell.all_seeds
         for seed in seeds:
             if seed in earlier_seeds:
@@ -140,7 +145,7 @@ def _load_regression_cells(campaign: Campaign, file: Path) -> list[Cell]:
 
 
 def _generate_cells(campaign: Campaign, folder_name: str, file: Path) -> Iterator[Cell]:
-    """Yields a cell for each `[[scenario]]` table, and then for each combination of each `[[matrix]]` table."""
+    """Yields a configuration for each `[[scenario]]` table, and then for each combination in a `[[matrix]]` table."""
     for entry in campaign.scenario:
         path = relative_to_cwd(file.parent / entry.file)
         if not Path(path).is_file():
@@ -153,7 +158,7 @@ def _generate_cells(campaign: Campaign, folder_name: str, file: Path) -> Iterato
 
 
 def _expand_matrix(matrix: Matrix, base: Path) -> Iterator[Plan]:
-    """Yields a plan for each combination.
+    """Yields the run settings for each combination of values in a `[[matrix]]` table.
 
     Paths of adapters and workloads are relative to `base`, the folder of the campaign's file. If no such file exists
     there, they are relative to the working directory.
@@ -231,7 +236,7 @@ def _split_comma_list(text: str) -> tuple[str, ...]:
 
 
 def format_cell_label(plan: Plan) -> str:
-    """Returns a short description of a cell, such as "current on local, register, kill"."""
+    """Returns a short description of a campaign configuration, such as "current on local, register, kill"."""
     parts = [f"{plan.target_name} on {plan.cluster}"]
     # The workloads are omitted if the user did not choose any, because the store's adapter then chooses them later.
     if plan.system == BUILTIN or plan.workloads != Plan().workloads or "workloads" in plan.explicit_fields:

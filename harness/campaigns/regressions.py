@@ -1,4 +1,4 @@
-"""Adds failures to regressions.toml, a campaign file whose runs come first in other campaigns (`splitbrain keep`)."""
+"""Saves failures as regression tests in regressions.toml, for `splitbrain keep`. Campaigns run these tests first."""
 
 from __future__ import annotations
 
@@ -83,7 +83,7 @@ def add_regression(source: Path, file: Path) -> str:
             entry = _make_entry_for_scenario(source / SCENARIO_FILE if source.is_dir() else source, file)
         if msgspec.convert(entry.values, SCHEMA_BY_TABLE[entry.table]) in (*campaign.matrix, *campaign.scenario):
             return ""
-        # A signature may quote a node, and TOML allows no control characters in comments.
+        # A failure signature may contain a node's output, and TOML allows no control characters in comments.
         lines = [f"[[{entry.table}]] # {escape_single_line(entry.comment)}"]
         lines += [f"{key} = {format_toml_value(value)}" for key, value in entry.values.items()]
         added_text = "\n".join(lines) + "\n"
@@ -94,7 +94,10 @@ def add_regression(source: Path, file: Path) -> str:
 
 
 def _make_entry_for_run(run: Path, file: Path) -> _RegressionEntry:
-    """Describes a run by its seed and settings. If those do not determine it, saves its scenario next to `file`."""
+    """Returns a regression test that repeats a run from its seed and settings.
+
+    If those are not enough to repeat the run, its whole scenario is saved next to `file` instead.
+    """
     try:
         stored = read_stored_run(run / "run.json")
     except msgspec.DecodeError as error:
@@ -102,7 +105,7 @@ def _make_entry_for_run(run: Path, file: Path) -> _RegressionEntry:
     if stored.outcome != Outcome.VIOLATION:
         outcome = stored.outcome or "it was never checked"
         raise UsageError(f"{run.name} did not fail ({outcome}): there is nothing to keep")
-    # A search chooses its faults by what earlier runs have tried, so the same seed would give another run.
+    # This run's faults depended on what earlier runs had tried, so the same seed would now give different faults.
     if not uses_search_memory(stored.plan) and (matrix := _convert_command_to_matrix(shlex.split(stored.command))):
         for key in {"systems", "workloads"} & matrix.keys():
             matrix[key] = [rebase_file_paths(value, Path(), file.parent) for value in matrix[key]]

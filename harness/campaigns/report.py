@@ -31,7 +31,7 @@ from splitbrain.harness.reports.run_loader import read_run
 
 
 class CellComparison(msgspec.Struct, frozen=True):
-    """The comparison of a cell's build with another build."""
+    """The result of comparing the build of one campaign configuration with its baseline build."""
 
     cell: Cell
     comparison: Comparison
@@ -55,7 +55,8 @@ class CampaignReport(msgspec.Struct, frozen=True):
     known: tuple[KnownFailure, ...]
     groups: list[FailureGroup]
     missing_clusters: tuple[str, ...] = ()  # Jobs remained for these types of cluster, but no worker could run them.
-    compared: tuple[Comparison, ...] = ()  # The comparisons are in the order of the cells that have `against`.
+    # The comparisons with baseline builds, in the order of the configurations that request one.
+    compared: tuple[Comparison, ...] = ()
 
     @property
     def comparisons(self) -> list[CellComparison]:
@@ -81,7 +82,7 @@ class CampaignReport(msgspec.Struct, frozen=True):
         return worst_outcome(outcomes)
 
     def find_known_signatures(self, cell_index: int) -> set[str]:
-        """Returns the signatures that occurred in a cell and count as known failures."""
+        """Returns the failure signatures that occurred in one configuration and are on the list of known failures."""
         build = self.metadata.cells[cell_index].plan.target_name
         signatures = self.results.tallies[cell_index].violations
         return {name for name in signatures if lookup_known_status(self.known, name, build) == TriageStatus.KNOWN}

@@ -1,7 +1,7 @@
 """Deletes run folders according to a campaign's `[keep]` table, when they are too old or take too much disk space.
 
-Failing runs are deleted only if no passing runs are left to delete. The oldest ones go first, and the last run of each
-signature is never deleted. A campaign's summary, tables and pages are always kept.
+Failing runs are deleted only if no passing runs are left to delete. The oldest ones go first, and the last run that
+shows each distinct failure is never deleted. A campaign's summary, tables and pages are always kept.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ class _DeletableRun(msgspec.Struct, frozen=True):
     folder: Path
     started: dt.datetime
     size_bytes: int
-    failure_signature: str | None  # This is None if the run had no violation.
+    failure_signature: str | None  # A short label for the run's violation, or None if it had no violation.
 
 
 def delete_expired_runs(report: CampaignReport, retention: Retention, progress: ProgressReporter) -> None:
@@ -73,7 +73,10 @@ def _select_runs_over_size_limit(runs_oldest_first: list[_DeletableRun], max_byt
 
 
 def _list_deletable_runs(report: CampaignReport) -> list[_DeletableRun]:
-    """Lists the runs of all campaigns with this name, except for running campaigns and this campaign's examples."""
+    """Lists the stored runs of all campaigns with this name that may be deleted.
+
+    Runs of campaigns that are still in progress are excluded, as are the runs that illustrate this campaign's failures.
+    """
     example_folders = {bucket.example.run for bucket in report.results.buckets.values()}
     runs = []
     for folder in list_campaign_folders(report.folder.parent, report.metadata.campaign):

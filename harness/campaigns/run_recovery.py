@@ -73,7 +73,9 @@ def recover_unjournaled_runs(
     skip: Collection[JobKey] = (),
     only: JobKey | None = None,
 ) -> Iterator[JobResult]:
-    """Yields results for the runs in a campaign's folder that were analyzed, or whose partial history has a violation.
+    """Yields the results of runs that wrote a folder, but are missing from the campaign's journal.
+
+    A run is recovered if its analysis had finished, or if its partial history has a violation.
 
     The jobs in `skip` are ignored. If `only` is given, all other jobs are ignored.
     """
@@ -96,7 +98,10 @@ def recover_unjournaled_runs(
 
 
 def _find_job_of_run(cells: tuple[Cell, ...], stored: StoredRun) -> Job | None:
-    """Finds a run's job by its plan, or by its command if chaos has changed the plan with random values."""
+    """Finds the campaign job to which a stored run belongs, by comparing their settings.
+
+    `--faults chaos` replaces some settings with random values, so such a run is matched by its command line.
+    """
     seed = stored.plan.seed
     for cell_index, cell in enumerate(cells):
         plan = cell.make_plan_for_seed(seed)

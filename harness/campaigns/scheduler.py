@@ -1,7 +1,8 @@
-"""Chooses which cell of a campaign gets the next job.
+"""Chooses which configuration ("cell") in a campaign's test matrix gets the next job.
 
-Without a time budget, the cells take turns, so that a campaign that stops early has still tried each of them. With a
-budget, each cell first gets its minimum number of runs, and then the cells share the time according to their weights.
+Without a time budget, the configurations take turns, so that a campaign that stops early has still tried each of them.
+With a budget, each configuration first gets its minimum number of runs. They then share the time according to their
+weights.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ class Scheduler:
         self._out = out
         self._folder_name = folder_name
         self._has_time_budget = has_time_budget
-        # Each of these lists has one element per cell.
+        # Each of these lists has one element per campaign configuration.
         self._assigned_job_numbers: list[set[int]] = [set() for _ in cells]
         self._next_job_number = [0] * len(cells)
         self._spent_seconds = [0.0] * len(cells)
@@ -49,16 +50,16 @@ class Scheduler:
         return make_cell_job(index, self._cells[index], number, self._out, self._folder_name)
 
     def find_unfinished_cells(self) -> list[int]:
-        """Returns the indexes of the cells that have jobs left to hand out."""
+        """Returns the indexes of the campaign configurations that still have jobs to start."""
         return [index for index in range(len(self._cells)) if self._has_jobs_left(index)]
 
     def find_missing_clusters(self, lacks_cluster: Callable[[str], bool]) -> tuple[str, ...]:
-        """Returns the types of cluster that unfinished cells need, but that no worker can run."""
+        """Returns the types of cluster that the remaining jobs need, but that no worker can run."""
         clusters = dict.fromkeys(self._cells[index].plan.cluster for index in self.find_unfinished_cells())
         return tuple(filter(lacks_cluster, clusters))
 
     def requeue_job(self, job: Job) -> None:
-        """Takes back a job that could not start. By the time that the pool has capacity, another job may be next."""
+        """Puts a job that could not start back into the queue. A different job may be chosen next time."""
         self._assigned_job_numbers[job.cell].discard(job.number)
         self._next_job_number[job.cell] = min(self._next_job_number[job.cell], job.number)
 
@@ -71,20 +72,20 @@ class Scheduler:
         return self._next_job_number[index] < cell.job_count
 
     def _compute_cell_priority(self, index: int) -> tuple[int, float, int]:
-        """Returns a sort key. The cell with the smallest key gets the next job, and regression tests come first."""
+        """Returns a sort key: the smallest key gets the next job. Regression tests come before other configurations."""
         cell, assigned_jobs = self._cells[index], len(self._assigned_job_numbers[index])
         if cell.regression:
             return 0, assigned_jobs, index
         if not self._has_time_budget or assigned_jobs * cell.seeds_per_job < cell.min_runs:
             return 1, assigned_jobs, index
-        # Jobs that are still running count with the average duration of the cell's finished jobs.
+        # A job that is still running is assumed to take as long as the average finished job of its configuration.
         finished_jobs, seconds = self._finished_job_count[index], self._spent_seconds[index]
         if finished_jobs:
             seconds += (assigned_jobs - finished_jobs) * seconds / finished_jobs
         return 2, seconds / cell.weight, index
 
     def count_untried_seeds(self) -> int:
-        """Returns the number of requested seeds that were never handed out. Unlimited cells do not count."""
+        """Counts the requested seeds that were never started, ignoring configurations with unlimited seeds."""
         return sum(
             max(0, cell.count - sum(len(cell.select_seeds_of_job(number)) for number in job_numbers))
             for cell, job_numbers in zip(self._cells, self._assigned_job_numbers, strict=True)
@@ -99,5 +100,8 @@ def make_cell_job(cell_index: int, cell: Cell, job_number: int, out: str, folder
 
 
 def make_rerun_job(cell_index: int, cell: Cell, seed: int, out: str, folder_name: str) -> Job:
-    """Returns a job that writes a folder for a seed that failed in memory. The simulator repeats the seed exactly."""
+    """Returns a job that simulates a failing seed again, this time writing a results folder.
+
+    The simulator is deterministic, so the job repeats the original run exactly.
+    """
     return Job(cell_index, seed, cell.make_plan_for_seed(seed, out, folder_name), (seed,), is_rerun=True)

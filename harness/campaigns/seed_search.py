@@ -2,8 +2,9 @@
 
 The result depends only on the seeds: they are processed in order, and the violation with the smallest seed counts.
 
-Some chaos strategies produce idle runs. A storm may wait for events that never happen, and a swarm may partition every
-node. Such a run is inconclusive by itself, but the search still passes if most of its runs are conclusive.
+With random faults, too little happens in some runs. For example, a fault may wait for an event that never occurs, or
+all nodes may be partitioned. Such an "idle" run is inconclusive, but the search still passes if most of its runs are
+conclusive.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.util.progress import ProgressReporter
 from splitbrain.harness.util.text import format_count
 
-# A worker process gets a chunk of seeds that is expected to take this long, up to the maximum number of seeds.
+# Seeds go to the worker processes in chunks. A chunk is sized to take about this long, up to `MAX_CHUNK_SEEDS` seeds.
 TARGET_CHUNK_SECONDS = 1.0
 MAX_CHUNK_SEEDS = 64
 # Several chunks are queued for each worker process, so that it keeps working while a slow earlier chunk finishes.
@@ -46,7 +47,10 @@ ChunkResult = tuple[list[RunResult], Coverage]
 
 
 class SeedSearchResult(msgspec.Struct):
-    """The result of a seed search. `runs` is in the order of the seeds, ends at a violation, and has no folders."""
+    """The result of simulating many seeds. `runs` is sorted by seed, and ends at the first violation.
+
+    These runs have written no results folders.
+    """
 
     runs: list[RunResult]
     coverage: Coverage
@@ -94,9 +98,10 @@ class SeedSearchResult(msgspec.Struct):
 
 
 def combine_seed_outcomes(seeds: Sequence[tuple[Outcome, bool]]) -> Outcome:
-    """Returns the worst outcome of many seeds, each given as its outcome and whether it was idle.
+    """Returns the worst outcome of many simulated runs.
 
-    Idle seeds are ignored if more than half of all seeds were conclusive.
+    Each run is given as its outcome and a flag for "inconclusive only because too little happened". Runs with that flag
+    are ignored if more than half of all runs were conclusive.
     """
     conclusive_count = sum(outcome in {Outcome.PASS, Outcome.VIOLATION} for outcome, _ in seeds)
     if 2 * conclusive_count > len(seeds):
@@ -111,7 +116,7 @@ def is_idle_run(result: RunResult) -> bool:
 
 
 def reconcile_rerun(original: RunResult, rerun: RunResult) -> RunResult:
-    """Returns the rerun of a failing seed. If the rerun did not fail, the original violation is copied into it."""
+    """Returns the result of rerunning a failing seed. If the rerun did not fail, the original violation is kept."""
     if rerun.outcome == Outcome.VIOLATION:
         return rerun
     message = (
@@ -128,7 +133,7 @@ def reconcile_rerun(original: RunResult, rerun: RunResult) -> RunResult:
 
 
 def simulate_seed(plan: Plan, coverage: Coverage | None = None) -> RunResult:
-    """Simulates one seed in memory, and adds the probes that it hits to `coverage`."""
+    """Simulates one seed without writing files, and counts in `coverage` the rare situations that the run reached."""
     started = time.perf_counter()
     scenario = generate_scenario(plan)
     simulation = simulate(scenario, coverage=coverage)

@@ -32,7 +32,7 @@ Examples:
 """
 
 
-def command(
+def run_cli_command(
     good: Annotated[str, typer.Option(help="A revision without the failure, such as HEAD~20.")],
     bad: Annotated[str, typer.Option(help="A later revision with the failure, such as HEAD.")],
     run: Annotated[

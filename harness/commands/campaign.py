@@ -45,7 +45,7 @@ Examples:
 """
 
 
-def command(
+def run_cli_command(
     file: Annotated[Path, typer.Argument(metavar="FILE", help="The campaign's file, such as campaigns/smoke.toml.")],
     out: ResultsOption = "results",
     fresh: Annotated[

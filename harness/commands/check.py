@@ -115,7 +115,7 @@ class _FileCheckResult(NamedTuple):
     page: Path | None = None
 
 
-def command(
+def run_cli_command(
     files: Annotated[list[Path], typer.Argument(metavar="FILE", help="Histories, or folders of runs.")],
     model: ModelOption = None,
     workload: Annotated[str | None, typer.Option(help="Check only this workload.")] = None,
@@ -166,7 +166,7 @@ def command(
         )
         validate_check_settings(settings, files)
     except ModelError as error:
-        # An option has caused this error, so the message must not blame a file.
+        # The error comes from a command-line option, so the message must not name a history file.
         raise UsageError(str(error)) from error
     raise typer.Exit(_check_all_arguments(files, settings, json=json))
 
@@ -315,7 +315,7 @@ def _check_and_print_warnings(
             f"{escape_single_line(file)}: using model {verdict.model}, chosen by the functions of this history;"
             " --model names another"
         )
-    # This note is added only now, for --json. As text, it is printed once after all verdicts.
+    # The note is added to the verdict only for --json. In text output, it is printed once, after all verdicts.
     if note := describe_violation_outside_history(file):
         verdict.warnings = [*verdict.warnings, note]
     return _FileCheckResult(verdict, interrupted)

@@ -115,9 +115,9 @@ class CheckSettings(msgspec.Struct, frozen=True, kw_only=True):
     workers: int | None
     witness: Path | None
     allow_torn_tail: bool
-    follow_idle_seconds: float | None  # This is None without --follow.
+    follow_idle_seconds: float | None  # How long --follow waits for new lines, or None without --follow.
     order: str | None
-    report_folder: Path | None  # This is None without --report.
+    report_folder: Path | None  # The folder for the HTML report, or None without --report.
     folder_arguments: frozenset[Path]
 
     @property
@@ -136,13 +136,13 @@ class CheckSettings(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def model_options(self) -> dict[str, Any]:
-        """Returns the options that a run uses to check this workload, overridden by those from the command line."""
+        """Returns the checker model's options: the workload's defaults, overridden by those from the command line."""
         defaults = {name: value for name, value in self._workload_options.items() if name != "init"}
         return defaults | self.explicit_model_options
 
     @property
     def single_history_option(self) -> str | None:
-        """Returns the name of a given option that works with only one history, or None if there is no such option."""
+        """Returns the name of an option that the user gave and that cannot be used with several histories, or None."""
         values = {"--witness": self.witness, "--follow": self.follow_idle_seconds, "--report": self.report_folder}
         return next((option for option, value in values.items() if value is not None), None)
 

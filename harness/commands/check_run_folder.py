@@ -1,4 +1,7 @@
-"""Lets `splitbrain check` check the folder of a run in the same way as the run itself did: workload by workload."""
+"""Lets `splitbrain check` recheck the history in a run's results folder.
+
+A run may mix several workloads in one history. As in the original run, each workload is checked separately.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +28,7 @@ HISTORY_FILE = "history.jsonl"
 REQUIRED_EVENT_FIELDS = (
     "process",
     "workload",
-)  # A run writes these fields for every event, and needs them to check it.
+)  # Runs write these fields for every history event, and their own check of the history requires them.
 
 
 class HistoryToCheck(NamedTuple):
@@ -48,7 +51,8 @@ class _StoredRunFields(msgspec.Struct):
     """The fields of run.json that `check` needs."""
 
     plan: _StoredPlanFields = _StoredPlanFields()
-    imported_from: str = msgspec.field(default="", name="history_of")  # `check --report` sets this to its input file.
+    # The input file of `check --report`, if that command created the folder.
+    imported_from: str = msgspec.field(default="", name="history_of")
     outcome: str = ""
     reasons: list[str] = []
     findings: list[Finding] = []
@@ -67,10 +71,10 @@ def _read_run_of_history(history: Path) -> _StoredRunFields | None:
 
 
 def list_histories_to_check(path: Path, settings: CheckSettings) -> list[HistoryToCheck]:
-    """Expands one argument of `check`.
+    """Returns the histories that one path argument of `check` stands for.
 
-    The folder of a run gives one entry for each known workload in its history. With --model, only the workloads of that
-    model are selected.
+    A run's results folder gives one entry for each known workload in its history. With --model, only the workloads of
+    that model are selected.
     """
     history = path / HISTORY_FILE
     if not history.is_file():
@@ -137,22 +141,26 @@ def find_run_consistency_model(history: Path, settings: CheckSettings) -> str | 
 
 
 def check_like_original_run(history: Path, settings: CheckSettings, display: CheckProgressDisplay) -> Verdict | None:
-    """Checks one workload of a run's history exactly as the run did. Returns None if that does not apply."""
+    """Checks one workload's operations with the code and the settings of the run that recorded them.
+
+    Returns None if the history cannot be checked that way. The caller then uses the ordinary check.
+    """
     consistency_model = find_run_consistency_model(history, settings)
     if consistency_model is None or settings.workload is None:
         return None
     # This import is slow, and checks of other histories do not need it.
     from splitbrain.harness.driver.recorder import decode_json_lines
 
-    # The checker's reader goes first, because it reports the line of an error and respects the budget.
+    # The checker's parser reads the file first, because it reports the line of a syntax error and respects the time and
+    # memory limits.
     parsed = read_history(history, "jsonl", settings.budget, allow_torn_tail=settings.allow_torn_tail)
     if isinstance(parsed, Verdict):
         return parsed
     content = history.read_bytes()
-    # Without a warning from the reader, the last line is complete, and counts even if it lacks its newline.
+    # If the parser gave no warning, the last line is complete. It is then used even if it lacks its newline.
     events = decode_json_lines(content if parsed.warnings else content + b"\n")
     if settings.workload not in parsed.workloads():
-        # The ordinary check reports that the workload has no operations.
+        # Returning None selects the ordinary check, which reports that the workload has no operations.
         return None
     for line_number, event in enumerate(events, 1):
         if missing := [field for field in REQUIRED_EVENT_FIELDS if field not in event]:

@@ -105,7 +105,7 @@ TargetDifferenceOption = Annotated[
 ]
 
 
-def command(
+def run_cli_command(
     context: typer.Context,
     a: Annotated[str, typer.Argument(metavar="A", help="The baseline build, as in `run --build`.")],
     b: Annotated[str, typer.Argument(metavar="B", help="The build that may be better or worse.")],
@@ -139,7 +139,8 @@ def command(
     )
     plan = mark_explicit_fields(with_workloads(plan, split_comma_option(workload)), find_explicit_plan_fields(context))
     if rate is None:
-        # A rate of 0 derives the rate from the throughput, which is measured only if the builds take turns.
+        # A rate of 0 means "derive the request rate from the measured throughput". Throughput is measured only if the
+        # two builds receive load alternately.
         rate = 0.0 if builds_take_turns(plan) else DEFAULT_PLAN.rate
     spec = ComparisonSpec(
         plan=replace(plan, rate=rate),

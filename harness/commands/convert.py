@@ -46,7 +46,7 @@ Examples:
 """
 
 
-def command(
+def run_cli_command(
     source: Annotated[Path, typer.Argument(metavar="SOURCE", help="The history to convert.")],
     target: Annotated[
         Path,

@@ -52,7 +52,7 @@ class DoctorCheck(msgspec.Struct, frozen=True):
     fault_type: str = msgspec.field(default="", name="family")
 
 
-def command(json: JsonOption = False) -> None:
+def run_cli_command(json: JsonOption = False) -> None:
     progress = SilentProgress() if json else make_progress_reporter()
     checks = [
         DoctorCheck("python", works=True, message=f"{platform.python_version()}, {os.cpu_count()} processors"),
@@ -80,7 +80,7 @@ def command(json: JsonOption = False) -> None:
 
 
 def _list_stores_that_need_packages() -> list[str]:
-    """Returns the shipped stores that need system packages. Of stores with the same adapter file, the first counts."""
+    """Returns the supported stores that need OS packages. Stores that share an adapter file are listed only once."""
     name_by_file = {store.file: name for name, store in reversed(SHIPPED_ADAPTERS.items()) if store.required_packages}
     return list(reversed(name_by_file.values()))
 
@@ -123,7 +123,7 @@ def _check_program_on_path(name: str, purpose: str) -> DoctorCheck:
 
 
 def _check_store_installed(name: str) -> DoctorCheck:
-    """Checks that the programs are installed that a shipped adapter needs to start its store as local processes."""
+    """Checks that a supported store's programs are installed, so that its nodes can run as local processes."""
     missing = find_missing_programs(name)
     message = f"installed: {', '.join(SHIPPED_ADAPTERS[name].required_packages)}"
     if missing:

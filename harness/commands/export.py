@@ -48,10 +48,10 @@ Examples:
 """
 
 EXIT_NOT_REPRODUCED = 3
-MEASUREMENT_BUDGET_SECONDS = 240.0  # This limits the runs that measure how often a failure occurs on real nodes.
+MEASUREMENT_BUDGET_SECONDS = 240.0  # The time limit for the runs that measure how often a failure occurs on real nodes.
 
 
-def command(
+def run_cli_command(
     run: FailingRunArgument,
     file: Annotated[
         str,

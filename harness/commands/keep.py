@@ -27,7 +27,7 @@ Examples:
 """
 
 
-def command(
+def run_cli_command(
     run: Annotated[
         str,
         typer.Argument(metavar="RUN", help="The run's folder or name, `latest-violation`, or the output of `shrink`."),

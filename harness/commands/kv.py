@@ -68,7 +68,7 @@ Examples:
   splitbrain kv get x --endpoints n1=http://127.0.0.1:7600,n2=http://127.0.0.1:7601
 """
 EXIT_UNEXPECTED_VALUE = 1
-# --explain prints a traced step of a request with one of these templates, or by its name if it has no template.
+# Message templates for --explain, by the name of a step in a request's trace. Other steps are printed by name.
 TRACE_STEP_TEMPLATES = {
     "appended": "appended to its log at index {0.index}, term {0.term}",
     "sent": "sent it to {0.to}",
@@ -81,7 +81,7 @@ TRACE_STEP_TEMPLATES = {
     "remembered": "a retry: index {0.index} had already done it",
     "resigned": "no longer leads term {0.term}",
     "cut": "index {0.index} of term {0.term} is removed from its log",
-    "answered": "answered with status {0.status}",
+    "answered": "responded with status {0.status}",
 }
 
 Body = TypeVar("Body")
@@ -93,7 +93,7 @@ class _UnreachableNode(msgspec.Struct):
     error: str
 
 
-def command(
+def run_cli_command(
     subcommand: Annotated[str, typer.Argument(metavar="COMMAND", help="One of the commands above.")],
     arguments: Annotated[list[str] | None, typer.Argument(metavar="ARGUMENT", help="The command's arguments.")] = None,
     endpoints: Annotated[str | None, typer.Option(metavar="n1=URL,...", help="The addresses of the nodes.")] = None,
@@ -139,7 +139,7 @@ def command(
         if explain and not json:
             _print_request_traces(attempts)
         raise ClusterError("; ".join([str(error), *getattr(error, "__notes__", ())])) from error
-    # The client opens a session by itself, so that request is not part of what the user wants explained.
+    # The client opens its session automatically, so --explain leaves that request out.
     attempts = [attempt for attempt in attempts if attempt.path != "/sessions"]
     if json:
         print_json({**result, "attempts": attempts} if explain else result)
@@ -336,13 +336,13 @@ def _print_request_traces(attempts: list[Attempt]) -> None:
         for step in attempt.trace:
             print_plain(f"{step.ns / MILLISECOND:10.3f}  {step.node:<4} {_describe_trace_step(step)}")
         if attempt.code and not attempt.trace:
-            print_plain(attempt.message if attempt.status else f"{'':10}  no answer: {attempt.message}")
+            print_plain(attempt.message if attempt.status else f"{'':10}  no response: {attempt.message}")
 
 
 def _describe_trace_step(step: Step) -> str:
     if step.step == "redirected":
         return f"does not lead: redirected to {step.to}" if step.to else "knows no leader"
-    # Only the steps "committed" and "confirmed" list the nodes of a quorum.
+    # Only the trace steps named "committed" and "confirmed" list the nodes of a quorum.
     if step.by:
         return f"{step.step} by {', '.join(step.by)}: {len(step.by)} of {step.members}"
     if step.step in TRACE_STEP_TEMPLATES:

@@ -54,14 +54,15 @@ HIGH_LATENCY = Conditions(network=NetworkConditions(floor=40 * MILLISECOND))
 
 
 class Lesson(msgspec.Struct, frozen=True):
-    """The text of a lesson, and how to find a simulated run that illustrates it."""
+    """One section of the Raft tutorial page: its text, and how to find a simulated run that illustrates it."""
 
     title: str
     text: str
-    chapter_title_part: str  # The lesson shows the chapter of the run's walkthrough whose title contains this text.
-    make_scenario: Callable[[int], Scenario]  # The argument is the seed.
+    # A run's step-by-step animation has several chapters. The tutorial shows the one whose title contains this text.
+    chapter_title_part: str
+    make_scenario: Callable[[int], Scenario]  # Builds the scenario to simulate from a random seed.
     required_leader: str = ""  # If this is set, only runs in which this node was elected can be used.
-    start_ns: int | None = None  # Steps before this time only prepare the lesson, and are not shown.
+    start_ns: int | None = None  # Events before this time only set the scene, and the tutorial does not show them.
 
 
 def _make_random_scenario(
@@ -73,7 +74,10 @@ def _make_random_scenario(
 
 
 def _make_bank_scenario(seed: int, *, build: str) -> Scenario:
-    """Returns two simultaneous withdrawals, after a transfer of 0 that makes the initial balance appear in the log."""
+    """Returns a scenario with two simultaneous withdrawals from one bank account.
+
+    A transfer of 0 comes first, so that the initial balance appears in the Raft log.
+    """
     empty_transfer = {"from": SHARED_ACCOUNT, "to": SHARED_ACCOUNT, "amount": 0}
     first_operation = PlannedOp(SECOND // 2, len(WITHDRAWALS), BANK_WORKLOAD, "transfer", BANK_KEY, empty_transfer)
     scenario = build_withdrawal_scenario(build, seed)
@@ -150,7 +154,7 @@ LESSONS = (
     ),
     Lesson(
         "8. A stale read",
-        "n1 has a planted bug: it answers reads without asking a majority whether it still leads. It is cut off, does"
+        "n1 has a planted bug: it serves reads without asking a majority whether it still leads. It is cut off, does"
         " not know that another node leads, and answers 50, although 90 has replaced it. A correct leader would ask,"
         " reach no majority, and not answer.",
         "Where it broke",
@@ -161,7 +165,7 @@ LESSONS = (
 )
 
 
-def command(out: ResultsOption = "results", json: JsonOption = False) -> None:
+def run_cli_command(out: ResultsOption = "results", json: JsonOption = False) -> None:
     folder, progress = Path(out), make_progress_reporter()
     require_writable_results_dir(folder)
     chapters = []
@@ -178,7 +182,7 @@ def command(out: ResultsOption = "results", json: JsonOption = False) -> None:
 
 
 def record_lesson(lesson: Lesson) -> Chapter:
-    """Simulates one seed after another until a run shows the lesson's subject, and returns that part of the run."""
+    """Simulates seeds until a run illustrates a section of the Raft tutorial, and returns that excerpt of the run."""
     for seed in range(1, MAX_SEEDS_PER_LESSON):
         with TemporaryDirectory(prefix="splitbrain-") as folder:
             scenario = lesson.make_scenario(seed)

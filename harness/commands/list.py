@@ -1,4 +1,4 @@
-"""Implements `splitbrain list`, which lists the available systems, workloads, faults, planted bugs and models."""
+"""Implements `splitbrain list`, which lists the available stores, workloads, faults, planted bugs and models."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ ListEntry = dict[str, str | list[str]]
 """One listed item. Its keys are the keys in `--json`, and the labels in the text output."""
 
 
-def command(
+def run_cli_command(
     category: Annotated[
         str, typer.Argument(metavar="LIST", help="systems, workloads, faults, bugs or models.", show_default=False)
     ] = "",
@@ -108,7 +108,10 @@ def _list_workloads() -> list[ListEntry]:
 
 
 def _list_faults() -> list[ListEntry]:
-    """Lists the fault types that users can request by name, then `chaos`, and then the types that only chaos uses."""
+    """Lists the fault types that --faults accepts.
+
+    They are followed by `chaos` (a random mix of faults), and then by the types that only occur in that mix.
+    """
     entries: list[ListEntry] = []
     for fault_type in sorted(FAULT_TYPES.values(), key=lambda fault_type: fault_type.schedule_policy is None):
         description = fault_type.description
@@ -121,7 +124,7 @@ def _list_faults() -> list[ListEntry]:
 
 
 def _list_planted_bugs() -> list[ListEntry]:
-    """Lists the planted bugs, starting with those that ordinary runs can find."""
+    """Lists the deliberate bugs of the built-in store, starting with those that ordinary test runs can find."""
     return [
         {
             "name": bug.name,

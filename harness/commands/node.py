@@ -46,7 +46,7 @@ NODE_OPTION_BY_SECRET = {
 }
 
 
-def command(
+def run_cli_command(
     nodes: Annotated[int, typer.Option("--nodes", "--cluster", help="Number of nodes.")] = 3,
     build: Annotated[
         str, typer.Option(help="The version to start: current, git:REVISION, or bug:NAME (see `list bugs`).")
@@ -57,7 +57,8 @@ def command(
     secure: Annotated[
         bool,
         typer.Option(
-            "--secure", help="Use TLS, certificates between the nodes, and an access token. `kv` finds them by itself."
+            "--secure",
+            help="Use TLS, certificates between the nodes, and an access token. `kv` finds them automatically.",
         ),
     ] = False,
     port: Annotated[int, typer.Option(help="The port of the first node. Ports that are in use are skipped.")] = 7600,

@@ -75,7 +75,7 @@ def print_verdict(verdict: str, headline: str, details: Iterable[str] = ()) -> N
 
 
 def print_labelled(label: str, *lines: str) -> None:
-    """Prints lines in a column, with the label to the left of the first line."""
+    """Prints several lines with the same indentation, and a label in the left margin of the first line."""
     for index, line in enumerate(lines):
         print_plain(f"{label if index == 0 else '':<{LABEL_WIDTH}}{line}")
 

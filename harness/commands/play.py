@@ -23,7 +23,7 @@ leader.
 """
 
 
-def command(
+def run_cli_command(
     build: Annotated[
         str, typer.Option(help="The version of the built-in store: current, or bug:NAME (see `list bugs`).")
     ] = "current",

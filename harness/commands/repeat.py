@@ -1,4 +1,7 @@
-"""Implements `splitbrain repeat`, which tries to reproduce the claims of a published report, such as Jepsen's."""
+"""Implements `splitbrain repeat`, which tries to reproduce the anomalies in a published report, such as Jepsen's.
+
+A TOML file describes the report. It calls each reported anomaly a "claim".
+"""
 
 from __future__ import annotations
 
@@ -50,7 +53,7 @@ PUBLISHED_REPORTS_FOLDER = Path(__file__).resolve().parents[1] / "published"
 
 
 class ClaimStatus(StrEnum):
-    """Whether the runs have reproduced a claim."""
+    """Whether the test runs have reproduced an anomaly from a published report."""
 
     SEEN = "seen"
     NOT_SEEN = "not seen"
@@ -61,18 +64,18 @@ STATUS_STYLES = {ClaimStatus.SEEN: "red", ClaimStatus.NOT_SEEN: "green", ClaimSt
 
 
 class Claim(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """One `[[claim]]` table of a report's TOML file."""
+    """One anomaly from a published report, and how to reproduce it. This is a `[[claim]]` table in the TOML file."""
 
     statement: str = msgspec.field(name="says")
-    # These are options for `splitbrain run`. A file name among them is first looked up next to the report's file.
+    # The options for `splitbrain run`. A relative file name in them is first looked up next to the TOML file.
     run_options: str = msgspec.field(default="", name="run")
-    # A finding with one of these rules confirms the claim.
+    # The anomaly counts as reproduced if a run violates one of these rules.
     confirming_rules: tuple[str, ...] = msgspec.field(default=(), name="shows")
     max_runs: Annotated[int, msgspec.Meta(ge=1)] = msgspec.field(default=10, name="runs")
-    # A claim that Splitbrain cannot test has this reason instead of options and rules.
+    # Why Splitbrain cannot test for the anomaly. If this is set, the table has no run options and no rules.
     untestable_reason: str = msgspec.field(default="", name="untried")
-    # Without these settings, given as NAME=VALUE, the same finding would have another cause than the published one.
-    # The user's --set may replace a setting in `run_options`, but none of these.
+    # The store settings, as NAME=VALUE, under which the anomaly was reported. With other values, the same violation
+    # would have a different cause. So the user's --set may override settings in `run_options`, but not these.
     required_settings: tuple[str, ...] = msgspec.field(default=(), name="requires")
 
     def __post_init__(self) -> None:
@@ -91,18 +94,18 @@ class PublishedReport(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class ClaimResult(msgspec.Struct):
-    """The result of trying to reproduce one claim."""
+    """The result of trying to reproduce one anomaly from a published report."""
 
     claim: str
     status: ClaimStatus = msgspec.field(name="result")
     reason: str = msgspec.field(default="", name="why")
     runs: int = 0
     seconds: float = 0.0
-    run: str = ""  # This is the folder of the run that reproduced the claim.
+    run: str = ""  # The results folder of the run that reproduced the anomaly.
     command: str = ""
 
 
-def command(
+def run_cli_command(
     report: Annotated[
         str, typer.Argument(metavar="REPORT", help="The name of a report, or a TOML file.", show_default=False)
     ] = "",
@@ -138,7 +141,7 @@ def command(
             if not json:
                 _print_claim_result(results[-1])
     finally:
-        # After Ctrl-C, the results of the finished claims are still printed.
+        # After Ctrl-C, the results for the anomalies that were already tested are still printed.
         if json and results:
             print_json({"report": published, "claims": results})
     raise typer.Exit(EXIT_STATUS[_decide_overall_outcome(results)])
@@ -163,7 +166,7 @@ def read_published_report(path: Path) -> PublishedReport:
 
 
 def _find_reason_to_skip_claim(claim: Claim, user_settings: list[str]) -> str | None:
-    """Returns why the claim cannot be tried with the user's settings, or None if it can."""
+    """Returns why a reported anomaly cannot be tested with the user's settings, or None if it can."""
     if claim.untestable_reason:
         return claim.untestable_reason
     required = _index_settings_by_name(claim.required_settings)
@@ -174,7 +177,7 @@ def _find_reason_to_skip_claim(claim: Claim, user_settings: list[str]) -> str | 
 
 
 def _build_run_options(claim: Claim, report_folder: Path, user_settings: list[str]) -> list[str]:
-    """Returns the claim's options for `run`. The user's settings replace the claim's settings of the same name."""
+    """Returns the `splitbrain run` options that test for a reported anomaly, with the user's --set values applied."""
     options: list[str] = []
     claim_settings: list[str] = []
     arguments = iter(shlex.split(claim.run_options))
@@ -199,7 +202,10 @@ def _index_settings_by_name(settings: Iterable[str]) -> dict[str, str]:
 
 
 def _try_claim(claim: Claim, options: list[str], seeds: range) -> ClaimResult:
-    """Runs one seed after another until the claim is seen. If all runs are inconclusive, it counts as not tried."""
+    """Runs one seed after another until a reported anomaly occurs.
+
+    If all runs are inconclusive, the anomaly gets the status "not tried".
+    """
     result = ClaimResult(claim.statement, ClaimStatus.NOT_TRIED, command=shlex.join([PROGRAM, "run", *options]))
     started = time.monotonic()
     for seed in seeds:
@@ -224,7 +230,7 @@ def _run_in_subprocess(options: list[str]) -> RunResult:
         typer.Exit: The run could not start, and has already printed the reason.
         KeyboardInterrupt: The user has pressed Ctrl-C.
     """
-    # The wrapper makes the kernel kill the run if this process is killed.
+    # The wrapper program makes the kernel kill the child process if this process is killed.
     wrapper = [sys.executable, "-I", "-S", pdeathsig.__file__, str(os.getpid())]
     argv = [*wrapper, sys.executable, "-P", "-m", "splitbrain", "run", *options, "--json"]
     # Ctrl-C reaches the run too. This process waits until the run has shut down its cluster.

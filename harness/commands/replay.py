@@ -51,7 +51,7 @@ Examples:
 """
 
 
-def command(
+def run_cli_command(
     run: Annotated[
         str,
         typer.Argument(
@@ -84,7 +84,8 @@ def command(
         source = replace(source, scenario=replace_scenario_fields(source.scenario, skip_adapter_check=True))
     plan = source.scenario.plan
     if not cluster:
-        # Simulated nodes have no crash points, and compound and maintenance faults behave differently on them.
+        # The simulator cannot crash a node at a chosen file system call. Multi-step faults and maintenance operations
+        # also behave differently there. So runs with such faults are replayed on their original type of cluster.
         cluster = "sim" if plan.system == BUILTIN and not has_exclusive_faults(source.scenario) else plan.cluster
     folder, progress = Path(out).absolute(), make_progress_reporter()
     if cluster != "sim":

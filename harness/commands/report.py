@@ -25,7 +25,7 @@ Examples:
 """
 
 
-def command(run: RunArgument = "latest", out: ResultsOption = "results", json: JsonOption = False) -> None:
+def run_cli_command(run: RunArgument = "latest", out: ResultsOption = "results", json: JsonOption = False) -> None:
     folder = find_run_folder(Path(out), run)
     if not (folder / "history.jsonl").exists() and (folder / "report.html").exists():
         raise UsageError(

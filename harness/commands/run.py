@@ -104,7 +104,7 @@ Examples:
 BANK_DEMO_OPTIONS = {"workload", "story", "json"}
 
 
-def command(
+def run_cli_command(
     context: typer.Context,
     system: SystemOption = DEFAULT_PLAN.system,
     build: BuildOption = DEFAULT_PLAN.build,
@@ -208,7 +208,7 @@ def _run_bank_demo_and_exit(given_options: Collection[str], workload: str, *, js
         make_stdout_console().print(f"\n[bold]{escape(demo.build)}[/]")
         for number, step in enumerate(demo.steps, 1):
             print_plain(f"  {number:2}  {step}")
-        conclusion = "the answers are linearizable" if demo.verdict == "valid" else "money from nothing"
+        conclusion = "the responses are linearizable" if demo.verdict == "valid" else "money from nothing"
         print_verdict(demo.verdict, f"{demo.paid} of {OPENING_BALANCE} are paid: {conclusion}")
     raise typer.Exit
 
@@ -234,7 +234,7 @@ def _run_series_and_exit(
 def _search_seeds_and_exit(
     plan: Plan, seeds: range, budget_seconds: float | None, *, json: bool, list_probes: bool
 ) -> NoReturn:
-    """Simulates many seeds in memory, and runs the first failing seed again to write its folder."""
+    """Simulates many seeds without writing files, and then reruns the first failing seed to save its results."""
     if is_other_revision(plan.build):
         raise typer.Exit(delegate_to_revision(plan.build, sys.argv[1:]))
     require_writable_results_dir(Path(plan.out))
@@ -265,7 +265,7 @@ def _search_seeds_and_exit(
 
 
 def _rerun_failing_seed(plan: Plan, violation: RunResult) -> RunResult:
-    """Runs a failing seed again with a folder. The violation still counts if the folder cannot be written."""
+    """Reruns a failing seed to write its results folder. The violation still counts if that write fails."""
     progress = make_progress_reporter()
     try:
         return reconcile_rerun(violation, run_plan(replace(plan, seed=violation.seed), progress, sys.argv[1:]))

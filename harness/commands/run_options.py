@@ -151,7 +151,10 @@ def find_given_options(context: typer.Context) -> set[str]:
 
 
 def find_explicit_plan_fields(context: typer.Context) -> set[str]:
-    """Returns the fields of a plan that the user has set, and that neither chaos nor the adapter may change."""
+    """Returns the names of the run settings (fields of `Plan`) that the user gave on the command line.
+
+    Neither the random settings of `--faults chaos` nor the defaults of a store's adapter may override these.
+    """
     given_options = find_given_options(context)
     fields = given_options & {*FIELDS_DRAWN_BY_CHAOS, "faults"}
     if "workload" in given_options:

@@ -93,15 +93,17 @@ def _print_pages_and_commands(record: RunResult) -> None:
     if (visualiser := page.with_name(VISUALISER_FILE)).is_file():
         print_labelled("visualiser", str(visualiser))
     print_labelled("again", record.command)
-    # After a search on real nodes, the same command would choose other faults, so only `replay` repeats the run.
+    # On real nodes, chaos chooses faults based on what earlier runs have tried. The same command would therefore choose
+    # other faults next time, and only `replay` repeats this run.
     if (record.cluster == "sim" or record.coverage) and record.outcome == Outcome.VIOLATION and record.run:
         print_labelled("replay", shlex.join([PROGRAM, "replay", relative_to_cwd(Path(record.run))]))
 
 
 def print_run_series(records: Sequence[RunResult]) -> None:
-    """Prints each run that did not pass, then the last run, which has the coverage, and then the overall outcome.
+    """Prints the results of several consecutive runs, and then their overall outcome.
 
-    A run that only repeats the violations of earlier runs gets two lines.
+    Passing runs are omitted, except for the last run, whose output says which faults have been tried so far. A run that
+    only repeats the violations of earlier runs is shortened to two lines.
     """
     numbers_by_signature = group_violations(records)
     first_examples = {numbers[0] for numbers in numbers_by_signature.values()}
@@ -126,7 +128,10 @@ def print_run_series(records: Sequence[RunResult]) -> None:
 
 
 def print_simulator_coverage(coverage: Coverage, *, list_probes: bool) -> None:
-    """Prints how many of the simulator's coverage probes the runs have hit, and optionally a table of all probes."""
+    """Prints how many of the simulator's coverage probes (markers for rare situations) the runs have reached.
+
+    Optionally, also prints a table of all probes.
+    """
     rows = coverage_rows(coverage)
     hit_rows = [row for row in rows if row.hits]
     summary = f"{len(hit_rows)} of {len(rows)} situations of the protocol were reached"

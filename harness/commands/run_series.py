@@ -1,4 +1,4 @@
-"""Makes the runs of `run --seeds` and `run --budget` on real nodes, one after the other."""
+"""Runs one seed after another on real nodes, for `run --seeds` and `run --budget`."""
 
 from __future__ import annotations
 
@@ -22,14 +22,18 @@ RUN_DURATION_MARGIN = 1.2
 
 @FORK_SERVER.keep_alive()
 def run_series(plan: Plan, seeds: range, budget_seconds: float | None, *, keep_going: bool = False) -> list[RunResult]:
-    """Runs each seed until the budget is spent, the user interrupts, or, unless `keep_going`, a run has a violation."""
+    """Runs one seed after another, and returns the results.
+
+    Stops when the time budget is spent, or when the user interrupts. Without `keep_going`, also stops at a violation.
+    """
     started = time.monotonic()
     results: list[RunResult] = []
     for seed in seeds:
         elapsed_seconds = time.monotonic() - started
         if budget_seconds is not None and results and elapsed_seconds >= budget_seconds:
             break
-        # Writing reports takes time from the search. So only the last passing run gets one, with the total coverage.
+        # Writing an HTML report takes time away from testing. So a passing run gets a report only if it may be the last
+        # run. That report covers the faults that all runs have tried.
         expected_seconds = elapsed_seconds / len(results) if results else plan.seconds
         expected_end = elapsed_seconds + RUN_DURATION_MARGIN * expected_seconds
         may_be_last = budget_seconds is None or seed == seeds[-1] or expected_end >= budget_seconds
@@ -50,7 +54,7 @@ def run_series(plan: Plan, seeds: range, budget_seconds: float | None, *, keep_g
 
 
 def group_violations(results: Sequence[RunResult]) -> dict[str, list[int]]:
-    """Maps each signature to the numbers of the runs that show it. The first run has the number 1."""
+    """Groups runs by their type of violation: maps each failure signature to run numbers, which start at 1."""
     groups: dict[str, list[int]] = {}
     for number, result in enumerate(results, 1):
         for signature in violation_signatures(result.findings):

@@ -45,7 +45,7 @@ Examples:
 MAX_PRINTED_OPERATIONS = 12
 
 
-def command(run: RunArgument = "latest", out: ResultsOption = "results", json: JsonOption = False) -> None:
+def run_cli_command(run: RunArgument = "latest", out: ResultsOption = "results", json: JsonOption = False) -> None:
     folder = find_run_folder(Path(out), run)
     try:
         files = read_run(folder)
@@ -88,7 +88,7 @@ def _print_counterexample(rows: list[CounterexampleRow]) -> None:
     if not rows:
         return
     time_column = Column("at, s", justify="right")
-    table = Table(time_column, "client", "operation", "answer", "node", box=None, pad_edge=False, padding=(0, 2, 0, 0))
+    table = Table(time_column, "client", "operation", "result", "node", box=None, pad_edge=False, padding=(0, 2, 0, 0))
     for row in rows[-MAX_PRINTED_OPERATIONS:]:
         cells = [
             escape(cell) for cell in (f"{row.start_ms / 1000:.4f}", row.process, row.operation, row.result, row.node)

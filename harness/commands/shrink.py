@@ -53,7 +53,7 @@ DEFAULT_REAL_BUDGET_SECONDS = 600.0
 DEFAULT_SIMULATED_BUDGET_SECONDS = 120.0
 
 
-def command(
+def run_cli_command(
     run: FailingRunArgument,
     out: Annotated[
         str,
@@ -112,7 +112,7 @@ def write_bug_report_and_exit(
     require_writable_results_dir(Path(out) if out else adapter_folder(plan))
     failed_run = obtain_failed_run(source, results, make_progress_reporter())
     if only_measure and not source.scenario_path.is_file():
-        # The run had no scenario file, so its seed generates the same operations again, and they need not be stored.
+        # The run was generated from a seed. That seed produces the same operations again, so they need not be stored.
         periods = (plan.baseline_ns, plan.faults_end_ns, plan.faults_end_ns)
         scenario = replace_scenario_fields(scenario, operations=None, periods=periods)
     scratch_folder = results.absolute() / f"shrink-{os.getpid()}"

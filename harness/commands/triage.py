@@ -64,7 +64,7 @@ Examples:
 """
 
 
-def command(
+def run_cli_command(
     campaign: Annotated[
         str, typer.Argument(metavar="CAMPAIGN", help="The name or folder of a campaign. Default: the latest one.")
     ] = "",
@@ -118,7 +118,8 @@ def find_campaign_folder(results: Path, name: str) -> Path:
     """
     all_folders = [path.parent for path in results.glob(f"*/{METADATA_FILE}")]
     if name:
-        # The link `results/NAME` is missing if something else has that name, so the latest folder is tried too.
+        # The symlink `results/NAME` is not created if a file or folder has that name. So the campaign's newest
+        # timestamped folder is tried too.
         latest = list_campaign_folders(results, name)[-1:] if results.is_dir() else []
         candidates = [path for path in (Path(name), results / name, *latest) if (path / METADATA_FILE).is_file()]
     else:
@@ -156,7 +157,10 @@ def _read_summary_of_ended_campaign(folder: Path) -> CampaignSummary:
 def _make_entries_for_groups(
     groups: list[GroupSummary], ids_option: str | None, status: TriageStatus, note: str, known: Sequence[KnownFailure]
 ) -> list[KnownFailure]:
-    """Returns entries for the groups that --known or --fixed names. Without a new note, an entry keeps its old one."""
+    """Returns known-failure entries for the failure groups that the user named with --known or --fixed.
+
+    An existing entry keeps its note unless the user gives a new one.
+    """
     if ids_option is None:
         return []
     groups_by_id = {group.id: group for group in groups}
@@ -182,13 +186,13 @@ def _make_known_failure(group: GroupSummary, status: TriageStatus) -> KnownFailu
         planted=tuple(group.builds) if has_only_planted_bugs else (),
         status=status,
         since=dt.datetime.now(dt.UTC).date(),
-        # The path of the program is dropped, because it may be different for other readers of the file.
+        # The example command omits the path to `splitbrain`, which may differ on other users' machines.
         example=f"splitbrain {group.command.partition(' ')[2]}",
     )
 
 
 def _update_group_status(group: GroupSummary, known: Sequence[KnownFailure]) -> GroupSummary:
-    """Returns the group with the status and the note that the next campaign will give it."""
+    """Returns a failure group with its status and note updated from the list of known failures."""
     # Summaries from earlier releases do not record which build had which signature.
     build_signatures = group.build_signatures or list(itertools.product(group.builds, group.all_signatures))
     status, note = decide_group_status(known, build_signatures), join_matching_notes(known, build_signatures)

@@ -41,7 +41,7 @@ EXIT_ADAPTER_WRONG = 4
 NODE_COUNT_HINT = "the check could not finish. If the store needs another number of nodes, pass --nodes"
 
 
-def command(
+def run_cli_command(
     system: Annotated[
         str, typer.Argument(metavar="ADAPTER", help="The file of your adapter, or a name from `list systems`.")
     ],
@@ -57,7 +57,8 @@ def command(
     settings = {"cluster": cluster, "seed": 1, "node_count": nodes}
     adapter = prepare_adapter(system, build, settings, log_message, tuple(options))
     try:
-        # A Maelstrom program supports one workload at a time, so it must be told which. Other adapters ignore this.
+        # A Maelstrom program implements only one workload, so its adapter needs the workload's name. Other adapters
+        # ignore this setting.
         result = check_and_cache(adapter.with_settings(workloads=["register"]), open_cluster, log_message, nodes)
     except ClusterError:
         log_message(NODE_COUNT_HINT)

@@ -31,11 +31,11 @@ Examples:
 """
 
 
-def command(run: RunArgument = "latest", out: ResultsOption = "results", json: JsonOption = False) -> None:
+def run_cli_command(run: RunArgument = "latest", out: ResultsOption = "results", json: JsonOption = False) -> None:
     folder = find_run_folder(Path(out), run)
     page = folder / VISUALISER_FILE
     if page.is_file() and not any(folder.glob("nodes/*/*")):
-        # Without the nodes' files, a new page would show less than the existing page.
+        # The nodes' event files have been deleted, so a regenerated page would show less than the existing page.
         print_notice(f"the files of the nodes were deleted, so {page.name} stays as it is")
     else:
         try:

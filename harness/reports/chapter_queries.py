@@ -1,7 +1,8 @@
-"""Decides which chapters the visualiser shows for a run, and which events belong to each chapter.
+"""Divides the step-by-step animation of a run (visualiser.html) into chapters, and selects the events for each.
 
 There are chapters for the violation, the elections, the replication of one entry, a log repair, a snapshot and a
-membership change. Each chapter is a query, which visualiser_chapters.py evaluates while it replays the run.
+membership change. Each chapter is defined by a query, which is a filter for events. visualiser_chapters.py applies the
+queries while it replays the run.
 """
 
 from __future__ import annotations
@@ -38,17 +39,20 @@ MAX_VALUE_LENGTH = 60
 ELECTION_SETTLE_NS = 500 * MILLISECOND
 # The chapter about a snapshot starts this much earlier, to include the fault that made the node fall behind.
 SNAPSHOT_LOOKBACK_NS = 3 * SECOND
-# These events do not change which node may decide, so the chapter about a violation usually omits them.
+# These events do not change who the leader is or who may vote, so the animation of a violation usually omits them.
 ROUTINE_EVENT_KINDS = frozenset({"appended", "committed", "compacted", "snapshot-taken", "request"})
 # The label of a log entry has the form `key = value` for a write, and `key + value` for an append.
 LABEL_OPERATORS = {"write": "=", "append": "+"}
 
 
 class ChapterQuery(msgspec.Struct, frozen=True):
-    """Selects the events of one chapter: those between two times for which `includes_event` returns True.
+    """A filter that selects the events for one chapter of a run's step-by-step animation.
 
-    `includes_event` sees the events in chronological order, and may keep state between calls. The chapter shows the
-    logs around `focus_index`, or their ends if that is 0. `extra_events` come from clients, logs and checks.
+    An event is selected if it lies between two times and `includes_event` returns True. That function sees the events
+    in chronological order, and may keep state between calls.
+
+    The chapter shows the Raft logs around `focus_index`, or their ends if that is 0. `extra_events` come from clients,
+    log files and checks.
     """
 
     title: str
@@ -68,7 +72,7 @@ class _LogEntryFilter:
         self._nodes_that_committed: set[str] = set()
 
     def matches_event(self, event: VisualiserEvent) -> bool:
-        """Matches only the first commit of each node that covers the entry, and remembers that node."""
+        """Returns whether an event affects the log entry. Of a node's commit events, only the first one matches."""
         if event.kind == "appended":
             return bool(event.fields["first"] <= self._index <= event.fields["last"])
         if event.kind == "cut":
@@ -81,7 +85,10 @@ class _LogEntryFilter:
 
 
 def list_chapter_queries(run: RunFiles, events: Sequence[VisualiserEvent], labels: EntryLabels) -> list[ChapterQuery]:
-    """Returns the queries in the order of the chapters. `events` are the run's control events, sorted by time."""
+    """Returns one event filter for each chapter of a run's animation, in the order of the chapters.
+
+    `events` are all events of the run except those of log replication, sorted by time.
+    """
     elections = [event for event in events if event.kind == "leader-elected"]
     truncations = [event for event in events if event.kind == "cut"]
     snapshot_installs = [event for event in events if event.kind == "snapshot-installed"]
@@ -106,7 +113,7 @@ def _query_violation(run: RunFiles, startup_end_ns: int) -> ChapterQuery | None:
     """
     focus_index = 0
     if violating := violating_operation(run):
-        description = "The steps that led to the impossible answer."
+        description = "The steps that led to the impossible response."
         first_invocation_ns = min(operation.start_ns for operation in list_core_operations(run))
         start_ns = max(first_invocation_ns - CONTEXT_BEFORE_VIOLATION_NS, min(startup_end_ns, first_invocation_ns))
         violation_events = [*_iter_core_response_events(run), *_iter_impossibility_proof_events(run, violating)]
@@ -126,7 +133,7 @@ def _query_violation(run: RunFiles, startup_end_ns: int) -> ChapterQuery | None:
     entry_filter = _LogEntryFilter(focus_index)
 
     def is_relevant_to_violation(event: VisualiserEvent, _tracker: ClusterStateTracker) -> bool:
-        # Only log lines can still explain the violation after it has happened.
+        # After the time of the violation, only lines from the nodes' log files are still shown.
         if event.kind == "log":
             return True
         if event.at_ns > violation_ns:
@@ -170,7 +177,7 @@ def _describe_request_and_response(operation: RecordedOperation) -> str:
         result = {"ok": "done", "fail": "not done"}.get(operation.type, "unknown")
     latency_ns = operation.latency_ns or 0
     delay = f", after {latency_ns / SECOND:.2f} s," if latency_ns > SECOND else ""
-    return f"A client asks {operation.node or 'a node'} to {request}. The answer{delay} is: {result}."
+    return f"A client asks {operation.node or 'a node'} to {request}. The response{delay} is: {result}."
 
 
 def _iter_impossibility_proof_events(run: RunFiles, violating: RecordedOperation) -> Iterator[VisualiserEvent]:
@@ -180,14 +187,14 @@ def _iter_impossibility_proof_events(run: RunFiles, violating: RecordedOperation
         f"T{number} must come before T{number % len(cycle) + 1}: {reason}."
         for number, (_, reason) in enumerate(cycle, start=1)
     ]
-    sentences.append("This answer is impossible: no order of the operations explains it.")
+    sentences.append("This response is impossible: no order of the operations explains it.")
     # The events are one nanosecond apart, so that sorting by time keeps them in order after the response.
     for offset_ns, sentence in enumerate(sentences, start=1):
         yield make_text_event(violating.last_event_ns + offset_ns, violating.node, "broken", sentence)
 
 
 def _query_election(win: VisualiserEvent, previous_term: int, events: Iterable[VisualiserEvent]) -> ChapterQuery:
-    """Selects the election that `win` concluded, and the failed elections since the leader of `previous_term`."""
+    """Selects the events of the election that ended with `win`, and of the failed elections after `previous_term`."""
     term = win.fields["term"]
     first_term = min(max(previous_term + 1, term - MAX_FAILED_ELECTIONS), term)
 
@@ -250,7 +257,7 @@ def _query_entry_replication(
 def _find_write_with_known_index(
     run: RunFiles, elections: Iterable[VisualiserEvent], labels: EntryLabels
 ) -> tuple[RecordedOperation, int] | None:
-    """Returns the first write that a settled leader acknowledged, together with the log index of its entry."""
+    """Returns the first write that was acknowledged after an election had settled, and the log index of its entry."""
     index_by_label = {label: index for index, label_by_term in labels.items() for label in label_by_term.values()}
     for election in elections:
         for operation in run.operations:
@@ -273,11 +280,11 @@ def _build_request_and_response_events(operation: RecordedOperation, client: str
     node = operation.node
     request = f"{client.capitalize()} asks {node} to {_format_request_with_key(operation)}."
     if operation.type == "ok":
-        response = f"{node} answers {client}: done."
+        response = f"{node} responds to {client}: done."
     elif operation.type == "fail":
-        response = f"{node} answers {client}: refused ({operation.error_code or ''})."
+        response = f"{node} responds to {client}: refused ({operation.error_code or ''})."
     else:
-        response = f"{client.capitalize()} gets no answer: the outcome is unknown."
+        response = f"{client.capitalize()} gets no response: the outcome is unknown."
     return [
         make_text_event(operation.start_ns, node, "request", request),
         make_text_event(operation.last_event_ns, node, "request", response),
@@ -303,7 +310,7 @@ def _query_all_updates(run: RunFiles, labels: EntryLabels) -> ChapterQuery | Non
 
     return ChapterQuery(
         title="All updates",
-        description="What the clients requested, in which order the leader added it to its log, and the answers.",
+        description="What the clients requested, in which order the leader added it to its log, and the responses.",
         start_ns=client_events[0].at_ns,
         end_ns=max(event.at_ns for event in client_events),
         includes_event=is_client_event_or_leader_write,

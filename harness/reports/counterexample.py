@@ -37,7 +37,8 @@ class CounterexampleRow(msgspec.Struct, frozen=True):
     start_ms: float = msgspec.field(name="start")
     end_ms: float | None = msgspec.field(name="end")
     node: str
-    # This is the model's state after the operation. For the impossible operation, it lists the possible states instead.
+    # The model's state after the operation. For the operation that cannot be linearized, all states that were possible
+    # before it.
     states: str
     impossible: bool
     # If the client retried the operation, this lists the node and the result of each attempt.
@@ -47,7 +48,7 @@ class CounterexampleRow(msgspec.Struct, frozen=True):
 
 
 class ContextFact(msgspec.Struct, frozen=True):
-    """A fact about the cluster at the time of a violation. `tone` is the fault type whose colour marks the fact."""
+    """A fact about the cluster at the time of a violation. `tone` names a fault type, whose colour the fact gets."""
 
     name: str
     description: str = msgspec.field(name="says")
@@ -55,7 +56,7 @@ class ContextFact(msgspec.Struct, frozen=True):
 
 
 def first_impossible_index(run: RunFiles) -> int | None:
-    """Returns the history index at which the first impossible operation was invoked."""
+    """Returns the history index of the invocation of the first operation that no valid order can explain."""
     first_impossible = (run.invalid_verdict or {}).get("first_impossible") or {}
     return first_impossible.get("invoke_index")
 
@@ -76,7 +77,10 @@ def _list_core_indices(verdict: dict[str, Any]) -> list[int]:
 
 
 def violating_operation(run: RunFiles) -> RecordedOperation | None:
-    """Returns the first impossible operation. If the verdict names none, returns the core operation that ended last."""
+    """Returns the first operation that no valid order can explain.
+
+    If the checker named none, returns the operation of the counterexample that ended last.
+    """
     last_to_end = max(list_core_operations(run), key=lambda operation: operation.last_event_ns, default=None)
     return find_impossible_operation(run) or last_to_end
 
@@ -84,7 +88,7 @@ def violating_operation(run: RunFiles) -> RecordedOperation | None:
 def find_dependency_cycle(run: RunFiles) -> list[tuple[RecordedOperation, str]]:
     """Returns the transactions of the verdict's dependency cycle, each with the reason why it must precede the next.
 
-    Returns [] if the core of the verdict is not such a cycle.
+    Returns [] if the checker's counterexample is not such a cycle.
     """
     verdict = run.invalid_verdict or {}
     core_indices = _list_core_indices(verdict)
@@ -99,7 +103,10 @@ def find_dependency_cycle(run: RunFiles) -> list[tuple[RecordedOperation, str]]:
 
 
 def list_linearized_prefix(verdict: dict[str, Any]) -> list[tuple[int | None, str]]:
-    """Returns the longest valid order that the checker found, as pairs of an invocation index and the next state."""
+    """Returns the longest valid order of operations that the checker found.
+
+    Each element has the history index of an invocation, and the model's state after that operation.
+    """
     steps = verdict.get("prefix") or []
     return [((step.get("op") or {}).get("invoke_index"), str(step.get("state"))) for step in steps]
 
@@ -107,7 +114,7 @@ def list_linearized_prefix(verdict: dict[str, Any]) -> list[tuple[int | None, st
 def counterexample_rows(run: RunFiles) -> list[CounterexampleRow]:
     """Returns one table row for each operation of the counterexample.
 
-    The rows show the operations as the history recorded them, because the checker's core may omit results that the
+    The rows show the operations as the history recorded them, because the checker's copy may omit results that its
     proof does not need.
     """
     if cycle := find_dependency_cycle(run):
@@ -169,7 +176,7 @@ def _abbreviate_state(state: str) -> str:
 def _format_completion(operation: RecordedOperation) -> str:
     completion, error_code = operation.completion, operation.error_code
     if completion is None:
-        return "no answer was recorded"
+        return "no response was recorded"
     if completion.type == "ok":
         if operation.has_result:
             return format_result(operation, 110)

@@ -1,4 +1,9 @@
-"""Arranges the coverage of a search for display: crash points by node phase, and fault kinds by fault type."""
+"""Arranges the faults that have been tried on a store, and those that have not, into a grid for display.
+
+A crash point is a file system call at which a node can be crashed. Crash points are grouped by the node's phase, such
+as leader or restarting. Fault kinds are the variants of a fault type, such as the shapes of a partition, and are
+grouped by that type.
+"""
 
 from __future__ import annotations
 
@@ -14,32 +19,38 @@ from splitbrain.harness.search.memory import SearchTotals
 
 
 class TileState(StrEnum):
-    """The result of trying a crash point or a fault kind. Pages sort tiles in the order of these members."""
+    """Whether a fault has been tried, and whether the store survived it. Pages sort faults in this order."""
 
-    FAILED = "failed"  # The crash point or fault kind was the last fault before a violation.
+    FAILED = "failed"  # This fault was the last one to be injected before a violation.
     SURVIVED = "survived"
     UNTRIED = "untried"
 
 
 class SearchDepth(StrEnum):
-    """The share of the available crash points and fault kinds that a search has tried."""
+    """A rough rating of how many of the possible faults and crash points have been tried on a store."""
 
-    BEGUN = "begun"  # The search has tried less than half of its options.
+    BEGUN = "begun"  # Fewer than half of the possible faults or crash points have been tried.
     PARTIAL = "partial"
     COMPLETE = "complete"
 
 
 class Tile(msgspec.Struct, frozen=True):
-    """One cell of the coverage picture: a crash point in one node phase, or one fault kind."""
+    """One square in the grid of tried and untried faults.
+
+    It stands for one variant of a fault, or for a crash at one file system call in one phase of a node's life.
+    """
 
     name: str
     state: TileState
     total_tries: int
-    recent_tries: int  # This counts only the tries in the displayed run or campaign.
+    recent_tries: int  # The number of tries in the displayed run or campaign, without earlier runs.
 
 
 class TileRow(msgspec.Struct, frozen=True):
-    """The crash points of one node phase, or the fault kinds of one fault type."""
+    """One row in the grid of tried and untried faults.
+
+    A row has all variants of one fault type, or all crash points in one phase of a node's life, such as its restart.
+    """
 
     name: str
     tiles: list[Tile]
@@ -54,7 +65,10 @@ class TileRow(msgspec.Struct, frozen=True):
 
 
 class CoverageMap(msgspec.Struct, frozen=True):
-    """The coverage of a search. `recent` counts the displayed run or campaign, and `so_far` adds all earlier runs."""
+    """The faults and crash points that have been tried on a store, and those that have not.
+
+    `recent` has the totals of the displayed run or campaign. `so_far` includes all earlier runs too.
+    """
 
     recent: SearchTotals
     so_far: SearchTotals
@@ -74,7 +88,11 @@ class CoverageMap(msgspec.Struct, frozen=True):
 
     @property
     def depth(self) -> SearchDepth:
-        """Rates the search by the smaller of its two shares, so that crash points cannot hide untried fault kinds."""
+        """Rates how thoroughly the store has been tested.
+
+        The fraction of tried crash points and the fraction of tried fault variants are computed separately. The smaller
+        one counts, so that many tried crash points cannot hide untried faults.
+        """
         shares = [count_tried(tiles) / len(tiles) for tiles in (self.points, self.kinds) if tiles]
         share = min(shares, default=0.0)
         if share < 0.5:
@@ -85,9 +103,10 @@ class CoverageMap(msgspec.Struct, frozen=True):
 
     @property
     def point_table(self) -> dict[str, list[Tile | None]]:
-        """Maps each file system call to one tile per phase, or to None for a phase in which the call never occurred.
+        """Returns a table of crash points, with a row per file system call and a column per phase of a node's life.
 
-        The calls are sorted by path, so that all calls on one file are adjacent.
+        An entry is None if the call never occurred in that phase. The calls are sorted by path, so that all calls on
+        one file are adjacent.
         """
         tiles_by_phase = [{tile.name: tile for tile in phase.tiles} for phase in self.phases]
         calls = sorted({tile.name for tile in self.points}, key=lambda call: call.split(" ", 1)[::-1])

@@ -1,4 +1,4 @@
-"""Describes in a few lines of text which faults and crash points a search has tried, and which it has not."""
+"""Describes in a few lines of text which faults and crash points have been tried on a store, and which have not."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def coverage_lines(coverage: SearchCoverage, crash_points: Sequence[PointSummary
 
 
 def describe_coverage_map(coverage: CoverageMap) -> list[str]:
-    """Returns a headline, followed by one fact per line."""
+    """Summarizes which faults have been tried on a store: a headline, followed by one fact per line."""
     totals = coverage.so_far
     events = [
         format_count(totals.faults, "fault"),
@@ -62,7 +62,7 @@ def coverage_headline(coverage: CoverageMap) -> str:
 
 
 def list_names_before_violation(coverage: CoverageMap) -> list[str]:
-    """Lists the crash points and fault kinds that were the last fault before a violation."""
+    """Lists the names of the faults and crash points that were injected directly before a violation."""
     points = [
         f"{tile.name} ({phase.name})"
         for phase in coverage.phases
@@ -91,7 +91,7 @@ def _describe_tries(tiles: Sequence[Tile]) -> str:
 
 
 def _list_untried_names(coverage: CoverageMap) -> list[str]:
-    """Lists the largest gaps first: the number of crash points, whole fault types, and then single fault kinds."""
+    """Lists what has never been tried: the number of crash points, then whole fault types, then single variants."""
     untried_points = len(coverage.points) - count_tried(coverage.points)
     names = []
     if untried_points:

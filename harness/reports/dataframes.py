@@ -20,7 +20,7 @@ FAULT_COLUMNS = {
     "id": "str",
     "family": "str",
     "kind": "str",
-    "nodes": "object",  # Each cell is a list of node ids.
+    "nodes": "object",  # Each value in this column is a list of node ids.
     "start": "int64",
     "end": "Int64",  # The end is missing if the run ended while the fault was active.
     "took_effect": "bool",

@@ -17,7 +17,7 @@ from splitbrain.harness.faults.power_cut import UNSYNCED_NAMES
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.sentence_splitting import SENTENCE_GAP, capitalize_sentence, split_outside_delimiters
 
-# A line of a verdict that is longer than this is split, so that it fits into 120 columns after the outcome's name.
+# A longer line of a verdict is split, so that it fits into 120 columns together with a label such as "violation".
 MAX_VERDICT_LINE_LENGTH = 108
 CLAUSE_GAP = r"[:;] "
 
@@ -149,7 +149,7 @@ def _summarize_invalid_history(finding: Finding) -> str:
 
 
 def _prefix_with_check(finding: Finding, evidence: str) -> str:
-    """Returns `evidence` together with the words that identify the finding's check, such as `safety: log:`."""
+    """Prefixes `evidence` with the name of the check that produced the finding, such as `safety: log:`."""
     fields = msgspec.structs.asdict(finding) | {"evidence": evidence}
     match finding.check:
         case Check.HISTORY:

@@ -59,7 +59,7 @@ def format_root_cause(findings: Sequence[Finding]) -> str:
 
 
 def list_secondary_reasons(run: RunFiles) -> list[str]:
-    """Returns the messages of the findings that `explain_outcome` does not cover."""
+    """Returns the messages of a run's less important findings, which `explain_outcome` leaves out."""
     already_explained = _list_history_findings(run)[:1] if run.invalid_verdict else []
     secondary_findings = sort_root_causes_first(run.findings)[1:]
     return [format_reason(finding) for finding in secondary_findings if finding not in already_explained]

@@ -26,19 +26,19 @@ from splitbrain.harness.util.units import MILLISECOND, SECOND
 CONTEXT_BEFORE_VIOLATION_NS = 4 * SECOND
 CONTEXT_AFTER_VIOLATION_NS = SECOND
 
-# The nodes share the total equally, so that one noisy node cannot crowd out the lines of the others.
+# The most log lines in a report. Each node gets an equal share, so that a noisy node cannot crowd out the others.
 MAX_EXCERPT_LINES = 24
 MIN_LINES_PER_NODE = 4
 MAX_LINE_LENGTH = 260
 LOG_TAIL_LINES = 15
 
-# The distance of a line from the violation is divided by the line's weight.
+# Log lines are ranked by their time from the violation divided by one of these weights. A higher weight ranks better.
 WRITTEN_VALUE_WEIGHT = 1000.0
 STATE_CHANGE_WEIGHT = 6.0
 ERROR_WEIGHT = 3.0
 ORDINARY_WEIGHT = 1.0
 MAX_ORDINARY_LINE_DISTANCE_NS = 300 * MILLISECOND
-# This is added to every distance, so that the weight still decides between lines that are almost simultaneous.
+# This is added to each log line's time from the violation, so that weights also matter when that time is almost zero.
 BASE_DISTANCE_NS = 20 * MILLISECOND
 
 STATE_CHANGE_KEYWORDS = re.compile(
@@ -107,9 +107,10 @@ def select_violation_log_lines(run: RunFiles) -> list[LogLine]:
 
 
 def weighted_distance_ns(line: LogLine, points: Collection[PointOfInterest]) -> float:
-    """Returns how far a line is from the nearest point of interest. A smaller distance means a more relevant line.
+    """Scores a log line by how close in time it is to an event of the violation. A lower score is more relevant.
 
-    The time difference counts double if another node wrote the line, and the result is divided by the line's weight.
+    The score is the time to the nearest of `points`, divided by the line's weight. The time counts double if the line
+    comes from a different node than the event.
     """
     distances_ns = (abs(line.at_ns - point.at_ns) * (1 if line.node == point.node else 2) for point in points)
     return (min(distances_ns) + BASE_DISTANCE_NS) / line.weight
@@ -168,7 +169,10 @@ def _weigh_by_keywords(file: str, text: str) -> float:
 
 
 def _rank_line_groups(groups: list[list[LogLine]], points: Collection[PointOfInterest]) -> list[LogLine]:
-    """Returns one line per group, the most relevant line first. Ordinary lines only count if they are close in time."""
+    """Picks one line from each group of similar log lines, and sorts them with the most relevant line first.
+
+    A line without a keyword or a written value is included only if it is close in time to the violation.
+    """
     lines = [_pick_representative_line(group, points) for group in groups]
     relevant_lines = [
         line

@@ -34,7 +34,8 @@ MAX_DIAGRAM_MESSAGES = 100
 MAX_DIAGRAM_LANES = 9
 # Nodes may still replicate an operation after its response, so the diagram of one operation continues for this long.
 REPLICATION_WINDOW_NS = 500 * MILLISECOND
-# A value that more operations than this have used does not identify the messages of any single operation.
+# Messages are matched to operations by the values that they carry. A value is useless for that if more than this many
+# operations used it.
 MAX_USES_OF_DISTINCTIVE_VALUE = 10
 # These fields of a message body belong to the protocol, and never contain a value that a client wrote.
 PROTOCOL_FIELDS = frozenset({"type", "msg_id", "in_reply_to", "key"})
@@ -148,7 +149,7 @@ def select_diagram_messages(run: RunFiles) -> MessageExtract | None:
 
 
 def build_message_steps(extract: MessageExtract) -> list[VisualiserStep]:
-    """Turns each message into a step of a sequence diagram. All clients share the first lane."""
+    """Turns each message into a step of a sequence diagram. All clients share the diagram's first column."""
     lanes = {lane for message in extract.messages for lane in _source_and_target_lanes(message)}
     tracker = ClusterStateTracker(sorted(lanes, key=lambda lane: (lane != CLIENTS_LANE, len(lane), lane)), {})
     events = map(_to_visualiser_event, extract.messages)
@@ -185,7 +186,10 @@ def _filter_related_messages(
 
 
 def _limit_diagram_lanes(messages: list[RecordedMessage]) -> list[RecordedMessage]:
-    """Keeps the nodes that clients contacted, and then the nodes that appear first, until the diagram is full."""
+    """Limits the number of nodes in the sequence diagram.
+
+    Nodes that clients contacted have priority, followed by the nodes that appear first.
+    """
     lane_pairs = sorted(map(_source_and_target_lanes, messages), key=lambda lanes: CLIENTS_LANE not in lanes)
     lanes_by_priority = list(dict.fromkeys(lane for lanes in lane_pairs for lane in lanes))
     visible_lanes = set(lanes_by_priority[:MAX_DIAGRAM_LANES])

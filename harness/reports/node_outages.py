@@ -44,7 +44,10 @@ def _list_fault_intervals(run: RunFiles, families: Collection[str]) -> list[Node
 
 
 def _list_scripted_intervals(run: RunFiles, start_action: str, end_action: str) -> list[NodeInterval]:
-    """Returns the intervals between two actions of scripted faults, which record each action as a `step` phase."""
+    """Returns the intervals between two steps of a multi-step fault, such as a kill and the following restart.
+
+    Such a fault records each of its actions in faults.jsonl with the phase `step`.
+    """
     faults = (*run.faults, *run.unreached_faults)
     steps = [record for fault in faults for record in fault.phases if record.phase == FaultPhase.STEP]
     intervals = []

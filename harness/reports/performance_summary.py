@@ -25,12 +25,12 @@ PHASE_LABELS = {
     "during": "during the faults",
     "after": "after the faults",
 }
-# A gap starts at the last acknowledged write, so the fault that caused the gap can start up to this much later.
+# A period without successful writes is blamed on a fault that starts up to this long after the last acknowledged write.
 MAX_FAULT_DELAY_SECONDS = 0.5
 
 
 class LatencyRow(msgspec.Struct, frozen=True):
-    """The latency quantiles of the operations with one function, or of all operations in one phase."""
+    """The latency quantiles for one type of operation, or for all operations before, during or after the faults."""
 
     f: str
     phase: str
@@ -56,11 +56,11 @@ def _format_key_figures(operations: pd.DataFrame, run: RunFiles) -> list[tuple[s
     write_gaps = build_unavailability_table(run)
     summary = build_summary_table(operations, write_gaps, run)
     values = dict(zip(summary["name"], summary["value"], strict=True))
-    longest_gap_label = f"longest time without an answered write{_describe_longest_gap(run, write_gaps)}"
-    leader_kill_label = "median time until a write was answered after the leader was killed"
+    longest_gap_label = f"longest time without an acknowledged write{_describe_longest_gap(run, write_gaps)}"
+    leader_kill_label = "median time until a write was acknowledged after the leader was killed"
     figures = [
-        ("answered operations per second", values["ok_per_second"], "{:.0f}"),
-        ("of all operations answered", values["share_ok"] * 100, "{:.1f} %"),
+        ("successful operations per second", values["ok_per_second"], "{:.0f}"),
+        ("of all operations succeeded", values["share_ok"] * 100, "{:.1f} %"),
         ("median latency", values["latency_p50"], "{:.1f} ms"),
         ("99th percentile of latency", values["latency_p99"], "{:.1f} ms"),
         (longest_gap_label, values["longest_without_ok_write"], "{:.2f} s"),
@@ -86,7 +86,7 @@ def _describe_longest_gap(run: RunFiles, write_gaps: pd.DataFrame) -> str:
 
 
 def _list_latency_rows(operations: pd.DataFrame, run: RunFiles) -> list[LatencyRow]:
-    """Returns one row per function and one row per phase, but no rows for their combinations."""
+    """Returns one row of latencies per type of operation, and one each for before, during and after the faults."""
     rows = []
     for record in build_latency_table(operations, run).to_dict("records"):
         if "all" in {record["f"], record["phase"]}:

@@ -1,7 +1,7 @@
 """Exports the key with a violation in the format of Porcupine's visualiser (visualization.go).
 
-Porcupine orders operations by their events and not by their times. The event at position n of the history gets the
-odd rank 2n + 1, and annotations for faults and elections get the even ranks between two events.
+Porcupine places operations by the order of their events, and not by their times. Event number n of the history gets the
+position 2n + 1. That leaves the even positions free for annotations about faults and elections.
 """
 
 from __future__ import annotations

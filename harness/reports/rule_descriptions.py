@@ -142,7 +142,7 @@ RULE_DESCRIPTIONS = {
         "Raft paper, 5.3",
     ),
     "linearizable": RuleDescription(
-        "Each operation takes effect at one moment between its request and its answer, as on a single machine "
+        "Each operation takes effect at one moment between its request and its response, as on a single machine "
         "(linearizability).",
         "Herlihy and Wing, 1990",
     ),
@@ -150,9 +150,9 @@ RULE_DESCRIPTIONS = {
         "Each client reads its own writes, and never an older value than before.",
         "Terry et al., 1994",
     ),
-    "live": RuleDescription("Once the faults are over, the store answers again.", "what every run requires"),
+    "live": RuleDescription("Once the faults are over, the store responds again.", "what every run requires"),
     "stays-up": RuleDescription(
-        "A node does not end by itself under faults that the store must survive.",
+        "A node does not exit unexpectedly under faults that the store must survive.",
         "what every run requires",
     ),
     "clean-log": RuleDescription(
@@ -168,7 +168,7 @@ RULE_DESCRIPTIONS = {
         "an assertion in the node's code",
     ),
     "failed-stays-failed": RuleDescription(
-        "An operation that was answered as failed never takes effect. If it still may, its outcome has to be reported"
+        "An operation that was reported as failed never takes effect. If it still may, its outcome has to be reported"
         " as unknown.",
         "Jepsen's ok, fail and info",
     ),

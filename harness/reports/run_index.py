@@ -73,7 +73,8 @@ class RunIndexRow(msgspec.Struct, frozen=True):
     command: str
     run: str  # This is the path of the run's folder, relative to the results folder.
     link: str  # This is the relative URL of the run's report, or "" if the run has no report.
-    kind: str = ""  # Violations with the same cause have the same failure signatures in this field.
+    # The failure signatures of the run. Runs whose violations have the same cause have the same value here.
+    kind: str = ""
 
 
 class FilterDropdown(NamedTuple):
@@ -85,7 +86,7 @@ class FilterDropdown(NamedTuple):
 
 
 class _CachedRow(msgspec.Struct, frozen=True, array_like=True):
-    """A row together with the modification times at which it was valid.
+    """A cached row of the run list, with the modification times of run.json and of the run's folder.
 
     The folder's time matters too, because the report is written after run.json and changes the row's `link`.
     """
@@ -136,7 +137,7 @@ def write_index(results: Path) -> Path:
     Raises:
         OSError: The results folder cannot be written.
     """
-    # The lock ensures that the process which writes last has also seen every run that ended before.
+    # Several processes may update the index at once. The lock ensures that the last writer has seen all finished runs.
     with lock_folder(results, wait=True):
         rows = RunIndex(results).list_runs()
         temporary_path = temporary_path_for(results / "runs.parquet")

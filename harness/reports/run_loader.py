@@ -33,7 +33,7 @@ from splitbrain.harness.util.files import JSON_DECODE_ERRORS
 
 T = TypeVar("T")
 
-# The folder checks/ has one verdict file per workload. The files with these two names are not about a workload.
+# The folder checks/ has one verdict file per workload, plus these two files for checks of the nodes' internal state.
 RAFT_PROPERTIES_CHECK = "promises"
 DISK_COMPARISON_CHECK = "disks"
 
@@ -77,7 +77,8 @@ class RunFiles(msgspec.Struct):
     cluster_events: list[dict[str, Any]]
     checks: list[dict[str, Any]]
     warnings: list[str]
-    raft_properties: list[dict[str, Any]] = []  # Runs of early releases did not record these properties.
+    # The results of checking Raft's safety properties. Runs of early releases did not record them.
+    raft_properties: list[dict[str, Any]] = []
     unreached_faults: list[RecordedFault] = []  # These faults never started, because their trigger did not occur.
 
     @property
@@ -91,7 +92,7 @@ class RunFiles(msgspec.Struct):
 
     @property
     def coverage(self) -> CoverageMap | None:
-        """Returns what the search had covered after this run, or None if the run was not part of a search."""
+        """Returns which faults this and earlier runs have tried on the store, or None if that was not recorded."""
         metadata = msgspec.convert(self.metadata, _MetadataSchema)
         if metadata.coverage:
             return map_coverage(metadata.coverage, metadata.crash_points)
@@ -230,7 +231,7 @@ def _parse_violation_event(event: dict[str, Any], crashed_nodes: Collection[str]
             if "assertion failed" in line:
                 return BrokenInvariantAt(event["t"], node, line)
         if node in crashed_nodes:
-            return BrokenInvariantAt(event["t"], node, f"{node} ended by itself (exit {event.get('code')})")
+            return BrokenInvariantAt(event["t"], node, f"{node} exited unexpectedly (exit {event.get('code')})")
     return None
 
 
@@ -258,8 +259,8 @@ def _read_verdicts(checks_folder: Path, warnings: list[str]) -> list[dict[str, A
         except JSON_DECODE_ERRORS:
             warnings.append(f"checks/{path.name} is incomplete, and was skipped")
             continue
-        # A verdict on all keys at once, such as a wrong total in the bank workload, has no key of its own. Reports then
-        # focus on the key of the impossible operation, unless that operation is a transaction over several keys.
+        # A verdict about all keys at once, such as a wrong total in the bank workload, names no key. Reports then show
+        # the key of the operation that could not be linearized, unless that is a transaction over several keys.
         first_impossible = verdict.get("first_impossible") or {}
         if verdict.get("key") is None and first_impossible.get("f") != "txn":
             verdict["key"] = first_impossible.get("key")
@@ -288,7 +289,7 @@ def _group_phases_by_fault(lines: Iterable[dict[str, Any]]) -> list[RecordedFaul
         fault_id = str(line.get("fault", "?"))
         kind = str(line.get("kind", ""))
         fault = faults.setdefault(fault_id, RecordedFault(fault_id, str(line.get("family", "")), kind, kind))
-        # Later lines replace the description, because only they know which node the fault targeted.
+        # The description from a later line wins, because the fault's target node is not yet known in the first line.
         fault.description = str(line.get("says") or fault.description)
         fault.resolved = {**fault.resolved, **(line.get("resolved") or {})}
         phase, at_ns = str(line.get("phase", "")), int(line.get("t", 0))

@@ -110,7 +110,7 @@ class RecordedOperation(msgspec.Struct):
 
 
 class FaultPhaseRecord(msgspec.Struct, frozen=True):
-    """One line of faults.jsonl: a phase that a fault reached, and the evidence for it."""
+    """One line of faults.jsonl: a stage in a fault's life, such as installed or healed, and the evidence for it."""
 
     phase: str
     at_ns: int
@@ -118,7 +118,10 @@ class FaultPhaseRecord(msgspec.Struct, frozen=True):
 
 
 class RecordedFault(msgspec.Struct):
-    """A fault with all the phases that it reached. `resolved` has its concrete targets and parameters."""
+    """A fault with the stages that it reached, such as installed and healed.
+
+    `resolved` has its concrete targets and parameters.
+    """
 
     id: str
     family: str
@@ -128,11 +131,11 @@ class RecordedFault(msgspec.Struct):
     resolved: dict[str, Any] = {}
 
     def phase_time_ns(self, *phases: str) -> int | None:
-        """Returns the time of the first of `phases` that the fault reached, or None if it reached none of them."""
+        """Returns when the fault reached the first of the given stages, such as healed, or None if it reached none."""
         return next((record.at_ns for phase in phases for record in self.phases if record.phase == phase), None)
 
     def phase_evidence(self, *phases: str) -> dict[str, Any]:
-        """Returns the evidence of the first of `phases` that has any evidence."""
+        """Returns the observations that were recorded for the first of the given stages of the fault that has any."""
         evidence_by_phase = {record.phase: record.evidence for record in self.phases}
         return next((evidence_by_phase[phase] for phase in phases if evidence_by_phase.get(phase)), {})
 
@@ -142,7 +145,7 @@ class RecordedFault(msgspec.Struct):
 
     @property
     def end_ns(self) -> int | None:
-        """Returns None if the run ended while the fault was still active."""
+        """Returns the time at which the fault ended, or None if it was still active at the end of the run."""
         return self.phase_time_ns(
             FaultPhase.HEALED,
             FaultPhase.HEAL_FAILED,

@@ -236,7 +236,10 @@ def _compress_vega_bundle() -> Markup:
 
 
 def _format_rerun_command(run: RunFiles) -> str:
-    """Returns the command that repeats a run. In a search, the original command would continue with other faults."""
+    """Returns the command that repeats a run.
+
+    If the run's faults depended on what earlier runs had tried, its original command would now choose other faults.
+    """
     if run.coverage is not None and recorded_outcome(run) == Outcome.VIOLATION:
         return shlex.join([PROGRAM, "replay", path_to_text(os.path.relpath(run.folder))])
     return str(run.metadata.get("command") or "")
@@ -280,7 +283,7 @@ def _explain_violation_below_headline(run: RunFiles, *, has_table: bool) -> list
     """Returns the sentences of the explanation that neither the banner nor the counterexample's table repeats."""
     sentences = explain_outcome(run)
     if has_table:
-        # The checker's "Let: T1 = ..." lists the same transactions as the table.
+        # The checker's explanation defines its transactions after "Let:". The report's table already lists them.
         return [sentence for sentence in sentences if "Let:" not in sentence][1:]
     if run.invalid_verdict:
         return sentences
@@ -291,7 +294,7 @@ def _explain_pass(run: RunFiles) -> str:
     """Returns the evidence behind a pass: the size of the history, the confirmed faults and the met criteria."""
     guarantee = run.findings[0].promise if run.findings else "as promised"
     if guarantee == "linearizable":
-        guarantee += ": a single correct machine could have given all answers"
+        guarantee += ": a single correct machine could have given all responses"
     operation_count = sum(int(check.get("operations") or 0) for check in run.checks)
     key_count = sum(len(check.get("per_key") or []) for check in run.checks)
     sentences = [

@@ -30,7 +30,7 @@ from splitbrain.harness.util.units import MICROSECOND
 MAX_EMBEDDED_OPERATIONS = 20_000
 MAX_TOOLTIP_VALUE_LENGTH = 2_000
 HISTOGRAM_BUCKETS = 600
-# JavaScript still represents this integer exactly, and no run lasts that many microseconds.
+# A time later than the end of any run, in microseconds. JavaScript can still represent this integer exactly.
 END_OF_TIME_US = 2**52
 MIN_INITIAL_VIEW_US = 60_000
 MAX_INITIAL_LOOKBACK_US = 3_000_000
@@ -176,10 +176,13 @@ def select_operations_near(
     on_violated_key: list[RecordedOperation],
     limit: int,
 ) -> tuple[list[RecordedOperation], tuple[int, int]]:
-    """Selects `core` and up to `limit` other operations, and returns them with the window in which none is missing.
+    """Selects the operations to draw in the timeline of a run that has too many to draw them all.
 
-    The operations on the violated key have priority. If they alone would reach the limit, they get only half of it, so
-    that the page still shows all clients near `focus_ns`.
+    The counterexample's operations (`core`) are always selected, plus up to `limit` others near `focus_ns`. Also
+    returns the time window in which no operation was left out.
+
+    Operations on the key with the violation have priority. If they alone would reach the limit, they get only half of
+    it, so that the page still shows all clients near `focus_ns`.
     """
     if len(operations) <= limit:
         return operations, (0, END_OF_TIME_US)
@@ -259,12 +262,12 @@ def _list_completion_details(operation: RecordedOperation) -> list[str]:
     """Returns tooltip lines with the responding node, the error and the attempts of an operation."""
     completion = operation.completion
     if completion is None:
-        return ["no answer was recorded"]
+        return ["no response was recorded"]
     lines = []
     if completion.node and completion.type == "ok":
-        lines.append(f"answered by {completion.node}")
+        lines.append(f"response from {completion.node}")
     elif completion.node:
-        lines.append(f"last asked: {completion.node}")
+        lines.append(f"last sent to: {completion.node}")
     if isinstance(completion.error, list):
         lines.append(": ".join(str(part) for part in completion.error))
     elif completion.error is not None:

@@ -18,7 +18,8 @@ TRACE_FILE = "trace.jsonl.gz"
 MAX_CAUSAL_MESSAGES = 6
 MAX_VISITED_RECORDS = 40
 MAX_NORMAL_DELAY_NS = 200 * MILLISECOND
-# The placeholders refer to the numbers that follow the kind of a message in the trace.
+# Descriptions of Raft messages. {0}, {1} and so on are the numbers that the trace records for a message, such as its
+# term.
 MESSAGE_TEMPLATES = {
     "appended": "I have your log up to entry {1} (term {0})",
     "refused": "that does not fit my log, which may agree with yours up to entry {1} (term {0})",
@@ -28,7 +29,7 @@ MESSAGE_TEMPLATES = {
     "pre-no-vote": "I would not vote for you in term {0}",
     "vote": "you have my vote in term {0}",
     "no-vote": "you don't have my vote in term {0}",
-    "read?": "which entry must I have applied before I answer a read (term {0})?",
+    "read?": "which entry must I have applied before I serve a read (term {0})?",
     "read": "entry {1}",
     "stand": "start an election now (term {0})",
     "snapshot": "a snapshot up to entry {1} (term {0})",
@@ -61,7 +62,10 @@ def find_causal_messages(run_folder: Path, node: str, clock_offset_ns: int) -> l
 
 
 def _to_message_event(record: Mapping[str, Any], arrival_ns: int, clock_offset_ns: int) -> VisualiserEvent:
-    """Places a message at the time when it was sent, or just before its arrival if it was delayed for long."""
+    """Converts a traced message into an event for the diagram.
+
+    The event's time is when the message was sent, or just before its arrival if it was delayed for long.
+    """
     shown_at_ns, delay_seconds = record["t"], 0.0
     if arrival_ns - record["t"] > MAX_NORMAL_DELAY_NS:
         shown_at_ns, delay_seconds = arrival_ns - 1, (arrival_ns - record["t"]) / SECOND

@@ -58,7 +58,7 @@ class _CauseOfOperation(NamedTuple):
 
 
 class _CrashAtPoint(NamedTuple):
-    """A crash that a fault injected at a crash point."""
+    """A crash that was injected when a node made a particular file system call, such as an fsync."""
 
     at_ns: int
     node: str
@@ -90,10 +90,10 @@ def describe_responding_node(run: RunFiles) -> str | None:
         return None
     node, at_ns = operation.node, operation.last_event_ns
     if find_impossible_operation(run) is None:
-        return f"The last of these answers came from {node} at {at_ns / SECOND:.3f} s."
+        return f"The last of these responses came from {node} at {at_ns / SECOND:.3f} s."
     leaders = [leader.node for leader in list_current_leaders(run) if leader.contains_time(at_ns)]
     if not leaders:
-        return f"The impossible answer came from {node}."
+        return f"The impossible response came from {node}."
     if _may_be_newly_elected(run, operation):
         role = "which was elected leader at about that time"
     elif leaders[-1] == node:
@@ -102,7 +102,7 @@ def describe_responding_node(run: RunFiles) -> str | None:
         role = "a deposed leader"
     else:
         role = f"while {leaders[-1]} was the leader"
-    return f"The impossible answer came from {node}, {role}."
+    return f"The impossible response came from {node}, {role}."
 
 
 def _find_missing_updates(run: RunFiles, impossible: RecordedOperation | None) -> list[RecordedOperation]:
@@ -170,7 +170,7 @@ def _explain_dependency_cycle(run: RunFiles) -> list[str]:
 
 
 def _list_crashes_at_points(run: RunFiles) -> list[_CrashAtPoint]:
-    """Returns the crashes that reached their crash points, in chronological order."""
+    """Returns the crashes that were injected at particular file system calls, in chronological order."""
     crashes = []
     for fault in run.faults:
         at_ns = fault.phase_time_ns(FaultPhase.TOOK_EFFECT)
@@ -182,7 +182,7 @@ def _list_crashes_at_points(run: RunFiles) -> list[_CrashAtPoint]:
 
 
 def _explain_crash_before_liveness_failure(run: RunFiles) -> list[str]:
-    """Names the crash at a crash point after which the cluster never acknowledged an update again."""
+    """Describes the injected crash after which the cluster never acknowledged another update."""
     if not any(finding.check == Check.LIVENESS for finding in run.findings):
         return []
     updates = [operation for operation in run.operations if operation.type == "ok" and not operation.is_read]
@@ -196,9 +196,10 @@ def _explain_crash_before_liveness_failure(run: RunFiles) -> list[str]:
 def _explain_relevant_crash(
     run: RunFiles, missing_updates: list[RecordedOperation], violating: RecordedOperation
 ) -> list[str]:
-    """Names the first crash at a crash point after a missing update was acknowledged.
+    """Describes the crash, injected at a file system call, that most likely caused the violation.
 
-    If there is no such crash, names the last crash of the node that gave the wrong response.
+    That is the first such crash after a lost update was acknowledged. If there is none, it is the last crash of the
+    node that gave the wrong response.
     """
     crashes = [crash for crash in _list_crashes_at_points(run) if crash.at_ns <= violating.last_event_ns]
     if acknowledged := _filter_acknowledged_before(missing_updates, violating):
@@ -209,7 +210,7 @@ def _explain_relevant_crash(
                 return [f"{delay} after {update.node} had acknowledged {_name_operation(update)}, {crash.description}."]
     for crash in reversed(crashes):
         if crash.node == violating.node:
-            return [f"{_format_delay(violating.last_event_ns - crash.at_ns)} before its answer, {crash.description}."]
+            return [f"{_format_delay(violating.last_event_ns - crash.at_ns)} before its response, {crash.description}."]
     return []
 
 
@@ -221,7 +222,7 @@ def _filter_acknowledged_before(
 
 
 def _explain_disruptions_during(run: RunFiles, operation: RecordedOperation) -> Iterator[str]:
-    """Yields the reasons why a node should not have completed an operation: a partition, a pause or a lost term."""
+    """Yields the reasons why a node should not have completed an operation: it was partitioned, paused or deposed."""
     node, start_ns, end_ns = operation.node, operation.start_ns, operation.last_event_ns
     verb = _choose_response_verb(operation)
     unreachable_peers = _find_peers_unreachable_throughout(run, operation)
@@ -318,10 +319,13 @@ def _find_conflicting_read(run: RunFiles, impossible: RecordedOperation) -> Reco
 
 
 def _explain_conflicting_read(read: RecordedOperation, impossible: RecordedOperation) -> str:
-    """Blames both nodes, because the value that the earlier read returned had never been acknowledged."""
+    """Describes two nodes that returned conflicting reads.
+
+    Either node may be at fault, because the write whose value the earlier read returned was never acknowledged.
+    """
     delay = _format_delay(impossible.start_ns - read.last_event_ns)
     return (
-        f"{read.node} had answered {format_result(read, MAX_VALUE_LENGTH)} {delay} before the request:"
+        f"{read.node} had returned {format_result(read, MAX_VALUE_LENGTH)} {delay} before the request:"
         f" {read.node} was too early, or {impossible.node} too late."
     )
 
@@ -363,7 +367,9 @@ def _explain_last_unobserved_update(
     update = acknowledged[-1]
     delay = _format_delay(impossible.start_ns - update.last_event_ns)
     clause = "it had acknowledged itself" if update.node == impossible.node else f"{update.node} had acknowledged"
-    return [f"{impossible.node} answered without {_name_operation(update)}, which {clause} {delay} before the request."]
+    return [
+        f"{impossible.node} responded without {_name_operation(update)}, which {clause} {delay} before the request."
+    ]
 
 
 def _quote_most_relevant_log_line(run: RunFiles, operation: RecordedOperation) -> list[str]:
@@ -377,7 +383,7 @@ def _quote_most_relevant_log_line(run: RunFiles, operation: RecordedOperation) -
         timing = f"while it handled {_name_operation(operation)}"
     else:
         direction = "after" if line.at_ns > response_ns else "before"
-        response = "this answer" if operation.is_read else f"it acknowledged {_name_operation(operation)}"
+        response = "this response" if operation.is_read else f"it acknowledged {_name_operation(operation)}"
         timing = f"{_format_delay(abs(line.at_ns - response_ns))} {direction} {response}"
     return [f"{node} logged, {timing}: \N{LEFT DOUBLE QUOTATION MARK}{line.text}\N{RIGHT DOUBLE QUOTATION MARK}"]
 

@@ -1,4 +1,7 @@
-"""Builds the chapters of the visualiser by replaying a run's events once and evaluating all chapter queries on them."""
+"""Builds the chapters of a run's step-by-step animation (visualiser.html), such as an election or the violation.
+
+The run's events are replayed once, and each chapter's filter from chapter_queries.py selects its steps.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +20,8 @@ from splitbrain.harness.reports.visualiser_steps import ClusterStateTracker, Vis
 from splitbrain.harness.util.units import SECOND
 
 MAX_STEPS_PER_CHAPTER = 40
-# Replication events are read from this long before a chapter, so that its first step already shows the logs' ends.
+# Replication events are read from this long before a chapter starts, so that its first step shows the latest log
+# entries.
 REPLICATION_LOOKBACK_NS = SECOND
 
 
@@ -42,7 +46,7 @@ class Walkthrough(msgspec.Struct):
 
 
 def build_walkthrough(run: RunFiles) -> Walkthrough:
-    """Returns the chapters of a run. If the run has a violation, the first chapter is about that violation."""
+    """Builds the chapters of a run's step-by-step animation. If the run has a violation, its chapter comes first."""
     events, clock_offset_ns = read_control_events(run)
     labels = read_entry_labels(run.folder)
     queries = list_chapter_queries(run, _sort_by_time(events), labels)
@@ -73,7 +77,7 @@ def _sort_by_time(events: Iterable[VisualiserEvent]) -> list[VisualiserEvent]:
 def _collect_matching_steps(
     tracker: ClusterStateTracker, events: Iterable[VisualiserEvent], queries: Sequence[ChapterQuery]
 ) -> list[list[VisualiserStep]]:
-    """Replays the events, and returns for each query the steps that it selected."""
+    """Replays a run's events, and returns the animation steps that each chapter's filter has selected."""
     steps_per_query: list[dict[str, VisualiserStep]] = [{} for _ in queries]
     for event in events:
         text, arrows = tracker.apply_event(event)
@@ -88,7 +92,7 @@ def _collect_matching_steps(
 
 
 def _limit_chapter_steps(steps: list[VisualiserStep]) -> list[VisualiserStep]:
-    """Drops the earliest steps of a long chapter, but keeps the clients' responses and the violation."""
+    """Drops the earliest steps from a long chapter of the animation, but keeps client responses and the violation."""
     optional_positions = [position for position, step in enumerate(steps) if step.kind not in {"client", "broken"}]
     dropped_positions = set(optional_positions[: max(0, len(steps) - MAX_STEPS_PER_CHAPTER)])
     return [step for position, step in enumerate(steps) if position not in dropped_positions]

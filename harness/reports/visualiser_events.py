@@ -37,13 +37,19 @@ REQUIRED_FIELDS_BY_KIND: dict[str, set[str]] = {
     "snapshot-taken": {"index"},
     "compacted": {"index"},
 }
-OBSERVED_EVENT_PHRASES = {"resigned": "no longer says that it leads", SERVES_AGAIN: "was started again, and serves"}
+OBSERVED_EVENT_PHRASES = {
+    "resigned": "no longer claims to be the leader",
+    SERVES_AGAIN: "has restarted, and serves requests",
+}
 
 RawEvent = dict[str, Any]
 
 
 def read_control_events(run: RunFiles) -> tuple[list[VisualiserEvent], int]:
-    """Returns all events except those of log replication, and the offset of the nodes' clock from the run's clock."""
+    """Returns a run's infrequent events, such as elections and faults. Events of log replication are left out.
+
+    Also returns the offset between the nodes' clock and the run's clock.
+    """
     events_by_node = {
         node: list(_iter_node_events(run.folder, node, lambda line: not REPLICATION_EVENT_PATTERN.search(line)))
         for node in run.nodes
@@ -92,10 +98,11 @@ def read_entry_labels(run_folder: Path) -> EntryLabels:
 
 
 def estimate_clock_offset_ns(run: RunFiles, events_by_node: Mapping[str, list[RawEvent]]) -> int | None:
-    """Returns the amount to subtract from a node's timestamp to get the run's time, or None without a shared election.
+    """Estimates the offset to subtract from a node's timestamps to get the time since the start of the run.
 
-    Nodes use their host's clock, and both they and the harness record elections. The harness may learn of an election
-    slightly late, which makes the difference too small. The largest difference is therefore the best estimate.
+    Both the nodes and the harness record elections, so the two timestamps of one election give the offset. The harness
+    may notice an election late, which makes the difference too small. The largest difference is therefore the best
+    estimate. Returns None if no election was recorded by both.
     """
     run_time_ns_by_election = {
         (event.get("node"), event.get("term")): event["t"] for event in run.events_of_kind("leader-elected")

@@ -165,7 +165,7 @@ class ClusterStateTracker:
         }
 
     def apply_event(self, event: VisualiserEvent) -> Narration:
-        """Updates the nodes, and returns the event's narration. Events of unknown kinds are ignored."""
+        """Updates the state of the nodes with an event, and returns its description. Unknown events are ignored."""
         handler = self._handlers.get(event.kind)
         if handler is None:
             return "", []
@@ -231,7 +231,8 @@ class ClusterStateTracker:
 
     def _apply_log_append(self, node: DisplayedNode, fields: EventFields) -> Narration:
         first, last, last_term = fields["first"], fields["last"], fields["term"]
-        # The event only has the term of the last appended entry. The labels reveal the terms of the earlier entries.
+        # The event has only the term of the last appended entry. The terms of earlier entries come from a table that
+        # describes log entries by index and term.
         for index in range(first, last + 1):
             possible_terms = (term for term in self._entry_labels.get(index, ()) if term <= last_term)
             node.term_by_index[index] = max(possible_terms, default=last_term)
@@ -310,7 +311,7 @@ class ClusterStateTracker:
 
 
 def make_text_event(at_ns: int, node: str, kind: str, text: str, **other_fields: Any) -> VisualiserEvent:
-    """Returns an event that carries its own description."""
+    """Returns an event that the visualiser describes with the given text, instead of generating a sentence for it."""
     return VisualiserEvent(at_ns, node, kind, {"says": text, **other_fields})
 
 
@@ -328,7 +329,7 @@ def _apply_commit(node: DisplayedNode, fields: EventFields) -> Narration:
     entries = _format_entry_range(first, last)
     pronoun, verb = ("it", "is") if first == last else ("them", "are")
     if node.role == DisplayedRole.LEADER:
-        return f"A majority has {entries} on disk: {node.id} commits {pronoun}, and may answer.", []
+        return f"A majority has {entries} on disk: {node.id} commits {pronoun}, and may respond.", []
     return f"{node.id} learns that {entries} {verb} committed.", _arrow_from_leader(node, f"committed up to {last}")
 
 
@@ -383,7 +384,7 @@ def _apply_disk_replacement(node: DisplayedNode, _fields: EventFields) -> Narrat
 
 def _apply_process_exit(node: DisplayedNode, _fields: EventFields) -> Narration:
     node.is_down = True
-    return f"The process of {node.id} ended by itself.", []
+    return f"The process of {node.id} exited unexpectedly.", []
 
 
 def _narrate_message(node: DisplayedNode, fields: EventFields) -> Narration:

@@ -29,7 +29,7 @@ class WorkInProgress(msgspec.Struct, frozen=True):
 
 
 class _JournalPosition(NamedTuple):
-    """How much of a campaign's journal has been read."""
+    """The position up to which a campaign's log of finished jobs (runs.jsonl) has been read."""
 
     offset: int = 0
     finished_runs: int = 0
@@ -62,7 +62,7 @@ class LiveRunIndex(RunIndex):
         return [*campaigns, *(_read_run_progress(self.results / run.run, run) for run in active_runs)]
 
     def _read_campaign_progress(self, folder: Path) -> WorkInProgress | None:
-        """Returns None if the campaign has ended, or if its files cannot be read."""
+        """Returns the progress of a running campaign, or None if it has ended or its files cannot be read."""
         try:
             outline = read_campaign_outline(folder)
             position = _advance_journal(folder / JOURNAL_FILE, self._journal_positions.get(folder, _JournalPosition()))

@@ -16,7 +16,7 @@ from scipy import special
 from splitbrain.harness.util.stats import Estimate
 
 ALPHA = 0.05  # A confidence interval may miss the true value with this probability.
-POWER = 0.8  # The minimum detectable difference is detected with this probability.
+POWER = 0.8  # The statistical power: the probability of detecting a difference of the minimum detectable size.
 MAX_LOG_FACTOR = 100.0  # Logarithms are clamped to this size, so that the resulting factors stay finite and printable.
 
 
@@ -24,7 +24,7 @@ class Ratio(Estimate, frozen=True):
     """The value of build B divided by the value of build A, with a confidence interval."""
 
     pairs: int = 0  # The estimate is based on this many pairs of runs.
-    # This is the smallest ratio that this many pairs would detect with the probability `POWER`.
+    # The smallest true ratio that this number of runs would detect as significant, with the probability `POWER`.
     min_detectable: float | None = msgspec.field(default=None, name="visible")
 
     @property
@@ -41,11 +41,13 @@ def estimate_geometric_mean(values: Sequence[float]) -> Estimate:
 def estimate_paired_ratio(
     values_a: Sequence[float], values_b: Sequence[float], alpha: float = ALPHA, min_spread: float = 0.0
 ) -> Ratio:
-    """Returns the ratio of B to A, with a paired t-interval on the logarithms of the pairs' ratios.
+    """Estimates the ratio of build B's metric to build A's, with a confidence interval.
 
-    With few pairs, a t-interval has the correct coverage, while a bootstrap interval is far too narrow. Pairs with a
-    missing value are skipped. A standard deviation below `min_spread` is treated as luck, and raised to that value.
-    The minimum detectable ratio is an approximation that treats the standard deviation as known.
+    Each pair of runs gives one ratio. Pairs with a missing value are skipped. The interval is Student's t-interval for
+    the logarithms of these ratios. A bootstrap interval would be far too narrow with so few pairs.
+
+    A few pairs can agree closely by luck, so the standard deviation is raised to at least `min_spread`. The minimum
+    detectable ratio is an approximation that treats the standard deviation as known.
     """
     pairs = [(a, b) for a, b in zip(values_a, values_b, strict=True) if a > 0 and b > 0 and math.isfinite(a + b)]
     logarithms = _logs_of_positive_values([b / a for a, b in pairs])
@@ -55,7 +57,8 @@ def estimate_paired_ratio(
         return Ratio(estimate.value, pairs=count)
     # `stdtrit` is the quantile function of Student's t-distribution.
     standard_errors_needed = special.stdtrit(count - 1, 1 - alpha / 2) + special.stdtrit(count - 1, POWER)
-    # A small sample usually underestimates the standard deviation. The chi-squared median corrects that bias.
+    # A small sample usually underestimates the standard deviation. The median of the chi-squared distribution gives the
+    # factor that corrects this bias.
     spread = max(min_spread, float(np.std(logarithms)) * math.sqrt(count / special.chdtri(count - 1, 0.5)))
     min_detectable = math.exp(min(standard_errors_needed * spread / math.sqrt(count), MAX_LOG_FACTOR))
     return Ratio(estimate.value, estimate.low, estimate.high, count, min_detectable)

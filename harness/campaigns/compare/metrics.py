@@ -75,8 +75,9 @@ def measure_run(record: RunResult, plan: Plan) -> RunMetrics:
 def _measure_speed(completed: pd.DataFrame, run_end_ns: float, folder: Path, plan: Plan) -> dict[str, float]:
     """Returns the throughput, the latencies and the resource use of the operations that got a response.
 
-    If the builds take turns, only the time before the faults counts: its first part measures latency, and its second
-    part throughput. Otherwise the whole run counts, as in the simulator, which has no noise from the machine.
+    On real nodes, the two builds usually receive load alternately before the faults start. Only that period is then
+    measured: first latency, then throughput. Otherwise the whole run is measured, as in the simulator, where the
+    machine adds no noise.
     """
     start_ns, end_ns = (WARM_UP_NS, float(plan.baseline_ns)) if plan.side else (0.0, run_end_ns)
     measured = completed[completed["start"].between(start_ns, end_ns)]
@@ -106,7 +107,8 @@ def _measure_speed(completed: pd.DataFrame, run_end_ns: float, folder: Path, pla
 def _busy_time_ns(operations: pd.DataFrame) -> float:
     """Returns the time during which at least one of the operations was in progress, or NaN if that time is zero.
 
-    This covers a build's turns, and also the time by which its last operations ran into the other build's turns.
+    The two builds receive load in alternating time slots. The result covers this build's slots, plus any time by which
+    its last operations overran them.
     """
     spans = operations[["start", "end"]].astype("float64").sort_values("start")
     latest_end = spans["end"].cummax()

@@ -22,16 +22,17 @@ from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.stats import Estimate, fisher_exact_p_value
 
 METRIC_KEYS = [metric.key for metric in METRICS]
-PRIMARY_METRIC = "p50"  # The minimum detectable difference of this metric decides when a comparison can stop.
-MIN_PAIRS = 8  # Fewer pairs of runs may agree with each other by chance.
-# The timings of freshly started real clusters vary by at least this standard deviation, on a logarithmic scale. Pairs
-# of runs that agree more closely do so by chance.
+PRIMARY_METRIC = "p50"  # A comparison can stop once it has enough runs to detect a small change in this metric.
+MIN_PAIRS = 8  # With fewer pairs of runs than this, the measurements may agree by chance.
+# The lower limit for the standard deviation of log timings on real clusters. Freshly started clusters always vary this
+# much, so a smaller measured value is luck.
 MIN_REAL_CLUSTER_SPREAD = 0.025
-SIGNIFICANCE_LEVEL = 0.01  # Counts of runs differ if chance alone explains the difference less often than this.
-# A run with a lower availability has no meaningful timings. Such runs are counted instead of measured.
+SIGNIFICANCE_LEVEL = 0.01  # Two builds differ in their numbers of bad runs if the p-value is below this level.
+# A run in which a smaller fraction of the operations got a response has no meaningful timings. Such a run counts as
+# unavailable, and its timings are ignored.
 MIN_AVAILABILITY = 0.1
 MAX_BUILD_NAME_LENGTH = 40
-# The plot of ratios extends to both sides of 1 by a factor in this range.
+# The axis of the ratio plot runs from 1/f to f. These are the limits for the factor f.
 MIN_PLOT_FACTOR = 1.25
 MAX_PLOT_FACTOR = 10.0
 MAX_PRINTED_DETECTABLE_RATIO = 10.0
@@ -63,7 +64,7 @@ class Comparison(msgspec.Struct, frozen=True):
     runs: list[RunResult]
     folder: str
     wall_seconds: float
-    rate: float = 0.0  # This is in operations per second under faults. 0 means a quarter of each build's throughput.
+    rate: float = 0.0  # The operations per second during faults. 0 means a quarter of each build's measured throughput.
 
 
 class BuildRuns:
@@ -90,7 +91,8 @@ class PairedRuns(msgspec.Struct, frozen=True):
     a: str
     b: str
     runs: Sequence[tuple[str, RunMetrics]]  # Each run is tagged with its side, "a" or "b".
-    # A campaign sets this function. Every new failure of B then counts against B, even if A has that failure too.
+    # A function that finds failures which are not on a campaign's list of known failures. If it is set, any such
+    # failure of build B counts against B, even if build A has it too.
     find_new_signatures: NewSignatureFinder | None = None
 
     def select_runs_of_side(self, side: str) -> list[RunMetrics]:
@@ -129,11 +131,13 @@ def _was_mostly_unavailable(run: RunMetrics) -> bool:
 
 
 def estimate_ratios(pairs: PairedRuns) -> dict[str, Ratio]:
-    """Estimates the ratio of B to A for each metric.
+    """Estimates the ratio of build B to build A for each metric.
 
-    The metrics share the error probability `ALPHA`. The primary metric gets a third, which makes it the most sensitive
-    one, and the others share half. The last sixth pays for stopping early: a comparison stops sooner if its pairs
-    happen to agree, and its intervals are then slightly too narrow.
+    Testing many metrics raises the chance of a false alarm, so the allowed error probability `ALPHA` is divided up.
+    Median latency gets a third, which makes it the most sensitive metric. The other metrics share one half.
+
+    The last sixth is a reserve for stopping early. A comparison stops sooner if its runs happen to agree, and its
+    intervals are then slightly too narrow.
     """
     usable_pairs = [pair for pair in pairs.complete_pairs if not any(map(_was_mostly_unavailable, pair))]
     is_real_cluster = any(run.record.cluster != "sim" for _, run in pairs.runs)
@@ -149,9 +153,10 @@ def estimate_ratios(pairs: PairedRuns) -> dict[str, Ratio]:
 
 
 def is_comparison_decided(pairs: PairedRuns, limits: Mapping[str, float], target_difference: float) -> bool:
-    """Returns whether the runs could detect `target_difference`, and every limit is either kept or exceeded.
+    """Returns whether a comparison of two builds has enough runs to stop.
 
-    Whether the builds actually differ has no influence on this decision.
+    That requires enough runs to detect a difference of `target_difference`, and a clear result for each of the user's
+    limits. Whether the builds actually differ has no influence on this decision.
     """
     if len(pairs.complete_pairs) < MIN_PAIRS:
         return False
@@ -164,7 +169,7 @@ def is_comparison_decided(pairs: PairedRuns, limits: Mapping[str, float], target
 def check_limits(
     a: BuildRuns, b: BuildRuns, ratios: Mapping[str, Ratio], limits: Mapping[str, float]
 ) -> dict[str, LimitStatus]:
-    """Returns the status of each limit, by the metric's name.
+    """Returns, by metric name, whether build B stays within the user's limit on how much worse than A it may be.
 
     A metric that no run has is left out. For example, there is no failover time if no leader was killed.
     """

@@ -1,8 +1,11 @@
 """Runs two builds at the same time, with the same seeds and faults, in order to compare them.
 
-Before the faults start, the clients of the two builds take turns (see `workloads/turns.py`). Freshly started clusters
-also differ for reasons that have nothing to do with the build, such as which node leads and where its files are. So
-pairs of runs are repeated until they could detect a difference of the requested size. `verdict.py` decides the outcome.
+Before the faults start, the two builds receive load alternately, so that noise from the machine affects both alike (see
+`workloads/turns.py`).
+
+Freshly started clusters also differ for reasons that have nothing to do with the build, such as which node leads and
+where its files are. So pairs of runs are repeated until they could detect a difference of the requested size.
+`verdict.py` decides the outcome.
 """
 
 from __future__ import annotations
@@ -52,21 +55,22 @@ from splitbrain.harness.util.progress import ProgressReporter
 PERCENT_PATTERN = re.compile(r"(\d+(?:\.\d+)?)\s*%?")
 DEFAULT_SEEDS = range(1, 13)
 DEFAULT_TARGET_DIFFERENCE = 0.05
-FAULT_PHASE_SECONDS = 6.0  # This is enough for a store that elects a leader within one second.
+FAULT_PHASE_SECONDS = 6.0  # Faults last this long, which is enough for a store that elects a leader within one second.
 MIN_OPERATIONS_PER_TURN = 4
 
 
 class ComparisonSpec(msgspec.Struct, frozen=True):
     """The settings of a comparison of build B with build A."""
 
-    # A rate of 0 means a quarter of each build's throughput. A length of 0 seconds means as long as the store needs.
+    # The settings of each run. `plan.rate` = 0 means a quarter of each build's throughput. `plan.seconds` = 0 means
+    # that the duration is chosen to suit the store.
     plan: Plan
     a: str
     b: str
     seeds: Sequence[int] = DEFAULT_SEEDS  # Each seed is used for at most one pair of runs.
     limits: Mapping[str, float] = {}  # A limit of 0.2 means that this metric of B may be 20 % worse than that of A.
     target_difference: float = DEFAULT_TARGET_DIFFERENCE
-    # If this is set, the comparison stops as soon as it could detect the target difference and all limits are decided.
+    # Whether to stop before the last seed, once there are enough runs for a clear result.
     stop_early: bool = True
 
 
@@ -135,7 +139,10 @@ def _write_comparison_files(comparison: Comparison, folder: Path) -> None:
 
 
 def prepare_comparison_plan(spec: ComparisonSpec, progress: ProgressReporter) -> Plan:
-    """Validates both builds, and returns the plan with its length filled in. Raises errors as `compare_builds` does."""
+    """Validates both builds, and returns the run settings with the duration filled in.
+
+    Raises the same errors as `compare_builds`.
+    """
     plan = replace(spec.plan, seconds=spec.plan.seconds or MAX_COMPARISON_BASELINE_SECONDS + FAULT_PHASE_SECONDS)
     if not spec.seeds:
         raise UsageError("a comparison needs at least one seed")
@@ -155,15 +162,19 @@ def prepare_comparison_plan(spec: ComparisonSpec, progress: ProgressReporter) ->
 
 
 def builds_take_turns(plan: Plan) -> bool:
-    """Returns whether the two builds take turns to receive load at the start of their runs.
+    """Returns whether the two builds receive load in alternating time slots at the start of their runs.
 
-    Turns cancel out noise from the machine, which the simulator does not have. Chaos has no fault-free time for turns.
+    Alternating cancels out noise from the machine. The simulator has no such noise, and `--faults chaos` leaves no
+    fault-free period for it.
     """
     return plan.cluster != "sim" and CHAOS not in plan.faults
 
 
 def choose_turn_ms(pairs: PairedRuns) -> int:
-    """Returns the shortest turn that fits several operations, so that few of them run into the other build's turn."""
+    """Chooses the length of the time slots in which the two builds alternately receive load.
+
+    This is the shortest length that fits several operations, so that few operations overrun their build's slot.
+    """
     latency_ms = pd.Series([run.metrics["p50"] for _, run in pairs.runs], dtype=float).median()
     for turn_ms in COMPARISON_TURNS_MS:
         if math.isnan(latency_ms) or turn_ms >= MIN_OPERATIONS_PER_TURN * latency_ms:
@@ -180,7 +191,8 @@ def _run_both_builds(plan: Plan, spec: ComparisonSpec, runner: PlanRunner) -> li
     pool = LocalProcessPool(job_runner=partial(run_job, runner=runner))
     for index, (side, build) in enumerate(zip(COMPARISON_SIDES, (spec.a, spec.b), strict=True)):
         side_plan = _make_plan_for_side(replace(plan, build=build), side)
-        # Marking the job as a rerun skips the extra simulations that a campaign needs for grouping failures.
+        # `is_rerun` skips the extra simulations with which a campaign groups its failures. A comparison does not need
+        # them.
         pool.submit_job(Job(index, 0, side_plan, (plan.seed,), is_rerun=True))
     records: dict[int, RunResult] = {}
     while pool.count_active_jobs():

@@ -103,7 +103,10 @@ def _decide_outcome_and_message(
 
 
 def _explain_too_few_conclusive_pairs(pairs: PairedRuns) -> tuple[Outcome, str] | None:
-    """Returns an outcome and a message, unless more than half of the pairs were conclusive for both builds."""
+    """Returns an outcome and a message if too many runs were inconclusive to compare the builds.
+
+    A comparison requires that both runs are conclusive in more than half of the pairs.
+    """
     a, b = pairs.split_by_build()
     for build in (a, b):
         if not build.conclusive_count:
@@ -182,7 +185,7 @@ def _describe_metric_differences(
 ) -> Iterator[str]:
     if a.unavailable_count or b.unavailable_count:
         yield (
-            f"{a.name} answered hardly anything in {a.unavailable_count} of {format_count(a.run_count, 'run')},"
+            f"{a.name} was mostly unavailable in {a.unavailable_count} of {format_count(a.run_count, 'run')},"
             f" {b.name} in {b.unavailable_count} of {b.run_count}"
         )
     for metric in differing[:MAX_DIFFERENCES_IN_MESSAGE]:
@@ -208,10 +211,10 @@ def _describe_limit_statuses(statuses: Mapping[str, LimitStatus], limits: Mappin
 
 
 def _describe_detectable_difference(pairs: PairedRuns, ratio: Ratio, target_difference: float) -> Iterator[str]:
-    """Describes which differences in latency the runs could miss, and how many pairs would detect the target."""
+    """Describes which latency differences the runs could have missed, and how many runs would be enough."""
     if ratio.value and ratio.pairs < MIN_PAIRS and not ratio.differs:
         yield (
-            f"the median latency was {ratio.value:.3g} times that of A, but it takes {MIN_PAIRS} pairs of runs to tell"
+            f"the median latency was {ratio.value:.3g} times that of A, but a verdict needs {MIN_PAIRS} pairs of runs"
         )
     if ratio.min_detectable is None or ratio.pairs < MIN_PAIRS:
         return

@@ -48,7 +48,7 @@ FUTURE_POLL_INTERVAL_SECONDS = 0.02
 def install_and_import(module: str, log_message: LogMessage, requirements: Sequence[str] = DASK_REQUIREMENTS) -> Any:
     """Imports an optional module, and installs its requirements on first use. Raises `UsageError`."""
     folder = install_libraries(list(requirements), "this", log_message)
-    # The folder goes last, so that Splitbrain's locked packages take priority over the versions in it.
+    # The folder is appended to the end of the import path, so that Splitbrain's pinned packages take priority.
     if folder not in sys.path:
         sys.path.append(folder)
     return importlib.import_module(module)
@@ -143,7 +143,10 @@ class DaskPool(WorkerPool):
         return result
 
     def _add_run_to_search_memory(self, plan: Plan, run_folder: Path) -> None:
-        """Records which faults a run has tried. If that fails, the run's result still counts."""
+        """Adds the faults that a remote run has tried to the local search history, which guides later runs.
+
+        If that fails, the run's result still counts.
+        """
         try:
             memory_file.add_remote_run_to_memory(plan, run_folder)
         except (OSError, ClusterError, msgspec.DecodeError) as error:

@@ -35,7 +35,7 @@ from splitbrain.harness.util.signals import reset_interrupts_after_fork
 from splitbrain.harness.util.text import escape_for_terminal
 
 MIN_CORES_PER_JOB = 0.5
-OVERCOMMIT_CORES = 0.25  # Running jobs may together need this much more CPU than the machine has.
+OVERCOMMIT_CORES = 0.25  # The running jobs may together need this many more cores than the machine has.
 POLL_TIMEOUT_SECONDS = 0.5
 JOB_TIMEOUT_MARGIN_SECONDS = 600.0
 PROC_STAT = Path("/proc/stat")

@@ -1,7 +1,8 @@
 """Renders a campaign as JUnit XML, which most CI servers can display.
 
-A test case must have the same name in every campaign, or the server treats it as a new test. So a cell with fresh seeds
-or with blocks of seeds is a single test case. In other cells, each run is a test case.
+A test case must keep its name from one campaign to the next, or the server treats it as a new test. So if a
+configuration's seeds change each time, or run in batches, the whole configuration is one test case. Otherwise each run
+is a test case.
 """
 
 from __future__ import annotations
@@ -97,7 +98,7 @@ def _make_test_case_for_whole_cell(report: CampaignReport, cell_index: int) -> E
 
 
 def _make_test_case(report: CampaignReport, cell: Cell, variant: str, seconds: float) -> ET.Element:
-    """Returns a passing test case. `variant`, such as "seed 3", distinguishes the test cases of one cell."""
+    """Returns a passing test case. `variant`, such as "seed 3", distinguishes the test cases of one configuration."""
     plan = cell.plan
     name = f"{'+'.join(plan.workloads)} {'+'.join(plan.faults) or 'none'} {variant}{describe_non_default_fields(plan)}"
     if cell.regression:

@@ -48,7 +48,7 @@ def render_markdown_summary(report: CampaignReport, groups: Sequence[GroupSummar
 
 
 def find_example_pages(report: CampaignReport, group: GroupSummary) -> dict[str, str]:
-    """Maps link titles to the existing HTML pages of a group's example run, relative to the campaign's folder."""
+    """Returns links to the HTML pages of a failure's example run, as a mapping from title to relative path."""
     if not group.run:
         return {}
     run_folder = report.folder.parent / group.run
@@ -105,7 +105,7 @@ def describe_campaign_scope(report: CampaignReport) -> list[str]:
 
 
 def _merge_tallies_with_equal_columns(report: CampaignReport) -> dict[tuple[str, ...], CellTally]:
-    """Returns the rows of the table of cells. Cells that would look the same in the table share one row."""
+    """Returns the rows of the table of configurations. Configurations that would look identical share one row."""
     merged: dict[tuple[str, ...], CellTally] = {}
     for columns, tally in zip(format_cell_columns(report), report.results.tallies, strict=True):
         total = merged.setdefault(columns, CellTally())
@@ -116,9 +116,9 @@ def _merge_tallies_with_equal_columns(report: CampaignReport) -> dict[tuple[str,
 
 
 def format_cell_columns(report: CampaignReport) -> Iterator[tuple[str, ...]]:
-    """Yields the build, cluster, workloads and faults of each cell.
+    """Yields the build, cluster, workloads and faults of each campaign configuration, for a table.
 
-    The workloads are those that actually ran, because the store's adapter or chaos may have chosen them.
+    The workloads are those that actually ran, because the store's adapter or `--faults chaos` may have chosen them.
     """
     for cell, records in zip(report.metadata.cells, report.results.records_by_cell, strict=True):
         plan = cell.plan

@@ -159,7 +159,7 @@
   }
 
   function formatOperationTimes(start, duration) {
-    if (duration < 0) return `${formatSeconds(start)}, never answered`;
+    if (duration < 0) return `${formatSeconds(start)}, no response`;
     return `${formatInterval({ start, end: start + duration })}, ${(duration / 1000).toFixed(2)} ms`;
   }
 

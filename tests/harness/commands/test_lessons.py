@@ -21,7 +21,7 @@ EXPECTED_PHRASES = {
     "5.": ("now needs two majorities", "uses a configuration with the members"),
     "6.": ("if bank0/account-0 = 100", "refused (too-little)"),
     "7.": ("answers client 0: done", "answers client 1: done"),
-    "8.": ("write 90 at X", "at X. The answer is: 50", "answer is impossible"),
+    "8.": ("write 90 at X", "at X. The response is: 50", "response is impossible"),
 }
 
 

@@ -65,7 +65,7 @@ def test_lost_write_without_a_later_crash_names_the_last_crash_of_the_reading_no
         make_crash_fault("n3", POWER_CUT_AFTER_SYNC, 1.3, 1.5),
     ]
     causes = explain_violation_causes(read_run(write_black_box_run(tmp_path, LOST_WRITE, faults=faults)))
-    assert causes[0] == f"8.00 s before its answer, {N2_KILLED_BEFORE_SNAPSHOT}."
+    assert causes[0] == f"8.00 s before its response, {N2_KILLED_BEFORE_SNAPSHOT}."
 
 
 def test_liveness_failure_names_the_crash_after_the_last_successful_update(tmp_path):

@@ -17,7 +17,7 @@ from tests.support.harness.sample_run_folder import write_run_folder
 
 
 def test_second_sentence_names_the_responding_node_and_its_role(violation_run: Path) -> None:
-    assert explain_outcome(read_run(violation_run))[1] == "The impossible answer came from n3, a deposed leader."
+    assert explain_outcome(read_run(violation_run))[1] == "The impossible response came from n3, a deposed leader."
 
 
 def test_node_polled_as_leader_just_after_its_response_is_not_called_a_follower(tmp_path: Path) -> None:
@@ -28,7 +28,7 @@ def test_node_polled_as_leader_just_after_its_response_is_not_called_a_follower(
         {"t": polled_ns, "node": "n3", "kind": "leader-elected", "term": 2},
     ]
     write_jsonl(folder / "cluster.jsonl", elections)
-    sentence = "The impossible answer came from n3, which was elected leader at about that time."
+    sentence = "The impossible response came from n3, which was elected leader at about that time."
     assert sentence in explain_outcome(read_run(folder))
 
 
@@ -61,7 +61,7 @@ def test_root_cause_comes_before_the_anomaly_that_clients_observed(tmp_path: Pat
     run = read_run(folder)
     sentences = explain_outcome(run)
     assert sentences[0] == "n3 starts with a log up to index 1775, and had told that its disk has index 1826."
-    assert sentences[1].startswith("The impossible answer came from ")
+    assert sentences[1].startswith("The impossible response came from ")
     assert sentences[2].startswith("Read by process ")
     assert list_secondary_reasons(run) == [consequence, unmet_criterion]
     assert find_violated_rule(run.findings) == RULE_DESCRIPTIONS["promise-kept"]

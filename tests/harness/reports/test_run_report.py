@@ -236,15 +236,15 @@ def test_timestamped_log_lines_are_interleaved_with_responses_faults_and_leaders
     steps = decode_embedded_json(page, "violation-steps")
     assert [step["text"] for step in steps] == [
         "n1 is the leader now.",
-        "A client asks n1 to write 1 at x. The answer is: done.",
+        "A client asks n1 to write 1 at x. The response is: done.",
         "n1 logs: listens",
         "A fault begins: partition (isolate-leader), n1 | n2 n3.",
         "n2 logs: warn lost n1",
         "n2 is the leader now.",
         f"n1 logs: {hostile_line}",
-        "A client asks n2 to write 2 at x. The answer is: done.",
-        "A client asks n1 to read at x. The answer is: 1.",
-        "This answer is impossible: no order of the operations explains it.",
+        "A client asks n2 to write 2 at x. The response is: done.",
+        "A client asks n1 to read at x. The response is: 1.",
+        "This response is impossible: no order of the operations explains it.",
     ]
     assert [node["role"] for node in steps[-1]["nodes"]] == ["deposed", "leader", "follower"]
     cause = "n1 was cut off from n2 and n3, and still answered."
@@ -255,7 +255,7 @@ def test_timestamped_log_lines_are_interleaved_with_responses_faults_and_leaders
 
 def test_pass_claims_only_the_promised_consistency(tmp_path: Path) -> None:
     folder = write_run_folder(tmp_path / "run")
-    assert "The history is linearizable: a single correct machine could have given all answers." in render_report(
+    assert "The history is linearizable: a single correct machine could have given all responses." in render_report(
         folder
     )
     reasons = ["as promised (sequential); every fault took effect and recovered"]

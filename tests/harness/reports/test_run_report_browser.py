@@ -206,6 +206,11 @@ def test_copy_button_copies_the_command(browser: Browser, results: Path) -> None
     opened = BrowserPage(browser, find_run_folder(results, "current") / "report.html")
     opened.page.click(".banner button.copy")
     opened.page.wait_for_function("document.querySelector('.banner button.copy').textContent === 'Copied'")
+    # Reading the clipboard needs a permission. It is granted only now, because the button must work without one.
+    opened.context.grant_permissions(["clipboard-read"])
+    copied_text = opened.page.evaluate("navigator.clipboard.readText()")
+    assert copied_text == "./splitbrain run --build current --seed 7"
+    assert copied_text == opened.page.inner_text(".banner .command code")
 
 
 def test_run_list_filters_by_search_words_and_dropdowns(browser: Browser, results: Path) -> None:

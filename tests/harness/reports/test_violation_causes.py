@@ -18,7 +18,7 @@ LOST_WRITE_AT_N1: list[OperationSpec] = [
     (5.0, 5.01, "read", None, 1, "n2"),
     (5.1, 5.11, "read", None, 1, "n3"),
 ]
-ONLY_THE_MISSING_WRITE = ["n1 answered without write 2, which n2 had acknowledged 90 ms before the request."]
+ONLY_THE_MISSING_WRITE = ["n1 responded without write 2, which n2 had acknowledged 90 ms before the request."]
 
 
 def explain_causes_of(folder: Path, operations: list[OperationSpec], **run_options: Any) -> list[str]:
@@ -78,7 +78,7 @@ def test_unacknowledged_value_that_another_node_returned_blames_both_nodes(tmp_p
     ]
     restart_before_the_write = ("kill", "kill", {"nodes": ["n1"]}, 1.5, 2.8)
     causes = explain_causes_of(tmp_path, operations, faults=[restart_before_the_write])
-    assert causes == ["n2 had answered 2 40 ms before the request: n2 was too early, or n1 too late."]
+    assert causes == ["n2 had returned 2 40 ms before the request: n2 was too early, or n1 too late."]
 
 
 def test_node_that_may_just_have_been_reelected_is_not_called_deposed(tmp_path: Path) -> None:
@@ -97,7 +97,7 @@ def test_node_that_may_just_have_been_reelected_is_not_called_deposed(tmp_path: 
                 (3.0, 3.01, "read", None, 2, "n2"),
                 (3.1, 3.2, "cas", [1, 3], None, "n3"),
             ],
-            ["n2 had answered 2 90 ms before the request: n2 was too early, or n3 too late."],
+            ["n2 had returned 2 90 ms before the request: n2 was too early, or n3 too late."],
             id="a cas has observed the value that it replaced",
         ),
         pytest.param(
@@ -151,7 +151,7 @@ def test_first_log_line_that_mentions_the_written_value_is_quoted(tmp_path: Path
         "n2": [(3.0, 'applied {"x": 2}')],
     }
     causes = explain_causes_of(tmp_path, STALE_READ_AT_N1, logs=logs)
-    assert causes[1:] == ['n1 logged, 40 ms after this answer: “applied {"x": 2}”']
+    assert causes[1:] == ['n1 logged, 40 ms after this response: “applied {"x": 2}”']
 
 
 def test_rare_warning_is_quoted_in_preference_to_a_repeated_one(tmp_path: Path) -> None:
@@ -159,7 +159,7 @@ def test_rare_warning_is_quoted_in_preference_to_a_repeated_one(tmp_path: Path) 
     rare_warning = "2026-12-23  0:57:33 0 [Warning] lost contact with n2"
     logs = {"n1": sorted([*repeated_warnings, (2.5, rare_warning), (3.5, "error: much later")])}
     causes = explain_causes_of(tmp_path, STALE_READ_AT_N1, logs=logs)
-    assert causes[1:] == [f"n1 logged, 0.61 s before this answer: “{rare_warning}”"]
+    assert causes[1:] == [f"n1 logged, 0.61 s before this response: “{rare_warning}”"]
 
 
 def test_log_line_from_before_the_run_is_not_quoted(tmp_path: Path) -> None:
@@ -169,7 +169,7 @@ def test_log_line_from_before_the_run_is_not_quoted(tmp_path: Path) -> None:
         (0.4, 0.41, "read", None, 1, "n1"),
     ]
     (cause,) = explain_causes_of(tmp_path, operations, logs={"n1": [(-0.2, "listening at 7000")]})
-    assert cause.startswith("n1 answered without write 2")
+    assert cause.startswith("n1 responded without write 2")
 
 
 def test_dependency_cycle_is_explained_by_its_edges(tmp_path: Path) -> None:

@@ -8,7 +8,7 @@ import msgspec
 import pytest
 from playwright.sync_api import Browser
 
-from splitbrain.harness.commands.lessons import PAGE_NAME, command
+from splitbrain.harness.commands.lessons import PAGE_NAME, run_cli_command
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.reports.run_report import write_report
 from splitbrain.harness.reports.visualiser import write_visualiser
@@ -37,7 +37,7 @@ def passing_run_page(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def lessons(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Returns the page that `splitbrain lessons` writes."""
     out = tmp_path_factory.mktemp("lessons")
-    command(str(out))
+    run_cli_command(str(out))
     return out / PAGE_NAME
 
 
@@ -137,7 +137,7 @@ def test_black_box_store_shows_leaders_partitions_and_log_lines(browser: Browser
         tmp_path / "run", STALE_READ_AT_N1, faults=[partition], leaders=[(0, "n1"), (2.5, "n2")], logs=logs
     )
     opened = BrowserPage(browser, write_visualiser(folder), width=width)
-    assert opened.page.inner_text("#step-text").startswith("This answer is impossible")
+    assert opened.page.inner_text("#step-text").startswith("This response is impossible")
     assert read_inner_texts(opened, ".actor .node-heading span") == [
         "deposed leader, cut off from n2 n3",
         "leader, cut off from n1",
@@ -154,7 +154,7 @@ def test_black_box_store_shows_leaders_partitions_and_log_lines(browser: Browser
     assert report.measure_content_width() <= width
     report.page.locator(".diagram .broken").click()
     report.page.wait_for_selector("#step-text:not(:empty)")
-    assert report.page.inner_text("#step-text").startswith("This answer is impossible")
+    assert report.page.inner_text("#step-text").startswith("This response is impossible")
     assert has_no_errors_or_network_requests(report)
 
 

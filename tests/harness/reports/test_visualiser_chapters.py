@@ -82,7 +82,7 @@ def test_first_chapter_of_an_invalid_history_ends_with_the_impossible_response(t
     assert walkthrough.violation_step
     assert walkthrough.chapters[0].title == "Where it broke"
     *_, response, conclusion = list_step_texts(walkthrough.chapters[0])
-    assert conclusion == "This answer is impossible: no order of the operations explains it."
+    assert conclusion == "This response is impossible: no order of the operations explains it."
     assert "A client asks" in response
 
 

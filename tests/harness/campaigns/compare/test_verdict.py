@@ -148,7 +148,7 @@ class TestMetrics:
     def test_too_few_pairs_report_the_measured_ratio_without_claiming_a_difference(self) -> None:
         message = compare_measured_runs(*make_runs_with_slowdown(3.4, 1), target_difference=0.05).message
         assert message.startswith("no difference shown: ")
-        assert message.endswith("the median latency was 3.43 times that of A, but it takes 8 pairs of runs to tell")
+        assert message.endswith("the median latency was 3.43 times that of A, but a verdict needs 8 pairs of runs")
 
     def test_long_build_names_appear_in_the_table_but_not_in_the_message(self, tmp_path: Path) -> None:
         build = f"git:{'e6' * 20}"
@@ -204,7 +204,7 @@ class TestLimits:
         comparison = compare_measured_runs(runs_a, runs_b, p50=0.2)
         assert comparison.outcome == Outcome.VIOLATION
         assert "is worse: " in comparison.message
-        assert "current answered hardly anything in 0 of 20 runs, bug:no-dedup in 10 of 20" in comparison.message
+        assert "current was mostly unavailable in 0 of 20 runs, bug:no-dedup in 10 of 20" in comparison.message
 
         one_unavailable_run = [*runs_b[:1], *runs_b[10:], *runs_a[11:]]
         comparison = compare_measured_runs(runs_a, one_unavailable_run, p50=0.2)

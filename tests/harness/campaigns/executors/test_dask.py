@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import io
-import socket
 import subprocess
 import sys
 import threading
@@ -31,6 +30,7 @@ from splitbrain.harness.search import memory_file
 from splitbrain.harness.search.memory import SearchRunRecord, SearchTotals
 from splitbrain.harness.util.progress import SilentProgress
 from tests.support.harness.inline_pool import InlinePool
+from tests.support.raftnode.loopback_cluster import find_free_ports
 
 SIMULATED_CAMPAIGN = Campaign(
     "many", (Matrix(seeds="1..60", block=5, clusters=("sim",), faults=("chaos",), builds=("bug:quorum-half",)),)
@@ -40,11 +40,6 @@ CONNECT_TIMEOUT_SECONDS = 300.0
 
 def ignore_message(_message: str) -> None:
     pass
-
-
-def find_free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        return int(server.getsockname()[1])
 
 
 @pytest.fixture
@@ -99,7 +94,7 @@ def test_killed_worker_neither_loses_nor_duplicates_runs(
 ) -> None:
     # Dask is installed first, so that the three processes do not all install it at the same time.
     install_and_import("distributed", ignore_message)
-    port = find_free_port()
+    (port,) = find_free_ports(1)
     address = f"tcp://127.0.0.1:{port}"
     processes.append(start_worker_command("--scheduler", "--port", str(port)))
     processes += [start_worker_command(address, "--clusters") for _ in range(2)]
