@@ -60,7 +60,7 @@ def test_store_that_does_not_start_ends_the_search(monkeypatch):
 
 def invoke_run(*arguments):
     app = typer.Typer()
-    app.command()(run_command.command)
+    app.command()(run_command.run_cli_command)
     return CliRunner().invoke(app, arguments)
 
 
