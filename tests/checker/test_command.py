@@ -91,8 +91,8 @@ BAD_FILES: dict[str, tuple[bytes, str]] = {
     "prose": (
         b"Dear reader,\n",
         (
-            "line 1: not a history: expected JSON lines, EDN, JSON, Jepsen log lines or a table with names of "
-            "columns; this begins with 'Dear reader,'"
+            "line 1: not a history: expected JSON lines, EDN, JSON, Jepsen log lines or a table with column "
+            "names; this begins with 'Dear reader,'"
         ),
     ),
     "windows": (GOOD.replace("\n", "\r\n").replace('"ok"', '"okay"').encode(), "line 2: unknown type 'okay'"),
