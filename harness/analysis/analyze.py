@@ -243,7 +243,7 @@ def _unmet_criteria_findings(criteria: list[PassCriterion], *, with_advice: bool
     for criterion in criteria:
         if criterion.met:
             continue
-        evidence = criterion.describe_progress()
+        evidence = f"required {criterion.required}, observed {criterion.observed}"
         if with_advice and criterion.advice and criterion.advice not in advice_given:
             evidence += f"; {criterion.advice}"
             advice_given.add(criterion.advice)

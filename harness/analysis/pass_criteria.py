@@ -60,22 +60,6 @@ ADVICE_FEWER_FAULTS = (
     "the store served too little under these faults: use fewer --faults, or raise `time_scale` in its adapter"
 )
 
-DISPLAYED_WORDING = {
-    "operations answered": "operations that succeeded",
-    "reads answered while the network was cut": "reads that succeeded during partitions",
-    "while they slept or were cut off": "while they were paused or partitioned",
-    "1 of each workload answered by each": "1 successful read of each workload at each node",
-    "answered none of": "served no read of",
-    "none was asked": "no reads were sent",
-    "none was": "no leader was paused or partitioned",
-    " that were": " such leaders",
-    " answered": " succeeded",
-}
-"""Maps phrases in the stored texts of criteria to the phrases that are printed. They are replaced in this order.
-
-The stored texts must not change, because programs that read run.json identify a criterion by its name.
-"""
-
 OperationKind = tuple[str, str]
 """A workload and the `f` of one of its operations."""
 
@@ -83,22 +67,11 @@ OperationKind = tuple[str, str]
 class PassCriterion(msgspec.Struct, frozen=True):
     """One thing that a run must have tested, and how far the run got."""
 
-    name: str
+    name: str  # Programs that read run.json identify a criterion by this text, so it must not be reworded.
     required: str = msgspec.field(name="asked")
     observed: str = msgspec.field(name="seen")
     met: bool
     advice: str = ""  # The user sees this advice if the criterion was not met.
-
-    def describe_progress(self) -> str:
-        """Returns a text such as "required at least 5, observed 2"."""
-        return f"required {format_criterion_text(self.required)}, observed {format_criterion_text(self.observed)}"
-
-
-def format_criterion_text(stored_text: str) -> str:
-    """Returns a criterion's name, required value or observed value in the wording that users see."""
-    for stored, displayed in DISPLAYED_WORDING.items():
-        stored_text = stored_text.replace(stored, displayed)
-    return stored_text
 
 
 def evaluate_pass_criteria(log: RunLog) -> list[PassCriterion]:

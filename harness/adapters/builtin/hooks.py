@@ -21,7 +21,7 @@ COMMITTED_ENTRY_TRUNCATED = "that is committed: nodes that elected"
 
 def classify_builtin_node_exit(exit_code: int | None, last_lines: Sequence[str]) -> FailedAssertion | None:
     """Returns the failed assertion that made a node exit, or None if the node exited for another reason."""
-    has_marker = any(ASSERTION_MARKER in line or DURABLE_DATA_LOST in line for line in last_lines)
+    has_marker = any(ASSERTION_MARKER in line or DURABLE_DATA_LOST in line.lower() for line in last_lines)
     if exit_code != ASSERTION_EXIT_CODE and not has_marker:
         return None
     message = extract_assertion_message(last_lines)

@@ -294,6 +294,7 @@ def test_flipped_bit_on_one_node_does_not_excuse_keys_that_no_node_can_read(run)
     [
         ("splitbrain", 70, "", "assertion"),
         ("splitbrain", 1, "the log is damaged, so what this node has promised is lost", "assertion"),
+        ("splitbrain", 1, "the snapshot is damaged. What this node has promised is lost", "assertion"),
         ("store.py", 70, "", "exit"),
         ("store.py", 101, "assertion failed: term > 0", "assertion"),
     ],

@@ -14,9 +14,7 @@ from splitbrain.harness.analysis.client_errors import FailedOperation
 from splitbrain.harness.analysis.findings import OUTCOMES, Finding, broken_guarantees, worst_outcome
 from splitbrain.harness.analysis.pass_criteria import (
     evaluate_pass_criteria,
-    format_criterion_text,
-    unmet_attainable_criteria,
-)
+    unmet_attainable_criteria)
 from splitbrain.harness.analysis.plan_warnings import plan_warnings
 from splitbrain.harness.analysis.raft.invariants import RaftCheck
 from splitbrain.harness.analysis.run_log import RunLog, has_live_leader, is_membership_restored
@@ -106,21 +104,6 @@ def test_every_fault_must_take_effect_and_heal() -> None:
 def test_gap_in_node_events_is_inconclusive() -> None:
     message = "events of n2 may be missing, since they were not read in time: use a lower --rate"
     assert decide_outcome(make_passing_log(), raft=RaftCheck(nodes_with_gaps=["n2"])) == ("inconclusive", message)
-
-
-@pytest.mark.parametrize(
-    "stored, displayed",
-    [
-        ("append operations answered under faults", "append operations that succeeded under faults"),
-        ("reads answered while the network was cut", "reads that succeeded during partitions"),
-        ("none was asked", "no reads were sent"),
-        ("none was", "no leader was paused or partitioned"),
-        ("12 answered; not r0", "12 succeeded; not r0"),
-        ("faults that took effect", "faults that took effect"),
-    ],
-)
-def test_stored_criterion_text_is_reworded_for_display(stored: str, displayed: str) -> None:
-    assert format_criterion_text(stored) == displayed
 
 
 def test_run_without_successful_operations_is_inconclusive() -> None:
@@ -482,7 +465,7 @@ def test_unresponsive_node_is_a_liveness_violation_unless_the_harness_stalled() 
     log.worst_stall_ns = 3 * SECOND
     outcome, reasons = decide_outcome(log)
     assert outcome == "inconclusive"
-    assert "required 1 successful read of each workload at each node, observed n4 served no read of" in reasons
+    assert "required 1 of each workload answered by each, observed n4 answered none" in reasons
 
 
 def test_safety_violation_outranks_all_other_findings() -> None:

@@ -560,7 +560,7 @@ def test_exit_is_not_excused_by_clock_skew_on_another_node(make_run: MakeRun) ->
     cluster._elect_next_leader(0)  # The leader, and so the target of the fault, is now n3.
     result = make_run(cluster, faults=("clock",))
     assert result.outcome == "violation"
-    assert result.reasons[0].startswith("safety: exit: n2 ended by itself")
+    assert result.reasons[0].startswith("safety: exit: n2 exited unexpectedly")
 
 
 def test_exit_is_excused_just_after_a_clock_skew_heals(make_run: MakeRun) -> None:
@@ -716,7 +716,7 @@ def test_node_that_serves_no_final_read_is_a_liveness_violation(make_run: MakeRu
     result = make_run(cluster, recovery_seconds=1.0)
     assert result.outcome == "violation"
     assert result.reasons[0] == (
-        "liveness: after all faults had healed, n4 answered no read of append and n4 answered no read of register,"
+        "liveness: after all faults had healed, n4 served no read of append and n4 served no read of register,"
         " though this machine itself did not stall"
     )
     last = json.loads((Path(result.run) / "run.json").read_text())["floors"][-1]
@@ -745,7 +745,7 @@ def test_unavailable_response_counts_as_a_redirect_only_if_followers_never_serve
 
     result = make_run(UnavailableN4Cluster(), recovery_seconds=1.0)
     assert result.outcome == outcome, result.reasons
-    assert ("n4 answered no read" in result.reasons[0]) == all_served_before
+    assert ("n4 served no read" in result.reasons[0]) == all_served_before
 
 
 def test_node_that_serves_late_is_retried_until_it_serves(make_run: MakeRun) -> None:
