@@ -16,12 +16,12 @@ from pathlib import Path
 from random import Random
 
 from benchmarks.figures import ROOT, Figure, format_heading, format_table, scratch_folder
-from splitbrain.harness.adapters.builtin.builds import list_node_commits
+from splitbrain.harness.adapters.builtin.builds import list_commits_changing_raftnode
 from splitbrain.harness.campaigns.bisect import BisectResult, bisect_commits, make_commit_replayer
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.driver.scenario import Scenario, encode_scenario, generate_scenario, scenario_as_run
+from splitbrain.harness.driver.scenario import Scenario, build_replay_scenario, encode_scenario, generate_scenario
 from splitbrain.harness.failures.replay_source import ReplaySource, load_replay_source
-from splitbrain.harness.failures.shrink_sim import reproduces_per_salt
+from splitbrain.harness.failures.shrink_sim import check_reproduction_per_timing_seed
 from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.util.progress import SilentProgress
 
@@ -49,7 +49,7 @@ def main() -> None:
 
         def run_trial(number: int) -> tuple[BisectResult, str]:
             commits, first_bad = create_commit_history(Random(number))
-            candidates = list_node_commits(commits[0], commits[-1])
+            candidates = list_commits_changing_raftnode(commits[0], commits[-1])
             return bisect_commits(commits[0], candidates, "sim", replayer, 0.01, SilentProgress()), commits[first_bad]
 
         with ThreadPoolExecutor(len(os.sched_getaffinity(0))) as pool:  # Threads suffice: the runs are subprocesses.
@@ -80,8 +80,8 @@ def find_flaky_scenario(folder: Path) -> tuple[ReplaySource, float]:
         run = simulate(scenario)
         if run.failure is None:
             continue
-        recorded = scenario_as_run(scenario, run.log, run.failure)
-        failure_rate = sum(reproduces_per_salt(recorded, run.failure, range(1, VARIANTS + 1))) / VARIANTS
+        recorded = build_replay_scenario(scenario, run.log, run.failure)
+        failure_rate = sum(check_reproduction_per_timing_seed(recorded, run.failure, range(1, VARIANTS + 1))) / VARIANTS
         if FAILURE_RATE_RANGE[0] <= failure_rate <= FAILURE_RATE_RANGE[1]:
             return _save_as_replay_source(folder, recorded), failure_rate
     raise AssertionError("no seed fails so often")

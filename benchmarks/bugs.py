@@ -21,7 +21,7 @@ import msgspec
 
 from benchmarks.figures import describe_revision
 from splitbrain.harness.analysis.findings import Failure
-from splitbrain.harness.campaigns.detection_table import MEASUREMENTS_FILE, Detection, read_detections
+from splitbrain.harness.campaigns.bug_detection_stats import MEASUREMENTS_FILE, Detection, read_bug_detection_stats
 from splitbrain.harness.config.chaos_strategies import STRATEGIES
 from splitbrain.harness.config.plan import CHAOS, Plan
 from splitbrain.harness.driver.scenario import generate_scenario
@@ -66,10 +66,10 @@ def main() -> None:
         compare_strategies(names, options.strategies, options.tries, options.seconds)
         return
     if options.outdated:
-        up_to_date = {row.bug for row in read_detections() if has_reproducible_seed(row)}
+        up_to_date = {row.bug for row in read_bug_detection_stats() if has_reproducible_seed(row)}
         names = [name for name in names if name not in up_to_date]
     new = {row.bug: row for row in measure_bugs(names, options.tries, options.seconds)}
-    old = {row.bug: row for row in read_detections()}
+    old = {row.bug: row for row in read_bug_detection_stats()}
     # The figures of shrinking stay. They come from another seed, but they record their own revision.
     for name, row in new.items():
         new[name] = msgspec.structs.replace(row, shrunk=old[name].shrunk if name in old else None)

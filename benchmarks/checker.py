@@ -30,7 +30,7 @@ import numpy as np
 from benchmarks import synthetic_histories as histories
 from benchmarks.figures import ROOT, format_heading
 from benchmarks.synthetic_histories import RegisterOperations
-from splitbrain.checker.formats import files
+from splitbrain.checker.formats import history_loader
 
 TIMEOUT_SECONDS = 150
 PORCUPINE_SECONDS = 60
@@ -244,7 +244,7 @@ def _porcupine_register_rows(operations: RegisterOperations) -> Iterator[str]:
 
 
 def _porcupine_kv_rows(path: Path) -> Iterator[str]:
-    for op in files.load(path):
+    for op in history_loader.load(path):
         text = (op.result if op.f == "get" else op.value) or ""
         yield f"{op.key}\t{op.f}\t{text}\t0\t{op.invoked}\t{-1 if op.returned is None else op.returned}\n"
 

@@ -19,9 +19,9 @@ from benchmarks.checker import Measurement, Workload
 from benchmarks.figures import ROOT
 from splitbrain.checker import Budget, History, Model, Op, algorithms, check, make_model
 from splitbrain.checker.budget import BudgetMeter
-from splitbrain.checker.by_key import split_by_object
-from splitbrain.checker.formats import files
+from splitbrain.checker.formats import history_loader
 from splitbrain.checker.scheduling import key_check
+from splitbrain.checker.split_history import split_by_object
 from splitbrain.checker.verdict import GaveUp, Invalid, Outcome
 from tests.support.checker import published_histories as published
 
@@ -88,7 +88,7 @@ def verdict_name(outcome: Outcome) -> str:
 
 def measure_kv_history(path: Path) -> Measurement:
     """Measures a published key-value history. The first check only loads the compiled code."""
-    history = files.load(path)
+    history = history_loader.load(path)
     model = make_model("kv")
     check(history, model, workers=1)
     return measure_check(lambda: check_with_explanation(history, model))
@@ -115,7 +115,7 @@ def measure_published_folder(path: Path) -> Measurement:
 
 def measure_transactions(path: Path) -> Measurement:
     model = _warm_up_list_append()
-    history = files.load(path)
+    history = history_loader.load(path)
     return measure_check(lambda: check_with_explanation(history, model))
 
 
@@ -155,11 +155,11 @@ def _load_via_file(transactions: list[histories.GeneratedTransaction]) -> Histor
     with tempfile.TemporaryDirectory(prefix="benchmark-checker-") as folder:
         path = Path(folder, "history.jsonl")
         histories.write_lines(path, histories.transaction_lines(transactions))
-        return files.load(path)
+        return history_loader.load(path)
 
 
 def measure_loading(path: Path) -> Measurement:
-    return measure_check(lambda: (f"{len(files.load(path)):,} operations", ""))
+    return measure_check(lambda: (f"{len(history_loader.load(path)):,} operations", ""))
 
 
 def measure_import_time() -> Measurement:

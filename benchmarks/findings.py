@@ -7,7 +7,7 @@ from pathlib import Path
 from statistics import median
 
 from splitbrain.harness.campaigns.journal import read_campaign_metadata, read_journal
-from splitbrain.harness.config.rerun_command import format_standalone_command
+from splitbrain.harness.config.rerun_command import format_rerun_command_outside_campaign
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.counterexample import violating_operation
 from splitbrain.harness.reports.run_loader import read_run
@@ -28,7 +28,7 @@ def main() -> None:
             {finding.rule for run in failed for finding in run.findings if finding.outcome == Outcome.VIOLATION}
         )
         seconds = f"{median(seconds_until_violation(Path(run.run)) for run in failed):.1f} s" if failed else ""
-        command = format_standalone_command(cell.plan)
+        command = format_rerun_command_outside_campaign(cell.plan)
         print(f"| `{command}` | {', '.join(rules)} | {len(failed)} of {len(runs)} | {seconds} |")
 
 

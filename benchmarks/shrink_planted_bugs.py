@@ -18,20 +18,20 @@ import msgspec
 from benchmarks.bugs import chaos_plan_for_bug, write_detections
 from benchmarks.figures import ROOT, describe_revision, scratch_folder
 from splitbrain.harness.analysis.findings import extract_failures
-from splitbrain.harness.campaigns.detection_table import (
+from splitbrain.harness.campaigns.bug_detection_stats import (
     REAL_CLUSTERS,
     RealClusterReplays,
     ShrunkFailureStats,
-    read_detections,
+    read_bug_detection_stats,
 )
 from splitbrain.harness.driver.scenario import (
     Scenario,
+    build_replay_scenario,
     decode_scenario,
     encode_scenario,
     generate_scenario,
-    scenario_as_run,
 )
-from splitbrain.harness.failures.export_scenario import ExportResult, export_scenario, with_real_cluster_conditions
+from splitbrain.harness.failures.export_scenario import ExportResult, export_scenario, with_realistic_environment
 from splitbrain.harness.failures.replay import replay_on_real_cluster
 from splitbrain.harness.failures.replay_source import load_replay_source
 from splitbrain.harness.failures.shrink_sim import ShrinkResult, shrink_simulated_run
@@ -65,7 +65,7 @@ def main() -> None:
     parser.add_argument("--keep", type=Path, default=DEFAULT_SCENARIO_FOLDER, help="folder of the minimal scenarios")
     options = parser.parse_args()
     options.keep.mkdir(parents=True, exist_ok=True)
-    rows = read_detections()
+    rows = read_bug_detection_stats()
     for index, row in enumerate(rows):
         if row.seed is None or (options.bug and row.bug not in options.bug):
             continue
@@ -137,12 +137,12 @@ def export_reproducible_scenario(bug: str, cluster: str, keep: Path) -> ExportRe
         return exported
     for seed in range(1, FALLBACK_SEEDS):
         generated = generate_scenario(chaos_plan_for_bug(bug, seed, "storm"))
-        scenario = with_real_cluster_conditions(
+        scenario = with_realistic_environment(
             generated, cluster, translate_faults(generated.faults, generated.plan.nodes).faults
         )
         run = simulate(scenario)
         if run.failure is not None:
-            scenario = scenario_as_run(scenario, run.log, run.failure)
+            scenario = build_replay_scenario(scenario, run.log, run.failure)
             exported = export_scenario(
                 shrink_simulated_run(scenario, FALLBACK_SHRINK_SECONDS, SilentProgress()).scenario,
                 cluster,

@@ -14,9 +14,9 @@ import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
-from splitbrain.checker.columns import NEVER, Columns
 from splitbrain.checker.history import History
-from splitbrain.checker.values import NONE_CODE, ValueTable
+from splitbrain.checker.history_columns import NEVER, Columns
+from splitbrain.checker.value_interning import NONE_CODE, ValueTable
 
 READ, WRITE, CAS = 0, 1, 2
 FUNCTIONS = ("read", "write", "cas")

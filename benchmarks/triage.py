@@ -19,9 +19,9 @@ from random import Random
 
 from benchmarks.figures import ROOT, Figure, format_heading, format_table
 from splitbrain.harness.analysis.failure_signature import violation_signatures
-from splitbrain.harness.campaigns.aggregate import cluster_by_cause
+from splitbrain.harness.campaigns.aggregate import cluster_failures_by_cause
 from splitbrain.harness.campaigns.config import read_campaign
-from splitbrain.harness.campaigns.jobs import count_variant_signatures
+from splitbrain.harness.campaigns.jobs import count_failure_signatures_under_other_timings
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.outcome import Outcome
@@ -83,7 +83,9 @@ def collect_failure_signatures(build: str) -> list[SignatureCounts]:
         scenario = generate_scenario(Plan(cluster="sim", faults=("chaos",), build=build, seed=seed))
         run = simulate(scenario)
         if run.outcome == Outcome.VIOLATION:
-            signature_counts.append(count_variant_signatures(scenario, violation_signatures(run.analysis.findings)[0]))
+            signature_counts.append(
+                count_failure_signatures_under_other_timings(scenario, violation_signatures(run.analysis.findings)[0])
+            )
     return signature_counts
 
 
@@ -91,7 +93,7 @@ def score_grouping(failures_by_build: dict[str, list[SignatureCounts]]) -> float
     """Returns how well the groups by cause agree with the builds that the failures came from."""
     return adjusted_rand_index(
         [build for build, failures in failures_by_build.items() for _ in failures],
-        cluster_by_cause([failure for failures in failures_by_build.values() for failure in failures]),
+        cluster_failures_by_cause([failure for failures in failures_by_build.values() for failure in failures]),
     )
 
 

@@ -12,19 +12,19 @@ import msgspec
 
 from .budget import Budget
 from .check import Interrupted
-from .command import ORDERS, check_file, parse_initial_value, parse_memory_size, recheck_whole_file, resolve_model
-from .formats.files import FORMATS
+from .file_check import ORDERS, check_file, parse_initial_value, parse_memory_size, recheck_whole_file, resolve_model
+from .follow_growing_file import FollowOptions, follow_file
+from .formats.history_loader import FORMATS
 from .history import HistoryError
 from .models.base import ModelError
 from .models.catalog import MODELS
-from .printable import (
+from .terminal_escaping import (
     escape_controls,
     escape_json_controls,
     escape_single_line,
     escape_unencodable_output,
     print_to_stderr,
 )
-from .tail import FollowOptions, follow_file
 from .verdict import INVALID, VALID, Verdict
 
 _EXIT_VALID = 0

@@ -11,7 +11,8 @@ algorithms come first. The searches follow, and share one budget. "Reductions" a
    the theorem at the top of each file, and verify the theorem's precondition as they go.
 3. Resolving indeterminate operations (`search/resolve_info_ops.py`) applies if every operation declares the state that
    it requires and the state that it produces. It proves "invalid" or shrinks the problem, by reductions 5 and 6.
-4. Zones (`fast/register_zones.py`) applies if every required value has one producer and no indeterminate operation is
+4. Zones (`fast/unique_value_registers.py`) applies if every required value has one producer and no indeterminate
+operation is
    left. It proves both verdicts (Gibbons & Korach 1997, with chains of cas operations treated as blocks).
 5. Depth-first search (`search/depth_first.py`, `search/compiled_depth_first.py`) always applies. It runs first with a
    small node limit and later with a large one, in two orders. It proves both verdicts (Lowe 2017: an operation is

@@ -15,7 +15,6 @@ import msgspec
 
 from . import algorithms
 from .budget import Budget, BudgetMeter, OutOfBudgetError, validate_budget_type
-from .by_key import find_keyless_function, split_by_object
 from .explain import explanation
 from .history import History, Op, validate_history_type
 from .models import update_result_inference
@@ -30,6 +29,7 @@ from .models.user_model_guard import is_builtin_model, validate_model_instance
 from .models.versioned_key_value import Versioned
 from .scheduling.key_check import KeyCheck, KeyResult
 from .scheduling.scheduler import KeyScheduler, Progress
+from .split_history import find_keyless_function, split_by_object
 from .unused_fields import find_unused_fields
 from .verdict import INVALID, UNKNOWN, VALID, GaveUp, Invalid, Valid, Verdict, worst_verdict
 from .verify_witness import find_linearization_error

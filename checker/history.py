@@ -18,7 +18,7 @@ from typing import Any, overload
 import msgspec
 import numpy as np
 
-from .columns import (
+from .history_columns import (
     EXTRA_FIELDS,
     FAIL_CODE,
     FIELDS,
@@ -32,8 +32,8 @@ from .columns import (
     none_if_unknown,
 )
 from .ignored_input import Ignored
-from .values import NONE_CODE, TOO_DEEP, Integers, short_repr, thaw
-from .values import freeze as freeze  # noqa: PLC0414 - most modules import it from here
+from .value_interning import NONE_CODE, TOO_DEEP, Integers, short_repr, thaw
+from .value_interning import freeze as freeze  # noqa: PLC0414 - most modules import it from here
 
 INVOKE, OK, FAIL, INFO = "invoke", "ok", "fail", "info"
 TYPES = (INVOKE, OK, FAIL, INFO)
@@ -327,11 +327,11 @@ class HistoryBuilder:
         columns, order = self.columns.finish()
         inexact_ops = self._inexact_ops
         if order is not None and inexact_ops:
-            inexact_ops = reindex_ops_not_fitting_columns(inexact_ops, order)
+            inexact_ops = renumber_ops_stored_outside_columns(inexact_ops, order)
         return History.of_columns(columns, inexact_ops)
 
 
-def reindex_ops_not_fitting_columns(inexact_ops: Mapping[int, Op], rows: Integers) -> dict[int, Op]:
+def renumber_ops_stored_outside_columns(inexact_ops: Mapping[int, Op], rows: Integers) -> dict[int, Op]:
     """Renumbers the operations that are stored outside the columns, after the rows were selected or reordered.
 
     These are the operations that integer columns cannot represent exactly. The new row numbers are those of
@@ -407,22 +407,22 @@ class History:
 
         Raises `HistoryError` if the history is malformed, and `OSError` if it cannot be read. See `formats.files.load`.
         """
-        from .formats import files  # Imported late because the readers import this module.
+        from .formats import history_loader  # Imported late because the readers import this module.
 
-        return files.load(path, format_name)
+        return history_loader.load(path, format_name)
 
     def to_frame(self) -> Any:
         """Returns a pandas `DataFrame` with one row per operation. See `formats.tables.to_frame`."""
-        from .formats import tables  # Imported late because the readers import this module.
+        from .formats import pandas_frames  # Imported late because the readers import this module.
 
-        return tables.to_frame(self)
+        return pandas_frames.to_frame(self)
 
     @staticmethod
     def from_frame(frame: Any) -> History:
         """Creates a history from a pandas `DataFrame`. Raises `HistoryError`. See `formats.tables.from_frame`."""
-        from .formats import tables  # Imported late because the readers import this module.
+        from .formats import pandas_frames  # Imported late because the readers import this module.
 
-        return tables.from_frame(frame)
+        return pandas_frames.from_frame(frame)
 
     def __len__(self) -> int:
         return len(self.operations)
@@ -458,7 +458,7 @@ class History:
             workload_codes = np.zeros(len(columns), dtype=np.int64)
         rows: Integers = np.flatnonzero(workload_codes == code)
         return History.of_columns(
-            columns.take(rows), reindex_ops_not_fitting_columns(self._inexact_ops, rows)
+            columns.take(rows), renumber_ops_stored_outside_columns(self._inexact_ops, rows)
         ).with_notes_of(self)
 
     def with_notes_of(self, original: History) -> History:

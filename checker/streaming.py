@@ -22,7 +22,6 @@ from typing import Any
 import msgspec
 
 from .budget import Budget, BudgetMeter, OutOfBudgetError, validate_budget_type
-from .by_key import is_user_model_without_partition
 from .check import check
 from .fast.append_only_online import DuplicateAppendError, OnlineListChecker
 from .history import EventPairer, History, Op, extract_extra_fields, freeze, get_event_process
@@ -30,9 +29,10 @@ from .ignored_input import NEMESIS_EVENTS, IgnoredKind, IgnoredTally
 from .models.base import Model, ModelError, format_frozen_value, needs_whole_history, validate_operations
 from .models.function_aliases import resolve_function_alias
 from .models.lists import AppendList
-from .models.update_result_inference import has_informative_result
+from .models.update_result_inference import has_result_needing_interpretation
 from .models.user_model_guard import call_partition_safely, describe_exception, validate_model_instance
 from .search.online_sweep import CannotCheckOnlineError, OnlineSweep
+from .split_history import is_user_model_without_partition
 from .timestamp_order import TimestampMonitor
 from .unused_fields import count_unused_fields
 from .verdict import INVALID, UNKNOWN, VALID, Verdict, worst_verdict
@@ -109,7 +109,7 @@ class _StreamedObject:
         if self.stored_ops is not None:
             self.stored_ops.append(op)
             self.stored_bytes += _OPERATION_BYTES + sys.getsizeof(op.value) + sys.getsizeof(op.result)
-        if not self._must_wait_for_end and not op.workload and has_informative_result(self._model, op):
+        if not self._must_wait_for_end and not op.workload and has_result_needing_interpretation(self._model, op):
             self._must_wait_for_end = True
             self.stop_online_check(f"only the whole history shows what the results of {op.f} mean")
         if not self.offline_reason:

@@ -9,8 +9,8 @@ from __future__ import annotations
 
 import numpy as np
 
-from .columns import INFO_CODE, NEVER, UNKNOWN, Columns
 from .history import History, HistoryError
+from .history_columns import INFO_CODE, NEVER, UNKNOWN, Columns
 
 
 class TimestampMonitor:

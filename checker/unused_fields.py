@@ -6,8 +6,8 @@ from collections.abc import Iterator
 
 import numpy as np
 
-from .columns import OK_CODE
 from .history import OK, ColumnarOperations, History, Op
+from .history_columns import OK_CODE
 from .ignored_input import Ignored, IgnoredKind, IgnoredTally
 from .models.base import Model
 from .models.user_model_guard import get_declared_fields

@@ -127,7 +127,7 @@ class Verdict(msgspec.Struct, kw_only=True):
 
         Raises `ImportError` if networkx is not installed.
         """
-        return precedence_graph.build_core_graph(self.core)
+        return precedence_graph.build_counterexample_graph(self.core)
 
 
 def worst_verdict(verdicts: Iterable[str]) -> str:

@@ -19,13 +19,13 @@ from typer.core import TyperCommand, TyperGroup, TyperOption
 from typer.exceptions import TyperException
 
 from splitbrain.checker import HistoryError
-from splitbrain.checker.printable import escape_unencodable_output, print_to_stderr
+from splitbrain.checker.terminal_escaping import escape_unencodable_output, print_to_stderr
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.run_dir import DISK_FULL_ERRNOS, ResultsWriteError
 from splitbrain.harness.util import signals
 from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.files import path_to_text
-from splitbrain.harness.util.program import PROGRAM, PROGRAM_NAME, VERSION
+from splitbrain.harness.util.program_name import PROGRAM, PROGRAM_NAME, VERSION
 from splitbrain.harness.util.progress import EscapingFormatter
 from splitbrain.harness.util.text import escape_for_terminal
 

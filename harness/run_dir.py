@@ -24,7 +24,7 @@ import msgspec
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.files import path_to_text, temporary_path_for, write_atomically
-from splitbrain.harness.util.program import PROGRAM
+from splitbrain.harness.util.program_name import PROGRAM
 
 MIB = 2**20
 MIN_FREE_BYTES = 200 * MIB

@@ -34,7 +34,7 @@ from splitbrain.harness.faults.catalog import FAULT_TYPES, qualify_fault_name
 from splitbrain.harness.faults.compound.catalog import COMPOUND, COMPOUND_FAULTS
 from splitbrain.harness.faults.compound.real_driver import DISK_FAULT_TYPES
 from splitbrain.harness.faults.crash import CRASH
-from splitbrain.harness.nodes.node_output import quote_output
+from splitbrain.harness.nodes.node_output import summarize_node_output
 from splitbrain.harness.runner.cluster_lifecycle import CLUSTER_OPENERS
 from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.text import escape_for_terminal, join_with_and
@@ -400,7 +400,7 @@ class ClusterUnderTest:
                 self._has_elected_leader = True
                 self._state_changed.notify_all()
         elif report.kind == "process-exited":
-            output = quote_output(report.fields) or "it wrote nothing"
+            output = summarize_node_output(report.fields) or "it wrote nothing"
             raise ClusterError(f"{report.node} exited unexpectedly; {output}")
 
 

@@ -52,7 +52,7 @@ class Asked(msgspec.Struct, frozen=True):
     ask: RequestPayload
     identity: Identity | None
     target: str  # the original path and query, for the Location header of a redirect
-    traced: bool = False  # whether the response should include a trace of the request (`trace.py`)
+    traced: bool = False  # whether the response should include a trace of the request (`request_trace.py`)
 
 
 class HttpAnswer(msgspec.Struct, frozen=True):

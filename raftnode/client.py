@@ -2,7 +2,7 @@
 
 A client retries an operation until it gets a result or the deadline passes. It follows redirects to the leader, and
 uses the same idempotency key for all attempts. Every error states whether the operation certainly did not happen. The
-operations are defined in `operations.py`.
+operations are defined in `client_operations.py`.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ from .bodies import (
     Step,
     TxnDone,
 )
-from .operations import Attempt, CasMismatchError, KvError, Operations
+from .client_operations import Attempt, CasMismatchError, KvError, Operations
 
 __all__ = [
     "AppendOp",

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, assert_never
 
-from . import elections, membership, reads, replication, snapshots, transfers
+from . import elections, leader_transfers, membership, reads, replication, snapshots
 from .configuration import ORIGIN, recorded_incarnations
 from .log import Log
 from .machine import Machine, State
@@ -157,7 +157,7 @@ def step(core: Core, event: Event, now: int) -> list[Effect]:
 
     # Work through the consequences of the event: commit, apply, reply to clients, and send to peers.
     if core.handover is not None:
-        transfers.end_transfer_if_done_or_expired(core, core.handover, now)
+        leader_transfers.end_transfer_if_done_or_expired(core, core.handover, now)
     if core.match_changed and core.role == LEADER:
         replication.advance_commit_index(core)
     if core.role == LEADER and (core.configuration.old or core.changing is not None or core.has_unrecorded_ids):
@@ -206,7 +206,7 @@ def _dispatch_event(core: Core, event: Event, now: int) -> None:
         replication.drop_cancelled_requests(core, event.tokens)
         membership.drop_cancelled_requests(core, event.tokens)
         reads.drop_cancelled_requests(core, event.tokens)
-        transfers.drop_cancelled_requests(core, event.tokens)
+        leader_transfers.drop_cancelled_requests(core, event.tokens)
     elif type(event) is SnapshotReady:
         snapshots.on_snapshot_ready(core, event)
     elif type(event) is SnapshotWanted:
@@ -268,13 +268,13 @@ def _dispatch_requests(core: Core, requests: tuple[Request, ...], now: int) -> N
         elif type(payload) is Change:
             membership.propose_membership_change(core, request, payload, now)
         elif type(payload) is Transfer:
-            transfers.request_transfer(core, request.token, payload, now)
+            leader_transfers.request_transfer(core, request.token, payload, now)
         else:
             proposal = request
             if type(payload) is Register:
                 proposal = membership.add_session_limit_to_request(core, request)
             if core.handover is not None:
-                transfers.defer_command_during_transfer(core, core.handover, proposal, payload)
+                leader_transfers.defer_command_during_transfer(core, core.handover, proposal, payload)
             else:
                 replication.propose_command(core, proposal, payload)
     if read_requests:
@@ -396,7 +396,7 @@ def _on_append_reply(core: Core, message: AppendReply, now: int) -> None:
             reads.renew_lease(core, now)
         # A leadership transfer that is past its deadline is about to be aborted, so it must not send TimeoutNow.
         if core.handover is not None and now < core.handover.deadline:
-            transfers.on_append_reply(core, core.handover, message.follower)
+            leader_transfers.on_append_reply(core, core.handover, message.follower)
 
 
 def _on_request_vote(core: Core, message: RequestVote, now: int) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from . import membership, problems, reads, replication
+from . import membership, operator_problems, reads, replication
 from .configuration import everyone
 from .messages import Entry, Noop, RequestVote, TimeoutNow, VoteReply
 from .replica import (
@@ -219,7 +219,7 @@ def on_vote_reply(core: Core, now: int, message: VoteReply) -> None:
     """Counts a vote for the current election. Each voter counts once, however many replies it sends."""
     if message.excluded >= max(core.configured_at, core.removed_at + 1):
         core.removed_at = message.excluded
-        problems.report_removal_from_cluster(core, message.excluded)
+        operator_problems.report_removal_from_cluster(core, message.excluded)
     # A granted pre-vote carries a future term that no node has reached, so it is no reason to step down.
     is_granted_pre_vote = message.pre and message.granted
     if core.rules.reply_forces_step_down(message.term, core.term) and not is_granted_pre_vote:

@@ -275,7 +275,7 @@ class Core:
     # The confirmed reads that wait until their index is applied, as (index, request id, query).
     ready_reads: list[tuple[int, int, Query]] = field(default_factory=list)
 
-    # Problems that need an operator; see `problems.py`.
+    # Problems that need an operator; see `operator_problems.py`.
     problems: dict[str, str] = field(default_factory=dict)  # Maps a node id to a description of its problem.
     removed_at: int = 0  # The index of the entry that removed this node while it was unreachable, or 0.
 

@@ -14,7 +14,7 @@ from typing import TypeAlias
 
 import msgspec
 
-from . import problems, snapshots
+from . import operator_problems, snapshots
 from .machine import apply
 from .messages import (
     Answer,
@@ -130,7 +130,7 @@ def on_append_entries(core: Core, message: AppendEntries) -> None:
         _skip_compacted_entries(core, message)
         return
     if message.lost > log.last_index:
-        problems.report_lost_entries(core, core.id, log.last_index, message.lost)
+        operator_problems.report_lost_entries(core, core.id, log.last_index, message.lost)
     local_term: int | None = log.last_term
     if prev_index != log.last_index:
         local_term = log.term_at(prev_index)
@@ -300,7 +300,7 @@ def _check_for_lost_entries(core: Core, progress: FollowerProgress, message: App
         _start_probing(core, progress, progress.match + 1)
     elif message.round >= progress.recheck_round:
         last = message.hint_index - 1
-        problems.report_lost_entries(core, message.follower, last, progress.match)
+        operator_problems.report_lost_entries(core, message.follower, last, progress.match)
         progress.lost_index = progress.match
         progress.match = 0
         progress.recheck_round = 0

@@ -80,6 +80,7 @@ from .peers import InboundPeerConnection, PeerContext, Peers
 from .process_resources import collect_process_metrics, raise_open_file_limit_for_connections
 from .readiness_probe import ReadinessProbe
 from .replica import LEADER, Core
+from .request_trace import RequestTrace, add_trace_to_body, record_core_step_in_traces
 from .routes import METRICS_MEDIA_TYPE
 from .storage import (
     DamagedError,
@@ -91,7 +92,6 @@ from .storage import (
     open_log,
 )
 from .storage_threads import LogWriterThread, SnapshotWriterThread
-from .trace import RequestTrace, add_trace_to_body, record_core_step_in_traces
 
 STDERR_FILENO = 2
 EXIT_OK = 0

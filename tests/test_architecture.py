@@ -82,12 +82,12 @@ BUILTIN_STORE_USERS = (
     "harness.demos.",
     "harness.commands.node",
     "harness.commands.kv",
-    "harness.analysis.raft.disks",
+    "harness.analysis.raft.disk_comparison",
 )
 # These imports are inside functions, and may form a cycle.
 ALLOWED_CYCLIC_IMPORTS = {
-    ("checker.history", "checker.formats.tables"),  # `History.to_frame` converts to pandas.
-    ("checker.history", "checker.formats.files"),  # `History.open` calls a reader, which returns a History.
+    ("checker.history", "checker.formats.pandas_frames"),  # `History.to_frame` converts to pandas.
+    ("checker.history", "checker.formats.history_loader"),  # `History.open` calls a reader, which returns a History.
 }
 
 ADAPTER_FILES = {adapter.file for adapter in SHIPPED_ADAPTERS.values()}

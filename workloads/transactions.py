@@ -62,7 +62,7 @@ def long_fork_group_keys(groups: Iterable[str]) -> list[str]:
     return [f"{group}-{number}" for group in groups for number in range(KEYS_PER_FORK_GROUP)]
 
 
-def keys_of_pair(group: str) -> tuple[str, str]:
+def keys_of_two_key_group(group: str) -> tuple[str, str]:
     """Returns the two keys that a transaction of the `multi` workload uses, such as "m3-a" and "m3-b" for "m3"."""
     return f"{group}-a", f"{group}-b"
 
@@ -116,7 +116,7 @@ class GroupGenerator(KeyedGenerator):
         super().__init__(seed, "multi", "m", ACTIVE_PAIRS, USES_PER_PAIR)
 
     def next_op(self, now: int, free: int) -> Op | None:
-        keys = keys_of_pair(self._next_key())
+        keys = keys_of_two_key_group(self._next_key())
         step_count = self._draw.randint(1, MAX_STEPS)
         steps: list[Step] = []
         for key in self._draw.choices(keys, k=step_count):
@@ -167,5 +167,7 @@ MULTI = replace(
         "transactions on two keys, checked by exact search; finds one that takes effect in part, even if values repeat"
     ),
     make=GroupGenerator,
-    closing=lambda transactions: [build_read_micro_ops(keys_of_pair(group)) for group in used_key_groups(transactions)],
+    closing=lambda transactions: [
+        build_read_micro_ops(keys_of_two_key_group(group)) for group in used_key_groups(transactions)
+    ],
 )

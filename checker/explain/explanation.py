@@ -2,12 +2,12 @@
 
 The work is done in these steps:
 
-1. `severity.py` finds the worst violation in each invalid object.
+1. `worst_violation.py` finds the worst violation in each invalid object.
 2. `first_failure.py` finds the first impossible event. For large registers, `large_register_failure.py` does that.
 3. `possible_states.py` finds the states that the impossible operation could have observed.
 4. `register_violations.py`, `list_violations.py`, `data_type_violations.py` and `update_result_violations.py` look for
    a reason that needs no search.
-5. `minimal_core.py` finds a minimal core.
+5. `minimal_counterexample.py` finds a minimal core.
 6. `violation_message.py` puts the result into words.
 
 An explanation may cost a few times as much as the check did. If it raises an exception, the verdict stays invalid and
@@ -37,7 +37,7 @@ from . import (
     data_type_violations,
     initial_value_hint,
     list_violations,
-    minimal_core,
+    minimal_counterexample,
     register_violations,
     response_formatting,
     rules,
@@ -46,12 +46,12 @@ from . import (
 )
 from .diagnosis import Diagnosis
 from .first_failure import FirstFailure, build_failure_at_position, find_first_failure
-from .minimal_core import MinimalCore
+from .minimal_counterexample import MinimalCore
 from .model_cache import make_caching_model
 from .possible_states import find_possible_states
-from .severity import WorstViolation, find_worst_violation
 from .value_lifetimes import collect_value_lifetimes
 from .violation_message import FailureAnalysis, compose_violation_message, find_original_operations
+from .worst_violation import WorstViolation, find_worst_violation
 
 if TYPE_CHECKING:
     from .large_register_failure import EncodedFailure
@@ -213,7 +213,7 @@ def _locate_failure(model: Model, key: Hashable, violation: WorstViolation, mete
             large_register_failure,  # The import is late because this module imports numba, which takes a second.
         )
 
-        encoded_failure = large_register_failure.locate_first_impossible_event(
+        encoded_failure = large_register_failure.locate_first_non_linearizable_event(
             model, violation.operations, violation.evidence, meter
         )
         if encoded_failure is not None:
@@ -246,8 +246,8 @@ def _explain_from_window(
         None, []
     )
     core = _core_from_diagnosis(model, window, diagnosis, meter)
-    possible = large_register_failure.possible_states_in_window(failure, window, meter)
-    core = core or minimal_core.search_for_minimal_core(model, window, meter)
+    possible = large_register_failure.find_possible_states_at_failure(failure, window, meter)
+    core = core or minimal_counterexample.search_for_minimal_counterexample(model, window, meter)
 
     in_window = {op.invoked for op in window.relevant}
     recorded = window.relevant + [op for op in diagnosis.core if op.invoked not in in_window]
@@ -273,13 +273,13 @@ def _explain_from_all_operations(
     core = (
         _core_from_diagnosis(model, failure, diagnosis, meter)
         or _core_from_evidence(model, failure, meter)
-        or minimal_core.search_for_minimal_core(model, failure, meter)
+        or minimal_counterexample.search_for_minimal_counterexample(model, failure, meter)
     )
     _store_analysis_in_verdict(
         verdict, model, failure, FailureAnalysis(possible, diagnosis, core, all_ops), ops_by_key, meter
     )
 
-    if core is None and minimal_core.brute_force_finds_order(model, all_ops):
+    if core is None and minimal_counterexample.brute_force_finds_order(model, all_ops):
         verdict.explanation = _DISAGREEMENT
         verdict.warnings = [*verdict.warnings, _DISAGREEMENT]
     elif not failure.is_certain:
@@ -304,7 +304,7 @@ def _core_from_diagnosis(
 ) -> MinimalCore | None:
     if not diagnosis.core:
         return None
-    return minimal_core.minimize_candidates_to_core(
+    return minimal_counterexample.shrink_suspects_to_counterexample(
         model, failure, diagnosis.core, meter, from_any_state=diagnosis.from_any_state
     )
 
@@ -313,10 +313,10 @@ def _core_from_evidence(model: Model, failure: FirstFailure, meter: BudgetMeter)
     # The writers of the values in the evidence can be found only if the model declares the effect of every operation.
     if not failure.evidence or any(model.effect(op) is None for op in failure.prefix):
         return None
-    candidates = minimal_core.add_writers_of_required_values(model, failure, failure.evidence)
+    candidates = minimal_counterexample.add_writers_of_required_values(model, failure, failure.evidence)
     if len(candidates) > _MAX_EVIDENCE_OPS:
         return None
-    return minimal_core.minimize_candidates_to_core(model, failure, candidates, meter)
+    return minimal_counterexample.shrink_suspects_to_counterexample(model, failure, candidates, meter)
 
 
 def _store_analysis_in_verdict(

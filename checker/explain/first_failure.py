@@ -99,7 +99,7 @@ def find_first_failure(
         outcome_before = outcome
         return None
 
-    end = returns[bisect_first_impossible_return(returns, last_return_position(latest_evidence), refute_prefix)]
+    end = returns[bisect_first_non_linearizable_return(returns, last_return_position(latest_evidence), refute_prefix)]
     if outcome_before is None:
         outcome_before = algorithms.check_object_linearizability(
             model, truncate_history_at(model, relevant, end - 1), meter
@@ -107,7 +107,7 @@ def find_first_failure(
     return _build_failure(model, key, relevant, end, latest_evidence, outcome_before)
 
 
-def bisect_first_impossible_return(
+def bisect_first_non_linearizable_return(
     returns: Sequence[int], evidence_end: int, refute_prefix: Callable[[int], int | None]
 ) -> int:
     """Finds the first completion that makes the history non-linearizable, by bisecting over prefixes.

@@ -26,7 +26,7 @@ from ..models.unknown_initial_value import UnknownInitModel
 from ..models.update_result_meanings import NewValue, OldValue
 from ..models.user_model_guard import is_builtin_model
 from ..models.versioned_key_value import Versioned
-from ..values import thaw
+from ..value_interning import thaw
 from ..verdict import Valid
 from . import text_formatting
 from .first_failure import FirstFailure

@@ -1,6 +1,6 @@
 """Finds the first violation in a register with many operations, using NumPy arrays and numba for speed.
 
-If the Gibbons-Korach algorithm (`fast/register_zones.py`) applies, prefixes of the history are bisected as in
+If the Gibbons-Korach algorithm (`fast/unique_value_registers.py`) applies, prefixes of the history are bisected as in
 `first_failure.py`, which costs a few checks. Otherwise, the general search (the frontier sweep) processes the events in
 order until it reaches one that cannot be linearized.
 
@@ -20,18 +20,18 @@ import msgspec
 import numpy as np
 
 from ..budget import BudgetMeter
-from ..by_key import SelectedOperations
-from ..columns import FAIL_CODE
-from ..fast import register_zones
+from ..fast import unique_value_registers
 from ..history import FAIL, OK, Op
+from ..history_columns import FAIL_CODE
 from ..models.base import Model, State
 from ..search import array_encoding, compiled_depth_first, resolve_info_ops
 from ..search.array_encoding import NONE, Int64Array, OrderFound, ProblemArrays, Refuted
 from ..search.compiled_frontier_sweep import CompiledSweep, can_observe_state, count_events_before
 from ..search.frontier_sweep import Reductions
 from ..search.problem_encoding import NEVER, OpKind, Problem
+from ..split_history import SelectedOperations
 from ..verdict import GaveUp, Valid
-from .first_failure import FirstFailure, bisect_first_impossible_return, last_return_position, truncate_history_at
+from .first_failure import FirstFailure, bisect_first_non_linearizable_return, last_return_position, truncate_history_at
 from .possible_states import MAX_PROBES, PossibleStates, find_possible_states, merge_possible_states
 from .register_violations import would_have_written_state
 from .value_lifetimes import BEFORE_ALL, get_produced_state
@@ -126,7 +126,7 @@ class EncodedFailure(NamedTuple):
         return self.register.get_operations(self.order[-count:].tolist()), self.register.decode_state(state_index)
 
 
-def locate_first_impossible_event(
+def locate_first_non_linearizable_event(
     model: Model, operations: Sequence[Op], evidence: Sequence[Op], meter: BudgetMeter
 ) -> EncodedFailure | None:
     """Finds the first event of a large register that cannot be linearized.
@@ -159,7 +159,7 @@ def _locate_with_zones(register: EncodedObject, evidence: Sequence[Op]) -> Encod
 
     if _decide_with_zones(register.prefix_at(returns[-1])) is None:
         return None
-    end = returns[bisect_first_impossible_return(returns, last_return_position(evidence), refute_prefix)]
+    end = returns[bisect_first_non_linearizable_return(returns, last_return_position(evidence), refute_prefix)]
     outcome_before = _decide_with_zones(register.prefix_at(end - 1), witness=True)
     if has_undecided_prefix or not isinstance(outcome_before, OrderFound):
         return None
@@ -174,7 +174,7 @@ def _decide_with_zones(prefix: ProblemArrays, *, witness: bool = False) -> Order
     resolved = resolve_info_ops.resolve_indeterminate_operations(prefix)
     if isinstance(resolved, Refuted):
         return Refuted(tuple(prefix.rows[np.array(resolved.evidence, np.int64)].tolist()))
-    outcome = register_zones.check_register_with_zones(resolved, witness=witness)
+    outcome = unique_value_registers.check_register_with_unique_values(resolved, witness=witness)
     if isinstance(outcome, GaveUp):
         return None
     if isinstance(outcome, Refuted):
@@ -297,7 +297,9 @@ def extract_operations_around_failure(failure: EncodedFailure, key: Hashable) ->
     return FirstFailure(key, window, impossible, prefix, evidence=(), outcome_before=Valid(()), window_start=start)
 
 
-def possible_states_in_window(failure: EncodedFailure, window: FirstFailure, meter: BudgetMeter) -> PossibleStates:
+def find_possible_states_at_failure(
+    failure: EncodedFailure, window: FirstFailure, meter: BudgetMeter
+) -> PossibleStates:
     """Returns the states that the non-linearizable operation could have observed, given the operations near it."""
     if failure.possible is not None:
         return failure.possible

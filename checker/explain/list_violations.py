@@ -39,7 +39,7 @@ def diagnose_list_read(model: Model, impossible: Op, prefix: Sequence[Op], all_o
     )
 
 
-def remove_unrelated_elements_from_core(model: Model, core: Sequence[Op], prefix: Sequence[Op]) -> list[Op]:
+def remove_unrelated_elements_from_reads(model: Model, core: Sequence[Op], prefix: Sequence[Op]) -> list[Op]:
     """Simplifies the reads of a counterexample (`core`): removes the elements whose appends are not part of it.
 
     This keeps a valid history valid: if an element's appends are removed from a linearization, and the element is

@@ -26,7 +26,7 @@ from .value_lifetimes import (
     ValueLifetimes,
     collect_value_lifetimes,
     find_readable_values,
-    group_into_cas_chain_blocks,
+    group_writes_with_dependent_operations,
 )
 
 MAX_PROBES = 100
@@ -59,7 +59,7 @@ def find_possible_states(model: Model, failure: FirstFailure, meter: BudgetMeter
         return probed._replace(is_complete=probed.is_complete and has_all_candidates)
 
     if failure.is_certain:
-        blocks = group_into_cas_chain_blocks(lifetimes)
+        blocks = group_writes_with_dependent_operations(lifetimes)
         if blocks is not None:
             return merge_possible_states(*find_readable_values(lifetimes, blocks, invoked))
 

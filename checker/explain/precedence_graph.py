@@ -9,7 +9,7 @@ REAL_TIME = "real time"
 FORCED = "forced"
 
 
-def build_core_graph(core: Sequence[Mapping[str, Any]]) -> Any:
+def build_counterexample_graph(core: Sequence[Mapping[str, Any]]) -> Any:
     """Returns the core as a `networkx.MultiDiGraph`. Raises ImportError if networkx is not installed.
 
     Each node is the index of an operation in the core, and has that operation's fields as attributes. Each edge has a

@@ -1,9 +1,9 @@
 """Explains a register operation that cannot be linearized, and names the operations that contradict it.
 
 A value that is written only once is in the register for one unbroken period. So it is a contradiction if a must have
-been there before b, and also b before a. Most explanations use this argument, which is that of `fast/register_zones.py`
-applied to single values. If none applies, for example because values repeat, `minimal_core.py` searches for a
-counterexample.
+been there before b, and also b before a. Most explanations use this argument, which is that of
+`fast/unique_value_registers.py` applied to single values. If none applies, for example because values repeat,
+`minimal_counterexample.py` searches for a counterexample.
 """
 
 from __future__ import annotations

@@ -8,7 +8,7 @@ from ..models.result_checking_model import ResultCheckingModel
 from ..models.user_model_guard import is_builtin_model
 from ..models.version_field_parsing import READS, WRITES, CallOutcome, ConditionKind
 from ..models.versioned_key_value import Versioned
-from ..values import thaw
+from ..value_interning import thaw
 from . import text_formatting
 
 

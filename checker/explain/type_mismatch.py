@@ -13,13 +13,13 @@ import msgspec
 
 from .. import algorithms
 from ..budget import BudgetMeter
-from ..by_key import SelectedOperations
 from ..history import Op
 from ..models.base import Model
 from ..models.etcd import EtcdModel
 from ..models.history_warnings import iter_nested_scalars
 from ..models.versioned_key_value import Versioned
-from ..values import Truth
+from ..split_history import SelectedOperations
+from ..value_interning import Truth
 from ..verdict import Valid
 from . import text_formatting
 

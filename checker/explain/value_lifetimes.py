@@ -103,8 +103,8 @@ class ValueBlock(msgspec.Struct):
     """A write, the chain of cas operations that builds on it, and the reads of all the values in that chain.
 
     For example, write 1, read 1, cas from 1 to 2 and read 2 form one block. The operations of a block are contiguous in
-    every linearization; see `fast/register_zones.py`. Block a must precede block b if and only if `a.first_return <
-    b.last_invocation`.
+    every linearization; see `fast/unique_value_registers.py`. Block a must precede block b if and only if
+    `a.first_return < b.last_invocation`.
     """
 
     first_return: int
@@ -118,7 +118,7 @@ class ValueBlock(msgspec.Struct):
         self.last_invocation = max(self.last_invocation, invoked)
 
 
-def group_into_cas_chain_blocks(lifetimes: ValueLifetimes) -> list[ValueBlock] | None:
+def group_writes_with_dependent_operations(lifetimes: ValueLifetimes) -> list[ValueBlock] | None:
     """Groups the operations of a valid history into blocks: a write, the cas chain after it, and their reads.
 
     Returns None unless each value that an operation depends on has exactly one source: one write, or the initial value.
@@ -191,9 +191,9 @@ def find_readable_values(
     only indeterminate updates produce, and that no operation has observed.
 
     First list: adding the read to a block moves the block's last invocation to `invoked` or later. The other operations
-    are linearizable without the read. So by the theorem in `fast/register_zones.py`, the only possible new conflict is
-    with a block that must both precede and follow the extended block. Within its block, the read must also be invoked
-    before any operation on a later value of the chain has returned.
+    are linearizable without the read. So by the theorem in `fast/unique_value_registers.py`, the only possible new
+    conflict is with a block that must both precede and follow the extended block. Within its block, the read must also
+    be invoked before any operation on a later value of the chain has returned.
 
     Second list: an unobserved write can always be linearized just before the read, because the first return in its
     block is that of the read, which comes after every invocation. An unobserved cas extends the block whose last value

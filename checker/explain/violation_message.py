@@ -13,7 +13,7 @@ from ..models.registers import Register
 from ..models.result_checking_model import ResultCheckingModel
 from . import response_formatting, rules, text_formatting
 from .diagnosis import Diagnosis
-from .minimal_core import MinimalCore
+from .minimal_counterexample import MinimalCore
 from .possible_states import PossibleStates
 
 _MAX_INDETERMINATE_STATES = 4

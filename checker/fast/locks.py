@@ -6,8 +6,8 @@ While a holder has the lock, every operation of another holder is illegal. The o
 an order of critical sections.
 
 Section i must precede section j if and only if i's acquire returned before j's release was invoked. These two events
-are the earliest return in i and the latest invocation in j, so the theorem in `register_zones.py` applies (Gibbons &
-Korach 1997): the history is linearizable if and only if no two sections must each precede the other.
+are the earliest return in i and the latest invocation in j, so the theorem in `unique_value_registers.py` applies
+(Gibbons & Korach 1997): the history is linearizable if and only if no two sections must each precede the other.
 
 A section without a release must come last. An info release is assumed to have taken effect, because closing its section
 can only help. An info acquire is left out, because no operation of its holder follows it. Fencing tokens determine the
@@ -36,7 +36,7 @@ class _CriticalSection(msgspec.Struct):
 
     @property
     def zone_key(self) -> tuple[int, bool]:
-        """A sort key that puts critical sections into a valid order, if any; see `register_zones.py`."""
+        """A sort key that puts critical sections into a valid order, if any; see `unique_value_registers.py`."""
         return min(self.earliest_return, self.latest_invocation), self.earliest_return < self.latest_invocation
 
 

@@ -1,7 +1,7 @@
 """Checks the linearizability of queues with distinct elements in O(n log n) time, without a search.
 
-The text below uses two terms from `put_take_matching.py`. An element's *span* is the period in which it is certainly in
-the queue. A *free gap* is a moment between two events at which the queue may be empty.
+The text below uses two terms from `insert_remove_matching.py`. An element's *span* is the period in which it is
+certainly in the queue. A *free gap* is a moment between two events at which the queue may be empty.
 
 A history of a queue with distinct elements is invalid if and only if an element is dequeued without having been
 enqueued, or twice, or before it was enqueued, or out of order, or if a dequeue found the queue empty although its whole
@@ -41,13 +41,13 @@ from itertools import accumulate
 from ..models.queues import Queue, UnorderedQueue
 from ..search.problem_encoding import NEVER, Problem
 from ..verdict import GaveUp, Invalid, Outcome, Valid
-from .put_take_matching import (
+from .insert_remove_matching import (
     Element,
     Matching,
-    assign_elements_to_indeterminate_takes,
-    find_gaps_for_empty_takes,
-    list_put_and_take_indices,
-    match_takes_with_puts,
+    assign_elements_to_indeterminate_removals,
+    find_times_for_empty_removals,
+    list_insert_and_remove_op_indices,
+    match_removals_with_insertions,
 )
 
 # Operations with the same linearization point are sorted in this order.
@@ -58,7 +58,7 @@ def check_fifo_queue_history(problem: Problem) -> Outcome:
     """Checks a FIFO queue. Gives up if an element was enqueued twice."""
     if not isinstance(problem.model, Queue):
         return GaveUp("the object is not a queue")
-    matching = match_takes_with_puts(problem, problem.model)
+    matching = match_removals_with_insertions(problem, problem.model)
     if not isinstance(matching, Matching):
         return matching
     if not matching.info_takes:
@@ -67,7 +67,8 @@ def check_fifo_queue_history(problem: Problem) -> Outcome:
     if isinstance(outcome, Invalid):
         return outcome
     outcome = _linearize_queue_operations(
-        problem, assign_elements_to_indeterminate_takes(problem, matching, _find_dequeue_deadlines(problem, matching))
+        problem,
+        assign_elements_to_indeterminate_removals(problem, matching, _find_dequeue_deadlines(problem, matching)),
     )
     if isinstance(outcome, Valid):
         return outcome
@@ -102,7 +103,7 @@ def _find_dequeue_deadlines(problem: Problem, matching: Matching) -> dict[int, i
 
 def _linearize_queue_operations(problem: Problem, matching: Matching) -> Valid | Invalid:
     """Returns a linearization of the matched operations, or operations that contradict each other."""
-    empty_take_gaps = find_gaps_for_empty_takes(problem, matching)
+    empty_take_gaps = find_times_for_empty_removals(problem, matching)
     if isinstance(empty_take_gaps, Invalid):
         return empty_take_gaps
     # The moments at which the queue is empty split the elements into independent segments.
@@ -118,7 +119,7 @@ def _linearize_queue_operations(problem: Problem, matching: Matching) -> Valid |
         put_point = take_point = segment_start
         order = _order_elements_fifo(segment)
         if isinstance(order, tuple):
-            return Invalid(problem.operations_at(list_put_and_take_indices(order)))
+            return Invalid(problem.operations_at(list_insert_and_remove_op_indices(order)))
         for element in order:
             rank += 1
             put_point = max(put_point, 2 * element.put_start)
@@ -169,10 +170,10 @@ def check_unordered_queue_history(problem: Problem) -> Outcome:
     """
     if not isinstance(problem.model, UnorderedQueue):
         return GaveUp("the object is not an unordered queue")
-    matching = match_takes_with_puts(problem, problem.model)
+    matching = match_removals_with_insertions(problem, problem.model)
     if not isinstance(matching, Matching):
         return matching
-    empty_take_gaps = find_gaps_for_empty_takes(problem, matching)
+    empty_take_gaps = find_times_for_empty_removals(problem, matching)
     if isinstance(empty_take_gaps, Invalid):
         if matching.info_takes:
             return GaveUp("indeterminate dequeues may have removed the missing elements")

@@ -5,7 +5,8 @@ valid exactly if it is valid without a.
 
 The idea of removing one element at a time without changing the verdict is from Lee & Mathur 2024 ("Efficient
 decrease-and-conquer linearizability monitoring", arXiv 2410.04581) and Abdulla et al. 2025 ("Efficient linearizability
-monitoring", PLDI). The short proof below is our own. `put_take_matching.py` defines spans, free gaps and empty takes.
+monitoring", PLDI). The short proof below is our own.
+`insert_remove_matching.py` defines spans, free gaps and empty takes.
 An element that is never popped counts as popped after the end of the history.
 
 The proof uses two facts about sequential stack histories. A legal history stays legal when the push and the pop of one
@@ -43,14 +44,14 @@ from itertools import accumulate, islice
 from ..models.queues import Stack
 from ..search.problem_encoding import Problem
 from ..verdict import GaveUp, Invalid, Outcome, Valid
-from .put_take_matching import (
+from .insert_remove_matching import (
     Element,
     Matching,
-    assign_elements_to_indeterminate_takes,
+    assign_elements_to_indeterminate_removals,
     find_elements_covering_interval,
-    find_gaps_for_empty_takes,
-    list_put_and_take_indices,
-    match_takes_with_puts,
+    find_times_for_empty_removals,
+    list_insert_and_remove_op_indices,
+    match_removals_with_insertions,
     sort_elements_by_presence_start,
 )
 
@@ -69,7 +70,7 @@ def check_stack_history(problem: Problem) -> Outcome:
     """Checks a stack. Gives up if an element was pushed twice."""
     if not isinstance(problem.model, Stack):
         return GaveUp("the object is not a stack")
-    matching = match_takes_with_puts(problem, problem.model)
+    matching = match_removals_with_insertions(problem, problem.model)
     if not isinstance(matching, Matching):
         return matching
     outcome = _linearize_stack_operations(problem, matching)
@@ -79,7 +80,7 @@ def check_stack_history(problem: Problem) -> Outcome:
     if isinstance(outcome, Invalid):
         return outcome
     outcome = _linearize_stack_operations(
-        problem, assign_elements_to_indeterminate_takes(problem, matching, _guess_pop_deadlines(matching))
+        problem, assign_elements_to_indeterminate_removals(problem, matching, _guess_pop_deadlines(matching))
     )
     if isinstance(outcome, Valid):
         return outcome
@@ -108,12 +109,12 @@ def _guess_pop_deadlines(matching: Matching) -> dict[int, int]:
 
 def _linearize_stack_operations(problem: Problem, matching: Matching) -> Valid | Invalid:
     """Returns a linearization of the matched operations, or operations that contradict each other."""
-    empty_take_gaps = find_gaps_for_empty_takes(problem, matching)
+    empty_take_gaps = find_times_for_empty_removals(problem, matching)
     if isinstance(empty_take_gaps, Invalid):
         return empty_take_gaps
     stack_ops = _order_elements_lifo(sort_elements_by_presence_start(matching.elements))
     if isinstance(stack_ops, tuple):
-        return Invalid(problem.operations_at(list_put_and_take_indices(stack_ops)))
+        return Invalid(problem.operations_at(list_insert_and_remove_op_indices(stack_ops)))
     return Valid(problem.operations_at(_build_witness(matching, stack_ops, empty_take_gaps)))
 
 

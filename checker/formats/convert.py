@@ -12,9 +12,9 @@ import msgspec
 from ..history import RUN_FIELDS, History, HistoryError, Op
 from ..ignored_input import describe_ignored_input
 from ..models.base import format_frozen_value
-from . import files
+from . import history_loader
 from .edn import to_edn
-from .files import FORMATS, HistoryFileWriter
+from .history_loader import FORMATS, HistoryFileWriter
 from .writer_helpers import iter_events, require_json_representable
 
 KEY_PLACEHOLDER = "{key}"
@@ -60,7 +60,7 @@ def convert(
     target_format = target_format or format_for_filename(target)
     if target_format not in FORMATS or (write := FORMATS[target_format].write) is None:
         raise HistoryError(f"can't write the format {target_format!r}, expected one of {', '.join(writable_formats())}")
-    source_format, history = files.load_with_format(source, source_format, allow_torn_tail=allow_torn_tail)
+    source_format, history = history_loader.load_with_format(source, source_format, allow_torn_tail=allow_torn_tail)
 
     file_per_key = KEY_PLACEHOLDER in Path(target).name
     if file_per_key:
@@ -104,7 +104,7 @@ def load_events_for_json(source: str | Path) -> list[dict[str, Any]]:
     """Returns the events of a history file. Values that JSON cannot represent, such as sets, become EDN strings."""
     return [
         {name: _make_json_compatible(value) for name, value in event.items()}
-        for event in iter_events(files.load(source))
+        for event in iter_events(history_loader.load(source))
     ]
 
 
@@ -116,7 +116,7 @@ def _make_json_compatible(value: Any) -> Any:
     return value
 
 
-def rename_run_fields(path: Path) -> None:
+def rename_fields_reserved_by_harness(path: Path) -> None:
     """Renames extra fields in a converted JSON lines file that a report would mistake for the harness's fields.
 
     For example, a user's field `attempts` becomes `attempts field`.

@@ -11,7 +11,7 @@ from typing import Any
 
 from ..history import INFO, OK, History, HistoryError, Op
 from ..models.etcd import TXN_STEP_TYPES
-from ..values import short_repr
+from ..value_interning import short_repr
 from . import jsonl
 from .byte_source import Source
 from .input_limits import iter_with_budget_checks

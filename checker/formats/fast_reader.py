@@ -1,9 +1,9 @@
 """The fast path for reading histories: pairs invocations with completions and writes them directly into columns.
 
-The general reader (`files.py` and `history.EventPairer`) handles the special cases of every format and produces all
-error messages. The fast path handles only ordinary JSON lines and EDN, at about 100 bytes and 2 microseconds per
-operation. It raises `FastPathError` at the first unusual event, and the general reader then starts over. The fast path
-therefore never changes the meaning of a history; a test compares the two readers.
+The general reader (`history_loader.py` and `history.EventPairer`) handles the special cases of every format and
+produces all error messages. The fast path handles only ordinary JSON lines and EDN, at about 100 bytes and 2
+microseconds per operation. It raises `FastPathError` at the first unusual event, and the general reader then starts
+over. The fast path therefore never changes the meaning of a history; a test compares the two readers.
 """
 
 from __future__ import annotations
@@ -16,7 +16,8 @@ import msgspec
 import numpy as np
 from msgspec import UNSET, UnsetType
 
-from ..columns import (
+from ..history import FAIL, INFO, INVOKE, NEMESIS, OK, History, has_kafka_style_messages
+from ..history_columns import (
     FAIL_CODE,
     INFO_CODE,
     NAMED_PROCESS_BASE,
@@ -27,9 +28,8 @@ from ..columns import (
     Columns,
     ColumnsBuilder,
 )
-from ..history import FAIL, INFO, INVOKE, NEMESIS, OK, History, has_kafka_style_messages
 from ..ignored_input import NEMESIS_EVENTS, IgnoredKind, IgnoredTally
-from ..values import NONE_CODE
+from ..value_interning import NONE_CODE
 from .reader_helpers import flatten_keyed_transaction
 
 _TYPE_CODES = {OK: OK_CODE, FAIL: FAIL_CODE, INFO: INFO_CODE}

@@ -12,7 +12,7 @@ from msgspec import UNSET
 from ..history import FAIL, INFO, INVOKE, NEMESIS, OK, TYPES, History, HistoryError
 from ..models.base import is_integer
 from ..models.registers import Register
-from ..values import short_repr
+from ..value_interning import short_repr
 from .byte_source import Source
 from .edn import EdnError, parse_first_value, parse_top_level_values, quote_string, to_edn
 from .fast_reader import FastEvent, FastHistoryBuilder, FastPathError
@@ -27,7 +27,7 @@ from .reader_helpers import (
     strip_edn_keyword_colons,
 )
 from .writer_helpers import (
-    can_write_keys_as_pairs,
+    can_write_as_key_value_pairs,
     describe_information_lost,
     format_micro_operation_names,
     iter_events,
@@ -181,7 +181,7 @@ _KV_LOG_MAX_LINE_BYTES = 4096
 
 def write_edn(history: History, file: BinaryIO) -> list[str]:
     """Writes one map per line, as Jepsen's tools expect. Keys become [key value] pairs if those can be read back."""
-    keys_as_pairs = can_write_keys_as_pairs(history)
+    keys_as_pairs = can_write_as_key_value_pairs(history)
     field_order = dict.fromkeys(("index", "time", "type", "process", "f", "key", "value"))
     for number, event in enumerate(iter_events(history, echo=True)):
         index = event.pop("i", number)
@@ -397,7 +397,7 @@ def _iter_register_values(history: History) -> Iterator[Any]:
 
 def _write_event_lines(history: History, file: BinaryIO, format_name: str, prefix: str) -> list[str]:
     """Writes one line of tab-separated fields per event, after `prefix`. Returns messages about lost information."""
-    keys_as_pairs = can_write_keys_as_pairs(history)
+    keys_as_pairs = can_write_as_key_value_pairs(history)
     if not keys_as_pairs and history.columns.key.any():
         raise HistoryError(f"{format_name} can hold keys only if every operation has one and reads have no other value")
     history, renumbering_messages = renumber_processes(history, format_name)

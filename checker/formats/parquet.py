@@ -10,14 +10,14 @@ from typing import Any, BinaryIO
 
 import numpy as np
 
-from ..columns import NAMED_PROCESS_BASE, NEVER, OPTIONAL_FIELDS, UNKNOWN, Columns
 from ..history import History, HistoryError
+from ..history_columns import NAMED_PROCESS_BASE, NEVER, OPTIONAL_FIELDS, UNKNOWN, Columns
 from ..ignored_input import Ignored, IgnoredKind
-from ..values import ValueTable
+from ..value_interning import ValueTable
 from .byte_source import Source
 from .edn import parse_top_level_values, to_edn
 from .input_limits import require_memory_in_budget
-from .tables import ALL_COLUMNS, INTEGER_COLUMNS, OUTCOMES, VALUE_COLUMNS, from_frame
+from .pandas_frames import ALL_COLUMNS, INTEGER_COLUMNS, OUTCOMES, VALUE_COLUMNS, from_frame
 
 MAGIC = b"PAR1"
 _METADATA_KEY = b"splitbrain"

@@ -11,7 +11,7 @@ import msgspec
 
 from ..history import FAIL, INFO, OK, History, HistoryError, Op
 from ..ignored_input import Ignored, IgnoredKind
-from ..values import freeze, thaw, truncate_text
+from ..value_interning import freeze, thaw, truncate_text
 from .byte_source import Source
 from .input_limits import iter_with_budget_checks
 from .tabular.cell_parsing import is_failure_word

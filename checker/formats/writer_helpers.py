@@ -9,9 +9,9 @@ import msgspec
 import numpy as np
 import numpy.typing as npt
 
-from ..columns import INFO_CODE, NEVER, UNKNOWN, Columns
 from ..history import FAIL, INFO, INVOKE, OK, History, HistoryError, Op, rename_columns_clashing_with_event_fields
-from ..values import NONE_CODE, Integers, thaw
+from ..history_columns import INFO_CODE, NEVER, UNKNOWN, Columns
+from ..value_interning import NONE_CODE, Integers, thaw
 from .fast_reader import has_key_value_pairs
 from .reader_helpers import is_transaction
 
@@ -210,7 +210,7 @@ def renumber_processes(history: History, format_name: str) -> tuple[History, lis
     return renumbered, [message]
 
 
-def can_write_keys_as_pairs(history: History) -> bool:
+def can_write_as_key_value_pairs(history: History) -> bool:
     """Checks whether the reader would recognize the keys if values were written as Jepsen's [key value] pairs."""
     columns = history.columns
     read_arguments = columns.value[columns.f == columns.function_code("read")]

@@ -20,9 +20,9 @@ import msgspec
 import numpy as np
 
 from ..budget import BudgetMeter
-from ..columns import Columns
 from ..history import FAIL, ColumnarOperations, History, HistoryError, Op, freeze
-from ..values import Flags, Integers, Shape
+from ..history_columns import Columns
+from ..value_interning import Flags, Integers, Shape
 from ..verdict import Verdict
 
 State: TypeAlias = Any
@@ -275,7 +275,7 @@ def _select_suspect_operations(history: History, model: Model) -> Iterable[Op]:
     columns = history.columns
     is_suspect = np.array([name not in model.functions for name in columns.names], np.bool_)[columns.f]
     if type(model).refuses is not Model.refuses:
-        if not is_override_still_applicable(type(model), "doubtful", {"refuses"}):
+        if not is_override_consistent_with_subclass(type(model), "doubtful", {"refuses"}):
             return history
         may_be_rejected = model.doubtful(columns)
         if may_be_rejected is None:
@@ -284,7 +284,7 @@ def _select_suspect_operations(history: History, model: Model) -> Iterable[Op]:
     return (operations[row] for row in np.flatnonzero(is_suspect).tolist())
 
 
-def is_override_still_applicable(model: type[Model], hook: str, dependencies: set[str]) -> bool:
+def is_override_consistent_with_subclass(model: type[Model], hook: str, dependencies: set[str]) -> bool:
     """Returns whether the model's override of the optional method `hook` is safe to use.
 
     For example, `assignment` is a vectorized copy of the logic in `effect`. If a subclass overrides only `effect`, the

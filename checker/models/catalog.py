@@ -28,7 +28,7 @@ from .transactions import ListAppend, RegisterTransactions, Transactions
 from .unique_ids_and_echo import Echo, UniqueIds
 from .unknown_initial_value import UnknownInitModel
 from .update_result_inference import list_result_meaning_names
-from .versioned_key_value import MEANING_NAMES, Versioned, versions_may_be_metadata
+from .versioned_key_value import MEANING_NAMES, Versioned, is_version_field_possibly_metadata
 from .work_queues import UnorderedWorkQueue, WorkQueue
 
 MODELS: dict[str, type[Model]] = {
@@ -212,7 +212,7 @@ def list_alternative_models(name: str, history: History) -> list[str]:
     For example, a history that looks like a mutex may come from a reentrant lock. An alternative is listed if the
     responses look typical for it, or if it is among the best matches for the history's function names.
     """
-    if name == Versioned.name and versions_may_be_metadata(history):
+    if name == Versioned.name and is_version_field_possibly_metadata(history):
         return [other for other in _UNVERSIONED_MODELS if _accepts_history(other, history)]
     preferred = find_models_supporting_functions(history.functions())
     others = [other for other in _ALTERNATIVES.get(name, ()) if other in preferred or make_model(other).suits(history)]

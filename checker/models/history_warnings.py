@@ -8,9 +8,9 @@ from typing import Any
 
 import numpy as np
 
-from ..columns import OK_CODE
 from ..history import FAIL, INFO, OK, ColumnarOperations, History, Op
-from ..values import format_ignoring_type, freeze, thaw
+from ..history_columns import OK_CODE
+from ..value_interning import format_ignoring_type, freeze, thaw
 from .base import Model, format_frozen_value
 from .micro_operations import READS
 

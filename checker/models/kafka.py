@@ -39,7 +39,7 @@ from typing import Any, NamedTuple
 from ..budget import BudgetMeter
 from ..explain import text_formatting
 from ..history import FAIL, INFO, OK, Op, freeze
-from ..values import format_ignoring_type
+from ..value_interning import format_ignoring_type
 from .base import format_frozen_value
 from .invariant_model import InvariantModel, KeyAnalysis, KeyAnomaly
 

@@ -6,7 +6,7 @@ from collections.abc import Hashable, Mapping, Sequence
 from typing import ClassVar
 
 from ..history import Op, freeze
-from ..values import is_frozen_list
+from ..value_interning import is_frozen_list
 from .base import NOTHING, Effect, Model, State
 from .registers import Register
 from .string_key_value import ObservedPrefixModel

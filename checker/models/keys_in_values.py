@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 
 from ..history import OK, ColumnarOperations, History, HistoryError, Op, freeze
-from ..values import short_repr
+from ..value_interning import short_repr
 from .base import Model, needs_whole_history
 from .history_warnings import iter_nested_scalars
 from .user_model_guard import is_builtin_model

@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Any
 
 from ..history import freeze
-from ..values import truncate_text
+from ..value_interning import truncate_text
 from .base import format_frozen_value
 
 READS = frozenset({"r", ":r", "read", ":read"})

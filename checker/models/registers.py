@@ -7,9 +7,9 @@ from typing import Any
 
 import numpy as np
 
-from ..columns import FAIL_CODE, OK_CODE, Columns
 from ..history import FAIL, OK, History, Op, freeze
-from ..values import NONE_CODE, Flags, thaw
+from ..history_columns import FAIL_CODE, OK_CODE, Columns
+from ..value_interning import NONE_CODE, Flags, thaw
 from .base import NO_STATE, NOTHING, Assignment, BuiltInModel, Effect, State, format_frozen_value
 from .etcd import to_register_operations
 from .micro_operations import APPENDS, READS, WRITES, find_transaction_format_error

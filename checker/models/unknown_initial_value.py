@@ -8,8 +8,8 @@ from typing import Any
 
 import msgspec
 
-from ..columns import NEVER
 from ..history import FAIL, INFO, Op, freeze
+from ..history_columns import NEVER
 from .base import NOTHING, Effect, Model, ModelError, State
 from .counters import Counter
 from .invariant_model import InvariantModel

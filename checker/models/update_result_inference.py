@@ -16,10 +16,10 @@ from itertools import product
 import msgspec
 import numpy as np
 
-from ..columns import OK_CODE
 from ..history import FAIL, INFO, OK, ColumnarOperations, History, Op, freeze
+from ..history_columns import OK_CODE
 from ..ignored_input import Ignored
-from ..values import NONE_CODE
+from ..value_interning import NONE_CODE
 from . import update_result_meanings
 from .bank import Bank
 from .base import Model, ModelError
@@ -162,7 +162,7 @@ def _is_conditional_update(options: Sequence[Meaning]) -> bool:
     return any(meaning.name == _STRICT.name for meaning in options)
 
 
-def has_informative_result(model: Model, op: Op) -> bool:
+def has_result_needing_interpretation(model: Model, op: Op) -> bool:
     """Returns whether this update returned something whose meaning must be inferred from the whole history.
 
     A null result or a copy of the argument needs no inference.

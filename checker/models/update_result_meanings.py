@@ -16,9 +16,9 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from ..columns import NEVER
 from ..history import FAIL, INFO, OK, Op, freeze
-from ..values import is_frozen_list
+from ..history_columns import NEVER
+from ..value_interning import is_frozen_list
 from .base import Model, State, is_integer
 from .http_statuses import USUAL_STATUSES, outcome_of_status
 from .locks import FencingLock
@@ -378,10 +378,10 @@ class ContendedCondition(StrictCondition):
     def find_uninformative_refusals(self, sample: ResultSample) -> list[Op]:
         refusals = [op for op in sample.calls if self.outcome(op) == FAIL]
         updates = [op for op in sample.operations if op.f not in {"read", "get"}]
-        return find_refusals_overlapping_updates(refusals, updates)
+        return find_refusals_concurrent_with_updates(refusals, updates)
 
 
-def find_refusals_overlapping_updates(refusals: Sequence[Op], updates: Sequence[Op]) -> list[Op]:
+def find_refusals_concurrent_with_updates(refusals: Sequence[Op], updates: Sequence[Op]) -> list[Op]:
     """Returns the refusals that overlap another update of their key. `updates` includes the refusals."""
     starts: dict[Hashable, list[int]] = {}
     ends: dict[Hashable, list[int]] = {}

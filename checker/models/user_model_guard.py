@@ -15,7 +15,7 @@ import msgspec
 
 from ..budget import BudgetMeter
 from ..history import FAIL, Op, freeze
-from ..values import Truth, short_repr
+from ..value_interning import Truth, short_repr
 from .base import NOTHING, Effect, Model, ModelError, State, needs_whole_history
 
 _PACKAGE_DIRECTORY = __file__.removesuffix("models/user_model_guard.py")

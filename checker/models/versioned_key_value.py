@@ -18,11 +18,11 @@ import msgspec
 
 from ..history import FAIL, INFO, OK, ColumnarOperations, History, Op, freeze
 from ..ignored_input import Ignored, IgnoredKind
-from ..values import thaw
+from ..value_interning import thaw
 from .base import Model, ModelError, Start, State, format_frozen_value, is_integer
 from .history_interpretation import Interpretation, MeaningChoice, make_ignored_results_record
 from .registers import Register
-from .update_result_meanings import find_refusals_overlapping_updates
+from .update_result_meanings import find_refusals_concurrent_with_updates
 from .version_field_parsing import (
     CREATES,
     DELETES,
@@ -361,7 +361,7 @@ number.
         if chosen == "strict":
             return
         if chosen != "ignored":
-            refusals = find_refusals_overlapping_updates(refusals, updates)
+            refusals = find_refusals_concurrent_with_updates(refusals, updates)
         excused = {op.invoked for op in refusals}
         if excused or chosen:
             yield chosen or "contended", [_as_plain_failure(op) if op.invoked in excused else op for op in operations]
@@ -624,7 +624,7 @@ number.
         return f"{self._version_noun} {format_frozen_value(version)}"
 
 
-def versions_may_be_metadata(history: History) -> bool:
+def is_version_field_possibly_metadata(history: History) -> bool:
     """Returns whether only an extra field named `version` suggests versions. It may be a schema's or a client's."""
     operations = list(history)
     layout = VersionLayout(operations)

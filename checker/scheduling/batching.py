@@ -11,8 +11,8 @@ from itertools import pairwise
 import numpy as np
 
 from ..budget import BudgetMeter, OutOfBudgetError
-from ..by_key import SelectedOperations
 from ..models.base import Model
+from ..split_history import SelectedOperations
 from ..verdict import Valid
 from .key_check import KeyCheck, KeyResult
 

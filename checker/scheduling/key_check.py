@@ -14,12 +14,12 @@ import numpy as np
 from .. import algorithms
 from ..algorithms import AlgorithmResult
 from ..budget import BudgetMeter, OutOfBudgetError
-from ..by_key import SelectedOperations
 from ..history import Op
 from ..models.base import Model, ModelError
 from ..models.user_model_guard import describe_exception, smoke_test_user_model
 from ..search.problem_encoding import NEVER
-from ..values import Integers
+from ..split_history import SelectedOperations
+from ..value_interning import Integers
 from ..verdict import INVALID, UNKNOWN, VALID, GaveUp, Invalid, Outcome, Valid
 
 

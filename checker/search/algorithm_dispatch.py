@@ -12,7 +12,7 @@ from functools import cached_property
 import numpy as np
 
 from ..budget import BudgetMeter
-from ..fast import register_zones
+from ..fast import unique_value_registers
 from ..verdict import GaveUp, Invalid, Outcome, Valid
 from . import depth_first, resolve_info_ops
 from .array_encoding import (
@@ -91,7 +91,9 @@ class ObjectSearch:
 
     def check_zones(self) -> Outcome:
         """Checks a register with the Gibbons-Korach algorithm, which needs a unique writer for each value read."""
-        return self._to_outcome(register_zones.check_register_with_zones(self.arrays, witness=self._witness))
+        return self._to_outcome(
+            unique_value_registers.check_register_with_unique_values(self.arrays, witness=self._witness)
+        )
 
     def run_depth_first(
         self, meter: BudgetMeter, limit: int, *, oldest_first: bool = False, patience: int = NO_LIMIT

@@ -12,11 +12,11 @@ import numpy as np
 import numpy.typing as npt
 
 from ..budget import BudgetMeter
-from ..by_key import SelectedOperations
-from ..columns import FAIL_CODE, Columns
 from ..history import Op
-from ..models.base import NOTHING, Model, State, is_override_still_applicable
+from ..history_columns import FAIL_CODE, Columns
+from ..models.base import NOTHING, Model, State, is_override_consistent_with_subclass
 from ..models.user_model_guard import get_declared_fields
+from ..split_history import SelectedOperations
 from .problem_encoding import NEVER, OpKind, Problem, Transitions, can_affect_verdict, classify_operation
 
 Int64Array = npt.NDArray[np.int64]
@@ -140,7 +140,9 @@ def encode_columns_by_state_effects(model: Model, columns: Columns) -> ProblemAr
 
     The `rows` of the result are rows of `columns`.
     """
-    if not is_override_still_applicable(type(model), "assignment", {"step", "effect", "readonly", "blind", "observes"}):
+    if not is_override_consistent_with_subclass(
+        type(model), "assignment", {"step", "effect", "readonly", "blind", "observes"}
+    ):
         return None
     assignment = model.assignment(columns)
     if assignment is None:
@@ -221,7 +223,7 @@ def _group_equal_rows(columns: list[Int64Array]) -> tuple[Int64Array, Int64Array
     return first_rows, groups
 
 
-def encode_problem_from_lists(problem: Problem) -> ProblemArrays:
+def convert_problem_lists_to_arrays(problem: Problem) -> ProblemArrays:
     """Converts a `Problem`, which holds Python lists, to NumPy arrays for the compiled searches.
 
     The `rows` of the result are the problem's operation indices. If the result is not in assignment form, a search also
@@ -273,7 +275,7 @@ def encode_problem_as_arrays(
     def operations_at(rows: Int64Array) -> tuple[Op, ...]:
         return problem.operations_at(rows.tolist())
 
-    arrays = encode_problem_from_lists(problem)
+    arrays = convert_problem_lists_to_arrays(problem)
     if arrays.has_assignment_form:
         return arrays, None, operations_at
     return arrays, problem.transitions, operations_at

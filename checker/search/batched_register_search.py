@@ -23,8 +23,8 @@ from collections.abc import Sequence
 import numpy as np
 
 from ..budget import BudgetMeter
-from ..by_key import SelectedOperations, concatenate_object_columns
 from ..models.base import Model
+from ..split_history import SelectedOperations, concatenate_object_columns
 from . import compiled_depth_first, resolve_info_ops
 from .array_encoding import (
     NONE,

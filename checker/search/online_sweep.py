@@ -24,7 +24,7 @@ import heapq
 from ..budget import BudgetMeter
 from ..history import Op
 from ..models.base import Model, State
-from ..models.update_result_inference import has_informative_result
+from ..models.update_result_inference import has_result_needing_interpretation
 from .frontier_sweep import Sweep
 from .problem_encoding import NEVER, Problem, can_affect_verdict, classify_operation
 
@@ -41,7 +41,7 @@ class CannotCheckOnlineError(Exception):
 
 def reject_result_needing_whole_history(model: Model, op: Op) -> None:
     """Raises `CannotCheckOnlineError` if interpreting the operation's result needs the whole history."""
-    if has_informative_result(model, op):
+    if has_result_needing_interpretation(model, op):
         raise CannotCheckOnlineError(f"the meaning of the results of {op.f} depends on the whole history")
 
 

@@ -38,7 +38,7 @@ from collections.abc import Callable, Hashable, Iterable, Sequence
 from functools import cached_property, partial
 from typing import TypeVar
 
-from .. import columns
+from .. import history_columns
 from ..budget import BudgetMeter
 from ..history import FAIL, INFO, Op
 from ..models import user_model_guard
@@ -47,7 +47,7 @@ from ..models.versioned_key_value import Versioned
 
 _Item = TypeVar("_Item")
 
-NEVER = columns.NEVER
+NEVER = history_columns.NEVER
 """The return position of an info operation. It is greater than the position of every event."""
 ILLEGAL = -1
 """The state number that `Transitions.step` returns for an operation that is not legal in the given state."""

@@ -27,16 +27,16 @@ from typing import NamedTuple
 
 import numpy as np
 
-from ..by_key import SelectedOperations
-from ..columns import UNKNOWN, none_if_unknown
 from ..explain import text_formatting
 from ..explain.value_lifetimes import BEFORE_ALL
-from ..fast import register_zones
+from ..fast import unique_value_registers
 from ..history import Op
+from ..history_columns import UNKNOWN, none_if_unknown
 from ..models.base import Model
 from ..search import array_encoding, resolve_info_ops
 from ..search.array_encoding import NONE, BoolArray, Int64Array, ProblemArrays, Refuted
 from ..search.problem_encoding import NEVER, Problem
+from ..split_history import SelectedOperations
 from .guarantee_definitions import (
     HOLDS,
     MONOTONIC_READS,
@@ -134,8 +134,8 @@ def check_register_session_guarantees(
     ambiguity = _describe_ambiguous_value(register, resolved)
     if ambiguity is not None:
         return make_all_guarantees_undecided(ambiguity), None
-    blocks = register_zones.build_cas_chain_blocks(resolved)
-    if not isinstance(blocks, register_zones.Blocks):
+    blocks = unique_value_registers.group_operations_by_cas_chain(resolved)
+    if not isinstance(blocks, unique_value_registers.Blocks):
         return make_all_guarantees_undecided("the updates have no order: cas operations form a cycle"), None
     versions = _build_versions(ops, resolved, blocks)
     stale_reads = None
@@ -163,7 +163,7 @@ def _encode_register(model: Model, operations: Sequence[Op]) -> _RegisterHistory
         invoke_time=_to_column([op.invoke_time for op in problem.operations]),
         return_time=_to_column([op.return_time for op in problem.operations]),
     )
-    ops = array_encoding.encode_problem_from_lists(problem)
+    ops = array_encoding.convert_problem_lists_to_arrays(problem)
     return _RegisterHistory(model, ops, metadata, lambda rows: problem.operations_at(rows.tolist()))
 
 
@@ -196,7 +196,7 @@ def _describe_ambiguous_value(register: _RegisterHistory, resolved: ProblemArray
     return None
 
 
-def _build_versions(ops: ProblemArrays, resolved: ProblemArrays, blocks: register_zones.Blocks) -> _Versions:
+def _build_versions(ops: ProblemArrays, resolved: ProblemArrays, blocks: unique_value_registers.Blocks) -> _Versions:
     initial = len(ops.rows)  # The initial value gets the version number after those of all operations.
     updates = resolved.rows[resolved.produces != NONE]
     is_version = np.zeros(initial + 1, np.bool_)

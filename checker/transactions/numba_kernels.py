@@ -303,7 +303,7 @@ def find_earliest_reachable_completions(
     return 0
 
 
-def path_state_after_edge(kind: int, state: int, mode: int, base_edges: int) -> int:
+def advance_path_automaton(kind: int, state: int, mode: int, base_edges: int) -> int:
     """Returns the bit that tracks a path's use of rw edges after one more edge, or -1 if that edge is forbidden."""
     if kind == AUXILIARY:
         return state
@@ -354,7 +354,7 @@ def find_shortest_path(
                 counters[EDGES_LEFT] -= graph.first_edge[node + 1] - graph.first_edge[node]
                 for edge in range(graph.first_edge[node], graph.first_edge[node + 1]):
                     target = graph.target[edge]
-                    state = path_state_after_edge(graph.kind[edge], entry & 1, rule.mode, rule.base_edges)
+                    state = advance_path_automaton(graph.kind[edge], entry & 1, rule.mode, rule.base_edges)
                     successor = target * 2 + state
                     if state < 0 or graph.component[target] != graph.component[node] or visited[successor] == stamp:
                         continue

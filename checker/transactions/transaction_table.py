@@ -16,11 +16,11 @@ import numpy as np
 import numpy.typing as npt
 
 from ..budget import BudgetMeter
-from ..columns import FAIL_CODE, INFO_CODE, OK_CODE
 from ..history import FAIL, INFO, OK, ColumnarOperations, History, HistoryError, Op, freeze
+from ..history_columns import FAIL_CODE, INFO_CODE, OK_CODE
 from ..models.base import format_frozen_value
 from ..models.micro_operations import APPENDS, READS, WRITES, find_request_response_mismatch
-from ..values import short_repr
+from ..value_interning import short_repr
 
 Ints: TypeAlias = npt.NDArray[np.signedinteger[Any]]
 """A column of integers. Each column uses the narrowest type that fits its contents."""

@@ -20,7 +20,7 @@ from splitbrain.harness.adapter_check.fixture import (
     NoResponseError,
     expected_read_result,
 )
-from splitbrain.harness.adapter_check.update_probes import find_simple_probe
+from splitbrain.harness.adapter_check.update_effect_probes import find_probe_without_setup
 from splitbrain.harness.adapters.return_values import format_value
 
 TEST_VALUES = (7, 10, 1_000_003, 4_294_967_311)  # The last value needs more than 32 bits, as values in a long run do.
@@ -165,7 +165,7 @@ def check_reads_are_fresh(fixture: CheckFixture, collector: FindingCollector) ->
 
 def check_clients_use_all_nodes(fixture: CheckFixture, collector: FindingCollector) -> None:
     """Adds a note if all clients contact the same node, because a run then never tests the other nodes' responses."""
-    probe = find_simple_probe(fixture)
+    probe = find_probe_without_setup(fixture)
     assert probe is not None
     responding_nodes: set[str] = set()
     for home in fixture.nodes:

@@ -16,7 +16,7 @@ from splitbrain.harness.adapters.loader import AdapterError
 from splitbrain.harness.cluster import ClusterError, Completion, NodeEvent, OperationAttempt, OperationRequest
 from splitbrain.harness.clusters.real_cluster import RealCluster
 from splitbrain.harness.net.interface import AddressPair, LossyNetwork
-from splitbrain.harness.nodes.node_output import quote_output
+from splitbrain.harness.nodes.node_output import summarize_node_output
 from splitbrain.harness.util.units import SECOND
 
 CLIENTS_PER_NODE = 30  # Each node needs one client for every operation that an adapter can have.
@@ -277,7 +277,7 @@ class CheckFixture:
                     self._idle_workers[home].add(worker)
                     self._results[report.op] = _combine_attempts(report.attempts)
                 elif isinstance(report, NodeEvent) and report.kind == "process-exited":
-                    output = quote_output(report.fields) or "it wrote nothing"
+                    output = summarize_node_output(report.fields) or "it wrote nothing"
                     raise NodeCrashedError(
                         f"{report.node} exited unexpectedly (exit {report.fields['code']}); {output}"
                     )

@@ -16,10 +16,10 @@ from typing import Any, NamedTuple
 from splitbrain.harness.adapter_check.basic_checks import NO_CACHING_ADVICE
 from splitbrain.harness.adapter_check.findings import FindingCollector
 from splitbrain.harness.adapter_check.fixture import CheckFixture, ClientResult, expected_read_result
-from splitbrain.harness.adapter_check.update_probes import (
+from splitbrain.harness.adapter_check.update_effect_probes import (
     PreparedUpdate,
-    observe_effect_counts,
-    prepare_updates,
+    count_times_updates_applied,
+    set_up_keys_for_test_updates,
     warm_up_connections,
 )
 from splitbrain.harness.adapters.return_values import format_value
@@ -80,7 +80,7 @@ def check_lost_responses(fixture: CheckFixture, collector: FindingCollector, *, 
     unwitnessed_names = _check_batches(fixture, collector, [all_updates], reset_connections=reset_connections)
     if not unwitnessed_names:
         return
-    updates = prepare_updates(fixture, collector, unwitnessed_names)
+    updates = set_up_keys_for_test_updates(fixture, collector, unwitnessed_names)
     # The reset has also broken idle connections to other nodes, and each of those would fail once.
     warm_up_connections(fixture, len(updates), fixture.home)
     batches = []
@@ -134,7 +134,7 @@ def _evaluate_run(
     was_witness_in_time = run.was_undone_in_time
     repeated_names = []
     for update, result, count in zip(
-        run.updates, run.results, observe_effect_counts(fixture, run.updates), strict=True
+        run.updates, run.results, count_times_updates_applied(fixture, run.updates), strict=True
     ):
         was_witnessed = update in run.witnessed
         can_be_undone = update.probe.undo is not None
@@ -174,7 +174,7 @@ def _send_and_drop_responses(
     block_retries: bool = False,
 ) -> LostResponseRun:
     """Sends a batch while its responses are dropped. `block_retries` isolates the clients after their first request."""
-    updates = prepare_updates(fixture, collector, batch.probe_names)
+    updates = set_up_keys_for_test_updates(fixture, collector, batch.probe_names)
     warm_up_connections(fixture, len(updates), fixture.home)
     with fixture.dropping_responses(fixture.home, allowed_responses=batch.allowed_responses) as network:
         deadline = fixture.now_seconds() + timeout_seconds
@@ -208,7 +208,7 @@ def _witness_and_undo_updates(
     was_undone_in_time = True
     while len(witnessed) < len(updates) and fixture.now_seconds() < deadline:
         pending = [update for update in updates if update not in witnessed]
-        counts = observe_effect_counts(fixture, pending)
+        counts = count_times_updates_applied(fixture, pending)
         newly_witnessed = [update for update, count in zip(pending, counts, strict=True) if count]
         for update in newly_witnessed:
             if update.probe.undo:
@@ -230,7 +230,7 @@ def _report_repeated_updates(fixture: CheckFixture, collector: FindingCollector,
         fixture, collector, batch, timeout_seconds, reset_connections=True, block_retries=True
     )
     fixture.poll_cluster(HIDDEN_RETRY_WAIT_SECONDS)
-    for update, count in zip(run.updates, observe_effect_counts(fixture, run.updates), strict=True):
+    for update, count in zip(run.updates, count_times_updates_applied(fixture, run.updates), strict=True):
         if update.probe.undo:
             symptom = "an overwritten value came back"
         elif update.probe.reader == "elements":
@@ -292,7 +292,7 @@ def _report_read_after_timeout(
 
 def check_isolated_clients(fixture: CheckFixture, collector: FindingCollector) -> None:
     """Checks that isolated clients report no success, and no `NotDone` for a request that may still arrive."""
-    updates = prepare_updates(fixture, collector)
+    updates = set_up_keys_for_test_updates(fixture, collector)
     pairs = collector.pairs_without_findings(fixture.read_update_pairs)
     registers_and_lists = [(read, update, fixture.new_key()) for read, update in pairs]
     reads = [(read, key, None) for read, _, key in registers_and_lists]
@@ -306,7 +306,7 @@ def check_isolated_clients(fixture: CheckFixture, collector: FindingCollector) -
             new_values = [(update, key, 2) for _, update, key in registers_and_lists]
             fixture.run_updates_in_order(new_values, home=fixture.witness)
         results = fixture.run_concurrently(operations, home=fixture.home, seconds=ISOLATED_TIMEOUT_SECONDS)
-        counts = observe_effect_counts(fixture, updates) if fixture.has_witness else [0] * len(updates)
+        counts = count_times_updates_applied(fixture, updates) if fixture.has_witness else [0] * len(updates)
     read_results, update_results = results[: len(reads)], results[len(reads) :]
     for (read, _, _), result in zip(reads, read_results, strict=True):
         if result.is_ok:
@@ -343,7 +343,7 @@ def _check_refused_updates_never_arrive(
     """Reports a `NotDone` update that takes effect when TCP retransmits it after the partition."""
     deadline = fixture.now_seconds() + RETRANSMISSION_SECONDS
     while refused and fixture.now_seconds() < deadline:
-        for update, count in zip(refused, observe_effect_counts(fixture, refused), strict=True):
+        for update, count in zip(refused, count_times_updates_applied(fixture, refused), strict=True):
             if count > 0:
                 problem = "reports that nothing happened while its client was cut off, but the update took effect later"
                 collector.add_finding(update.probe.f, problem, NOT_DONE_ADVICE)

@@ -75,7 +75,7 @@ def _read_after_recovery(fixture: CheckFixture, read: str, key: str, expected: o
             fixture.poll_cluster(POLL_INTERVAL_SECONDS)
 
 
-def check_local_state(fixture: CheckFixture, collector: FindingCollector) -> None:
+def check_local_state_has_written_keys(fixture: CheckFixture, collector: FindingCollector) -> None:
     """Checks that the `local_state` of every node eventually has the keys that were written.
 
     A problem is only a note, because an older adapter may have a method of this name that serves another purpose.

@@ -1,6 +1,6 @@
 """Checks the results of all operations without faults, by running short scripts of operations on one key each.
 
-docs/systems.md defines the operations. A new operation needs a script here, and a probe in `update_probes.py`.
+docs/systems.md defines the operations. A new operation needs a script here, and a probe in `update_effect_probes.py`.
 """
 
 from __future__ import annotations
@@ -16,8 +16,8 @@ from splitbrain.harness.adapter_check.fixture import (
     CheckFixture,
     NoResponseError,
 )
-from splitbrain.harness.adapter_check.update_probes import EXPECTED_REFUSAL_TIMEOUT_SECONDS, PUT_FOR_TAKE
-from splitbrain.harness.adapters.client_group import READ_OPERATIONS, RECEIVE
+from splitbrain.harness.adapter_check.update_effect_probes import EXPECTED_REFUSAL_TIMEOUT_SECONDS, PUT_FOR_TAKE
+from splitbrain.harness.adapters.client_threads import READ_OPERATIONS, RECEIVE
 from splitbrain.harness.adapters.return_values import ACCOUNTS, OPENING_BALANCE, format_value
 
 # A work queue must redeliver an unacknowledged element within this time, as docs/workloads.md says.
@@ -138,7 +138,7 @@ SCRIPTS: tuple[Script, ...] = (
 )
 
 
-def list_supported_scripts(fixture: CheckFixture) -> list[Script]:
+def list_supported_operation_sequences(fixture: CheckFixture) -> list[Script]:
     return [script for script in SCRIPTS if fixture.has_methods(*[f for f, _, _ in script])]
 
 
@@ -147,7 +147,7 @@ def check_operation_results(fixture: CheckFixture, collector: FindingCollector) 
 
     A sequence is skipped if the adapter lacks one of its methods, or if one of them is already known to be wrong.
     """
-    for script in list_supported_scripts(fixture):
+    for script in list_supported_operation_sequences(fixture):
         if collector.has_finding_for(*[f for f, _, _ in script]):
             continue
         step_kinds = {step[0] for f, value, _ in script if f == "transact" for step in value}

@@ -11,10 +11,10 @@ from splitbrain.harness.adapter_check.fixture import (
     ClientResult,
     NoResponseError,
 )
-from splitbrain.harness.adapter_check.update_probes import (
+from splitbrain.harness.adapter_check.update_effect_probes import (
     PreparedUpdate,
-    observe_effect_counts,
-    prepare_updates,
+    count_times_updates_applied,
+    set_up_keys_for_test_updates,
     warm_up_connections,
 )
 from splitbrain.harness.adapters.loader import AdapterError
@@ -110,7 +110,7 @@ def check_refusals_during_partition(fixture: CheckFixture, collector: FindingCol
     has_recovered = False
     while refused and fixture.now_seconds() < deadline:
         try:
-            counts = observe_effect_counts(fixture, [update for update, _ in refused])
+            counts = count_times_updates_applied(fixture, [update for update, _ in refused])
         except NoResponseError:  # Reads fail until the nodes have elected a leader again.
             fixture.poll_cluster(OUTAGE_POLL_SECONDS)
             continue
@@ -140,7 +140,7 @@ def _send_during_partition(
     """
     network = fixture.network
     assert network is not None
-    updates = [(home, update) for home in fixture.nodes for update in prepare_updates(fixture, collector)]
+    updates = [(home, update) for home in fixture.nodes for update in set_up_keys_for_test_updates(fixture, collector)]
     for home in fixture.nodes:
         warm_up_connections(fixture, len(updates) // len(fixture.nodes), home)
     blocked_links = list(permutations([node.address for node in fixture.cluster.nodes.values()], 2))
@@ -164,11 +164,11 @@ def _send_during_partition(
 
 def check_restart_of_all_nodes(fixture: CheckFixture, collector: FindingCollector) -> None:
     """Kills and restarts all nodes. If the adapter declares the store `durable`, earlier updates must survive."""
-    updates = prepare_updates(fixture, collector) if fixture.capabilities.durable else []
+    updates = set_up_keys_for_test_updates(fixture, collector) if fixture.capabilities.durable else []
     fixture.run_updates_in_order([update.operation for update in updates], home=fixture.home)
     deadline = fixture.now_seconds() + REPLICATION_TIMEOUT_SECONDS
     # The node that is read may lag behind, so the updates get some time to become visible.
-    while (counts := observe_effect_counts(fixture, updates)) != [1] * len(
+    while (counts := count_times_updates_applied(fixture, updates)) != [1] * len(
         updates
     ) and fixture.now_seconds() < deadline:
         fixture.poll_cluster(OUTAGE_POLL_SECONDS)
@@ -196,7 +196,7 @@ def _check_updates_survived(fixture: CheckFixture, collector: FindingCollector, 
     last_error: NoResponseError | None = None
     while missing and fixture.now_seconds() < deadline:
         try:
-            counts = observe_effect_counts(fixture, missing)
+            counts = count_times_updates_applied(fixture, missing)
         except NoResponseError as error:
             last_error = error
         else:

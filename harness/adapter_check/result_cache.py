@@ -45,7 +45,7 @@ class CacheEntry(msgspec.Struct, frozen=True):
     """The hash of each program in the command line of a node, by path."""
 
 
-def check_if_needed(
+def check_adapter_unless_cached(
     adapter: PreparedAdapter, open_cluster: ClusterOpener, print_message: Callable[[str], None], node_count: int
 ) -> AdapterCheckResult | None:
     """Returns the cached result, or else checks the adapter. Returns None for shipped adapters, which need no check.
@@ -60,7 +60,7 @@ def check_if_needed(
             notes = []
             break
     else:
-        result = check_and_cache(adapter, open_cluster, print_message, node_count)
+        result = check_adapter_and_cache_result(adapter, open_cluster, print_message, node_count)
         notes = result.notes
     for warning in result.warnings:
         print_message(warning.message)
@@ -69,7 +69,7 @@ def check_if_needed(
     return result
 
 
-def check_and_cache(
+def check_adapter_and_cache_result(
     adapter: PreparedAdapter, open_cluster: ClusterOpener, print_message: Callable[[str], None], node_count: int
 ) -> AdapterCheckResult:
     """Checks the adapter, and replaces its cached result. Raises `ClusterError` if the nodes do not start."""

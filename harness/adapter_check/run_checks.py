@@ -20,8 +20,11 @@ import msgspec
 from splitbrain.harness.adapter_check import basic_checks, lost_response_checks, maintenance_checks, outage_checks
 from splitbrain.harness.adapter_check.findings import AdapterFinding, FindingCollector
 from splitbrain.harness.adapter_check.fixture import CLIENTS_PER_NODE, CheckFixture, NodeCrashedError, NoResponseError
-from splitbrain.harness.adapter_check.operation_scripts import check_operation_results, list_supported_scripts
-from splitbrain.harness.adapter_check.update_probes import find_simple_probe
+from splitbrain.harness.adapter_check.operation_scripts import (
+    check_operation_results,
+    list_supported_operation_sequences,
+)
+from splitbrain.harness.adapter_check.update_effect_probes import find_probe_without_setup
 from splitbrain.harness.adapters.catalog import PreparedAdapter
 from splitbrain.harness.cache import cache_folder
 from splitbrain.harness.cluster import ClusterError
@@ -86,7 +89,7 @@ STEPS = (
     CheckStep("writing and reading values", basic_checks.check_registers, ("write", "read")),
     CheckStep("comparing and setting values", basic_checks.check_compare_and_set, ("cas", "write", "read")),
     CheckStep("appending to lists", basic_checks.check_lists, ("append", "elements")),
-    CheckStep("trying all other operations", check_operation_results, applies_to=list_supported_scripts),
+    CheckStep("trying all other operations", check_operation_results, applies_to=list_supported_operation_sequences),
     CheckStep(
         "reading what other clients write", basic_checks.check_reads_are_fresh, applies_to=_has_registers_or_lists
     ),
@@ -94,7 +97,7 @@ STEPS = (
         "tracing which nodes clients contact",
         basic_checks.check_clients_use_all_nodes,
         needs_network_control=True,
-        applies_to=find_simple_probe,
+        applies_to=find_probe_without_setup,
     ),
     CheckStep(
         "sending requests of several clients at once",
@@ -111,23 +114,23 @@ STEPS = (
         "cutting clients off",
         lost_response_checks.check_isolated_clients,
         needs_network_control=True,
-        applies_to=find_simple_probe,
+        applies_to=find_probe_without_setup,
     ),
     CheckStep(
         "dropping responses",
         partial(lost_response_checks.check_lost_responses, reset_connections=False),
         needs_network_control=True,
-        applies_to=find_simple_probe,
+        applies_to=find_probe_without_setup,
     ),
     CheckStep(
         "resetting connections before their responses",
         partial(lost_response_checks.check_lost_responses, reset_connections=True),
         needs_network_control=True,
-        applies_to=find_simple_probe,
+        applies_to=find_probe_without_setup,
     ),
     CheckStep(
         "reading the local state of each node",
-        maintenance_checks.check_local_state,
+        maintenance_checks.check_local_state_has_written_keys,
         applies_to=lambda fixture: fixture.capabilities.has_local_state,
     ),
     CheckStep(
@@ -140,7 +143,7 @@ STEPS = (
         "cutting nodes off from each other",
         outage_checks.check_refusals_during_partition,
         needs_network_control=True,
-        applies_to=find_simple_probe,
+        applies_to=find_probe_without_setup,
         is_disruptive=True,
         min_nodes=2,
     ),

@@ -18,8 +18,8 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from splitbrain.harness.adapters.aliases import add_aliases, copy_to_alias
 from splitbrain.harness.adapters.http_connection import HttpConnection, ensure_parsed_headers
+from splitbrain.harness.adapters.renamed_member_aliases import alias_renamed_members, copy_attribute_to_alias
 
 LINEARIZABLE = "linearizable"
 SEQUENTIAL = "sequential"
@@ -128,7 +128,7 @@ class System:
     means that the outcome is unknown. Only `NotDone` or a failed `connect` means that the operation did not take
     effect. Neither these methods nor the libraries that they call may retry a request.
 
-    Some methods and attributes also have an earlier name: see `aliases.py`.
+    Some methods and attributes also have an earlier name: see `renamed_member_aliases.py`.
     """
 
     port: int = 8000
@@ -192,14 +192,14 @@ class System:
 
     def __init_subclass__(cls, **kwargs: Any) -> None:
         super().__init_subclass__(**kwargs)
-        add_aliases(cls)
+        alias_renamed_members(cls)
 
     # mypy would accept an assignment to any misspelled attribute if it saw `__setattr__`.
     if not TYPE_CHECKING:
 
         def __setattr__(self, name: str, value: object) -> None:
             super().__setattr__(name, value)
-            copy_to_alias(self, name, value)
+            copy_attribute_to_alias(self, name, value)
 
     def command(self, node: Node, nodes: Sequence[Node]) -> Sequence[object]:
         """Returns the command line that starts or restarts a node. Configuration files belong in `node.data`."""
@@ -246,7 +246,7 @@ class System:
         return completed_steps
 
 
-add_aliases(System)
+alias_renamed_members(System)
 
 
 class HttpResponse:

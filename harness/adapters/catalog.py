@@ -14,18 +14,17 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.adapters.builtin.builds import list_node_commits, resolve_build
-from splitbrain.harness.adapters.builtin.hooks import BUILTIN_HOOKS
+from splitbrain.harness.adapters.builtin.builds import list_commits_changing_raftnode, resolve_build
+from splitbrain.harness.adapters.builtin.raft_specific_checks import BUILTIN_HOOKS
 from splitbrain.harness.adapters.consistency_levels import parse_consistency_model
 from splitbrain.harness.adapters.container_image import (
-    ensure_system_image,
-    image_name_in_build,
-    run_in_system_image,
-    system_image_id,
+    ensure_adapter_image,
+    look_up_image_id,
+    parse_image_build_option,
+    run_in_store_image,
 )
-from splitbrain.harness.adapters.dependencies import LogMessage, install_adapter_libraries
 from splitbrain.harness.adapters.git_builds import Repository, build_sources
-from splitbrain.harness.adapters.hooks import StoreHooks
+from splitbrain.harness.adapters.install_dependencies import LogMessage, install_adapter_libraries
 from splitbrain.harness.adapters.loader import (
     EXIT_USAGE_ERROR,
     AdapterCapabilities,
@@ -33,8 +32,9 @@ from splitbrain.harness.adapters.loader import (
     LoadResult,
     load_and_prepare,
 )
-from splitbrain.harness.adapters.node_programs import find_node_programs
 from splitbrain.harness.adapters.sbin_path import add_sbin_to_path
+from splitbrain.harness.adapters.store_executables import find_files_in_start_command
+from splitbrain.harness.adapters.store_specific_checks import StoreSpecificChecks
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.containers.images import Image
 from splitbrain.harness.util.errors import UsageError, require_known_name
@@ -183,7 +183,7 @@ class PreparedAdapter(msgspec.Struct, frozen=True):
         if not self.version_command:
             return ""
         if self.image and not self.image.folders:
-            return run_in_system_image(self.image.id, tuple(self.version_command), VERSION_TIMEOUT_SECONDS)
+            return run_in_store_image(self.image.id, tuple(self.version_command), VERSION_TIMEOUT_SECONDS)
         if shutil.which(self.version_command[0]) is None:
             return ""
         try:
@@ -201,9 +201,9 @@ class PreparedAdapter(msgspec.Struct, frozen=True):
         return process.stdout or process.stderr
 
 
-def store_hooks(adapter_name: str) -> StoreHooks:
+def get_store_specific_checks(adapter_name: str) -> StoreSpecificChecks:
     """Returns the store-specific checks and settings for an adapter, or the defaults if it has none."""
-    return STORE_HOOKS.get(adapter_name, StoreHooks())
+    return STORE_HOOKS.get(adapter_name, StoreSpecificChecks())
 
 
 def find_missing_programs(name: str) -> dict[str, str]:
@@ -260,8 +260,8 @@ def compute_store_digest(
     """
     if adapter_name == BUILTIN:
         return str(resolve_build(build, cluster).facts["digest"])
-    image_name = image_name_in_build(build, cluster)
-    image_id = system_image_id(image_name) if image_name else ""
+    image_name = parse_image_build_option(build, cluster)
+    image_id = look_up_image_id(image_name) if image_name else ""
     choice = _choose_adapter(adapter_name, build, {"cluster": cluster, "seed": 1}, options, varied_options=())
     choice, loaded = _load_and_build(adapter_name, choice, print_message, is_image_build=bool(image_id))
     if image_id:
@@ -270,7 +270,9 @@ def compute_store_digest(
     # into such a file.
     tracked_digest = str(loaded.settings.get("facts", {}).get("digest", "")).partition("+")[0]
     choice = msgspec.structs.replace(choice, settings={"run": "digest", "workloads": [], **loaded.settings})
-    return _hash_files([*loaded.sources, *find_node_programs(choice, loaded.capabilities.port)], tracked_digest)
+    return _hash_files(
+        [*loaded.sources, *find_files_in_start_command(choice, loaded.capabilities.port)], tracked_digest
+    )
 
 
 def prepare_adapter(
@@ -288,7 +290,7 @@ def prepare_adapter(
 
     Raises `UsageError` for an unknown adapter, build or setting, and `ClusterError` if the adapter fails.
     """
-    image_name = None if adapter_name == BUILTIN else image_name_in_build(build, settings["cluster"])
+    image_name = None if adapter_name == BUILTIN else parse_image_build_option(build, settings["cluster"])
     choice = _choose_adapter(adapter_name, build, settings, options, varied_options)
     choice, loaded = _load_and_build(adapter_name, choice, print_message, is_image_build=bool(image_name))
     for note in loaded.capabilities.notes:
@@ -298,7 +300,7 @@ def prepare_adapter(
     capabilities = msgspec.structs.replace(loaded.capabilities, consistency_model=consistency_model)
     image = None
     if settings["cluster"] == "docker":
-        image = ensure_system_image(choice, capabilities, image_name, print_message)
+        image = ensure_adapter_image(choice, capabilities, image_name, print_message)
     return PreparedAdapter(
         adapter_name, choice, capabilities, loaded.version_command, _hash_files(loaded.sources), image
     )
@@ -375,7 +377,7 @@ def list_store_commits(adapter_name: str, good: str, bad: str, print_message: Lo
     Raises `UsageError` if the adapter declares no repository.
     """
     if adapter_name == BUILTIN:
-        return list_node_commits(good, bad)
+        return list_commits_changing_raftnode(good, bad)
     choice = find_adapter(adapter_name)
     choice = msgspec.structs.replace(choice, libraries=install_adapter_libraries(Path(choice.file), print_message))
     capabilities = _load_in_subprocess(choice).capabilities

@@ -29,10 +29,9 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.adapters.aliases import get_member
+from splitbrain.harness.adapters.adapter_call_thread_pool import CallThreads, PendingCall
 from splitbrain.harness.adapters.api import Node, System, record_connect_event
-from splitbrain.harness.adapters.call_threads import CallThreads, PendingCall
-from splitbrain.harness.adapters.client_group import GRACE_SECONDS, ClientGroup, copy_node, enforce_deadlines
+from splitbrain.harness.adapters.client_threads import GRACE_SECONDS, ClientGroup, copy_node, enforce_deadlines
 from splitbrain.harness.adapters.loader import AdapterChoice, AdapterError, instantiate_for_build, load_adapter
 from splitbrain.harness.adapters.message_framing import (
     READ_BYTES,
@@ -41,8 +40,13 @@ from splitbrain.harness.adapters.message_framing import (
     read_frames,
     write_frame,
 )
+from splitbrain.harness.adapters.renamed_member_aliases import get_member_by_any_alias
 from splitbrain.harness.adapters.return_values import format_value
-from splitbrain.harness.adapters.source_locations import format_error_with_location, locate_method, locate_thread
+from splitbrain.harness.adapters.source_locations import (
+    find_adapter_line_of_thread,
+    format_error_with_location,
+    locate_method,
+)
 from splitbrain.harness.cluster import Completion, OperationRequest
 
 LEADER_POLL_INTERVAL_SECONDS = 0.2
@@ -213,7 +217,7 @@ class ClientDaemon:
             )
         if call.method == "begin" or call.method in COMMAND_LINE_METHODS:
             node_arguments.append([copy_node(node, seconds=call.timeout_seconds) for node in self._group.nodes])
-        method = get_member(self._other_system if call.other else self._system, call.method)
+        method = get_member_by_any_alias(self._other_system if call.other else self._system, call.method)
         result = self._group.await_result(method(*node_arguments, *call.arguments), call.timeout_seconds)
         if call.method in COMMAND_LINE_METHODS:
             return _validate_command_line(result, call.method, locate_method(method))
@@ -225,7 +229,7 @@ class ClientDaemon:
 
     def _report_hung_call(self, call: AdapterCall, thread_id: int) -> None:
         """Sends a timeout as the call's reply. If the method still returns, the harness ignores that second reply."""
-        location = locate_thread(thread_id, self._adapter_file)
+        location = find_adapter_line_of_thread(thread_id, self._adapter_file)
         error = f"{call.method}() did not return in {call.timeout_seconds:g} s ({location})"
         self.send_to_harness(AdapterReply(call.call_id, error=error))
 
@@ -234,7 +238,7 @@ class ClientDaemon:
         reported_state = None
         while True:
             try:
-                result = get_member(self._system, "is_leader")(node)
+                result = get_member_by_any_alias(self._system, "is_leader")(node)
                 term = int(self._group.await_result(result, LEADER_POLL_TIMEOUT_SECONDS) or 0)
                 is_serving, message = True, ""
             except Exception as error:  # noqa: BLE001 - Any exception means that the node is not serving.

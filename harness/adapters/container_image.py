@@ -19,7 +19,7 @@ from splitbrain.harness.util.errors import UsageError
 IMAGE_BUILD_PREFIX = "image:"
 
 
-def image_name_in_build(build: str, cluster: str) -> str | None:
+def parse_image_build_option(build: str, cluster: str) -> str | None:
     """Returns NAME for `--build image:NAME`, or None for other builds.
 
     Raises `UsageError` if an image is named although the nodes do not run in containers.
@@ -31,7 +31,7 @@ def image_name_in_build(build: str, cluster: str) -> str | None:
     return build.removeprefix(IMAGE_BUILD_PREFIX)
 
 
-def ensure_system_image(
+def ensure_adapter_image(
     choice: AdapterChoice,
     capabilities: AdapterCapabilities,
     image_name: str | None,
@@ -60,14 +60,14 @@ def ensure_system_image(
         return ensure_store_image(request, print_message, engine)
 
 
-def system_image_id(image_name: str) -> str:
+def look_up_image_id(image_name: str) -> str:
     """Returns the id of the image that currently has this name. Raises `ClusterError`."""
     with contextlib.closing(connect_to_engine()) as engine:
         return resolve_image_id(engine, image_name)
 
 
 @cache
-def run_in_system_image(image: str, argv: tuple[str, ...], timeout_seconds: float) -> str:
+def run_in_store_image(image: str, argv: tuple[str, ...], timeout_seconds: float) -> str:
     """Runs a command in a new container and returns its output, or "" if the request to the Docker engine fails."""
     program, *arguments = argv
     try:

@@ -21,12 +21,22 @@ from typing import Any, TypedDict, cast
 
 import msgspec
 
-from splitbrain.harness.adapters import declarations
-from splitbrain.harness.adapters.aliases import CURRENT_NAMES, EARLIER_NAMES, add_aliases, get_member, name_in_source
+from splitbrain.harness.adapters import optional_attributes
 from splitbrain.harness.adapters.api import System
 from splitbrain.harness.adapters.declared_settings import parse_set_options, read_declared_settings
-from splitbrain.harness.adapters.source_locations import format_error_with_location, locate_method, locate_thread
-from splitbrain.harness.adapters.varied_settings import choose_values, option_names
+from splitbrain.harness.adapters.randomized_settings import choose_setting_values, option_names
+from splitbrain.harness.adapters.renamed_member_aliases import (
+    CURRENT_NAMES,
+    EARLIER_NAMES,
+    alias_renamed_members,
+    get_member_by_any_alias,
+    member_name_used_by_adapter,
+)
+from splitbrain.harness.adapters.source_locations import (
+    find_adapter_line_of_thread,
+    format_error_with_location,
+    locate_method,
+)
 from splitbrain.harness.util.errors import UsageError
 
 SHIPPED_FOLDERS = frozenset(Path(__file__).resolve().with_name(name) for name in ("builtin", "maelstrom", "stores"))
@@ -200,7 +210,7 @@ def _find_adapter_class(module: ModuleType, path: Path, class_name: str) -> type
 def _configure_adapter(system: System, choice: AdapterChoice) -> None:
     """Gives an adapter its fallback methods, its build and its settings."""
     adapter_class: Any = type(system)
-    add_aliases(adapter_class)  # The adapter's file may have added methods to the class after defining it.
+    alias_renamed_members(adapter_class)  # The adapter's file may have added methods to the class after defining it.
     # In early adapters, `members` listed the cluster's nodes. That method is now called `cluster_members`.
     # Today, `members` reads the elements of a set.
     if {"members", "change_members"} <= set(dir(adapter_class)) and not hasattr(adapter_class, "cluster_members"):
@@ -226,7 +236,11 @@ def read_capabilities(system: System) -> AdapterCapabilities:
     listed_operations = {f.replace("-", "_") for f in getattr(adapter_class, "_operations", ())}
     environment = cast("object", system.environment)
     shared_variables = environment if isinstance(environment, Mapping) else {}
-    fields = {name: get_member(system, name) for name in AdapterCapabilities.__struct_fields__ if hasattr(System, name)}
+    fields = {
+        name: get_member_by_any_alias(system, name)
+        for name in AdapterCapabilities.__struct_fields__
+        if hasattr(System, name)
+    }
     fields |= {
         "name": adapter_class.__name__,
         "environment": {str(name): str(value) for name, value in shared_variables.items()},
@@ -237,7 +251,9 @@ def read_capabilities(system: System) -> AdapterCapabilities:
         "settings": {name: system.settings.get(name) for name in read_declared_settings(adapter_class)},
         "uses_first_start": any(b"first_start" in Path(source).read_bytes() for source in _list_source_files(file)),
         "has_per_node_environment": callable(environment),
-        "method_locations": {name: locate_method(get_member(adapter_class, name)) for name in sorted(methods)},
+        "method_locations": {
+            name: locate_method(get_member_by_any_alias(adapter_class, name)) for name in sorted(methods)
+        },
         **_read_optional_declarations(system),
     }
     try:
@@ -248,9 +264,9 @@ def read_capabilities(system: System) -> AdapterCapabilities:
 
 def _validate_attributes(system: System) -> None:
     for name, (is_valid, expected) in ATTRIBUTE_RULES.items():
-        value = get_member(system, name)
+        value = get_member_by_any_alias(system, name)
         if not is_valid(value):
-            attribute = f"{type(system).__name__}.{name_in_source(type(system), name)}"
+            attribute = f"{type(system).__name__}.{member_name_used_by_adapter(type(system), name)}"
             raise AdapterError(f"{attribute} is {value!r}; it must be {expected}")
 
 
@@ -259,7 +275,8 @@ def _list_public_methods(adapter_class: type[System]) -> set[str]:
     methods = {
         CURRENT_NAMES.get(name, name)
         for name, _ in inspect.getmembers(adapter_class, callable)
-        # A renamed method exists under both names, but only its earlier name is reliable: see `aliases.py`.
+        # A renamed method exists under both names, but only its earlier name is reliable: see
+        # `renamed_member_aliases.py`.
         if not name.startswith("_") and name not in EARLIER_NAMES
     }
     if _has_outdated_delete(adapter_class):
@@ -296,14 +313,14 @@ def _read_optional_declarations(system: System) -> _OptionalDeclarations:
     """Reads an adapter's optional attributes, such as `maintenance`. Raises `AdapterError` if one is invalid."""
     try:
         return {
-            "varied": declarations.read_varied_settings(system, read_declared_settings(type(system))),
-            "maintenance": declarations.read_maintenance_actions(system),
-            "log_errors": declarations.read_log_patterns(system, "log_errors"),
-            "log_ignore": declarations.read_log_patterns(system, "log_ignore"),
-            "has_local_state": declarations.is_node_method(system, "local_state"),
-            "notes": declarations.describe_ignored_declarations(system),
+            "varied": optional_attributes.read_randomized_settings(system, read_declared_settings(type(system))),
+            "maintenance": optional_attributes.read_maintenance_actions(system),
+            "log_errors": optional_attributes.read_log_patterns(system, "log_errors"),
+            "log_ignore": optional_attributes.read_log_patterns(system, "log_ignore"),
+            "has_local_state": optional_attributes.has_method_taking_node(system, "local_state"),
+            "notes": optional_attributes.describe_ignored_attributes(system),
         }
-    except declarations.DeclarationError as error:
+    except optional_attributes.DeclarationError as error:
         raise AdapterError(f"{type(system).__name__}.{error}") from error
 
 
@@ -336,7 +353,7 @@ def _choose_varied_options(system: System, choice: AdapterChoice) -> tuple[str, 
     if choice.varied_options is not None:
         return choice.varied_options
     varied = _read_optional_declarations(system)["varied"]
-    return choose_values(varied, choice.settings["seed"], option_names(choice.options))
+    return choose_setting_values(varied, choice.settings["seed"], option_names(choice.options))
 
 
 def _list_source_files(adapter_file: Path) -> list[str]:
@@ -381,7 +398,7 @@ def main() -> int:
     try:
         result = results.get(timeout=LOAD_TIMEOUT_SECONDS) or results.get(timeout=PREPARE_TIMEOUT_SECONDS)
     except queue.Empty:
-        result = f"{path} takes too long to load or to prepare ({locate_thread(thread.ident or 0, path)})"
+        result = f"{path} takes too long to load or to prepare ({find_adapter_line_of_thread(thread.ident or 0, path)})"
     output.write(msgspec.json.encode(result, enc_hook=str))
     output.flush()
     os._exit(exit_status)  # A normal exit would wait for any threads that the adapter has started.

@@ -45,7 +45,7 @@ def locate_error(error: BaseException, adapter_file: Path) -> str:
     return _format_adapter_frame(frames, adapter_file)
 
 
-def locate_thread(thread_id: int, adapter_file: Path) -> str:
+def find_adapter_line_of_thread(thread_id: int, adapter_file: Path) -> str:
     """Returns the line of the adapter that a thread is executing. All threads stop for some milliseconds meanwhile.
 
     The stacks come from `faulthandler`, which creates no objects. `sys._current_frames` would create frame objects and

@@ -21,8 +21,8 @@ from collections.abc import Callable
 import msgspec
 
 from splitbrain.checker import Budget, History, Interrupted, Model, Verdict, check
-from splitbrain.harness.adapters.catalog import store_hooks
-from splitbrain.harness.adapters.hooks import ExtraCheck
+from splitbrain.harness.adapters.catalog import get_store_specific_checks
+from splitbrain.harness.adapters.store_specific_checks import ExtraCheck
 from splitbrain.harness.analysis.consistency import STEP_BUDGET, check_workload_history, promised_consistency
 from splitbrain.harness.analysis.corruption import corrupted_nodes
 from splitbrain.harness.analysis.findings import Finding, sort_root_causes_first, worst_outcome
@@ -37,10 +37,15 @@ from splitbrain.harness.analysis.raft.consensus_properties import (
     evaluate_consensus_properties,
     find_minority_write,
 )
-from splitbrain.harness.analysis.raft.disks import NOTHING_COMMITTED, DiskComparison, RaftLogs, compare_disks
+from splitbrain.harness.analysis.raft.disk_comparison import NOTHING_COMMITTED, DiskComparison, RaftLogs, compare_disks
 from splitbrain.harness.analysis.raft.invariants import RaftCheck, check_raft_events
 from splitbrain.harness.analysis.resource_growth import ResourceCheck, check_resource_growth, needs_resource_check
-from splitbrain.harness.analysis.run_log import RunLog, describe_fault_as_run, is_membership_restored, started_faults
+from splitbrain.harness.analysis.run_log import (
+    RunLog,
+    describe_fault_with_actual_target,
+    is_membership_restored,
+    started_faults,
+)
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.power_cut import UNSYNCED_NAMES
 from splitbrain.harness.outcome import Check, Outcome
@@ -79,7 +84,7 @@ def analyze_run(log: RunLog, print_message: Callable[[str], None] = lambda _: No
     """Runs all checks on a run. After Ctrl-C, the histories that have not been checked yet stay undecided."""
     # The checks add their findings to a copy, so that analyzing a log twice gives the same result.
     log = msgspec.structs.replace(log, findings=list(log.findings))
-    extra_checks = store_hooks(log.plan.system).extra_checks
+    extra_checks = get_store_specific_checks(log.plan.system).extra_checks
     verdicts = _check_histories(log, print_message)
     if log.stopped_at_violation and all(verdict.verdict == "valid" for verdict in verdicts.values()):
         log.add_infrastructure_error(
@@ -110,7 +115,7 @@ def analyze_run(log: RunLog, print_message: Callable[[str], None] = lambda _: No
 
 def summarize_consensus_properties(log: RunLog, analysis: RunAnalysis) -> list[ConsensusProperty]:
     """Returns the evidence that an analyzed run gives for each property of consensus, such as agreement."""
-    requires_majority = ExtraCheck.MAJORITY_WRITES in store_hooks(log.plan.system).extra_checks
+    requires_majority = ExtraCheck.MAJORITY_WRITES in get_store_specific_checks(log.plan.system).extra_checks
     analyzed_log = msgspec.structs.replace(log, findings=analysis.findings)
     return evaluate_consensus_properties(analyzed_log, analysis.raft, requires_majority=requires_majority)
 
@@ -228,7 +233,7 @@ def _failed_heal_findings(log: RunLog) -> list[Finding]:
     findings = []
     for fault in log.schedule:
         if fault.id in reasons:
-            subject = f"{fault.id} ({describe_fault_as_run(log, fault)})"
+            subject = f"{fault.id} ({describe_fault_with_actual_target(log, fault)})"
             findings.append(Finding(Outcome.INFRASTRUCTURE, Check.HEAL, subject=subject, evidence=reasons[fault.id]))
     return findings
 

@@ -76,7 +76,7 @@ def check_workload_history(workload: str, events: Events, promises: str, check: 
     if consistency == LINEARIZABLE or verdict.rule in RULES_FORBIDDEN_AT_EVERY_LEVEL:
         return verdict
     # The verdict describes only one key. Even if that key's anomaly is allowed, another key may have a forbidden one.
-    for other in check_other_invalid_keys(workload, events, verdict):
+    for other in check_remaining_invalid_keys(workload, events, verdict):
         if other.rule in RULES_FORBIDDEN_AT_EVERY_LEVEL:
             return msgspec.structs.replace(other, operations=verdict.operations, per_key=verdict.per_key)
     # The checker's algorithms "answers" and "totals" find impossible values, which no weaker consistency model allows.
@@ -172,7 +172,7 @@ def _drop_overwritten_writes(events: Events) -> Events:
     return remaining
 
 
-def check_other_invalid_keys(workload: str, events: Events, verdict: Verdict) -> Iterator[Verdict]:
+def check_remaining_invalid_keys(workload: str, events: Events, verdict: Verdict) -> Iterator[Verdict]:
     """Checks further invalid keys besides the one that `verdict` describes, and yields a verdict for each.
 
     Their anomalies may have different causes. At most `MAX_OTHER_KEYS` keys are checked.

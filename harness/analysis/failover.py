@@ -35,7 +35,7 @@ def isolates_leader(fault: Fault) -> bool:
     return fault.kind in LEADER_ISOLATING_KINDS.get(fault.family, ()) and "leader" in fault.targets
 
 
-def leader_absence(fault: Fault, log: RunLog) -> LeaderAbsence | None:
+def find_leader_isolation_period(fault: Fault, log: RunLog) -> LeaderAbsence | None:
     """Returns the absence of the leader that a fault has caused.
 
     Returns None if the fault did not affect the leader, or left no majority that could elect another one.

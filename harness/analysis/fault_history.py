@@ -9,8 +9,8 @@ from splitbrain.harness.analysis.corruption import corrupted_nodes
 from splitbrain.harness.analysis.run_log import (
     MEMBERSHIP_FAULT_TYPES,
     RunLog,
-    describe_fault_as_run,
-    kills_targets,
+    describe_fault_with_actual_target,
+    is_node_killing_fault,
     last_crash_fault,
 )
 from splitbrain.harness.cluster import FINAL_PHASES, Fault, FaultProgress
@@ -30,7 +30,7 @@ MAX_NAMED_FAULTS = 3
 MAX_NAMED_FILES = 5
 
 
-def is_exit_excused(log: RunLog, node: str, at_ns: int) -> bool:
+def is_exit_justified_by_fault(log: RunLog, node: str, at_ns: int) -> bool:
     """Returns whether a correct node may have exited at `at_ns`.
 
     It may after its disk was corrupted, and during or shortly after a clock skew or its removal from the cluster.
@@ -72,7 +72,7 @@ def describe_faults_before(log: RunLog, node: str, at_ns: int) -> list[str]:
             continue
         end_ns = next((step.at for step in steps if step.phase == FaultPhase.HEALED), None)
         if end_ns is None:
-            active_lines.append(f"during {fault.id} ({describe_fault_as_run(log, fault)})")
+            active_lines.append(f"during {fault.id} ({describe_fault_with_actual_target(log, fault)})")
         else:
             ended.append((any(_step_targets_node(step, node) for step in steps), end_ns, fault))
     lines = active_lines[-MAX_NAMED_FAULTS:]
@@ -80,13 +80,13 @@ def describe_faults_before(log: RunLog, node: str, at_ns: int) -> list[str]:
         # The latest fault on this node is preferred. If there was none, the latest fault on any node is named.
         _, end_ns, fault = max(ended, key=lambda entry: entry[:2])
         seconds = (at_ns - end_ns) / SECOND
-        lines.append(f"{seconds:.1f} s after the end of {fault.id} ({describe_fault_as_run(log, fault)})")
+        lines.append(f"{seconds:.1f} s after the end of {fault.id} ({describe_fault_with_actual_target(log, fault)})")
     return lines or ["before any fault"]
 
 
 def describe_lost_data(log: RunLog, node: str, at_ns: int) -> list[str]:
     """Returns a line that names the files which lost data, if the last fault that killed the node was a power cut."""
-    killing_ids = {fault.id for fault in log.schedule if kills_targets(fault)}
+    killing_ids = {fault.id for fault in log.schedule if is_node_killing_fault(fault)}
     kills = [
         step
         for step in log.fault_steps

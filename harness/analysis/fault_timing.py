@@ -2,7 +2,7 @@
 
 A fault that removes the leader lasts until another node has been elected (`harness/analysis/failover.py`), but at most
 for half of the fault period. No new fault starts meanwhile, nor while the cluster needs time to recover
-(`harness/faults/pacing.py`). A sequential fault (one that never overlaps another) waits until all other faults are
+(`harness/faults/pacing.py`). A scripted fault (one that never overlaps another) waits until all other faults are
 over, and later faults wait for it.
 
 
@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Set as AbstractSet
 
-from splitbrain.harness.analysis.failover import leader_absence
+from splitbrain.harness.analysis.failover import find_leader_isolation_period
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import REAL_TIME, ClusterTiming, Fault
 from splitbrain.harness.fault_phase import FaultPhase
@@ -65,7 +65,7 @@ class FaultTiming:
         # Electing a new leader needs a quorum, which further faults could take away while a fault is being prolonged.
         for fault in active.values():
             if scheduler.is_overdue(fault, now_ns) and self.fault_to_prolong(fault.id, now_ns):
-                absence = leader_absence(fault, log)
+                absence = find_leader_isolation_period(fault, log)
                 if absence is not None and absence.replaced_at_ns is None:
                     return True
         return False
@@ -76,7 +76,7 @@ class FaultTiming:
         if not self._paces_faults() or not log.plan.has_leader:
             return None
         fault = log.fault_by_id(fault_id)
-        if FAULT_TYPES[fault.family].exclusive or (absence := leader_absence(fault, log)) is None:
+        if FAULT_TYPES[fault.family].exclusive or (absence := find_leader_isolation_period(fault, log)) is None:
             return None
         if log.planned_faults_end_ns:
             latest_ns = self._latest_end_ns

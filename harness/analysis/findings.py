@@ -3,7 +3,7 @@
 Programs compare findings by their fields. The field `evidence` is text for people, and no program interprets it. Anyone
 can therefore improve a message without changing failure groups, lists of known failures or comparisons. Complete
 messages are produced last, in `harness/reports/format_findings.py`. Earlier releases stored only messages, which
-`legacy.py` converts to findings.
+`legacy_results.py` converts to findings.
 
 The worst outcome counts, among findings as well as among runs. Nothing can turn a violation into another outcome.
 """

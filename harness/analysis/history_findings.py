@@ -15,12 +15,12 @@ from splitbrain.checker import Verdict, rules
 from splitbrain.harness.analysis.consistency import (
     LINEARIZABLE,
     SESSION_CONSISTENCY_LEVELS,
-    check_other_invalid_keys,
+    check_remaining_invalid_keys,
     drop_reads_before_heal,
     promised_consistency,
 )
 from splitbrain.harness.analysis.findings import MISSED_UPDATE, Finding
-from splitbrain.harness.analysis.node_role import UNKNOWN_ROLE, NodeRoles, independent_causes
+from splitbrain.harness.analysis.node_role import UNKNOWN_ROLE, NodeRoles, distinct_stale_read_causes
 from splitbrain.harness.analysis.pass_criteria import ADVICE_LOWER_RATE
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.outcome import Check, Outcome
@@ -102,7 +102,7 @@ def _verdicts_of_other_keys(log: RunLog, workload: str, consistency: str, verdic
     events = log.history if consistency == LINEARIZABLE else drop_reads_before_heal(log.history)
     return [
         other
-        for other in check_other_invalid_keys(workload, events, verdict)
+        for other in check_remaining_invalid_keys(workload, events, verdict)
         if other.verdict == "invalid" and other.rule
     ]
 
@@ -116,7 +116,7 @@ def _split_stale_reads_by_role(
     explanation, if there is one. The others quote a stale read as an example.
     """
     read_roles = [roles.role_during(read.node, read.invocation["t"], read.end_ns) for read in stale_reads]
-    for index, role in enumerate(independent_causes(read_roles or [UNKNOWN_ROLE])):
+    for index, role in enumerate(distinct_stale_read_causes(read_roles or [UNKNOWN_ROLE])):
         if index == 0 and finding.evidence:
             yield msgspec.structs.replace(finding, part=role)
             continue

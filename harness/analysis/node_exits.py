@@ -11,15 +11,15 @@ from __future__ import annotations
 
 import re
 
-from splitbrain.harness.adapters.catalog import store_hooks
-from splitbrain.harness.adapters.hooks import FailedAssertion
+from splitbrain.harness.adapters.catalog import get_store_specific_checks
+from splitbrain.harness.adapters.store_specific_checks import FailedAssertion
 from splitbrain.harness.analysis.corruption import corrupted_node_finding, corrupted_nodes
 from splitbrain.harness.analysis.error_signature import error_signature
 from splitbrain.harness.analysis.fault_history import (
     describe_faults_before,
     describe_last_crash,
     describe_lost_data,
-    is_exit_excused,
+    is_exit_justified_by_fault,
 )
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.run_log import NodeExit, RunLog, last_crash_fault
@@ -27,7 +27,7 @@ from splitbrain.harness.cluster import NodeEvent
 from splitbrain.harness.disk.crash_coverage import NodePhase
 from splitbrain.harness.faults.describe_crash import FIRST_START_ADVICE
 from splitbrain.harness.nodes.log_patterns import HOST_ERROR, NETWORK_ERROR
-from splitbrain.harness.nodes.node_output import CRASH_LINE, quote_output
+from splitbrain.harness.nodes.node_output import CRASH_LINE, summarize_node_output
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.util.units import SECOND
 
@@ -39,13 +39,13 @@ ADDRESS_IN_USE = "address already in use"
 
 def record_exit(log: RunLog, event: NodeEvent, now_ns: int) -> None:
     """Records a `process-exited` event. The exit ends the run, unless the node is restarted."""
-    classify_exit = store_hooks(log.plan.system).classify_exit
+    classify_exit = get_store_specific_checks(log.plan.system).classify_exit
     node_exit = NodeExit(now_ns, event.fields)
     if assertion := classify_exit(event.fields.get("code"), event.fields.get("last_lines", [])):
         log.findings.append(_failed_assertion_finding(event, assertion))
     elif not event.fields.get("starts_again") or _is_exit_caused_by_host(event):
         log.findings.append(_permanent_exit_finding(log, event))
-    elif _has_crashed_while_serving(event) and not is_exit_excused(log, event.node, now_ns):
+    elif _has_crashed_while_serving(event) and not is_exit_justified_by_fault(log, event.node, now_ns):
         log.crashes.setdefault(event.node, node_exit)
         log.crash_times.setdefault(event.node, []).append(now_ns)
     else:
@@ -79,7 +79,7 @@ def _restarted_node_finding(log: RunLog, node: str, node_exit: NodeExit, *, stay
         result = "exited unexpectedly"
     lines = [
         f"{node} {result}" if crash_description is None else f"{crash_description}, and {result}",
-        quote_output(node_exit.fields, separator="\n") or "it wrote nothing",
+        summarize_node_output(node_exit.fields, separator="\n") or "it wrote nothing",
         f"exit status {node_exit.fields.get('code')} at {at_ns / SECOND:.1f} s",
     ]
     if cannot_start:
@@ -152,6 +152,6 @@ def _describe_unexpected_exit(event: NodeEvent, advice: str | None = None) -> st
     description = f"{event.node} died without having been killed (exit {event.fields.get('code')})"
     if advice is not None:
         description += f": {advice}"
-    if output := quote_output(event.fields):
+    if output := summarize_node_output(event.fields):
         description += f"; {output}"
     return description

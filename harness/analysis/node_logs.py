@@ -19,7 +19,11 @@ import msgspec
 
 from splitbrain.harness.adapters.loader import AdapterCapabilities
 from splitbrain.harness.analysis.error_signature import error_signature
-from splitbrain.harness.analysis.fault_history import describe_faults_before, describe_last_crash, is_exit_excused
+from splitbrain.harness.analysis.fault_history import (
+    describe_faults_before,
+    describe_last_crash,
+    is_exit_justified_by_fault,
+)
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.run_log import NodeLogs, RunLog
 from splitbrain.harness.nodes.log_scanner import LogError, scan_log
@@ -103,7 +107,7 @@ def _scan_node_log(log: RunLog, logs: NodeLogs, node: str, spans: list[OutputSpa
             time_index = time_index or LogTimeIndex(span.path.parent)
             written_ns = time_index.time_of_byte(span.path.name, error.offset) or logs.end_ns
             at_ns = min(written_ns, logs.end_ns) - log.start_ns
-            if is_exit_excused(log, node, at_ns):
+            if is_exit_justified_by_fault(log, node, at_ns):
                 continue
             yield LoggedError(at_ns, node, span.path.name, error)
             count += 1

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable
 
-from splitbrain.harness.analysis.run_log import RunLog, kills_targets
+from splitbrain.harness.analysis.run_log import RunLog, is_node_killing_fault
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 
@@ -43,7 +43,7 @@ class NodeRoles:
         self._are_leaders_known = log.plan.has_leader and bool(log.elections)
         self._time_scale = max(1.0, log.plan.time_scale)
         self._elections = log.elections
-        killing_ids = {fault.id for fault in log.schedule if kills_targets(fault)}
+        killing_ids = {fault.id for fault in log.schedule if is_node_killing_fault(fault)}
         steps = [step for step in log.fault_steps if step.fault in killing_ids]
         kills = [step for step in steps if step.phase == FaultPhase.INSTALLED]
         heals = [step for step in steps if step.phase == FaultPhase.HEALED]
@@ -86,7 +86,7 @@ def is_newly_elected(elected_ns: int, start_ns: int, end_ns: int, time_scale: fl
     return elected_ns > 0 and start_ns - margin_ns < elected_ns <= end_ns + margin_ns
 
 
-def independent_causes(roles: Iterable[str]) -> list[str]:
+def distinct_stale_read_causes(roles: Iterable[str]) -> list[str]:
     """Takes the role of the node behind each stale read, and returns the roles that point to separate bugs.
 
     For example, "deposed-leader" is dropped if "follower" occurs too, because one bug explains both. The most

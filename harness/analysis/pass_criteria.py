@@ -11,8 +11,8 @@ A run with a baseline, which is a period of load before the first fault, must me
 Chaos runs are short and have no baseline, and their faults wait for protocol events that may never happen. They pass if
 each workload had a success, at least one fault took effect, and the cluster recovered from every fault that started.
 
-During a run, `unmet_attainable_criteria` returns the criteria that more time can meet, and the loop extends the run for
-them. They are the same criteria as at the end of the run, so an extension never makes a pass easier.
+During a run, `criteria_needing_longer_run` returns the criteria that more time can meet, and the loop extends the run
+for them. They are the same criteria as at the end of the run, so an extension never makes a pass easier.
 """
 
 from __future__ import annotations
@@ -23,8 +23,13 @@ from collections.abc import Iterator
 
 import msgspec
 
-from splitbrain.harness.analysis.failover import LEADER_ISOLATING_KINDS, isolates_leader, leader_absence
-from splitbrain.harness.analysis.run_log import RunLog, describe_fault_as_run, phases_by_fault, started_faults
+from splitbrain.harness.analysis.failover import LEADER_ISOLATING_KINDS, find_leader_isolation_period, isolates_leader
+from splitbrain.harness.analysis.run_log import (
+    RunLog,
+    describe_fault_with_actual_target,
+    phases_by_fault,
+    started_faults,
+)
 from splitbrain.harness.cluster import Fault, Trigger
 from splitbrain.harness.config.plan import CHAOS, Plan
 from splitbrain.harness.fault_phase import FaultPhase
@@ -101,7 +106,7 @@ def _criteria_without_baseline(log: RunLog) -> list[PassCriterion]:
     return criteria
 
 
-def unmet_attainable_criteria(log: RunLog) -> dict[PassCriterion, str]:
+def criteria_needing_longer_run(log: RunLog) -> dict[PassCriterion, str]:
     """Returns the unmet criteria that a longer run can meet, each with the type of fault that it needs.
 
     Returns nothing if another criterion can no longer be met, because such a run is inconclusive anyway.
@@ -164,7 +169,9 @@ def _started_type_criteria(log: RunLog) -> dict[str, PassCriterion]:
     for name, missed in missed_by_type.items():
         total = sum(fault.family == name for fault in log.schedule)
         started = total - len(missed)
-        observed = f"{started} of {total}; not reached: {missed[0].id} ({describe_fault_as_run(log, missed[0])})"
+        observed = (
+            f"{started} of {total}; not reached: {missed[0].id} ({describe_fault_with_actual_target(log, missed[0])})"
+        )
         if len(missed) > 1:
             observed += f" and {len(missed) - 1} more"
         criteria[name] = PassCriterion(
@@ -175,7 +182,7 @@ def _started_type_criteria(log: RunLog) -> dict[str, PassCriterion]:
 
 def _fault_phase_criterion(log: RunLog, fault: Fault, phase: FaultPhase, phase_label: str) -> PassCriterion:
     """Requires that a fault has reached `phase`. If it has not, the criterion says what went wrong."""
-    name = f"{fault.id} ({describe_fault_as_run(log, fault)}) {phase_label}"
+    name = f"{fault.id} ({describe_fault_with_actual_target(log, fault)}) {phase_label}"
     steps = [step for step in log.fault_steps if step.fault == fault.id]
     phases = {step.phase for step in steps}
     if phase in phases:
@@ -434,7 +441,7 @@ def _failover_criteria(log: RunLog) -> list[PassCriterion]:
     absences = [
         absence
         for fault in log.schedule
-        if fault.family in LEADER_ISOLATING_KINDS and (absence := leader_absence(fault, log))
+        if fault.family in LEADER_ISOLATING_KINDS and (absence := find_leader_isolation_period(fault, log))
     ]
     name = "leaders replaced while they slept or were cut off"
     if not absences:

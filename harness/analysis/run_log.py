@@ -186,7 +186,7 @@ def create_run_log(plan: Plan, faults: tuple[Fault, ...], periods: tuple[int, in
     )
 
 
-def schedule_as_run(log: RunLog) -> tuple[Fault, ...]:
+def actual_fault_schedule(log: RunLog) -> tuple[Fault, ...]:
     """Returns the schedule that repeats the run. If faults were delayed, it has the times that they really had."""
     if not log.faults_delayed:
         return log.schedule
@@ -202,12 +202,12 @@ def schedule_as_run(log: RunLog) -> tuple[Fault, ...]:
     return tuple(faults)
 
 
-def kills_targets(fault: Fault) -> bool:
+def is_node_killing_fault(fault: Fault) -> bool:
     """Returns whether a fault kills the processes of its target nodes."""
     return fault.family in NODE_KILLING_TYPES and (fault.family, fault.kind) != (CRASH.name, "stall")
 
 
-def describe_fault_as_run(log: RunLog, fault: Fault) -> str:
+def describe_fault_with_actual_target(log: RunLog, fault: Fault) -> str:
     """Describes a fault. If it targeted the leader but hit another node in this run, the text names that node."""
     resolved = next((step.resolved for step in reversed(log.fault_steps) if step.fault == fault.id), {})
     return describe_fault(fault, has_leader=log.plan.has_leader, leader_substitute=resolved.get("stands_in_for_leader"))
@@ -241,7 +241,7 @@ def has_live_leader(log: RunLog) -> bool:
     if not log.elections:
         return False
     elected_ns, leader, _ = max(log.elections, key=lambda election: (election[2], election[0]))
-    killing_ids = {fault.id for fault in log.schedule if kills_targets(fault)}
+    killing_ids = {fault.id for fault in log.schedule if is_node_killing_fault(fault)}
     return not any(
         step.phase == FaultPhase.INSTALLED and step.at >= elected_ns and leader in step.resolved.get("nodes", ())
         for step in log.fault_steps

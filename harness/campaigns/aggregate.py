@@ -267,7 +267,7 @@ class CampaignResults:
             else:
                 signature_counts.append({bucket.signature: 1})
         buckets_by_cause: dict[int, list[FailureBucket]] = {}
-        for bucket, cause in zip(buckets, cluster_by_cause(signature_counts), strict=True):
+        for bucket, cause in zip(buckets, cluster_failures_by_cause(signature_counts), strict=True):
             buckets_by_cause.setdefault(cause, []).append(bucket)
         return sorted(map(FailureGroup, buckets_by_cause.values()), key=lambda group: (-group.run_count, group.id))
 
@@ -279,7 +279,7 @@ class CampaignResults:
         return wilson_interval(min(group.run_count, total_runs), total_runs)
 
 
-def cluster_by_cause(failures: Sequence[Mapping[str, int]]) -> list[int]:
+def cluster_failures_by_cause(failures: Sequence[Mapping[str, int]]) -> list[int]:
     """Clusters failures by their symptoms, and returns a cluster number for each failure.
 
     Each failure is given as a mapping from a signature (a label for a symptom) to how often that signature occurred.

@@ -14,7 +14,7 @@ import msgspec
 
 from splitbrain.harness.campaigns.bayesian_bisect import CommitPosterior
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.failures.replay import ReplayStatistics, replay_on_real_cluster, replay_with_salts
+from splitbrain.harness.failures.replay import ReplayStatistics, replay_on_real_cluster, replay_with_varied_timing
 from splitbrain.harness.failures.replay_source import ReplaySource
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import ProgressReporter, SilentProgress
@@ -58,7 +58,7 @@ def make_commit_replayer(source: ReplaySource, cluster: str, out: Path, progress
     def replay_on_commit(commit: str, first_salt: int, times: int) -> ReplayStatistics:
         build = f"git:{commit}"
         if cluster == "sim":
-            return replay_with_salts(source, first_salt, times, out, build, SilentProgress())
+            return replay_with_varied_timing(source, first_salt, times, out, build, SilentProgress())
         return replay_on_real_cluster(source, cluster, times, out, build, progress, [], with_reports=False)
 
     return replay_on_commit

@@ -25,10 +25,10 @@ from splitbrain.harness.campaigns.auto_shrink import shrink_new_failures
 from splitbrain.harness.campaigns.campaign_folder import open_campaign_folder
 from splitbrain.harness.campaigns.compare.run import (
     ComparisonSpec,
-    builds_take_turns,
     compare_builds,
     parse_limits,
     prepare_comparison_plan,
+    should_alternate_load_between_builds,
 )
 from splitbrain.harness.campaigns.config import Campaign, parse_duration_seconds
 from splitbrain.harness.campaigns.executors.local import LocalProcessPool, WorkerPool
@@ -41,7 +41,7 @@ from splitbrain.harness.campaigns.known_failures import (
     lookup_known_status,
     read_known_failures,
 )
-from splitbrain.harness.campaigns.matrix import Cell, expand_campaign, format_cell_label
+from splitbrain.harness.campaigns.matrix import Cell, expand_campaign, format_matrix_cell_label
 from splitbrain.harness.campaigns.output.files import write_campaign_outputs
 from splitbrain.harness.campaigns.report import CampaignReport
 from splitbrain.harness.campaigns.retention import delete_expired_runs
@@ -131,7 +131,7 @@ def _write_final_results(report: CampaignReport, fatal_error: str | None, progre
 
 def _build_comparison_spec(cell: Cell, folder: Path) -> ComparisonSpec:
     """Returns the settings for comparing a configuration's build (B) with its baseline (A), which `against` names."""
-    rate = 0.0 if builds_take_turns(cell.plan) else cell.plan.rate
+    rate = 0.0 if should_alternate_load_between_builds(cell.plan) else cell.plan.rate
     plan = replace(cell.plan, seconds=0.0, rate=rate, block=1, out=str(folder / COMPARISONS_FOLDER))
     return ComparisonSpec(plan, cell.against, cell.plan.build, limits=parse_limits(cell.limit))
 
@@ -149,7 +149,7 @@ def _run_comparisons(report: CampaignReport, progress: ProgressReporter) -> Camp
     for cell_index, cell in enumerate(report.metadata.cells):
         if not cell.against:
             continue
-        progress.print_message(f"comparing {format_cell_label(cell.plan)} with {cell.against}")
+        progress.print_message(f"comparing {format_matrix_cell_label(cell.plan)} with {cell.against}")
         unfinished = replace(report, ended=False)
         try:
             write_campaign_outputs(unfinished)

@@ -13,7 +13,7 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
-from splitbrain.harness.analysis.legacy import upgrade_signature, upgrade_signatures
+from splitbrain.harness.analysis.legacy_results import upgrade_signature, upgrade_signatures
 from splitbrain.harness.campaigns.known_failures import KnownFailure, TriageStatus, lookup_known_status
 from splitbrain.harness.reports.format_findings import describe_signature
 from splitbrain.harness.util.stats import Estimate
@@ -46,7 +46,7 @@ class CampaignOutline(msgspec.Struct, frozen=True):
     ended: bool = True
 
 
-def read_campaign_outline(folder: Path) -> CampaignOutline:
+def read_basic_campaign_info(folder: Path) -> CampaignOutline:
     """Reads the basic facts about a campaign from its campaign.json. Raises `OSError` or `msgspec.DecodeError`."""
     return msgspec.json.decode((folder / METADATA_FILE).read_bytes(), type=CampaignOutline)
 
@@ -116,7 +116,9 @@ def read_campaign_summary(folder: Path) -> CampaignSummary:
     return replace(summary, groups=groups, folder=folder.name)
 
 
-def decide_group_status(known: Sequence[KnownFailure], build_signatures: Sequence[tuple[str, str]]) -> GroupStatus:
+def classify_failure_as_new_or_known(
+    known: Sequence[KnownFailure], build_signatures: Sequence[tuple[str, str]]
+) -> GroupStatus:
     """Returns whether a group of failures is new, is known, or has come back after it was marked as fixed.
 
     The group is known only if the list of known failures has all of its signatures (symptoms). Otherwise it is new,
@@ -130,7 +132,7 @@ def decide_group_status(known: Sequence[KnownFailure], build_signatures: Sequenc
     return GroupStatus.KNOWN
 
 
-def join_matching_notes(known: Sequence[KnownFailure], build_signatures: Sequence[tuple[str, str]]) -> str:
+def join_known_failure_notes(known: Sequence[KnownFailure], build_signatures: Sequence[tuple[str, str]]) -> str:
     """Returns the notes of all known failures that match one of the given builds and signatures."""
     notes = [
         entry.note

@@ -15,7 +15,7 @@ from splitbrain.harness.campaigns.executors.local import POLL_TIMEOUT_SECONDS, W
 from splitbrain.harness.campaigns.jobs import Job, JobKey, JobResult, is_interrupted_without_violation
 from splitbrain.harness.campaigns.journal import CampaignMetadata, Journal, read_journal
 from splitbrain.harness.campaigns.known_failures import read_known_failures
-from splitbrain.harness.campaigns.matrix import Cell, format_cell_label
+from splitbrain.harness.campaigns.matrix import Cell, format_matrix_cell_label
 from splitbrain.harness.campaigns.output.files import write_campaign_outputs
 from splitbrain.harness.campaigns.report import CampaignReport
 from splitbrain.harness.campaigns.run_recovery import recover_unjournaled_runs
@@ -178,7 +178,7 @@ class JobDispatcher:
         if job.keeps_folder:
             number = self._restored_job_count + len(self._submitted_jobs)
             prefix = "again, for its report" if job.is_rerun else f"run {number}"
-            self._progress.print_message(f"{prefix}: {format_cell_label(job.plan)}, seed {job.plan.seed}")
+            self._progress.print_message(f"{prefix}: {format_matrix_cell_label(job.plan)}, seed {job.plan.seed}")
         self._pool.submit_job(job)
 
     def _record_or_retry_job(self, result: JobResult) -> None:
@@ -202,7 +202,7 @@ class JobDispatcher:
         self._count_job_result(result)
         self._journal.append_result(result)
         if job.keeps_folder:
-            run = f"{format_cell_label(job.plan)}, seed {job.plan.seed}"
+            run = f"{format_matrix_cell_label(job.plan)}, seed {job.plan.seed}"
             self._progress.print_message(f"  {result.record.outcome}: {run}: {result.record.reasons[0]}")
 
     def _count_job_result(self, result: JobResult) -> None:

@@ -19,10 +19,14 @@ from msgspec.structs import replace
 
 from splitbrain.harness.analysis.failure_signature import finding_signature, violation_signatures
 from splitbrain.harness.analysis.findings import Finding, format_tally
-from splitbrain.harness.campaigns.seed_search import combine_seed_outcomes, is_idle_run, simulate_seeds
+from splitbrain.harness.campaigns.seed_search import (
+    combine_seed_outcomes,
+    is_inconclusive_from_low_activity,
+    simulate_seeds,
+)
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.config.rerun_command import format_standalone_command
+from splitbrain.harness.config.rerun_command import format_rerun_command_outside_campaign
 from splitbrain.harness.driver.scenario import Scenario, generate_scenario
 from splitbrain.harness.failures.replay_source import load_replay_source
 from splitbrain.harness.outcome import Outcome
@@ -30,11 +34,11 @@ from splitbrain.harness.reports.format_findings import format_reason
 from splitbrain.harness.run_dir import ResultsWriteError
 from splitbrain.harness.runner.run import run_plan, run_scenario
 from splitbrain.harness.runner.run_result import RunResult, make_run_result
-from splitbrain.harness.search.memory import SearchMemory
+from splitbrain.harness.search.search_history import SearchHistory
 from splitbrain.harness.sim.coverage.counters import Coverage
 from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.util.errors import UsageError
-from splitbrain.harness.util.program import PROGRAM
+from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.progress import ProgressReporter, SilentProgress
 from splitbrain.harness.util.text import format_count
 
@@ -61,7 +65,7 @@ class Job(msgspec.Struct, frozen=True):
     scenario: str = ""  # If this is set, the job runs this scenario file instead of generating one from the plan.
     # The search history (which faults earlier runs have tried), for workers that cannot read it from the results
     # folder.
-    memory: SearchMemory | None = None
+    memory: SearchHistory | None = None
 
     @property
     def key(self) -> JobKey:
@@ -117,7 +121,7 @@ def run_campaign_plan(plan: Plan, progress: ProgressReporter, argv: list[str] | 
 
     The run records a command for repeating it. That command does not write into the campaign's folder.
     """
-    return run_plan(plan, progress, argv, format_standalone_command(plan))
+    return run_plan(plan, progress, argv, format_rerun_command_outside_campaign(plan))
 
 
 def run_comparison_plan(plan: Plan, progress: ProgressReporter, argv: list[str] | None = None) -> RunResult:
@@ -125,7 +129,7 @@ def run_comparison_plan(plan: Plan, progress: ProgressReporter, argv: list[str] 
 
     The choice of faults ignores what earlier runs have tried, so that both builds get the same faults.
     """
-    return run_plan(plan, progress, argv, format_standalone_command(plan), use_search_memory=False)
+    return run_plan(plan, progress, argv, format_rerun_command_outside_campaign(plan), use_search_memory=False)
 
 
 def run_scenario_file(file: str, plan: Plan, progress: ProgressReporter, argv: list[str] | None = None) -> RunResult:
@@ -159,15 +163,15 @@ def _find_variants_of_failures(plan: Plan, rows: Sequence[SeedResult]) -> dict[s
     for row in rows:
         if row.signatures and row.signatures[0] not in variants:
             scenario = generate_scenario(replace(plan, seed=row.seed))
-            variants[row.signatures[0]] = count_variant_signatures(scenario, row.signatures[0])
+            variants[row.signatures[0]] = count_failure_signatures_under_other_timings(scenario, row.signatures[0])
     return variants
 
 
-def count_variant_signatures(scenario: Scenario, signature: str) -> dict[str, int]:
+def count_failure_signatures_under_other_timings(scenario: Scenario, signature: str) -> dict[str, int]:
     """Simulates a failing scenario with other random timing, and counts how often each failure signature occurs.
 
-    One bug can break several rules, and chance decides which rule breaks first. `aggregate.cluster_by_cause` uses these
-    counts to recognize different symptoms of the same bug. The counts include the original signature.
+    One bug can break several rules, and chance decides which rule breaks first. `aggregate.cluster_failures_by_cause`
+    uses these counts to recognize different symptoms of the same bug. The counts include the original signature.
     """
     counts = Counter([signature])
     for salt in VARIANT_SALTS:
@@ -209,7 +213,7 @@ def to_seed_result(record: RunResult) -> SeedResult:
         reasons=() if record.outcome == Outcome.PASS else (*failure_reasons.values(), *other_reasons),
         run=record.run.rpartition("/")[2],
         signatures=tuple(failure_reasons),
-        is_idle=is_idle_run(record),
+        is_idle=is_inconclusive_from_low_activity(record),
     )
 
 
@@ -251,7 +255,7 @@ def _simulate_seeds_in_memory(job: Job) -> JobResult:
     }
     summary.simulated_seconds = sum(row.simulated_seconds for row in rows)
     summary.wall_seconds = round(time.monotonic() - started, 3)
-    summary.command = format_standalone_command(replace(job.plan, block=len(rows)))
+    summary.command = format_rerun_command_outside_campaign(replace(job.plan, block=len(rows)))
     variants = _find_variants_of_failures(plan, rows)
     return JobResult(job.cell, job.number, summary, rows, coverage.runs_by_probe, variants)
 

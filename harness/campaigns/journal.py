@@ -12,7 +12,7 @@ from pathlib import Path
 
 import msgspec
 
-from splitbrain.harness.analysis.legacy import load_stored_findings
+from splitbrain.harness.analysis.legacy_results import load_stored_findings
 from splitbrain.harness.campaigns.failure_groups import JOURNAL_FILE, METADATA_FILE
 from splitbrain.harness.campaigns.jobs import JobResult, format_reasons_by_signature
 from splitbrain.harness.campaigns.matrix import Cell

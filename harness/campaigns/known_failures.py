@@ -17,7 +17,7 @@ import msgspec
 from msgspec.structs import replace
 
 from splitbrain.harness.analysis.failure_signature import signature_matches
-from splitbrain.harness.analysis.legacy import RECOVERY_STEPS, upgrade_signatures
+from splitbrain.harness.analysis.legacy_results import RECOVERY_STEPS, upgrade_signatures
 from splitbrain.harness.reports.format_findings import NODE_ROLE_PHRASES, RULE_PHRASES
 from splitbrain.harness.reports.rule_descriptions import RULE_DESCRIPTIONS
 from splitbrain.harness.util.errors import UsageError

@@ -31,7 +31,7 @@ from splitbrain.harness.failures.portable_paths import rebase_file_paths
 from splitbrain.harness.failures.replay_source import load_replay_source
 from splitbrain.harness.faults.catalog import qualify_fault_name
 from splitbrain.harness.run_dir import relative_to_cwd
-from splitbrain.harness.runner.other_revision import is_other_revision
+from splitbrain.harness.runner.git_revision_subprocess import is_other_git_revision
 from splitbrain.harness.util.errors import UsageError
 
 MAX_JOBS = 100_000
@@ -70,7 +70,7 @@ class Cell(msgspec.Struct, frozen=True):
         That is impossible for a build from another git revision, which has to run in a separate process.
         """
         has_many_seeds = self.fresh or self.plan.block > 1
-        return self.plan.cluster == "sim" and has_many_seeds and not is_other_revision(self.plan.build)
+        return self.plan.cluster == "sim" and has_many_seeds and not is_other_git_revision(self.plan.build)
 
     @property
     def seeds_per_job(self) -> int:
@@ -131,7 +131,7 @@ def _reject_duplicate_runs(campaign_name: str, cells: Iterable[Cell]) -> None:
         for seed in seeds:
             if seed in earlier_seeds:
                 noun, duplicate = ("runs", "fresh seeds") if cell.fresh else ("run", f"seed {seed}")
-                label = format_cell_label(cell.plan)
+                label = format_matrix_cell_label(cell.plan)
                 raise UsageError(f"the campaign {campaign_name} has the same {noun} twice: {label}, {duplicate}")
             earlier_seeds.add(seed)
 
@@ -227,7 +227,7 @@ def _make_cell_with_seeds(matrix: Matrix, plan: Plan, folder_name: str) -> Cell:
 
 
 def _derive_first_fresh_seed(folder_name: str, plan: Plan) -> int:
-    digest = hashlib.blake2b(f"{folder_name} {format_cell_label(plan)}".encode(), digest_size=8).digest()
+    digest = hashlib.blake2b(f"{folder_name} {format_matrix_cell_label(plan)}".encode(), digest_size=8).digest()
     return (int.from_bytes(digest) % 900_000 + 1) * MAX_FRESH_SEEDS
 
 
@@ -235,7 +235,7 @@ def _split_comma_list(text: str) -> tuple[str, ...]:
     return tuple(name.strip() for name in text.split(",") if name.strip() not in {"", "none"})
 
 
-def format_cell_label(plan: Plan) -> str:
+def format_matrix_cell_label(plan: Plan) -> str:
     """Returns a short description of a campaign configuration, such as "current on local, register, kill"."""
     parts = [f"{plan.target_name} on {plan.cluster}"]
     # The workloads are omitted if the user did not choose any, because the store's adapter then chooses them later.

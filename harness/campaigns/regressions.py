@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from splitbrain.checker.printable import escape_single_line
+from splitbrain.checker.terminal_escaping import escape_single_line
 from splitbrain.harness.analysis.failure_signature import violation_signatures
 from splitbrain.harness.campaigns.config import Campaign, Matrix, ScenarioEntry, read_campaign
 from splitbrain.harness.campaigns.journal import read_campaign_metadata
@@ -17,7 +17,7 @@ from splitbrain.harness.campaigns.run_recovery import read_stored_run
 from splitbrain.harness.failures.portable_paths import encode_portable_scenario, rebase_file_paths
 from splitbrain.harness.failures.replay_source import SCENARIO_FILE, load_replay_source
 from splitbrain.harness.outcome import Outcome
-from splitbrain.harness.search.fault_kinds import uses_search_memory
+from splitbrain.harness.search.allowed_faults import uses_search_history
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.files import write_atomically
 from splitbrain.harness.util.stats import DEFAULT_RUNS_TO_REPRODUCE, runs_needed_to_reproduce
@@ -106,7 +106,7 @@ def _make_entry_for_run(run: Path, file: Path) -> _RegressionEntry:
         outcome = stored.outcome or "it was never checked"
         raise UsageError(f"{run.name} did not fail ({outcome}): there is nothing to keep")
     # This run's faults depended on what earlier runs had tried, so the same seed would now give different faults.
-    if not uses_search_memory(stored.plan) and (matrix := _convert_command_to_matrix(shlex.split(stored.command))):
+    if not uses_search_history(stored.plan) and (matrix := _convert_command_to_matrix(shlex.split(stored.command))):
         for key in {"systems", "workloads"} & matrix.keys():
             matrix[key] = [rebase_file_paths(value, Path(), file.parent) for value in matrix[key]]
         return _RegressionEntry("matrix", matrix, " ".join(violation_signatures(stored.findings)))

@@ -16,14 +16,14 @@ from splitbrain.harness.campaigns.failure_groups import (
     CampaignSummary,
     GroupStatus,
     GroupSummary,
-    decide_group_status,
+    classify_failure_as_new_or_known,
     format_date_and_revision,
-    join_matching_notes,
+    join_known_failure_notes,
     read_earlier_summaries,
 )
 from splitbrain.harness.campaigns.journal import CampaignMetadata
 from splitbrain.harness.campaigns.known_failures import KnownFailure, TriageStatus, lookup_known_status
-from splitbrain.harness.campaigns.matrix import Cell, format_cell_label
+from splitbrain.harness.campaigns.matrix import Cell, format_matrix_cell_label
 from splitbrain.harness.faults.catalog import LEADERLESS_KIND_NAMES
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.counterexample import faults_active_at_violation
@@ -40,7 +40,7 @@ class CellComparison(msgspec.Struct, frozen=True):
     @property
     def summary_line(self) -> str:
         comparison = self.comparison
-        label = format_cell_label(self.cell.plan)
+        label = format_matrix_cell_label(self.cell.plan)
         return f"{label}, against {comparison.a}: {comparison.outcome}, {comparison.message}"
 
 
@@ -88,7 +88,7 @@ class CampaignReport(msgspec.Struct, frozen=True):
         return {name for name in signatures if lookup_known_status(self.known, name, build) == TriageStatus.KNOWN}
 
     def classify_group(self, group: FailureGroup) -> GroupStatus:
-        return decide_group_status(self.known, group.build_signatures)
+        return classify_failure_as_new_or_known(self.known, group.build_signatures)
 
 
 def summarize_groups(report: CampaignReport) -> list[GroupSummary]:
@@ -122,8 +122,8 @@ def _summarize_group(
         rate=report.results.estimate_failure_rate(group),
         builds=group.runs_by_build,
         build_signatures=group.build_signatures,
-        note=join_matching_notes(report.known, group.build_signatures),
-        cells=[format_cell_label(report.metadata.cells[index].plan) for index in group.cell_indexes],
+        note=join_known_failure_notes(report.known, group.build_signatures),
+        cells=[format_matrix_cell_label(report.metadata.cells[index].plan) for index in group.cell_indexes],
         reason=example.reason,
         active_faults=_read_faults_active_at_violation(example.run),
         command=example.command,

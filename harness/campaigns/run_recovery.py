@@ -10,14 +10,14 @@ from msgspec.structs import replace
 
 from splitbrain.harness.analysis.analyze import analyze_run
 from splitbrain.harness.analysis.findings import Finding
-from splitbrain.harness.analysis.legacy import load_stored_findings
+from splitbrain.harness.analysis.legacy_results import load_stored_findings
 from splitbrain.harness.analysis.run_log import RunLog, create_run_log
 from splitbrain.harness.campaigns.jobs import Job, JobKey, JobResult, is_interrupted_without_violation, to_seed_result
 from splitbrain.harness.campaigns.matrix import Cell
-from splitbrain.harness.campaigns.scheduler import make_cell_job, make_rerun_job
+from splitbrain.harness.campaigns.scheduler import make_job_for_matrix_cell, make_rerun_job
 from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.config.rerun_command import format_standalone_command
+from splitbrain.harness.config.rerun_command import format_rerun_command_outside_campaign
 from splitbrain.harness.driver.recorder import read_json_lines
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.outcome import Check, Outcome
@@ -105,12 +105,15 @@ def _find_job_of_run(cells: tuple[Cell, ...], stored: StoredRun) -> Job | None:
     seed = stored.plan.seed
     for cell_index, cell in enumerate(cells):
         plan = cell.make_plan_for_seed(seed)
-        if plan.as_requested() != stored.plan.as_requested() and format_standalone_command(plan) != stored.command:
+        if (
+            plan.as_requested() != stored.plan.as_requested()
+            and format_rerun_command_outside_campaign(plan) != stored.command
+        ):
             continue
         if cell.in_memory:
             return make_rerun_job(cell_index, cell, seed, "", "")
         if seed in cell.all_seeds:
-            return make_cell_job(cell_index, cell, cell.all_seeds.index(seed), "", "")
+            return make_job_for_matrix_cell(cell_index, cell, cell.all_seeds.index(seed), "", "")
     return None
 
 

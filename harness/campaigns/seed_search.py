@@ -71,7 +71,9 @@ class SeedSearchResult(msgspec.Struct):
                 return Outcome.INFRASTRUCTURE
             if self.interrupted:
                 return Outcome.INCONCLUSIVE
-        return combine_seed_outcomes([(record.outcome, is_idle_run(record)) for record in self.runs])
+        return combine_seed_outcomes(
+            [(record.outcome, is_inconclusive_from_low_activity(record)) for record in self.runs]
+        )
 
     @property
     def simulated_seconds(self) -> float:
@@ -109,13 +111,13 @@ def combine_seed_outcomes(seeds: Sequence[tuple[Outcome, bool]]) -> Outcome:
     return worst_outcome(outcome for outcome, _ in seeds)
 
 
-def is_idle_run(result: RunResult) -> bool:
+def is_inconclusive_from_low_activity(result: RunResult) -> bool:
     """Returns whether a run was inconclusive only because too little happened in it to meet the pass criteria."""
     has_only_unmet_criteria = all(finding.check == Check.PASS_CRITERION for finding in result.findings)
     return result.outcome == Outcome.INCONCLUSIVE and has_only_unmet_criteria
 
 
-def reconcile_rerun(original: RunResult, rerun: RunResult) -> RunResult:
+def keep_violation_if_rerun_passed(original: RunResult, rerun: RunResult) -> RunResult:
     """Returns the result of rerunning a failing seed. If the rerun did not fail, the original violation is kept."""
     if rerun.outcome == Outcome.VIOLATION:
         return rerun
@@ -168,7 +170,7 @@ def _simulate_chunk(plan: Plan, seeds: list[int]) -> ChunkResult:
     return simulate_seeds(plan, seeds, coverage, stop_at_violation=True), coverage
 
 
-def search_seeds(
+def search_for_failing_seed(
     plan: Plan, seeds: Sequence[int], budget_seconds: float | None, progress: ProgressReporter, processes: int = 0
 ) -> SeedSearchResult:
     """Simulates seeds until the first violation or the end of the budget. By default, it uses one process per core."""

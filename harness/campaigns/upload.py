@@ -5,7 +5,7 @@ from __future__ import annotations
 import tempfile
 from pathlib import Path
 
-from splitbrain.harness.adapters.dependencies import LogMessage
+from splitbrain.harness.adapters.install_dependencies import LogMessage
 from splitbrain.harness.campaigns.executors.dask import install_and_import
 from splitbrain.harness.run_dir import ResultsWriteError
 from splitbrain.harness.util.errors import UsageError

@@ -21,7 +21,7 @@ from requests.exceptions import RequestException
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.clusters.container_process import ContainerProcess
 from splitbrain.harness.clusters.container_streams import STREAM_STDOUT, attach_to_container, read_stream_frames
-from splitbrain.harness.clusters.process_node import terminate_last_line
+from splitbrain.harness.clusters.process_node import append_newline_if_missing
 from splitbrain.harness.containers.docker_engine import (
     NAME_PREFIX,
     DockerNetwork,
@@ -113,7 +113,7 @@ class ContainerNodeRuntime:
         """Starts the container, and creates it first if necessary. Raises `APIError` or `ClusterError`."""
         container_id = self._container_id or self.create_container()
         self._close_process_handle()
-        terminate_last_line(self.spec.program.folder / self.spec.program.output)
+        append_newline_if_missing(self.spec.program.folder / self.spec.program.output)
         self._exit_status = None
         self._output_drained = threading.Event()
         output_fd = attach_to_container(self._engine, container_id)

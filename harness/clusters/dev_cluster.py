@@ -94,23 +94,23 @@ class _AccessFile(msgspec.Struct, frozen=True):
     owner: RecordedProcess
 
 
-def access_file_path() -> Path:
+def connection_info_path() -> Path:
     return cache_folder() / "playground.json"
 
 
-def read_dev_cluster_access() -> DevClusterAccess:
+def read_dev_cluster_connection_info() -> DevClusterAccess:
     """Returns the URLs and credentials of the running development cluster. If none runs, the result has no URLs."""
     try:
-        content = msgspec.json.decode(access_file_path().read_bytes(), type=_AccessFile)
+        content = msgspec.json.decode(connection_info_path().read_bytes(), type=_AccessFile)
     except (FileNotFoundError, msgspec.DecodeError):
         return DevClusterAccess()
     is_owner_alive = process_start_ticks(content.owner.pid) == content.owner.start_ticks
     return content.access if is_owner_alive else DevClusterAccess()
 
 
-def write_access_file(access: DevClusterAccess) -> None:
+def write_connection_info_file(access: DevClusterAccess) -> None:
     """Writes a development cluster's URLs and credentials to a file. They are valid while this process lives."""
-    path = access_file_path()
+    path = connection_info_path()
     path.parent.mkdir(parents=True, exist_ok=True)
     # The access file contains the token, so only its owner may read it.
     path.touch(0o600)
@@ -120,8 +120,8 @@ def write_access_file(access: DevClusterAccess) -> None:
 
 def _remove_access_file(access: DevClusterAccess) -> None:
     """Removes the access file, unless another dev cluster has overwritten it."""
-    if read_dev_cluster_access() == access:
-        access_file_path().unlink(missing_ok=True)
+    if read_dev_cluster_connection_info() == access:
+        connection_info_path().unlink(missing_ok=True)
 
 
 def _make_node_ids(node_count: int) -> list[str]:
@@ -188,7 +188,7 @@ def run_dev_cluster(
         for node in nodes:
             _await_client_port(node, client_ports[node.name])
         (folder / FOUNDED_MARKER_FILE).touch()
-        write_access_file(access)
+        write_connection_info_file(access)
         stack.callback(_remove_access_file, access)
         yield access, nodes
 

@@ -35,7 +35,7 @@ from splitbrain.harness.containers.docker_engine import (
     is_bridge_on_host,
     remove_container,
     remove_network,
-    start_bridge_placeholder,
+    start_idle_container_to_keep_bridge,
 )
 from splitbrain.harness.containers.images import Image, run_in_image
 from splitbrain.harness.containers.node_image import PROJECT_ROOT, ensure_node_image
@@ -88,7 +88,9 @@ class DockerBackend(ClusterBackend):
             self._docker_network_exists = True
             if not is_bridge_on_host(self.bridge):
                 tools_image = self._ensure_tools_image()
-                self._placeholder_id = start_bridge_placeholder(self.engine, tools_image, self.run_id, self.bridge)
+                self._placeholder_id = start_idle_container_to_keep_bridge(
+                    self.engine, tools_image, self.run_id, self.bridge
+                )
             if not is_bridge_on_host(self.bridge):
                 raise ClusterError(
                     "the Docker engine's networks are not on this machine: it serves another machine or a virtual one,"

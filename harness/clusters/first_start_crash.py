@@ -29,8 +29,12 @@ from splitbrain.harness.disk.interface import Disks, TrapMode
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.context import FaultContext
 from splitbrain.harness.faults.crash import CRASH
+from splitbrain.harness.faults.crash_at_syscall import (
+    CRASH_METHODS,
+    SYSCALL_TIMEOUT_SECONDS,
+    build_syscall_trap_for_crash,
+)
 from splitbrain.harness.faults.crash_parameters import validate_crash_parameters
-from splitbrain.harness.faults.crash_series import CRASH_METHODS, SYSCALL_TIMEOUT_SECONDS, build_crash_trap
 from splitbrain.harness.faults.describe_crash import FIRST_START_ADVICE, Crash, crashes_to_parameters, describe_crashes
 from splitbrain.harness.faults.fault_type import shuffled_copy
 from splitbrain.harness.faults.targets import resolve_targets
@@ -104,11 +108,11 @@ class FirstStartCrash(FirstStart):
         The set-up steps of such a script usually belong to the adapter, so a failure would not be the store's bug.
         """
         if program.name == self._node and not self._is_scheduled:
-            self._is_skipped = runs_shell(program.command, program.environment)
+            self._is_skipped = is_shell_command(program.command, program.environment)
 
     def arm_crash_trap(self, disks: Disks | None) -> None:
         if disks is not None and not self._is_skipped:
-            disks.arm_trap(self._node, build_crash_trap(self._choice, CRASH_KIND))
+            disks.arm_trap(self._node, build_syscall_trap_for_crash(self._choice, CRASH_KIND))
             self._is_armed = True
 
     def crash_and_restart_node(self, context: FaultContext) -> None:
@@ -162,7 +166,9 @@ class FirstStartCrash(FirstStart):
         node.allow_exit(self._fault.id, excuse_log=False)
         for _ in range(MAX_START_ATTEMPTS):
             # The node is not stopped again. Its file system calls are only watched, to see when its start is over.
-            context.disks.arm_trap(self._node, build_crash_trap(CrashChoice(NodePhase.FIRST_START, {}), CRASH_KIND))
+            context.disks.arm_trap(
+                self._node, build_syscall_trap_for_crash(CrashChoice(NodePhase.FIRST_START, {}), CRASH_KIND)
+            )
             node.start()
             self._await_trap_or_startup(node, context.disks)
             if node.runtime.exit_status() is None:
@@ -190,7 +196,7 @@ class FirstStartCrash(FirstStart):
         _wait_until(is_startup_over, START_TIMEOUT_SECONDS * self._time_scale)
 
 
-def plan_first_start(log: RunLog, earlier_runs: CoverageRecord | None) -> FirstStart:
+def plan_crash_during_first_start(log: RunLog, earlier_runs: CoverageRecord | None) -> FirstStart:
     """Decides whether, and at which file system call, a node is killed during its very first start.
 
     If the fault schedule contains such a crash, that crash is used. Otherwise a crash is generated only if
@@ -227,7 +233,7 @@ def _plan_scheduled_crash(fault: Fault, plan: Plan) -> FirstStartCrash:
     return FirstStartCrash(fault, choice, plan, is_scheduled=True)
 
 
-def runs_shell(command: Sequence[str], environment: Mapping[str, str]) -> bool:
+def is_shell_command(command: Sequence[str], environment: Mapping[str, str]) -> bool:
     """Returns whether a command starts a shell or a shell script, directly or through `env`."""
     executable = _find_executable_after_env(command)
     if executable is None:

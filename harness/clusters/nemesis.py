@@ -15,7 +15,7 @@ from typing import Any
 from splitbrain.harness.cluster import ClusterError, Fault, LeaderHistory
 from splitbrain.harness.containers.docker_engine import format_engine_error
 from splitbrain.harness.fault_phase import FaultPhase
-from splitbrain.harness.faults.catalog import FAULT_TYPES, resolve_edges
+from splitbrain.harness.faults.catalog import FAULT_TYPES, list_links_affected_by_fault
 from splitbrain.harness.faults.context import FaultContext, FaultTargets
 from splitbrain.harness.faults.lifecycle import FaultLifecycle, FaultProgressCallback
 from splitbrain.harness.faults.targets import resolve_targets
@@ -104,7 +104,7 @@ class Nemesis:
             # The last known leader is down and its successor is unknown, so the fault targets an available node.
             leader = available_nodes[0]
             lifecycle.resolved["stands_in_for_leader"] = leader
-        edges = resolve_edges(fault, leader, tuple(nodes), leaders.previous)
+        edges = list_links_affected_by_fault(fault, leader, tuple(nodes), leaders.previous)
         target_nodes: tuple[str, ...] = ()
         if FAULT_TYPES[fault.family].targets_nodes:
             candidates = list(nodes)

@@ -14,9 +14,9 @@ from functools import partial
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.clusters.real_cluster import NODE_START_TIMEOUT_SECONDS, RealCluster
 from splitbrain.harness.disk.crash_coverage import WRITE_CALL
-from splitbrain.harness.disk.file_syscalls import SYSCALL_SIGNATURES, generalize_path
+from splitbrain.harness.disk.file_syscalls import SYSCALL_SIGNATURES, replace_path_counters_with_wildcards
 from splitbrain.harness.disk.interface import Disks, TrapMode, TrapSpec
-from splitbrain.harness.nodes.node_output import quote_output
+from splitbrain.harness.nodes.node_output import summarize_node_output
 from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.text import escape_for_terminal
 
@@ -168,7 +168,7 @@ class NodeControl:
         process.start()
         seconds = NODE_START_TIMEOUT_SECONDS * node.time_scale
         if not node.wait_until(lambda: process.is_serving or node.is_held(), seconds):
-            output = quote_output(process.output.exit_details()) or "it wrote nothing"
+            output = summarize_node_output(process.output.exit_details()) or "it wrote nothing"
             raise ClusterError(escape_for_terminal(f"{self.name} did not serve within {seconds:g} s; {output}"))
         self._await_recovery(self.name)
 
@@ -288,4 +288,4 @@ def _build_hold_trap(before: str | None, after: str | None) -> TrapSpec:
     require_known_name("kind of call", kind, CALL_KINDS)
     mode = TrapMode.BEFORE if before else TrapMode.AFTER
     # Numbers in the path are replaced with `*`, because intercepted calls are named like `sync wal/*.wal`.
-    return TrapSpec(mode, pattern=f"{kind} {generalize_path(path)}")
+    return TrapSpec(mode, pattern=f"{kind} {replace_path_counters_with_wildcards(path)}")

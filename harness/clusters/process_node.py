@@ -69,7 +69,7 @@ class ProcessNodeRuntime:
         command = wrap_in_seccomp_launcher(program.command) if self._disks else program.command
         try:
             data_folder.mkdir(parents=True, exist_ok=True)
-            terminate_last_line(program.folder / program.output)
+            append_newline_if_missing(program.folder / program.output)
             with (
                 (program.folder / program.output).open("ab") as stdout,
                 (program.folder / STDERR).open("ab") as stderr,
@@ -119,7 +119,7 @@ class ProcessNodeRuntime:
         return exit_status
 
 
-def terminate_last_line(path: Path) -> None:
+def append_newline_if_missing(path: Path) -> None:
     """Appends a newline if a kill has torn the file's last line, so that the next event starts on its own line."""
     with path.open("a+b") as file:
         if file.tell():

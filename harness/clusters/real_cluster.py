@@ -14,11 +14,11 @@ from typing import Any
 
 import msgspec
 
+from splitbrain.harness.adapters.admin_method_calls import OperatorCalls
 from splitbrain.harness.adapters.catalog import PreparedAdapter
 from splitbrain.harness.adapters.client_daemon import NodeLocation
 from splitbrain.harness.adapters.client_pool import ClientProcesses
 from splitbrain.harness.adapters.loader import AdapterError
-from splitbrain.harness.adapters.operator_calls import OperatorCalls
 from splitbrain.harness.cluster import (
     REAL_TIME,
     SERVES_AGAIN,
@@ -30,6 +30,7 @@ from splitbrain.harness.cluster import (
     OperationRequest,
     UnsupportedFault,
 )
+from splitbrain.harness.clusters.classify_requests import is_update
 from splitbrain.harness.clusters.cleanup_steps import CleanupStep, run_cleanup_steps
 from splitbrain.harness.clusters.cluster_backend import ClusterBackend
 from splitbrain.harness.clusters.first_start_crash import FirstStart
@@ -40,7 +41,6 @@ from splitbrain.harness.clusters.node_supervisor import NodeSupervisor
 from splitbrain.harness.clusters.port_monitor import PortMonitor
 from splitbrain.harness.clusters.report_queue import ReportQueue
 from splitbrain.harness.clusters.resource_monitor import ResourceMonitor, ResourceSample
-from splitbrain.harness.clusters.update_requests import is_update
 from splitbrain.harness.containers.docker_engine import format_engine_error
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.context import FaultContext
@@ -55,7 +55,7 @@ from splitbrain.harness.nodes.cluster_node import (
     NodeProgram,
     NodeRuntime,
 )
-from splitbrain.harness.nodes.node_output import STDOUT, quote_output
+from splitbrain.harness.nodes.node_output import STDOUT, summarize_node_output
 from splitbrain.harness.util.errors import HostError
 from splitbrain.harness.util.signals import defer_interrupts
 from splitbrain.harness.util.threads import map_in_threads
@@ -319,7 +319,7 @@ class RealCluster:
     def _build_not_serving_error(self, name: str, problem: str) -> NodeNotServingError:
         output = self.nodes[name].output
         log_file, _ = output.last_lines()
-        message = f"{name} {problem}; {quote_output(output.exit_details()) or 'it wrote nothing'}"
+        message = f"{name} {problem}; {summarize_node_output(output.exit_details()) or 'it wrote nothing'}"
         if log_file:
             message = f"see nodes/{name}/{log_file}: {message}"
         return NodeNotServingError(message)

@@ -20,7 +20,11 @@ from splitbrain.harness.containers.docker_engine import (
     remove_orphaned_resources,
 )
 from splitbrain.harness.net.netns.nftables import remove_orphaned_tables
-from splitbrain.harness.process.orphans import kill_orphaned_processes, remove_ledgers, remove_orphaned_temp_folders
+from splitbrain.harness.process.orphans import (
+    kill_orphaned_processes,
+    remove_orphaned_temp_folders,
+    remove_process_list_files,
+)
 
 
 def reap_all_orphans() -> list[str]:
@@ -37,7 +41,7 @@ def reap_all_orphans() -> list[str]:
                 removed += reap_docker_orphans(engine)
         except ClusterError:
             return removed
-        remove_ledgers(container_ledgers)
+        remove_process_list_files(container_ledgers)
     return removed
 
 

@@ -13,17 +13,23 @@ import typer
 from splitbrain.harness.analysis.findings import EXIT_STATUS, worst_outcome
 from splitbrain.harness.campaigns.campaign import run_campaign
 from splitbrain.harness.campaigns.config import parse_duration_seconds, read_campaign
-from splitbrain.harness.campaigns.coverage import coverage_by_store
 from splitbrain.harness.campaigns.executors.dask import DaskPool
 from splitbrain.harness.campaigns.failure_groups import GroupStatus, GroupSummary
+from splitbrain.harness.campaigns.fault_coverage import coverage_by_store
 from splitbrain.harness.campaigns.output.markdown import format_github_annotations
 from splitbrain.harness.campaigns.report import CampaignReport, summarize_groups
 from splitbrain.harness.campaigns.upload import check_destination_writable, upload_campaign
-from splitbrain.harness.commands.output import JsonOption, ResultsOption, print_json, print_labelled, print_verdict
+from splitbrain.harness.commands.output import (
+    JsonOption,
+    ResultsOption,
+    print_json,
+    print_lines_with_label,
+    print_verdict,
+)
 from splitbrain.harness.outcome import Outcome
-from splitbrain.harness.reports.coverage_text import coverage_headline
+from splitbrain.harness.reports.fault_coverage_text import coverage_headline
 from splitbrain.harness.run_dir import ResultsWriteError, relative_to_cwd
-from splitbrain.harness.util.program import PROGRAM
+from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.progress import make_progress_reporter
 from splitbrain.harness.util.text import format_count
 
@@ -125,20 +131,20 @@ def _print_campaign_json(
 def _print_campaign_summary(report: CampaignReport, groups: list[GroupSummary], outcome: Outcome) -> None:
     print_verdict(outcome, f"{report.results.progress_text} done")
     for group in groups:
-        print_labelled(group.status, f"{group.id}  {group.title}  ({format_count(group.runs, 'run')})")
+        print_lines_with_label(group.status, f"{group.id}  {group.title}  ({format_count(group.runs, 'run')})")
     for comparison in report.comparisons:
-        print_labelled("compared", comparison.summary_line)
+        print_lines_with_label("compared", comparison.summary_line)
     coverage_maps = coverage_by_store(report.results)
-    print_labelled(
+    print_lines_with_label(
         "coverage", *(f"{store}: {coverage_headline(coverage)}" for store, coverage in coverage_maps.items())
     )
     if not report.ended:
-        print_labelled("to resume", "run the same command again")
+        print_lines_with_label("to resume", "run the same command again")
     elif any(group.status != GroupStatus.KNOWN for group in groups):
-        print_labelled("triage", f"{PROGRAM} triage {relative_to_cwd(report.folder)}")
-    print_labelled("page", str(report.folder / "index.html"))
-    print_labelled("summary", str(report.folder / "summary.md"))
-    print_labelled("all runs", str(report.folder.parent / "index.html"))
+        print_lines_with_label("triage", f"{PROGRAM} triage {relative_to_cwd(report.folder)}")
+    print_lines_with_label("page", str(report.folder / "index.html"))
+    print_lines_with_label("summary", str(report.folder / "summary.md"))
+    print_lines_with_label("all runs", str(report.folder.parent / "index.html"))
 
 
 def _write_github_output(report: CampaignReport, groups: list[GroupSummary]) -> None:

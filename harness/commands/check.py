@@ -16,18 +16,18 @@ import typer
 from msgspec.structs import replace
 
 from splitbrain.checker import Budget, History, HistoryError, Interrupted, Model, ModelError, Verdict
-from splitbrain.checker.command import (
+from splitbrain.checker.file_check import (
     check_file,
     parse_memory_size,
     read_history,
     recheck_whole_file,
-    relate_to_original,
     resolve_model,
+    update_verdict_from_original_history,
 )
-from splitbrain.checker.formats.convert import rename_run_fields
-from splitbrain.checker.formats.folders import ignored_files
-from splitbrain.checker.printable import escape_single_line
-from splitbrain.checker.tail import FollowOptions, follow_file
+from splitbrain.checker.follow_growing_file import FollowOptions, follow_file
+from splitbrain.checker.formats.convert import rename_fields_reserved_by_harness
+from splitbrain.checker.formats.history_folders import list_unread_files
+from splitbrain.checker.terminal_escaping import escape_single_line
 from splitbrain.harness.analysis.consistency import LINEARIZABLE, promised_consistency
 from splitbrain.harness.commands.check_options import (
     AllowTornTailOption,
@@ -57,24 +57,24 @@ from splitbrain.harness.commands.check_progress import CheckProgressDisplay
 from splitbrain.harness.commands.check_run_folder import (
     HISTORY_FILE,
     HistoryToCheck,
-    check_like_original_run,
-    describe_violation_outside_history,
+    describe_violation_not_visible_in_history,
     find_run_consistency_model,
     list_histories_to_check,
+    recheck_history_with_run_settings,
 )
 from splitbrain.harness.commands.output import (
     JsonOption,
     print_json,
-    print_labelled,
+    print_lines_with_label,
     print_notice,
     print_plain,
     print_verdict,
 )
-from splitbrain.harness.reports.format_findings import split_explanation_into_facts
+from splitbrain.harness.reports.format_findings import split_explanation_into_short_lines
 from splitbrain.harness.run_dir import DISK_FULL_ERRNOS, ResultsWriteError
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.files import path_to_text
-from splitbrain.harness.util.program import PROGRAM
+from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.progress import EscapingConsole
 from splitbrain.harness.util.text import format_count
 
@@ -182,7 +182,7 @@ def _check_all_arguments(files: list[Path], settings: CheckSettings, *, json: bo
     else:
         status = _check_several_histories(histories, settings, json=json)
     if not json:
-        notes = dict.fromkeys(describe_violation_outside_history(history.file) for history in histories)
+        notes = dict.fromkeys(describe_violation_not_visible_in_history(history.file) for history in histories)
         for note in filter(None, notes):
             print_plain(note)
     return status
@@ -199,7 +199,7 @@ def _check_single_history(file: Path, settings: CheckSettings, *, json: bool) ->
     else:
         _print_checker_verdict(verdict)
         if page:
-            print_labelled("report", str(page))
+            print_lines_with_label("report", str(page))
     if interrupted and verdict.verdict == "valid":
         return EXIT_STATUS_BY_VERDICT["unknown"]
     return EXIT_STATUS_BY_VERDICT[verdict.verdict]
@@ -265,7 +265,7 @@ def _check_and_write_report(file: Path, settings: CheckSettings, out: Path) -> _
         shutil.rmtree(folder.path, ignore_errors=True)
         raise
     try:
-        rename_run_fields(folder.path / HISTORY_FILE)
+        rename_fields_reserved_by_harness(folder.path / HISTORY_FILE)
         command_line = shlex.join([PROGRAM, *sys.argv[1:]])
         page = write_imported_report(folder, file, result.verdict, checked_consistency, command_line)
     except Exception as error:
@@ -280,7 +280,9 @@ def _check_converted_copy(copy: Path, file: Path, original: History, settings: C
     """Checks the converted copy of `file`, and makes the verdict and its warnings refer to the original."""
     result = _check_and_print_warnings(copy, replace(settings, format=copy.suffix[1:]), original_file=file)
     with _add_file_name_to_errors(file, settings):
-        relate_to_original(result.verdict, original, settings.budget, settings.initial_value, settings.model_options)
+        update_verdict_from_original_history(
+            result.verdict, original, settings.budget, settings.initial_value, settings.model_options
+        )
     for warning in original.warnings:
         if warning not in result.verdict.warnings:
             result.verdict.warnings.append(warning)
@@ -307,7 +309,7 @@ def _check_and_print_warnings(
     finally:
         display.remove_progress_bar()
     if file.name == HISTORY_FILE and file.parent in settings.folder_arguments:
-        verdict.ignored = [*verdict.ignored, *ignored_files(file.parent, [file])]
+        verdict.ignored = [*verdict.ignored, *list_unread_files(file.parent, [file])]
     for warning in verdict.warnings:
         print_notice(f"{escape_single_line(file)}: {warning}")
     if settings.model_name is None and verdict.model:
@@ -316,7 +318,7 @@ def _check_and_print_warnings(
             " --model names another"
         )
     # The note is added to the verdict only for --json. In text output, it is printed once, after all verdicts.
-    if note := describe_violation_outside_history(file):
+    if note := describe_violation_not_visible_in_history(file):
         verdict.warnings = [*verdict.warnings, note]
     return _FileCheckResult(verdict, interrupted)
 
@@ -334,13 +336,13 @@ def _add_file_name_to_errors(file: Path, settings: CheckSettings) -> Iterator[No
         raise error_type(f"cannot {action}: {error.strerror}") from error
     except (HistoryError, ModelError, msgspec.DecodeError) as error:
         message = f"{escape_single_line(file)}: {error}"
-        if note := describe_violation_outside_history(file):
+        if note := describe_violation_not_visible_in_history(file):
             message += f"; {note}"
         raise UsageError(message) from error
 
 
 def _check_complete_file(file: Path, settings: CheckSettings, display: CheckProgressDisplay) -> Verdict:
-    if (verdict := check_like_original_run(file, settings, display)) is not None:
+    if (verdict := recheck_history_with_run_settings(file, settings, display)) is not None:
         return verdict
     return check_file(
         file,
@@ -372,7 +374,7 @@ def _print_checker_verdict(verdict: Verdict) -> None:
     headline = verdict.explanation or verdict.reason or ""
     details: list[str] = []
     if verdict.verdict == "invalid" and headline:
-        headline, *details = split_explanation_into_facts(headline)
+        headline, *details = split_explanation_into_short_lines(headline)
     elif verdict.verdict == "unknown":
         details = _list_keys_by_verdict(verdict)
     print_verdict(verdict.verdict, headline, details)

@@ -10,8 +10,8 @@ import msgspec
 import typer
 
 from splitbrain.checker import MODELS, Budget
-from splitbrain.checker.command import ORDERS, parse_initial_value, resolve_model
-from splitbrain.checker.formats.files import FORMATS
+from splitbrain.checker.file_check import ORDERS, parse_initial_value, resolve_model
+from splitbrain.checker.formats.history_loader import FORMATS
 from splitbrain.checker.user_models import is_file_reference
 from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.workloads.catalog import WORKLOADS

@@ -12,11 +12,11 @@ from typing import NamedTuple
 import msgspec
 
 from splitbrain.checker import History, HistoryError, Model, Verdict, check
-from splitbrain.checker.command import read_history
-from splitbrain.checker.printable import escape_single_line
+from splitbrain.checker.file_check import read_history
+from splitbrain.checker.terminal_escaping import escape_single_line
 from splitbrain.harness.analysis.consistency import LINEARIZABLE, check_workload_history
 from splitbrain.harness.analysis.findings import Finding
-from splitbrain.harness.analysis.legacy import load_stored_findings
+from splitbrain.harness.analysis.legacy_results import load_stored_findings
 from splitbrain.harness.commands.check_options import CheckSettings
 from splitbrain.harness.commands.check_progress import CheckProgressDisplay
 from splitbrain.harness.config.user_workloads import UserWorkloadError, register_workload_file
@@ -106,7 +106,7 @@ def _read_workload_names(history: Path) -> set[str]:
     return names
 
 
-def describe_violation_outside_history(history: Path) -> str | None:
+def describe_violation_not_visible_in_history(history: Path) -> str | None:
     """Returns a note if the history's run had a violation that the history does not show, such as a node's crash."""
     run = _read_run_of_history(history)
     if run is None:
@@ -140,7 +140,9 @@ def find_run_consistency_model(history: Path, settings: CheckSettings) -> str | 
     return run.plan.consistency_model
 
 
-def check_like_original_run(history: Path, settings: CheckSettings, display: CheckProgressDisplay) -> Verdict | None:
+def recheck_history_with_run_settings(
+    history: Path, settings: CheckSettings, display: CheckProgressDisplay
+) -> Verdict | None:
     """Checks one workload's operations with the code and the settings of the run that recorded them.
 
     Returns None if the history cannot be checked that way. The caller then uses the ordinary check.

@@ -17,16 +17,16 @@ from splitbrain.harness.campaigns.compare.run import (
     DEFAULT_TARGET_DIFFERENCE,
     PERCENT_PATTERN,
     ComparisonSpec,
-    builds_take_turns,
     compare_builds,
     parse_limits,
+    should_alternate_load_between_builds,
 )
 from splitbrain.harness.commands.output import (
     JsonOption,
     ResultsOption,
     make_stdout_console,
     print_json,
-    print_labelled,
+    print_lines_with_label,
     print_notice,
     print_plain,
     print_verdict,
@@ -43,7 +43,7 @@ from splitbrain.harness.commands.run_options import (
     SkipAdapterCheckOption,
     SystemOption,
     WorkloadOption,
-    find_explicit_plan_fields,
+    find_settings_given_by_user,
 )
 from splitbrain.harness.config.plan import (
     ADAPTER_CHECK_SKIPPED_WARNING,
@@ -137,11 +137,13 @@ def run_cli_command(
         out=str(Path(out).absolute()),
         skip_adapter_check=skip_adapter_check,
     )
-    plan = mark_explicit_fields(with_workloads(plan, split_comma_option(workload)), find_explicit_plan_fields(context))
+    plan = mark_explicit_fields(
+        with_workloads(plan, split_comma_option(workload)), find_settings_given_by_user(context)
+    )
     if rate is None:
         # A rate of 0 means "derive the request rate from the measured throughput". Throughput is measured only if the
         # two builds receive load alternately.
-        rate = 0.0 if builds_take_turns(plan) else DEFAULT_PLAN.rate
+        rate = 0.0 if should_alternate_load_between_builds(plan) else DEFAULT_PLAN.rate
     spec = ComparisonSpec(
         plan=replace(plan, rate=rate),
         a=a,
@@ -193,4 +195,4 @@ def _print_comparison(comparison: Comparison) -> None:
     print_verdict(comparison.outcome, headline, filter(None, details.split("; ")))
     if not comparison.same_schedules:
         print_plain("in some pairs the two builds did not get the same faults")
-    print_labelled("report", f"{comparison.folder}/compare.html")
+    print_lines_with_label("report", f"{comparison.folder}/compare.html")

@@ -10,8 +10,8 @@ import typer
 
 from splitbrain.checker import HistoryError
 from splitbrain.checker.formats.convert import convert, writable_formats
-from splitbrain.checker.formats.files import FORMATS
-from splitbrain.checker.printable import escape_single_line
+from splitbrain.checker.formats.history_loader import FORMATS
+from splitbrain.checker.terminal_escaping import escape_single_line
 from splitbrain.harness.commands.output import JsonOption, print_json, print_notice, print_plain
 from splitbrain.harness.run_dir import DISK_FULL_ERRNOS, ResultsWriteError
 from splitbrain.harness.util.errors import UsageError, require_known_name

@@ -24,7 +24,7 @@ from splitbrain.harness.faults.catalog import SCHEDULABLE_TYPES
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.process.orphans import temp_folder_prefix
 from splitbrain.harness.runner.cluster_lifecycle import CLUSTER_OPENERS
-from splitbrain.harness.util.program import PROGRAM
+from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.progress import ProgressReporter, SilentProgress, make_progress_reporter
 from splitbrain.harness.util.signals import defer_interrupts
 

@@ -14,7 +14,7 @@ from splitbrain.harness.commands.output import (
     JsonOption,
     ResultsOption,
     print_json,
-    print_labelled,
+    print_lines_with_label,
     print_plain,
 )
 from splitbrain.harness.commands.shrink import write_bug_report_and_exit
@@ -23,7 +23,7 @@ from splitbrain.harness.failures.export_scenario import NODE_START_NS, ExportRes
 from splitbrain.harness.failures.replay_source import load_replay_source
 from splitbrain.harness.failures.validate_scenario import require_builtin_store
 from splitbrain.harness.util.errors import UsageError, require_known_name
-from splitbrain.harness.util.program import PROGRAM
+from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.progress import make_progress_reporter
 
 HELP = """Export a failing run, so that others can reproduce it on real nodes.
@@ -103,5 +103,5 @@ def _print_export_result(result: ExportResult, target: Path, cluster: str) -> No
         f"in simulations like {cluster}, with only the checks that work there, it fails in {result.rate_with_triggers}"
         f" (with fixed fault times: {result.rate_with_fixed_times})"
     )
-    print_labelled("scenario", str(target))
-    print_labelled("again", shlex.join([PROGRAM, "replay", str(target), "--cluster", cluster, "--times", "10"]))
+    print_lines_with_label("scenario", str(target))
+    print_lines_with_label("again", shlex.join([PROGRAM, "replay", str(target), "--cluster", cluster, "--times", "10"]))

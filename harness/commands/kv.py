@@ -11,7 +11,7 @@ import msgspec
 import typer
 
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.clusters.dev_cluster import DevClusterAccess, read_dev_cluster_access
+from splitbrain.harness.clusters.dev_cluster import DevClusterAccess, read_dev_cluster_connection_info
 from splitbrain.harness.commands.output import JsonOption, print_json, print_plain
 from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.units import MILLISECOND
@@ -117,7 +117,7 @@ def run_cli_command(
     _require_utf8(*arguments, after)
     if not 0 < seconds < math.inf:
         raise UsageError(f"--timeout must be a number of seconds above 0, not {seconds:g}")
-    access = read_dev_cluster_access()
+    access = read_dev_cluster_connection_info()
     if endpoints:
         access = DevClusterAccess(_parse_endpoints(endpoints), _read_token_file(token_file), authority)
     if not access.urls:

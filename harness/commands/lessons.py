@@ -26,7 +26,7 @@ from splitbrain.harness.driver.scenario import Scenario, generate_scenario
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.reports.visualiser import render_visualiser
-from splitbrain.harness.reports.visualiser_chapters import Chapter, Walkthrough, build_walkthrough
+from splitbrain.harness.reports.visualiser_chapters import Chapter, Walkthrough, build_run_animation_chapters
 from splitbrain.harness.run_dir import require_writable_results_dir
 from splitbrain.harness.runner.run import run_scenario
 from splitbrain.harness.sim.env.config import Conditions, NetworkConditions
@@ -171,7 +171,7 @@ def run_cli_command(out: ResultsOption = "results", json: JsonOption = False) ->
     chapters = []
     for lesson in LESSONS:
         progress.print_message(lesson.title)
-        chapters.append(record_lesson(lesson))
+        chapters.append(simulate_raft_tutorial_example(lesson))
     folder.mkdir(parents=True, exist_ok=True)
     html = render_visualiser(Walkthrough(chapters), "Raft in eight lessons", "", Outcome.PASS, autoplay=True)
     page = write_atomically(folder / PAGE_NAME, html)
@@ -181,13 +181,13 @@ def run_cli_command(out: ResultsOption = "results", json: JsonOption = False) ->
         print_plain(str(page))
 
 
-def record_lesson(lesson: Lesson) -> Chapter:
+def simulate_raft_tutorial_example(lesson: Lesson) -> Chapter:
     """Simulates seeds until a run illustrates a section of the Raft tutorial, and returns that excerpt of the run."""
     for seed in range(1, MAX_SEEDS_PER_LESSON):
         with TemporaryDirectory(prefix="splitbrain-") as folder:
             scenario = lesson.make_scenario(seed)
             record = run_scenario(replace(scenario, plan=replace(scenario.plan, out=folder)), SilentProgress())
-            chapters = build_walkthrough(read_run(Path(record.run))).chapters
+            chapters = build_run_animation_chapters(read_run(Path(record.run))).chapters
         matching = [chapter for chapter in chapters if lesson.chapter_title_part in chapter.title]
         has_leader = any(f"election of {lesson.required_leader}" in chapter.title.lower() for chapter in chapters)
         if matching and has_leader:

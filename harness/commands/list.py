@@ -12,18 +12,18 @@ from rich.table import Column, Table
 from splitbrain.checker import MODELS
 from splitbrain.harness.adapters.builtin.builds import planted_bugs
 from splitbrain.harness.adapters.catalog import SHIPPED_ADAPTERS
-from splitbrain.harness.campaigns.detection_table import (
+from splitbrain.harness.campaigns.bug_detection_stats import (
     COLUMN_HEADINGS,
     describe_measurement_dates,
-    format_detection_row,
-    read_detections,
+    format_bug_detection_row,
+    read_bug_detection_stats,
 )
 from splitbrain.harness.commands.output import JsonOption, make_stdout_console, print_json
 from splitbrain.harness.config.chaos_strategies import STRATEGIES
 from splitbrain.harness.config.plan import CHAOS
 from splitbrain.harness.faults.catalog import FAULT_TYPES, SCHEDULABLE_TYPES, all_variants_of
 from splitbrain.harness.util.errors import UsageError, require_known_name
-from splitbrain.harness.util.program import PROGRAM
+from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.workloads.catalog import WORKLOADS
 
 HELP = """List systems, workloads, faults, planted bugs or models.
@@ -83,14 +83,14 @@ def _print_list_entry(entry: ListEntry) -> None:
 
 
 def _print_detection_table(*, json: bool) -> None:
-    detections = read_detections()
+    detections = read_bug_detection_stats()
     if json:
         print_json({"bugs": detections})
         return
     table = Table(*COLUMN_HEADINGS, box=None, pad_edge=False, padding=(0, 2, 0, 0))
     table.columns[0].no_wrap = True
     for detection in detections:
-        table.add_row(*map(escape, format_detection_row(detection)))
+        table.add_row(*map(escape, format_bug_detection_row(detection)))
     console = make_stdout_console()
     console.print(table)
     method = "medians of several searches in the simulator, each on one core"

@@ -12,7 +12,7 @@ import typer
 from splitbrain.harness.adapters.catalog import ADAPTERS_FOLDER
 from splitbrain.harness.commands.output import print_plain
 from splitbrain.harness.util.errors import UsageError, require_known_name
-from splitbrain.harness.util.program import PROGRAM
+from splitbrain.harness.util.program_name import PROGRAM
 
 HELP = """Create a starter adapter for your own store.
 

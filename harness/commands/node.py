@@ -21,7 +21,7 @@ from splitbrain.harness.config.plan import MAX_NODES
 from splitbrain.harness.nodes.cluster_node import ClusterNode
 from splitbrain.harness.process.orphans import temp_folder_prefix
 from splitbrain.harness.util.errors import UsageError
-from splitbrain.harness.util.program import PROGRAM
+from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.raftnode.client import Client, KvError
 
 HELP = """Start a local cluster of the built-in Raft store, to experiment with.

@@ -11,7 +11,7 @@ import typer
 from rich.console import Console
 from rich.markup import escape
 
-from splitbrain.checker import printable
+from splitbrain.checker import terminal_escaping
 from splitbrain.harness.analysis.client_errors import ClientError, errors_to_show
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.util.errors import UsageError
@@ -42,7 +42,7 @@ FailingRunArgument = Annotated[
 
 def print_json(value: object) -> None:
     """Writes a value to standard output as JSON."""
-    text = printable.escape_json_controls(msgspec.json.format(msgspec.json.encode(value), indent=2).decode())
+    text = terminal_escaping.escape_json_controls(msgspec.json.format(msgspec.json.encode(value), indent=2).decode())
     # GitHub Actions would interpret "##[" in the output as a command, so the second character is escaped.
     text = text.replace("##[", "#\\u0023[")
     try:
@@ -54,7 +54,7 @@ def print_json(value: object) -> None:
 
 def print_notice(message: str) -> None:
     """Writes a message to standard error, prefixed with the program's name."""
-    printable.print_to_stderr(escape_for_terminal(f"splitbrain: {message}"))
+    terminal_escaping.print_to_stderr(escape_for_terminal(f"splitbrain: {message}"))
 
 
 def make_stdout_console() -> Console:
@@ -74,7 +74,7 @@ def print_verdict(verdict: str, headline: str, details: Iterable[str] = ()) -> N
         print_plain(f"    {detail}")
 
 
-def print_labelled(label: str, *lines: str) -> None:
+def print_lines_with_label(label: str, *lines: str) -> None:
     """Prints several lines with the same indentation, and a label in the left margin of the first line."""
     for index, line in enumerate(lines):
         print_plain(f"{label if index == 0 else '':<{LABEL_WIDTH}}{line}")

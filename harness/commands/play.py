@@ -6,7 +6,7 @@ from typing import Annotated
 
 import typer
 
-from splitbrain.harness.demos.play_app import create_play_app
+from splitbrain.harness.demos.game_web_app import create_play_app
 from splitbrain.harness.web.server import serve_until_interrupted
 
 HELP = """Play with a simulated cluster of the built-in Raft store in the browser.

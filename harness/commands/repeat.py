@@ -29,7 +29,7 @@ from splitbrain.harness.process import pdeathsig
 from splitbrain.harness.run_dir import relative_to_cwd
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.errors import UsageError, require_known_name
-from splitbrain.harness.util.program import PROGRAM
+from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.progress import make_progress_reporter
 from splitbrain.harness.util.signals import defer_interrupts
 from splitbrain.harness.util.text import format_count

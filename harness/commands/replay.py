@@ -16,16 +16,16 @@ from splitbrain.harness.commands.output import JsonOption, ResultsOption, print_
 from splitbrain.harness.commands.run_options import SkipAdapterCheckOption
 from splitbrain.harness.commands.run_output import exit_status_for_runs, print_run_result
 from splitbrain.harness.config.plan import parse_cluster_type
-from splitbrain.harness.failures.exclusive_faults import has_exclusive_faults
 from splitbrain.harness.failures.replay import (
     ReplayStatistics,
     SimulatedReplay,
     replay_on_real_cluster,
     replay_simulated,
-    replay_with_salts,
+    replay_with_varied_timing,
 )
 from splitbrain.harness.failures.replay_source import load_replay_source
 from splitbrain.harness.failures.run_timeline import format_run_timeline
+from splitbrain.harness.failures.scripted_faults import has_scripted_faults
 from splitbrain.harness.failures.shrink_passes import replace_scenario_fields
 from splitbrain.harness.failures.validate_scenario import require_builtin_store
 from splitbrain.harness.outcome import Outcome
@@ -86,14 +86,16 @@ def run_cli_command(
     if not cluster:
         # The simulator cannot crash a node at a chosen file system call. Multi-step faults and maintenance operations
         # also behave differently there. So runs with such faults are replayed on their original type of cluster.
-        cluster = "sim" if plan.system == BUILTIN and not has_exclusive_faults(source.scenario) else plan.cluster
+        cluster = "sim" if plan.system == BUILTIN and not has_scripted_faults(source.scenario) else plan.cluster
     folder, progress = Path(out).absolute(), make_progress_reporter()
     if cluster != "sim":
         statistics = replay_on_real_cluster(source, cluster, times, folder, build, progress, sys.argv[1:])
         _print_statistics_and_exit(statistics, json=json)
     require_builtin_store(source.scenario, run)
     if times > 1 or world:
-        _print_statistics_and_exit(replay_with_salts(source, world or 1, times, folder, build, progress), json=json)
+        _print_statistics_and_exit(
+            replay_with_varied_timing(source, world or 1, times, folder, build, progress), json=json
+        )
     _print_exact_replay_and_exit(replay_simulated(source, folder, build, progress, sys.argv[1:]), json=json)
 
 

@@ -15,8 +15,8 @@ from rich.markup import escape
 from splitbrain.harness.adapters.consistency_levels import parse_consistency_model
 from splitbrain.harness.adapters.return_values import OPENING_BALANCE
 from splitbrain.harness.analysis.findings import EXIT_STATUS, worst_outcome
-from splitbrain.harness.campaigns.seed_search import reconcile_rerun, search_seeds
-from splitbrain.harness.commands.budget import parse_budget_seconds
+from splitbrain.harness.campaigns.seed_search import keep_violation_if_rerun_passed, search_for_failing_seed
+from splitbrain.harness.commands.budget_option import parse_budget_seconds
 from splitbrain.harness.commands.output import (
     JsonOption,
     ResultsOption,
@@ -26,6 +26,7 @@ from splitbrain.harness.commands.output import (
     print_verdict,
     split_comma_option,
 )
+from splitbrain.harness.commands.run_multiple_seeds import run_seeds_sequentially
 from splitbrain.harness.commands.run_options import (
     DEFAULT_FAULTS,
     DEFAULT_PLAN,
@@ -56,16 +57,15 @@ from splitbrain.harness.commands.run_options import (
     SystemOption,
     TimeOption,
     WorkloadOption,
-    find_explicit_plan_fields,
     find_given_options,
+    find_settings_given_by_user,
 )
 from splitbrain.harness.commands.run_output import (
     exit_status_for_runs,
+    print_results_of_runs,
     print_run_result,
-    print_run_series,
     print_simulator_coverage,
 )
-from splitbrain.harness.commands.run_series import run_series
 from splitbrain.harness.config.plan import MAX_SEEDS, Plan, mark_explicit_fields, parse_seed_range, with_workloads
 from splitbrain.harness.config.plan_validation import validate_plan
 from splitbrain.harness.demos.bank import BANK_WORKLOAD, BUGGY_BANK_BUILD, WITHDRAWALS, run_bank_demo
@@ -73,11 +73,11 @@ from splitbrain.harness.failures.schedule_file import plan_with_schedule_file
 from splitbrain.harness.faults.catalog import qualify_fault_name
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.run_dir import ResultsWriteError, require_writable_results_dir
-from splitbrain.harness.runner.other_revision import delegate_to_revision, is_other_revision
+from splitbrain.harness.runner.git_revision_subprocess import is_other_git_revision, run_command_with_git_revision
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.errors import UsageError
-from splitbrain.harness.util.program import PROGRAM
+from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.progress import make_progress_reporter
 from splitbrain.harness.util.text import join_with_and
 
@@ -160,7 +160,9 @@ def run_cli_command(
         stop_at_violation=stop_at_violation,
         skip_adapter_check=skip_adapter_check,
     )
-    plan = mark_explicit_fields(with_workloads(plan, split_comma_option(workload)), find_explicit_plan_fields(context))
+    plan = mark_explicit_fields(
+        with_workloads(plan, split_comma_option(workload)), find_settings_given_by_user(context)
+    )
     plan = validate_plan(plan_with_schedule_file(plan, schedule) if schedule else plan)
     if seeds is None and budget is None:
         _run_once_and_exit(plan, json=json, with_properties=promises)
@@ -217,12 +219,12 @@ def _run_series_and_exit(
     plan: Plan, seeds: range, budget_seconds: float | None, *, json: bool, keep_going: bool
 ) -> NoReturn:
     """Runs one seed after the other on real nodes."""
-    records = run_series(plan, seeds, budget_seconds, keep_going=keep_going)
+    records = run_seeds_sequentially(plan, seeds, budget_seconds, keep_going=keep_going)
     outcome = worst_outcome(record.outcome for record in records)
     if json:
         print_json({"outcome": outcome, "runs": records})
     elif (budget_seconds is not None or keep_going) and len(records) > 1:
-        print_run_series(records)
+        print_results_of_runs(records)
     else:
         for record in records:
             print_run_result(record)
@@ -235,10 +237,10 @@ def _search_seeds_and_exit(
     plan: Plan, seeds: range, budget_seconds: float | None, *, json: bool, list_probes: bool
 ) -> NoReturn:
     """Simulates many seeds without writing files, and then reruns the first failing seed to save its results."""
-    if is_other_revision(plan.build):
-        raise typer.Exit(delegate_to_revision(plan.build, sys.argv[1:]))
+    if is_other_git_revision(plan.build):
+        raise typer.Exit(run_command_with_git_revision(plan.build, sys.argv[1:]))
     require_writable_results_dir(Path(plan.out))
-    search = search_seeds(plan, seeds, budget_seconds, make_progress_reporter())
+    search = search_for_failing_seed(plan, seeds, budget_seconds, make_progress_reporter())
     violation = search.violation
     runs = [record for record in search.runs if record is not violation]
     if violation is not None:
@@ -268,7 +270,9 @@ def _rerun_failing_seed(plan: Plan, violation: RunResult) -> RunResult:
     """Reruns a failing seed to write its results folder. The violation still counts if that write fails."""
     progress = make_progress_reporter()
     try:
-        return reconcile_rerun(violation, run_plan(replace(plan, seed=violation.seed), progress, sys.argv[1:]))
+        return keep_violation_if_rerun_passed(
+            violation, run_plan(replace(plan, seed=violation.seed), progress, sys.argv[1:])
+        )
     except ResultsWriteError as error:
         progress.print_message(f"seed {violation.seed} fails, but its run could not be saved: {error}")
         return violation

@@ -150,7 +150,7 @@ def find_given_options(context: typer.Context) -> set[str]:
     return {name for name, source in sources.items() if source is not None and source.name == "COMMANDLINE"}
 
 
-def find_explicit_plan_fields(context: typer.Context) -> set[str]:
+def find_settings_given_by_user(context: typer.Context) -> set[str]:
     """Returns the names of the run settings (fields of `Plan`) that the user gave on the command line.
 
     Neither the random settings of `--faults chaos` nor the defaults of a store's adapter may override these.

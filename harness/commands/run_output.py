@@ -19,15 +19,15 @@ from splitbrain.harness.analysis.findings import (
 from splitbrain.harness.commands.output import (
     make_stdout_console,
     print_client_errors,
-    print_labelled,
+    print_lines_with_label,
     print_plain,
     print_verdict,
 )
-from splitbrain.harness.commands.run_series import group_violations
+from splitbrain.harness.commands.run_multiple_seeds import group_violations
 from splitbrain.harness.config.plan import ADAPTER_CHECK_SKIPPED_WARNING
 from splitbrain.harness.outcome import Outcome
-from splitbrain.harness.reports.coverage_text import coverage_lines
-from splitbrain.harness.reports.format_findings import describe_signature, verdict_lines
+from splitbrain.harness.reports.fault_coverage_text import format_fault_coverage_lines
+from splitbrain.harness.reports.format_findings import describe_signature, format_finding_for_terminal
 from splitbrain.harness.reports.rule_descriptions import find_violated_rule
 from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.reports.run_report import VISUALISER_FILE
@@ -35,7 +35,7 @@ from splitbrain.harness.reports.violation_causes import explain_violation_causes
 from splitbrain.harness.run_dir import relative_to_cwd
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.sim.coverage.counters import Coverage, coverage_rows
-from splitbrain.harness.util.program import PROGRAM
+from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.text import PROPERTY_STATUS_LABELS, format_count, join_with_and
 
 MAX_PRINTED_FINDINGS = 6
@@ -54,28 +54,28 @@ def print_run_result(record: RunResult, *, with_properties: bool = False, with_c
     print_findings(record.outcome, record.findings)
     if record.outcome == Outcome.VIOLATION:
         if record.run and Path(record.run, "run.json").is_file():
-            print_labelled("led to it", *explain_violation_causes(read_run(Path(record.run))))
+            print_lines_with_label("led to it", *explain_violation_causes(read_run(Path(record.run))))
         if rule := find_violated_rule(record.findings):
-            print_labelled("the rule", f"{rule.statement} ({rule.source})")
+            print_lines_with_label("the rule", f"{rule.statement} ({rule.source})")
     console = make_stdout_console()
     if record.adapter_check_skipped:
         console.print(f"[yellow]caution[/]     {ADAPTER_CHECK_SKIPPED_WARNING}")
     for warning in record.adapter_warnings:
         console.print(f"[yellow]caution[/]     the adapter may be wrong: {escape(warning)}")
-    print_labelled("operations", ", ".join(f"{count} {type_}" for type_, count in record.operations.items()))
+    print_lines_with_label("operations", ", ".join(f"{count} {type_}" for type_, count in record.operations.items()))
     print_client_errors(record.client_errors, record.outcome)
     if record.coverage and with_coverage:
-        print_labelled("coverage", *coverage_lines(record.coverage, record.crash_points))
+        print_lines_with_label("coverage", *format_fault_coverage_lines(record.coverage, record.crash_points))
     if with_properties:
         for consensus_property in record.promises:
             status = PROPERTY_STATUS_LABELS[consensus_property.holds]
-            print_labelled(status, f"{consensus_property.name}: {consensus_property.evidence}")
+            print_lines_with_label(status, f"{consensus_property.name}: {consensus_property.evidence}")
     _print_pages_and_commands(record)
 
 
 def print_findings(outcome: Outcome, findings: Sequence[Finding]) -> None:
     """Prints the outcome with the most important finding, then further findings, each with one fact per line."""
-    (headline, *facts), *other_findings = map(verdict_lines, sort_root_causes_first(findings))
+    (headline, *facts), *other_findings = map(format_finding_for_terminal, sort_root_causes_first(findings))
     details = [f"    {fact}" for fact in facts]
     for other_headline, *other_facts in other_findings[: MAX_PRINTED_FINDINGS - 1]:
         details += [other_headline, *(f"    {fact}" for fact in other_facts)]
@@ -87,19 +87,19 @@ def print_findings(outcome: Outcome, findings: Sequence[Finding]) -> None:
 def _print_pages_and_commands(record: RunResult) -> None:
     page = Path(record.run, "report.html")
     if page.is_file():
-        print_labelled("report", str(page))
+        print_lines_with_label("report", str(page))
     else:
-        print_labelled("report", f"not written; try {shlex.join([PROGRAM, 'report', record.run])}")
+        print_lines_with_label("report", f"not written; try {shlex.join([PROGRAM, 'report', record.run])}")
     if (visualiser := page.with_name(VISUALISER_FILE)).is_file():
-        print_labelled("visualiser", str(visualiser))
-    print_labelled("again", record.command)
+        print_lines_with_label("visualiser", str(visualiser))
+    print_lines_with_label("again", record.command)
     # On real nodes, chaos chooses faults based on what earlier runs have tried. The same command would therefore choose
     # other faults next time, and only `replay` repeats this run.
     if (record.cluster == "sim" or record.coverage) and record.outcome == Outcome.VIOLATION and record.run:
-        print_labelled("replay", shlex.join([PROGRAM, "replay", relative_to_cwd(Path(record.run))]))
+        print_lines_with_label("replay", shlex.join([PROGRAM, "replay", relative_to_cwd(Path(record.run))]))
 
 
-def print_run_series(records: Sequence[RunResult]) -> None:
+def print_results_of_runs(records: Sequence[RunResult]) -> None:
     """Prints the results of several consecutive runs, and then their overall outcome.
 
     Passing runs are omitted, except for the last run, whose output says which faults have been tried so far. A run that
@@ -136,9 +136,9 @@ def print_simulator_coverage(coverage: Coverage, *, list_probes: bool) -> None:
     hit_rows = [row for row in rows if row.hits]
     summary = f"{len(hit_rows)} of {len(rows)} situations of the protocol were reached"
     if not list_probes:
-        print_labelled("coverage", f"{summary}; --situations lists them")
+        print_lines_with_label("coverage", f"{summary}; --situations lists them")
         return
-    print_labelled("coverage", summary)
+    print_lines_with_label("coverage", summary)
     columns = Column("situation"), Column("runs", justify="right"), Column("times", justify="right"), Column("")
     table = Table(*columns, box=None, pad_edge=False, padding=(0, 2, 0, 0))
     for row in hit_rows:

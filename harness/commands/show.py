@@ -15,21 +15,21 @@ from splitbrain.harness.commands.output import (
     make_stdout_console,
     print_client_errors,
     print_json,
-    print_labelled,
+    print_lines_with_label,
     print_plain,
     print_verdict,
 )
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.counterexample import CounterexampleRow, counterexample_rows, describe_violation_context
-from splitbrain.harness.reports.coverage_text import describe_coverage_map
-from splitbrain.harness.reports.headline import explain_outcome, recorded_outcome
+from splitbrain.harness.reports.fault_coverage_text import describe_coverage_map
+from splitbrain.harness.reports.outcome_explanation import explain_outcome, recorded_outcome
 from splitbrain.harness.reports.rule_descriptions import find_violated_rule
 from splitbrain.harness.reports.run_loader import RunFiles, read_run
 from splitbrain.harness.reports.violation_causes import explain_violation_causes
 from splitbrain.harness.run_dir import find_run_folder, relative_to_cwd
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.files import JSON_DECODE_ERRORS
-from splitbrain.harness.util.program import PROGRAM
+from splitbrain.harness.util.program_name import PROGRAM
 
 HELP = """Print a summary of a run.
 
@@ -70,12 +70,12 @@ def run_cli_command(run: RunArgument = "latest", out: ResultsOption = "results",
         return
     headline, *details = explain_outcome(files)
     print_verdict(outcome, headline, details)
-    print_labelled("led to it", *explain_violation_causes(files))
+    print_lines_with_label("led to it", *explain_violation_causes(files))
     if rule:
-        print_labelled("the rule", f"{rule.statement} ({rule.source})")
+        print_lines_with_label("the rule", f"{rule.statement} ({rule.source})")
     print_client_errors(files.client_errors, outcome)
     if coverage := files.coverage:
-        print_labelled("coverage", *describe_coverage_map(coverage))
+        print_lines_with_label("coverage", *describe_coverage_map(coverage))
     _print_counterexample(counterexample_rows(files))
     for fact in describe_violation_context(files):
         print_plain(f"{fact.name.lower():<18}  {fact.description}")

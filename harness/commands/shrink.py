@@ -11,7 +11,7 @@ from typing import Annotated, NoReturn
 import msgspec
 import typer
 
-from splitbrain.harness.commands.budget import parse_budget_seconds
+from splitbrain.harness.commands.budget_option import parse_budget_seconds
 from splitbrain.harness.commands.output import EXIT_INTERRUPTED, FailingRunArgument, JsonOption, print_json, print_plain
 from splitbrain.harness.driver.scenario import encode_scenario
 from splitbrain.harness.failures.bug_report import adapter_folder, write_bug_report
@@ -22,7 +22,7 @@ from splitbrain.harness.failures.shrink_sim import ShrinkResult, shrink_simulate
 from splitbrain.harness.failures.validate_scenario import require_builtin_store
 from splitbrain.harness.run_dir import require_writable_results_dir
 from splitbrain.harness.util.errors import UsageError
-from splitbrain.harness.util.program import PROGRAM
+from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.progress import make_progress_reporter
 from splitbrain.harness.util.text import format_count
 

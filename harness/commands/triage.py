@@ -20,11 +20,11 @@ from splitbrain.harness.campaigns.failure_groups import (
     CampaignSummary,
     GroupStatus,
     GroupSummary,
-    decide_group_status,
+    classify_failure_as_new_or_known,
     format_failure_rate,
-    join_matching_notes,
+    join_known_failure_notes,
     list_campaign_folders,
-    read_campaign_outline,
+    read_basic_campaign_info,
     read_campaign_summary,
 )
 from splitbrain.harness.campaigns.known_failures import (
@@ -40,14 +40,14 @@ from splitbrain.harness.commands.output import (
     ResultsOption,
     make_stdout_console,
     print_json,
-    print_labelled,
+    print_lines_with_label,
     print_notice,
     print_plain,
     split_comma_option,
 )
 from splitbrain.harness.run_dir import relative_to_cwd
 from splitbrain.harness.util.errors import UsageError, require_known_name
-from splitbrain.harness.util.program import PROGRAM
+from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.text import format_count
 
 HELP = """Group the failures of a campaign by cause, and mark groups as known or fixed.
@@ -107,7 +107,7 @@ def run_cli_command(
     if marks:
         print_plain(f"{format_count(len(marks), 'mark')} written to {known_file}: commit it")
     elif new_groups:
-        print_labelled("mark them", f"{PROGRAM} triage {relative_to_cwd(folder)} --known {new_groups[0].id}")
+        print_lines_with_label("mark them", f"{PROGRAM} triage {relative_to_cwd(folder)} --known {new_groups[0].id}")
 
 
 def find_campaign_folder(results: Path, name: str) -> Path:
@@ -140,7 +140,7 @@ def find_campaign_folder(results: Path, name: str) -> Path:
 
 def _read_outline_or_fail(folder: Path) -> CampaignOutline:
     try:
-        return read_campaign_outline(folder)
+        return read_basic_campaign_info(folder)
     except (OSError, msgspec.DecodeError) as error:
         raise UsageError(f"{folder / METADATA_FILE} cannot be read: {error}") from error
 
@@ -195,7 +195,10 @@ def _update_group_status(group: GroupSummary, known: Sequence[KnownFailure]) -> 
     """Returns a failure group with its status and note updated from the list of known failures."""
     # Summaries from earlier releases do not record which build had which signature.
     build_signatures = group.build_signatures or list(itertools.product(group.builds, group.all_signatures))
-    status, note = decide_group_status(known, build_signatures), join_matching_notes(known, build_signatures)
+    status, note = (
+        classify_failure_as_new_or_known(known, build_signatures),
+        join_known_failure_notes(known, build_signatures),
+    )
     return replace(group, status=status, note=note)
 
 

@@ -7,7 +7,7 @@ from typing import Annotated
 import typer
 from rich.markup import escape
 
-from splitbrain.harness.adapter_check.result_cache import check_and_cache
+from splitbrain.harness.adapter_check.result_cache import check_adapter_and_cache_result
 from splitbrain.harness.adapter_check.run_checks import DEFAULT_NODE_COUNT, AdapterCheckResult
 from splitbrain.harness.adapters.catalog import prepare_adapter
 from splitbrain.harness.cluster import ClusterError
@@ -59,7 +59,9 @@ def run_cli_command(
     try:
         # A Maelstrom program implements only one workload, so its adapter needs the workload's name. Other adapters
         # ignore this setting.
-        result = check_and_cache(adapter.with_settings(workloads=["register"]), open_cluster, log_message, nodes)
+        result = check_adapter_and_cache_result(
+            adapter.with_settings(workloads=["register"]), open_cluster, log_message, nodes
+        )
     except ClusterError:
         log_message(NODE_COUNT_HINT)
         raise

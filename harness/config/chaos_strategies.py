@@ -1,4 +1,4 @@
-"""Names the strategies for generating random faults in the simulator. `sim_chaos.py` implements them.
+"""Names the strategies for generating random faults in the simulator. `random_sim_run.py` implements them.
 
 Users select a strategy with `--strategy`.
 """

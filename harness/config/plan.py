@@ -80,7 +80,7 @@ class Plan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         check_seconds: The checker's time budget. A longer run may be checked for as long as it lasted.
         block: How many consecutive seeds of simulated chaos count as one run.
         explicit_fields: The fields that the user has set, even to their defaults. They are never drawn or adapted.
-        strategy: The strategy of simulated chaos (`sim_chaos.py`). If it is empty, the seed chooses one.
+        strategy: The strategy of simulated chaos (`random_sim_run.py`). If it is empty, the seed chooses one.
         stop_at_violation: Whether the history is checked during the run, so that the first violation ends it.
         side: The run's side in a comparison of two builds. Both sides run at the same time with the same seed.
         turn_ms: How long each side of a comparison has the load to itself.

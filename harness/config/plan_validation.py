@@ -38,7 +38,7 @@ from splitbrain.harness.faults.cluster_size import fault_fits_cluster, min_nodes
 from splitbrain.harness.faults.crash import CRASH
 from splitbrain.harness.faults.version_change import VERSION
 from splitbrain.harness.util.errors import UsageError, require_known_name
-from splitbrain.harness.util.program import PROGRAM
+from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.workload import Workload
 

@@ -8,7 +8,7 @@ import msgspec
 
 from splitbrain.harness.config.plan import EXTERNAL_CLUSTER, EXTERNAL_CLUSTER_OPTION, FIELDS_SET_BY_ADAPTER, Plan
 from splitbrain.harness.config.user_workloads import workload_source_file
-from splitbrain.harness.util.program import PROGRAM
+from splitbrain.harness.util.program_name import PROGRAM
 
 # The rerun command has an option for each of these fields, in this order.
 COMMAND_FIELDS = (
@@ -65,7 +65,7 @@ def format_run_command(plan: Plan) -> str:
     return shlex.join(argv)
 
 
-def format_standalone_command(plan: Plan) -> str:
+def format_rerun_command_outside_campaign(plan: Plan) -> str:
     """Returns the command that repeats one run of a campaign or comparison in the default results folder."""
     return format_run_command(msgspec.structs.replace(plan, out=Plan().out, name=Plan().name))
 

@@ -101,10 +101,10 @@ def format_engine_error(error: Exception) -> str:
 
 def labels_for_run(run: str) -> dict[str, str]:
     """Returns the labels for a container or network that this process creates for `run`."""
-    return {LABEL_RUN: run, LABEL_OWNER: owner_label(os.getpid()), LABEL_MACHINE: pid_namespace_id()}
+    return {LABEL_RUN: run, LABEL_OWNER: format_owner_process_label(os.getpid()), LABEL_MACHINE: pid_namespace_id()}
 
 
-def owner_label(pid: int) -> str:
+def format_owner_process_label(pid: int) -> str:
     """Returns "PID:START_TIME", which identifies a process even if its id is reused, or "" if it is not visible."""
     try:
         start_ticks = process_start_ticks(pid)
@@ -124,7 +124,7 @@ def _is_owner_dead(labels: dict[str, str]) -> bool:
         return False
     recorded_owner = labels.get(LABEL_OWNER, "")
     pid = recorded_owner.partition(":")[0]
-    if not pid.isdigit() or owner_label(int(pid)) == recorded_owner:
+    if not pid.isdigit() or format_owner_process_label(int(pid)) == recorded_owner:
         return False
     try:
         os.kill(int(pid), 0)
@@ -132,7 +132,7 @@ def _is_owner_dead(labels: dict[str, str]) -> bool:
         return True
     except PermissionError:
         # The id belongs to another user's process. If /proc hides that process, it may well be the owner.
-        return bool(owner_label(int(pid)))
+        return bool(format_owner_process_label(int(pid)))
     return True
 
 
@@ -234,7 +234,7 @@ def _read_routed_subnets() -> list[ipaddress.IPv4Network]:
     return subnets
 
 
-def start_bridge_placeholder(engine: Engine, image: str, run: str, network: DockerNetwork) -> str:
+def start_idle_container_to_keep_bridge(engine: Engine, image: str, run: str, network: DockerNetwork) -> str:
     """Starts an idle container on the run's network, and returns its id. Raises the errors of the Docker SDK.
 
     Podman creates a bridge for the first container of a network, and removes it with the last one. Without this

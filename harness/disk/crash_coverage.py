@@ -102,12 +102,12 @@ FAILING_PHASE_WEIGHT_FACTOR = 8
 SELECTIONS_PER_ATTEMPT_WITHOUT_CRASH = 3
 
 
-def call_kind_of_point(point: str) -> str:
+def syscall_of_crash_point(point: str) -> str:
     """Returns the system call of a crash point, for example "sync" for `sync wal/*.wal`."""
     return point.partition(" ")[0]
 
 
-def fault_kind_of_method(method: str) -> str:
+def fault_kind_of_crash_method(method: str) -> str:
     """Returns the first word of a crash method, which names the fault: for example "power" for `power cut before`."""
     return method.partition(" ")[0]
 
@@ -170,7 +170,7 @@ class PhaseRecord(msgspec.Struct):
         scratch_points = set()
         for point, record in self.points.items():
             create_point = point.replace("unlink", "create", 1)
-            if call_kind_of_point(point) == "unlink" and record.previous_point == create_point:
+            if syscall_of_crash_point(point) == "unlink" and record.previous_point == create_point:
                 scratch_points |= {create_point, point}
         return scratch_points
 
@@ -183,8 +183,8 @@ class PhaseRecord(msgspec.Struct):
 
     def count_selection(self, attempt: CrashAttempt) -> None:
         """Counts that a fault has selected this phase, so that the next such fault is more likely to select another."""
-        fault_kind = fault_kind_of_method(attempt.method)
-        if any(call_kind_of_point(point) == WRITE_CALL for point in attempt.seen):
+        fault_kind = fault_kind_of_crash_method(attempt.method)
+        if any(syscall_of_crash_point(point) == WRITE_CALL for point in attempt.seen):
             fault_kind = WRITE_CALL
         selections = 1 if attempt.fired_at else SELECTIONS_PER_ATTEMPT_WITHOUT_CRASH
         self.selection_counts[fault_kind] = self.selection_counts.get(fault_kind, 0) + selections
@@ -254,10 +254,10 @@ class CrashChoice(msgspec.Struct, frozen=True):
         """Returns how to crash the node at this call, for example "kill before", or None if the call is to proceed."""
         if point in self.avoid:
             return None
-        return self.methods.get(point) or self.methods.get(call_kind_of_point(point))
+        return self.methods.get(point) or self.methods.get(syscall_of_crash_point(point))
 
 
-def choose_any_point(phase: NodePhase, methods: Sequence[str]) -> CrashChoice:
+def choose_crash_at_next_syscall(phase: NodePhase, methods: Sequence[str]) -> CrashChoice:
     """Returns a choice that crashes a node at its very next file system call, in the way that suits that call best."""
     return CrashChoice(phase, {call: _find_cheapest_method(call, None, methods).method for call in CALL_KINDS})
 
@@ -303,7 +303,7 @@ class CrashCoverage:
         the lowest cost are chosen. With `writes`, only plain writes are considered; otherwise only the other calls are.
         """
         call_kinds = [call for call in CALL_KINDS if (call == WRITE_CALL) == writes]
-        fault_kind = WRITE_CALL if writes else fault_kind_of_method(methods[0])
+        fault_kind = WRITE_CALL if writes else fault_kind_of_crash_method(methods[0])
         with self._lock:
             phase = min(phases, key=lambda phase: self._weighted_selection_count(phase, fault_kind))
             return self._choose_cheapest_points(phase, methods, call_kinds)
@@ -312,7 +312,7 @@ class CrashCoverage:
         known_points = self._phase_record(phase).points
         inherited_points = self._find_inherited_points(phase)
         all_points = (*known_points, *sorted(inherited_points))
-        candidates = [point for point in all_points if call_kind_of_point(point) in call_kinds]
+        candidates = [point for point in all_points if syscall_of_crash_point(point) in call_kinds]
         extra_costs = self._record.violation_costs(phase)
         for point in inherited_points.intersection(candidates):
             extra_costs[point] += INHERITED_POINT_COST
@@ -407,8 +407,8 @@ def _find_cheapest_method(
     tries = record.tries if record else {}
 
     def price_method(method: str) -> PricedMethod:
-        cost = METHOD_COSTS[method][call_kind_of_point(point)] + extra_cost + REPEAT_COST * tries.get(method, 0)
-        if any(other != method and fault_kind_of_method(other) in KILLING_FAULT_KINDS for other in tries):
+        cost = METHOD_COSTS[method][syscall_of_crash_point(point)] + extra_cost + REPEAT_COST * tries.get(method, 0)
+        if any(other != method and fault_kind_of_crash_method(other) in KILLING_FAULT_KINDS for other in tries):
             cost += OTHER_METHOD_TRIED_COST
         return PricedMethod(method, cost)
 

@@ -19,12 +19,12 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from splitbrain.harness.disk.crash_trap import CrashTrap
-from splitbrain.harness.disk.durable_names import inode_of_status
+from splitbrain.harness.disk.durable_directory_entries import inode_from_stat_result
 from splitbrain.harness.disk.durable_state import DurableState, PowerCutLosses
 from splitbrain.harness.disk.interface import SyncCounts, SyncFault, TrapSpec, TrapState
-from splitbrain.harness.disk.sync_syscalls import OPEN_SYSCALLS, SyncEffect, find_sync_effects
+from splitbrain.harness.disk.sync_syscalls import OPEN_SYSCALLS, SyncEffect, find_data_synced_by_syscall
 from splitbrain.harness.disk.syscall_arguments import proc_link_of_fd
+from splitbrain.harness.disk.syscall_trap import CrashTrap
 from splitbrain.harness.process.event_loop import EventLoop, Timer
 from splitbrain.harness.process.fd_limit import raise_file_limit
 from splitbrain.harness.process.rpc_server import STATUS_REPLY_ID, RpcCall, RpcReply, RpcServer
@@ -137,7 +137,7 @@ class NodeDisk:
             status = os.stat(proc_link_of_fd(call, call.arguments[0]))  # noqa: PTH116 - pathlib would double the time.
         except OSError:
             return False
-        if not self._durable_state.try_defer_sync(inode_of_status(status)):
+        if not self._durable_state.try_defer_sync(inode_from_stat_result(status)):
             return False
         self._requested_count += 1
         return True
@@ -152,7 +152,7 @@ class NodeDisk:
 
     def _read_sync_effects(self, listener: SeccompListener, call: SystemCall) -> list[SyncEffect]:
         try:
-            return list(find_sync_effects(listener, call))
+            return list(find_data_synced_by_syscall(listener, call))
         except (FileNotFoundError, ProcessLookupError, OverflowError, struct.error):
             pass  # The process was killed, or the call has invalid arguments that the kernel will reject.
         except OSError as error:

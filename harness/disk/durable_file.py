@@ -13,7 +13,7 @@ import time
 from pathlib import Path
 from random import Random
 
-from splitbrain.harness.disk.durable_names import inode_of_status
+from splitbrain.harness.disk.durable_directory_entries import inode_from_stat_result
 from splitbrain.harness.disk.sparse_files import (
     BLOCK_BYTES,
     copy_byte_range,
@@ -40,7 +40,7 @@ class DurableFile:
         """Opens the file. Raises `OSError`."""
         # The file stays open, so that the file system cannot reuse its inode number if the store removes the file.
         self.fd = os.open(path, os.O_RDONLY)
-        self.inode = inode_of_status(os.fstat(self.fd))
+        self.inode = inode_from_stat_result(os.fstat(self.fd))
         self.copy_path = copies_folder / f"{self.inode[0]}-{self.inode[1]}"
         self.discovered_at = time.monotonic()
         self.has_deferred_sync = False

@@ -7,7 +7,7 @@ acknowledges a write before it syncs therefore loses that write, while a store t
 Changes of names (creations, renames and removals) become durable with the next sync of any file, as on ext4 and XFS,
 whose journal keeps them in order. The journal may also be written without a sync, so a new file may keep its name and
 lose any part of its content. A power cut with `strict_names` follows POSIX instead, where only a sync of a directory
-makes the names in it durable (`durable_names.py`).
+makes the names in it durable (`durable_directory_entries.py`).
 """
 
 from __future__ import annotations
@@ -23,8 +23,14 @@ from random import Random
 
 import msgspec
 
+from splitbrain.harness.disk.durable_directory_entries import (
+    DirectoryEntry,
+    DurableNames,
+    FileTree,
+    Inode,
+    inode_from_stat_result,
+)
 from splitbrain.harness.disk.durable_file import DurableFile
-from splitbrain.harness.disk.durable_names import DirectoryEntry, DurableNames, FileTree, Inode, inode_of_status
 from splitbrain.harness.disk.sparse_files import BLOCK_BYTES
 from splitbrain.harness.util.files import path_to_text
 from splitbrain.harness.util.units import MILLISECOND
@@ -122,7 +128,7 @@ class DurableState:
             return
         self._update_journaled_names()
         status = os.stat(path)  # noqa: PTH116 - pathlib is slow, and this runs for each sync of the store.
-        inode = inode_of_status(status)
+        inode = inode_from_stat_result(status)
         if file := self._files.get(inode):
             file.record_sync(copy_now=self._is_power_cut_expected)
             self._sync_count += 1
@@ -149,7 +155,7 @@ class DurableState:
         status = Path(path).stat()
         if not stat.S_ISREG(status.st_mode):
             return
-        inode = inode_of_status(status)
+        inode = inode_from_stat_result(status)
         if inode not in self._files:
             self._track_file(path)
         file = self._files[inode]
@@ -204,7 +210,7 @@ class DurableState:
             with suppress(FileNotFoundError):
                 if stat.S_ISLNK(status.st_mode):
                     self._symlink_targets[path] = (self._data_folder / path).readlink()
-                elif stat.S_ISREG(status.st_mode) and inode_of_status(status) not in self._files:
+                elif stat.S_ISREG(status.st_mode) and inode_from_stat_result(status) not in self._files:
                     self._track_file(self._data_folder / path)
 
     def _are_directories_unchanged(self) -> bool:
@@ -222,13 +228,13 @@ class DurableState:
     def _list_names_consistently(self) -> tuple[int, dict[Path, os.stat_result]]:
         """Lists the data folder while the store may be changing it. Returns the time of the listing, and the names."""
         previous_names = self._journaled_names
-        expected_inodes = self._files.keys() & {inode_of_status(status) for status in previous_names.values()}
+        expected_inodes = self._files.keys() & {inode_from_stat_result(status) for status in previous_names.values()}
         while True:
             listed_at_ns = time.time_ns()
             names = dict(_walk_folder(self._data_folder))
             # A directory listing can miss a file that is being renamed at that moment.
             # A known file therefore counts as removed only once two listings in a row have the same names.
-            listed_inodes = {inode_of_status(status) for status in names.values()}
+            listed_inodes = {inode_from_stat_result(status) for status in names.values()}
             if expected_inodes <= listed_inodes or names.keys() == previous_names.keys():
                 return listed_at_ns, names
             previous_names = names
@@ -241,7 +247,7 @@ class DurableState:
 
     def _drop_removed_files(self) -> None:
         """Removes the copies of the files that no power cut can bring back."""
-        named_inodes = {inode_of_status(status) for status in self._journaled_names.values()}
+        named_inodes = {inode_from_stat_result(status) for status in self._journaled_names.values()}
         for inode in self._files.keys() - named_inodes - self._strict_names.durable_inodes:
             self._files.pop(inode).close()
 
@@ -259,10 +265,14 @@ class DurableState:
         damaged_paths = sorted(path for path, entry in tree.items() if lost_blocks_by_inode.get(entry.inode))
         current_names = dict(_walk_folder(self._data_folder))
         for path, status in current_names.items():
-            if stat.S_ISREG(status.st_mode) and status.st_size and inode_of_status(status) not in surviving_inodes:
+            if (
+                stat.S_ISREG(status.st_mode)
+                and status.st_size
+                and inode_from_stat_result(status) not in surviving_inodes
+            ):
                 lost_block_counts.append(_blocks_for_size(status.st_size))
                 damaged_paths.append(path)
-        links_before = {(path, inode_of_status(status)) for path, status in current_names.items()}
+        links_before = {(path, inode_from_stat_result(status)) for path, status in current_names.items()}
         links_after = {(path, entry.inode) for path, entry in tree.items()}
         self._rebuild_data_folder(tree)
         self.remove_copies()

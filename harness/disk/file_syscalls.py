@@ -82,7 +82,7 @@ class CrashPointNamer:
             return None  # The process was killed, or the kernel is going to reject the arguments.
         if kind is None or (kind == "create" and exists) or (kind == "unlink" and not exists):
             return None
-        return f"{kind} {generalize_path(str(relative_path))}"
+        return f"{kind} {replace_path_counters_with_wildcards(str(relative_path))}"
 
     def _crash_point_of_fd_call(self, call: SystemCall, kind: str) -> str | None:
         """Returns the name, such as `sync wal/*.wal`, of a call on a file descriptor.
@@ -98,7 +98,7 @@ class CrashPointNamer:
                 return None
             if len(self._cached_points) >= MAX_CACHED_POINTS:
                 self._cached_points.clear()
-            self._cached_points[kind, target] = f"{kind} {generalize_path(str(relative_path))}"
+            self._cached_points[kind, target] = f"{kind} {replace_path_counters_with_wildcards(str(relative_path))}"
         return self._cached_points[kind, target]
 
     def _path_in_data_folder(self, call: SystemCall, path: PurePosixPath) -> PurePosixPath | None:
@@ -115,7 +115,7 @@ class CrashPointNamer:
         return None
 
 
-def generalize_path(path: str) -> str:
+def replace_path_counters_with_wildcards(path: str) -> str:
     """Replaces the words of a path that look like counters or random text by `*`."""
 
     def replace_variable_word(match: re.Match[str]) -> str:

@@ -12,7 +12,7 @@ from typing import Any, Protocol
 
 import msgspec
 
-from splitbrain.harness.disk.crash_coverage import call_kind_of_point
+from splitbrain.harness.disk.crash_coverage import syscall_of_crash_point
 
 
 class SyncFault(msgspec.Struct, frozen=True):
@@ -47,7 +47,7 @@ class TrapSpec(msgspec.Struct, frozen=True):
     avoid: frozenset[str] = frozenset()
     only: str | None = None
     # `pattern` restricts the trap to the calls that match a glob, such as `sync wal/*.wal`.
-    # Users' tests select calls in this way; see `point_matches_pattern`.
+    # Users' tests select calls in this way; see `crash_point_matches_glob`.
     pattern: str | None = None
     # Each key of `modes` is a call with a path, such as `sync wal/*.wal`, or a call on any path, such as "sync".
     modes: dict[str, TrapMode] = {}
@@ -56,14 +56,14 @@ class TrapSpec(msgspec.Struct, frozen=True):
 
     def mode_at(self, point: str) -> TrapMode | None:
         """Returns how the node is stopped at this file system call, or None if the call is to proceed normally."""
-        if self.pattern is not None and not point_matches_pattern(point, self.pattern):
+        if self.pattern is not None and not crash_point_matches_glob(point, self.pattern):
             return None
         if point in self.avoid or self.only not in {None, point}:
             return None
-        return self.modes.get(point) or self.modes.get(call_kind_of_point(point)) or self.mode
+        return self.modes.get(point) or self.modes.get(syscall_of_crash_point(point)) or self.mode
 
 
-def point_matches_pattern(point: str, pattern: str) -> bool:
+def crash_point_matches_glob(point: str, pattern: str) -> bool:
     """Returns whether a file system call matches a pattern: the same call, on a path whose end matches the glob.
 
     For example, the pattern `sync wal/*.wal` matches the point `sync member/wal/*-*.wal`.

@@ -52,7 +52,7 @@ class SyncEffect(msgspec.Struct, frozen=True):
     may_create: bool = False  # The call is an open() with O_CREAT, so the file may not exist yet.
 
 
-def find_sync_effects(listener: SeccompListener, call: SystemCall) -> Iterator[SyncEffect]:
+def find_data_synced_by_syscall(listener: SeccompListener, call: SystemCall) -> Iterator[SyncEffect]:
     """Yields the data that a call will make durable.
 
     Raises `OSError` if the process has exited or its memory cannot be read, and `struct.error` or `OverflowError` if

@@ -8,12 +8,12 @@ from __future__ import annotations
 
 import msgspec
 
-from splitbrain.harness.analysis.run_log import describe_fault_as_run, has_live_leader
+from splitbrain.harness.analysis.run_log import describe_fault_with_actual_target, has_live_leader
 from splitbrain.harness.cluster import FINAL_PHASES, Fault, FaultProgress
 from splitbrain.harness.driver.loop_state import RETRY_INTERVAL_NS, LoopState
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.catalog import NODE_KILLING_TYPES, schedule_policy_for
-from splitbrain.harness.faults.schedule import generate_extra_fault, with_chosen_parameters
+from splitbrain.harness.faults.schedule import generate_extra_fault, update_fault_parameters
 from splitbrain.harness.faults.triggers import EndFault, FaultScheduler, MissedFault, SchedulerAction, StartFault
 
 
@@ -96,7 +96,7 @@ def handle_fault_progress(loop: LoopState, step: FaultProgress) -> None:
     step = msgspec.structs.replace(step, at=step.at - loop.start_ns)
     if chosen_parameters := step.resolved.get("parameters"):
         # A replay needs the choices that the fault made while it ran, such as the system call at which it killed.
-        loop.log.schedule = with_chosen_parameters(loop.log.schedule, step.fault, chosen_parameters)
+        loop.log.schedule = update_fault_parameters(loop.log.schedule, step.fault, chosen_parameters)
     _record_fault_step(loop, step)
     loop.fault_scheduler.record_fault_progress(step)
     if step.phase in FINAL_PHASES:
@@ -111,7 +111,7 @@ def _record_fault_step(loop: LoopState, step: FaultProgress) -> None:
         "fault": fault.id,
         "family": fault.family,
         "kind": fault.kind,
-        "says": describe_fault_as_run(loop.log, fault),
+        "says": describe_fault_with_actual_target(loop.log, fault),
         "phase": step.phase,
         "t": step.at,
         "resolved": step.resolved,
@@ -123,7 +123,7 @@ def _record_fault_step(loop: LoopState, step: FaultProgress) -> None:
 def list_active_faults(loop: LoopState) -> list[Fault]:
     """Returns the faults that are in effect.
 
-    These include a sequential fault (one that never overlaps another) that is still running after its planned end.
+    These include a scripted fault (one that never overlaps another) that is still running after its planned end.
     """
     faults_by_id = dict(loop.fault_scheduler.active_faults)
     for fault in loop.fault_timing.active_exclusive_faults(loop.unrecovered_faults):

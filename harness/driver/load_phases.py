@@ -4,7 +4,7 @@ A run passes only if it has tested enough, for example if enough operations have
 pass criterion, the run is extended to at most twice its planned length: either the baseline lasts longer, or extra
 faults follow the planned ones.
 
-Replays and chaos runs are not extended. They end as planned, unless a sequential fault (one that never overlaps
+Replays and chaos runs are not extended. They end as planned, unless a scripted fault (one that never overlaps
 another) is active at that time. Then they end when that fault has finished.
 """
 
@@ -12,8 +12,12 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from splitbrain.harness.analysis.pass_criteria import PassCriterion, unmet_attainable_criteria, unmet_baseline_criteria
-from splitbrain.harness.analysis.run_log import describe_fault_as_run, has_live_leader, is_responsive
+from splitbrain.harness.analysis.pass_criteria import (
+    PassCriterion,
+    criteria_needing_longer_run,
+    unmet_baseline_criteria,
+)
+from splitbrain.harness.analysis.run_log import describe_fault_with_actual_target, has_live_leader, is_responsive
 from splitbrain.harness.driver.fault_injection import (
     finish_fault_schedule,
     list_active_faults,
@@ -72,10 +76,10 @@ def run_baseline(loop: LoopState) -> None:
         run_load(loop, log.baseline_end_ns)
 
 
-def finish_exclusive_fault(loop: LoopState) -> None:
+def await_end_of_scripted_fault(loop: LoopState) -> None:
     """Keeps the clients running past the planned end, until a multi-step fault that is still active has finished.
 
-    This applies to sequential faults (those that never overlap another), such as a sequence of crashes. Their steps
+    This applies to scripted faults (those that never overlap another), such as a sequence of crashes. Their steps
     wait for acknowledged writes, so they could not finish without clients.
     """
     deadline_ns = loop.end_ns + loop.recovery_timeout_ns
@@ -88,7 +92,7 @@ def finish_exclusive_fault(loop: LoopState) -> None:
         loop.log.extended_ns = max(0, loop.elapsed_ns() - loop.plan.end_ns)
 
 
-def extend_until_covered(loop: LoopState) -> None:
+def extend_run_until_pass_criteria_met(loop: LoopState) -> None:
     """Prolongs the run with extra faults, one at a time, if it has tested too little to count as a pass."""
     log = loop.log
     if not _can_extend_run(loop):
@@ -96,7 +100,7 @@ def extend_until_covered(loop: LoopState) -> None:
     if log.faults_delayed:
         # Faults that were postponed past the end of the run are cancelled first, so that they count as missing.
         finish_fault_schedule(loop)
-    unmet = unmet_attainable_criteria(log)
+    unmet = criteria_needing_longer_run(log)
     if not unmet:
         return
     log.planned_faults_end_ns = log.faults_end_ns
@@ -116,7 +120,7 @@ def extend_until_covered(loop: LoopState) -> None:
         grace_ns = round(UNRESPONSIVE_AFTER_NS * log.time_scale)
         if not loop.unrecovered_faults and not is_responsive(log, loop.elapsed_ns(), grace_ns):
             break
-        unmet = unmet_attainable_criteria(log)
+        unmet = criteria_needing_longer_run(log)
 
 
 def _can_extend_run(loop: LoopState) -> bool:
@@ -154,5 +158,5 @@ def update_progress_line(loop: LoopState, now_ns: int) -> None:
     if loop.plan.has_leader:
         latest_term = max(loop.leader_by_term, default=0)
         parts.append(f"leader {loop.leader_by_term.get(latest_term, '?')}")
-    parts += [describe_fault_as_run(loop.log, fault) for fault in list_active_faults(loop)] or ["no fault"]
+    parts += [describe_fault_with_actual_target(loop.log, fault) for fault in list_active_faults(loop)] or ["no fault"]
     loop.progress.update_progress(now_ns / SECOND, loop.end_ns / SECOND, ", ".join(parts))

@@ -18,14 +18,19 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from splitbrain.harness.adapters.catalog import store_hooks
+from splitbrain.harness.adapters.catalog import get_store_specific_checks
 from splitbrain.harness.analysis.fault_timing import FaultTiming
 from splitbrain.harness.analysis.run_log import RunLog, unhealed_nodes
 from splitbrain.harness.cluster import LEADER_POLL_FAILED, Cluster, ClusterError, ClusterTiming, NodeEvent
 from splitbrain.harness.config.plan import COMPARISON_SIDES, Plan
 from splitbrain.harness.driver.error_tracker import ErrorTracker
 from splitbrain.harness.driver.final_reads import await_convergence, compare_replicas, drain_queues, run_final_reads
-from splitbrain.harness.driver.load_phases import extend_until_covered, finish_exclusive_fault, run_baseline, run_load
+from splitbrain.harness.driver.load_phases import (
+    await_end_of_scripted_fault,
+    extend_run_until_pass_criteria_met,
+    run_baseline,
+    run_load,
+)
 from splitbrain.harness.driver.loop_state import LoopState
 from splitbrain.harness.driver.node_events import REQUIRED_EVENT_KINDS, handle_node_event
 from splitbrain.harness.driver.recorder import Recording
@@ -34,19 +39,19 @@ from splitbrain.harness.driver.worker import Worker
 from splitbrain.harness.faults.triggers import FaultScheduler, trigger_latency_warning
 from splitbrain.harness.util.progress import ProgressReporter
 from splitbrain.harness.util.units import MILLISECOND, SECOND
+from splitbrain.workloads.alternating_load import AlternatingLoad
 from splitbrain.workloads.arrivals import LONG_TIMEOUT_CLIENT_STRIDE, GeneratedLoad, Load, TimeoutSampler
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.generator import is_read
 from splitbrain.workloads.mix import WorkloadMix
 from splitbrain.workloads.scripted import PlannedOp, ScriptedLoad
-from splitbrain.workloads.turns import AlternatingLoad
 
 FIRST_LEADER_TIMEOUT_SECONDS = 10.0
 # A comparison of two builds uses few clients, so that it measures the store and not the time that requests queue up.
 COMPARISON_CLIENTS_PER_NODE = 2
 
 
-def create_loop(
+def create_run_loop_state(
     plan: Plan,
     cluster: Cluster,
     recording: Recording,
@@ -127,8 +132,8 @@ def run_loop(loop: LoopState) -> None:
             return
         run_baseline(loop)
         run_load(loop, until_ns=loop.end_ns)
-        finish_exclusive_fault(loop)
-        extend_until_covered(loop)
+        await_end_of_scripted_fault(loop)
+        extend_run_until_pass_criteria_met(loop)
         heal_all_faults(loop)
         if loop.log.stopped_at_violation:
             return
@@ -182,7 +187,7 @@ def _report_missing_first_leader(loop: LoopState, events: Sequence[NodeEvent]) -
     if loop.introspection is not None:
         record_liveness_failure(loop, "election", message)
         return
-    if advice := store_hooks(loop.plan.system).no_leader_advice:
+    if advice := get_store_specific_checks(loop.plan.system).no_leader_advice:
         message += f" ({advice})"
     if failed_polls := [event for event in events if event.kind == LEADER_POLL_FAILED]:
         message += f"; {failed_polls[-1].node}: {failed_polls[-1].fields['trouble']}"

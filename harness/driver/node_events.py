@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from splitbrain.harness.analysis.failover import leader_absence
+from splitbrain.harness.analysis.failover import find_leader_isolation_period
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.node_exits import record_exit
 from splitbrain.harness.cluster import NodeEvent
@@ -49,7 +49,7 @@ def _update_longest_failover(loop: LoopState) -> None:
     for fault in log.schedule:
         if fault.id not in loop.unrecovered_faults:
             continue
-        absence = leader_absence(fault, log)
+        absence = find_leader_isolation_period(fault, log)
         if absence is not None and absence.replaced_at_ns is not None:
             log.failover_seconds = max(log.failover_seconds, (absence.replaced_at_ns - absence.start_ns) / SECOND)
 

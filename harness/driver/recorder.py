@@ -45,7 +45,7 @@ def decode_json_lines(lines: bytes) -> list[dict[str, Any]]:
     return msgspec.json.Decoder(dict[str, Any]).decode_lines(lines[: lines.rfind(b"\n") + 1])
 
 
-def load_recorded_files(folder: RunFolder, log: RunLog) -> None:
+def load_history_into_run_log(folder: RunFolder, log: RunLog) -> None:
     """Adds the inputs of the analysis to the run log: the history, and the locations of the nodes' events and data."""
     log.history = read_json_lines(folder.path / "history.jsonl")
     if needs_resource_check(log.plan):

@@ -10,20 +10,20 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.adapters.builtin.builds import chaos_overrides_for_build
+from splitbrain.harness.adapters.builtin.builds import sim_parameters_required_by_bug
 from splitbrain.harness.analysis.findings import Failure
-from splitbrain.harness.analysis.run_log import RunLog, schedule_as_run
+from splitbrain.harness.analysis.run_log import RunLog, actual_fault_schedule
 from splitbrain.harness.cluster import Fault, cluster_capabilities
 from splitbrain.harness.config.plan import CHAOS, Plan
-from splitbrain.harness.config.sim_chaos import draw_chaos
+from splitbrain.harness.config.random_sim_run import generate_random_sim_run
 from splitbrain.harness.faults.catalog import fault_type_of
 from splitbrain.harness.faults.membership import MEMBERS
 from splitbrain.harness.faults.replace_node import REPLACE
 from splitbrain.harness.faults.schedule import generate_schedule
 from splitbrain.harness.faults.snapshot import SHORT_LOG_LIMITS, SNAPSHOT
 from splitbrain.harness.faults.triggers import remove_dangling_references
-from splitbrain.harness.search.memory import SearchMemory
-from splitbrain.harness.search.planner import plan_chaos
+from splitbrain.harness.search.chaos_planner import plan_chaos_schedule
+from splitbrain.harness.search.search_history import SearchHistory
 from splitbrain.harness.sim.env.config import Conditions, HostConditions
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.units import SECOND
@@ -60,7 +60,7 @@ class Scenario(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     periods: tuple[int, int, int] = (0, 0, 0)
 
 
-def generate_scenario(plan: Plan, memory: SearchMemory | None = None) -> Scenario:
+def generate_scenario(plan: Plan, memory: SearchHistory | None = None) -> Scenario:
     """Generates the scenario for a plan from its seed.
 
     `memory` is the search history: the faults that earlier runs have tried. With `--faults chaos` on real nodes, the
@@ -70,10 +70,10 @@ def generate_scenario(plan: Plan, memory: SearchMemory | None = None) -> Scenari
         faults = plan.scheduled_faults or generate_schedule(
             plan.seed, plan.faults, plan.node_ids, plan.baseline_ns, plan.faults_end_ns, plan.time_scale
         )
-        return Scenario(plan, default_conditions(plan), faults)
+        return Scenario(plan, default_environment_parameters(plan), faults)
     if cluster_capabilities(plan.cluster).controls_environment:
         return _generate_chaos_with_environment(plan)
-    return Scenario(plan, default_conditions(plan), plan_chaos(plan, memory or SearchMemory()))
+    return Scenario(plan, default_environment_parameters(plan), plan_chaos_schedule(plan, memory or SearchHistory()))
 
 
 def _generate_chaos_with_environment(plan: Plan) -> Scenario:
@@ -83,8 +83,8 @@ def _generate_chaos_with_environment(plan: Plan) -> Scenario:
         for name in FIELDS_DRAWN_BY_CHAOS
         if name in plan.explicit_fields or getattr(plan, name) != getattr(DEFAULT_PLAN, name)
     }
-    overrides |= chaos_overrides_for_build(plan.build)
-    chaos = draw_chaos(plan.seed, plan.strategy, overrides)
+    overrides |= sim_parameters_required_by_bug(plan.build)
+    chaos = generate_random_sim_run(plan.seed, plan.strategy, overrides)
     excluded_types = {name.removeprefix("-") for name in plan.faults}
     plan_fields = {name: overrides.get(name, getattr(chaos, name)) for name in FIELDS_DRAWN_BY_CHAOS}
     plan = msgspec.structs.replace(plan, **plan_fields)
@@ -97,7 +97,7 @@ def _generate_chaos_with_environment(plan: Plan) -> Scenario:
     return Scenario(plan, conditions, faults, strategy=chaos.strategy)
 
 
-def default_conditions(plan: Plan) -> Conditions:
+def default_environment_parameters(plan: Plan) -> Conditions:
     """Returns the default parameters of the simulated network, disks, clocks and nodes.
 
     They are adjusted if one of the plan's faults would otherwise have no effect. For example, snapshot faults need a
@@ -108,7 +108,7 @@ def default_conditions(plan: Plan) -> Conditions:
     return Conditions(limits=limits, host=HostConditions(incarnations=REPLACE.name in fault_types))
 
 
-def scenario_as_run(scenario: Scenario, log: RunLog, failure: Failure | None) -> Scenario:
+def build_replay_scenario(scenario: Scenario, log: RunLog, failure: Failure | None) -> Scenario:
     """Returns the scenario that repeats a finished run, with its recorded operations and its failure.
 
     If the run was extended, the scenario has the run's actual length and all of its faults.
@@ -118,7 +118,7 @@ def scenario_as_run(scenario: Scenario, log: RunLog, failure: Failure | None) ->
         operations = planned_ops_from_events(log.history)
     has_schedule_changed = log.extended_ns or log.faults_delayed or log.crash_visits
     if has_schedule_changed:
-        scenario = msgspec.structs.replace(scenario, faults=schedule_as_run(log))
+        scenario = msgspec.structs.replace(scenario, faults=actual_fault_schedule(log))
     if log.extended_ns:
         plan = msgspec.structs.replace(scenario.plan, seconds=(scenario.plan.end_ns + log.extended_ns) / SECOND)
         periods = log.baseline_end_ns, log.faults_end_ns, log.planned_faults_end_ns

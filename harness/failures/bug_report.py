@@ -7,7 +7,7 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
-from splitbrain.checker.printable import escape_controls
+from splitbrain.checker.terminal_escaping import escape_controls
 from splitbrain.harness.adapters.catalog import DEFAULT_BUILD
 from splitbrain.harness.analysis.failure_signature import finding_signature
 from splitbrain.harness.analysis.findings import Finding
@@ -20,11 +20,11 @@ from splitbrain.harness.failures.shrink_passes import replace_scenario_fields
 from splitbrain.harness.failures.suspect_faults import primary_violation
 from splitbrain.harness.faults.catalog import describe_fault
 from splitbrain.harness.reports.format_findings import describe_signature
-from splitbrain.harness.reports.headline import explain_outcome
+from splitbrain.harness.reports.outcome_explanation import explain_outcome
 from splitbrain.harness.reports.rule_descriptions import find_violated_rule
 from splitbrain.harness.reports.run_loader import RunFiles, read_run
 from splitbrain.harness.run_dir import create_unique_folder
-from splitbrain.harness.util.program import PROGRAM_NAME, VERSION
+from splitbrain.harness.util.program_name import PROGRAM_NAME, VERSION
 from splitbrain.harness.util.stats import DEFAULT_RUNS_TO_REPRODUCE, runs_needed_to_reproduce
 from splitbrain.harness.util.text import escape_markdown, format_count, join_with_and
 

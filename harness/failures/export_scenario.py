@@ -19,7 +19,7 @@ import msgspec
 
 from splitbrain.harness.analysis.findings import Failure, extract_failures
 from splitbrain.harness.cluster import Fault, FaultTime, Trigger
-from splitbrain.harness.driver.scenario import Scenario, scenario_as_run
+from splitbrain.harness.driver.scenario import Scenario, build_replay_scenario
 from splitbrain.harness.failures.failure_summary import simulate_with_events, summarize_scenario
 from splitbrain.harness.failures.scenario_metrics import FailureRate
 from splitbrain.harness.failures.shrink_passes import replace_scenario_fields
@@ -75,9 +75,9 @@ def export_scenario(scenario: Scenario, cluster: str, progress: ProgressReporter
             f"when it was repeated, the run ended as {simulation.run.outcome} and did not fail:"
             " there is nothing to export"
         )
-    scenario = scenario_as_run(scenario, simulation.run.log, failure)
+    scenario = build_replay_scenario(scenario, simulation.run.log, failure)
     schedule = translate_faults(scenario.faults, scenario.plan.nodes)
-    with_fixed_times = with_real_cluster_conditions(scenario, cluster, schedule.faults)
+    with_fixed_times = with_realistic_environment(scenario, cluster, schedule.faults)
     rate_with_fixed_times = measure_failure_rate(with_fixed_times, failure)
     variants_per_fault = [list(generate_trigger_variants(fault, simulation)) for fault in schedule.faults]
     with_triggers, rate_with_triggers = _choose_best_triggers(with_fixed_times, variants_per_fault, failure, progress)
@@ -93,7 +93,7 @@ def export_scenario(scenario: Scenario, cluster: str, progress: ProgressReporter
     )
 
 
-def with_real_cluster_conditions(scenario: Scenario, cluster: str, faults: tuple[Fault, ...]) -> Scenario:
+def with_realistic_environment(scenario: Scenario, cluster: str, faults: tuple[Fault, ...]) -> Scenario:
     """Returns a copy of the scenario whose simulation resembles a real cluster: a fast, ordered network, slow starts.
 
     As on a real cluster, only the history and the nodes' event logs are checked. The nodes keep their Raft settings.

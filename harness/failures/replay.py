@@ -27,7 +27,7 @@ from splitbrain.harness.failures.replay_source import (
     ReplaySource,
     decode_json_file,
     load_replay_source,
-    read_trace_dependencies,
+    read_recorded_code_versions,
 )
 from splitbrain.harness.failures.shrink_passes import replace_scenario_fields
 from splitbrain.harness.failures.sim_to_real import is_failure_reproduced, node_error_signature, translate_faults
@@ -38,12 +38,12 @@ from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.run_report import write_counterexample, write_report
 from splitbrain.harness.reports.tables import write_tables
 from splitbrain.harness.run_dir import relative_to_cwd
-from splitbrain.harness.runner.other_revision import is_other_revision, run_json_command_in_revision
+from splitbrain.harness.runner.git_revision_subprocess import is_other_git_revision, run_json_command_with_git_revision
 from splitbrain.harness.runner.run import run_scenario
 from splitbrain.harness.runner.run_result import RunResult, make_run_result, result_from_analysis
-from splitbrain.harness.search.fault_kinds import uses_search_memory
+from splitbrain.harness.search.allowed_faults import uses_search_history
 from splitbrain.harness.sim.run import simulate
-from splitbrain.harness.util.program import PROGRAM
+from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.progress import ProgressReporter, SilentProgress
 from splitbrain.harness.util.stats import Estimate, wilson_interval
 from splitbrain.harness.util.text import escape_for_terminal, join_with_and
@@ -117,12 +117,12 @@ def replay_simulated(
     original = source.scenario
     scenario = _configure_replay(original, "sim", results_folder, build)
     command = _format_replay_command(source, results_folder, build=build)
-    if is_other_revision(scenario.plan.build):
-        output = run_json_command_in_revision(scenario.plan.build, shlex.split(command)[1:])
+    if is_other_git_revision(scenario.plan.build):
+        output = run_json_command_with_git_revision(scenario.plan.build, shlex.split(command)[1:])
         output.pop("nondeterministic")
         return msgspec.convert(output, SimulatedReplay)
     result = run_scenario(scenario, progress, argv, command)
-    current_versions = read_trace_dependencies(decode_json_file(Path(result.run) / "run.json", dict[str, Any]))
+    current_versions = read_recorded_code_versions(decode_json_file(Path(result.run) / "run.json", dict[str, Any]))
     differences = [
         f"{name} {version} then, {current_versions[name]} now"
         for name, version in source.trace_dependencies.items()
@@ -138,15 +138,15 @@ def replay_simulated(
     return SimulatedReplay(Outcome(result.outcome), original.failure, same_failure, same_trace, differences, result)
 
 
-def replay_with_salts(
+def replay_with_varied_timing(
     source: ReplaySource, first_salt: int, times: int, results_folder: Path, build: str, progress: ProgressReporter
 ) -> ReplayStatistics:
     """Simulates the scenario `times` times, each time with another seed for its delays, disks, clocks and timeouts."""
     scenario = _configure_replay(source.scenario, "sim", results_folder, build)
     command = _format_replay_command(source, results_folder, build=build)
-    if is_other_revision(scenario.plan.build):
+    if is_other_git_revision(scenario.plan.build):
         arguments = [*shlex.split(command)[1:], "--times", str(times), "--world", str(first_salt)]
-        output = run_json_command_in_revision(scenario.plan.build, arguments, quiet=True)
+        output = run_json_command_with_git_revision(scenario.plan.build, arguments, quiet=True)
         return msgspec.convert(output, ReplayStatistics)
     results = []
     for salt in range(first_salt, first_salt + times):
@@ -231,7 +231,7 @@ def repeat_command(plan: Plan, run_folder: Path, original_command: str) -> str:
     This is usually the original command. But if that command chooses its faults by what earlier runs have tried, it
     would choose other faults the next time, so a `replay` command is returned instead.
     """
-    if uses_search_memory(plan):
+    if uses_search_history(plan):
         return shlex.join([PROGRAM, "replay", relative_to_cwd(run_folder), "--cluster", plan.cluster])
     return original_command
 

@@ -12,8 +12,8 @@ from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.recorder import read_json_lines
 from splitbrain.harness.driver.scenario import Scenario, generate_scenario
-from splitbrain.harness.failures.exclusive_faults import has_exclusive_faults, prepare_replay
 from splitbrain.harness.failures.portable_paths import rebase_plan_paths
+from splitbrain.harness.failures.scripted_faults import has_scripted_faults, prepare_replay
 from splitbrain.harness.failures.shrink_passes import replace_scenario_fields
 from splitbrain.harness.failures.validate_scenario import validate_scenario
 from splitbrain.harness.fault_phase import FaultPhase
@@ -62,12 +62,12 @@ def load_replay_source(results_folder: Path, name_or_path: str) -> ReplaySource:
     if scenario_path.is_file():
         scenario = validate_scenario(decode_json_file(scenario_path, Scenario), str(scenario_path))
         trace_hash = metadata.get("trace_hash") or ""
-        source = ReplaySource(scenario_path, scenario, trace_hash, read_trace_dependencies(metadata))
+        source = ReplaySource(scenario_path, scenario, trace_hash, read_recorded_code_versions(metadata))
     elif metadata.get("cluster") == "sim":
         raise UsageError(f"{folder} has no {SCENARIO_FILE}, so it cannot be repeated")
     else:
         source = ReplaySource(scenario_path, _rebuild_scenario_from_run(folder, metadata))
-    if has_exclusive_faults(source.scenario):
+    if has_scripted_faults(source.scenario):
         return msgspec.structs.replace(source, scenario=prepare_replay(source.scenario, _read_reached_faults(folder)))
     return source
 
@@ -101,7 +101,7 @@ def _rebuild_scenario_from_run(run_folder: Path, metadata: dict[str, Any]) -> Sc
     return replace_scenario_fields(scenario, conditions=generate_scenario(plan).conditions)
 
 
-def read_trace_dependencies(metadata: dict[str, Any]) -> dict[str, str]:
+def read_recorded_code_versions(metadata: dict[str, Any]) -> dict[str, str]:
     """Returns the versions in run.json that a simulated trace depends on, in addition to its scenario."""
     host = metadata.get("host") or {}
     python_version = str(host.get("python", UNKNOWN_VERSION))

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import msgspec
 
-from splitbrain.harness.adapters.varied_settings import option_names
+from splitbrain.harness.adapters.randomized_settings import option_names
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import generate_scenario

@@ -68,7 +68,7 @@ def replace_scenario_fields(scenario: Scenario, **changes: Any) -> Scenario:
     return replace(scenario, **scenario_changes)
 
 
-def remove_unused_parts(scenario: Scenario) -> Scenario:
+def prune_unused_scenario_data(scenario: Scenario) -> Scenario:
     """Removes operations and faults that start too late to run, and unused parameters, workloads and clients."""
     plan = scenario.plan
     operations = tuple(operation for operation in planned_operations(scenario) if operation.at < plan.end_ns)
@@ -112,9 +112,9 @@ def shorter_run_candidates(scenario: Scenario) -> Iterator[Scenario]:
     for fraction in RUN_LENGTH_FRACTIONS:
         seconds = max(0.2, round(current_seconds * fraction, 1))
         if seconds < current_seconds:
-            yield remove_unused_parts(replace_scenario_fields(scenario, seconds=seconds))
+            yield prune_unused_scenario_data(replace_scenario_fields(scenario, seconds=seconds))
     if current_seconds != round(current_seconds, 1):
-        yield remove_unused_parts(replace_scenario_fields(scenario, seconds=round(current_seconds + 0.05, 1)))
+        yield prune_unused_scenario_data(replace_scenario_fields(scenario, seconds=round(current_seconds + 0.05, 1)))
 
 
 def keep_fault_types(scenario: Scenario, fault_types: Sequence[str]) -> Scenario:
@@ -126,7 +126,7 @@ def keep_faults(scenario: Scenario, faults: Sequence[Fault]) -> Scenario:
 
 
 def keep_operations(scenario: Scenario, operations: Sequence[PlannedOp]) -> Scenario:
-    return remove_unused_parts(replace_scenario_fields(scenario, operations=tuple(operations)))
+    return prune_unused_scenario_data(replace_scenario_fields(scenario, operations=tuple(operations)))
 
 
 def keep_workers(scenario: Scenario, workers: Sequence[int]) -> Scenario:
@@ -174,7 +174,7 @@ def keep_nodes(scenario: Scenario, kept_nodes: Sequence[str]) -> Scenario:
         kept_limits = tuple(conditions.own_limits[node_ids.index(node)] for node in kept_nodes)
         conditions = replace(conditions, own_limits=kept_limits)
     reduced = replace_scenario_fields(scenario, nodes=len(kept_nodes), faults=faults, conditions=conditions)
-    return remove_unused_parts(_renumber_workers(reduced, node_index_by_worker))
+    return prune_unused_scenario_data(_renumber_workers(reduced, node_index_by_worker))
 
 
 def _restrict_fault_to_nodes(fault: Fault, old_node_ids: Sequence[str], new_names: dict[str, str]) -> Fault | None:
@@ -204,7 +204,7 @@ def _rename_trigger_node(time: FaultTime, new_names: dict[str, str]) -> FaultTim
 # --- Simplifying the simulated network, disk and clock parameters ---
 
 
-def default_condition_edits(scenario: Scenario) -> list[ScenarioEdit]:
+def edits_resetting_environment(scenario: Scenario) -> list[ScenarioEdit]:
     """Returns edits that each reset one environment parameter, such as the network delay, to its default.
 
     Per-node Raft settings are first reset for all nodes together, and then for one node at a time. The minimum and
@@ -394,7 +394,7 @@ def _round_fault_time(field: str, step_ns: int, fault: Fault) -> Fault:
     return rounded
 
 
-def default_timeout_edits(scenario: Scenario) -> list[ScenarioEdit]:
+def edits_resetting_timeouts(scenario: Scenario) -> list[ScenarioEdit]:
     """Returns an edit for each operation with unusual timeouts, which resets them to the defaults."""
     deadline_ms, attempt_ms = DEFAULT_PLAN.operation_timeout_ms, DEFAULT_PLAN.attempt_timeout_ms
     return [

@@ -25,17 +25,17 @@ from splitbrain.harness.analysis.node_role import EXPLAINED_ROLES
 from splitbrain.harness.cluster import ClusterError, Fault
 from splitbrain.harness.driver.recorder import read_json_lines
 from splitbrain.harness.driver.scenario import Scenario
-from splitbrain.harness.failures.exclusive_faults import (
-    has_exclusive_faults,
-    is_exclusive,
-    simpler_crash_variants,
-    single_action_variants,
-    without_torn_writes,
-)
 from splitbrain.harness.failures.fault_times import fixed_end_ns, fixed_start_ns
 from splitbrain.harness.failures.replay import replay_on_real_cluster
 from splitbrain.harness.failures.replay_source import ReplaySource
 from splitbrain.harness.failures.scenario_metrics import FailureRate, scenario_digest, scenario_size
+from splitbrain.harness.failures.scripted_faults import (
+    has_scripted_faults,
+    is_scripted_fault,
+    simpler_crash_variants,
+    split_maintenance_fault_by_action,
+    without_torn_writes,
+)
 from splitbrain.harness.failures.shrink_passes import keep_nodes, replace_scenario_fields
 from splitbrain.harness.failures.shrink_sim import ShrinkBudgetExceeded, ShrinkEnd, ShrinkResult
 from splitbrain.harness.failures.sim_to_real import node_error_signature
@@ -218,7 +218,7 @@ class _RealShrinker:
             return
         for generate_candidates in (
             self._candidates_with_one_fault_less,
-            self._candidates_with_simpler_exclusive_faults,
+            self._candidates_with_simpler_scripted_faults,
             self._candidates_with_default_settings,
             self._candidates_with_fewer_nodes_or_clients,
             self._candidates_ending_at_violation,
@@ -268,8 +268,8 @@ class _RealShrinker:
         if suspects:
             yield self._candidate_with_repeated_fault(suspects[0], small_load)
 
-        # Corruption that only the final checks reveal may come from an early fault, so try each sequential fault alone.
-        for fault in filter(is_exclusive, suspects[MAX_TOP_SUSPECTS:]):
+        # Corruption that only the final checks reveal may come from an early fault, so try each scripted fault alone.
+        for fault in filter(is_scripted_fault, suspects[MAX_TOP_SUSPECTS:]):
             yield build_short_scenario(self.best, [fault], violation_ns, **small_load)
         yield build_short_scenario(self.best, suspects, violation_ns)
 
@@ -279,21 +279,21 @@ class _RealShrinker:
             yield replace_scenario_fields(candidate, seconds=max(LONG_RUN_SECONDS, candidate.plan.seconds))
 
     def _candidates_with_one_exclusive_fault(self, small_load: dict[str, Any]) -> Iterator[Scenario]:
-        """Yields a scenario with a single fault for each likely cause that is a sequential (never overlapping) fault.
+        """Yields a scenario with a single fault for each likely cause that is a scripted (never overlapping) fault.
 
         Such a fault often fails alone, because it sets up most of the state that it needs.
         """
         violation_ns = self._violation_end_ns
-        exclusive_faults = [fault for fault in self._suspects[:MAX_TOP_SUSPECTS] if is_exclusive(fault)]
-        for fault in exclusive_faults:
+        scripted_faults = [fault for fault in self._suspects[:MAX_TOP_SUSPECTS] if is_scripted_fault(fault)]
+        for fault in scripted_faults:
             yield build_short_scenario(self.best, [fault], violation_ns, **small_load)
             yield build_short_scenario(self.best, [without_torn_writes(fault)], violation_ns, **small_load)
-        if exclusive_faults:
+        if scripted_faults:
             # The fault may need files that appear only later, such as a snapshot, so also try it at its original time.
-            original_start_ns = fixed_start_ns(exclusive_faults[0])
+            original_start_ns = fixed_start_ns(scripted_faults[0])
             if original_start_ns > 2 * LOAD_BEFORE_FAULTS_NS:
                 yield build_short_scenario(
-                    self.best, exclusive_faults[:1], violation_ns, original_start_ns, **small_load
+                    self.best, scripted_faults[:1], violation_ns, original_start_ns, **small_load
                 )
 
     def _candidate_with_repeated_fault(self, fault: Fault, small_load: dict[str, Any]) -> Scenario:
@@ -314,10 +314,13 @@ class _RealShrinker:
             remaining_faults = [fault for fault in self.best.faults if fault != removed_fault]
             yield build_short_scenario(self.best, remaining_faults, self._read_latest_violation_ns())
 
-    def _candidates_with_simpler_exclusive_faults(self) -> Iterator[Scenario]:
+    def _candidates_with_simpler_scripted_faults(self) -> Iterator[Scenario]:
         faults = self.best.faults
         for index, fault in enumerate(faults):
-            for variant in (*simpler_crash_variants(fault), *single_action_variants(fault, self._maintenance_actions)):
+            for variant in (
+                *simpler_crash_variants(fault),
+                *split_maintenance_fault_by_action(fault, self._maintenance_actions),
+            ):
                 yield replace(self.best, faults=(*faults[:index], variant, *faults[index + 1 :]))
 
     def _candidates_with_default_settings(self) -> Iterator[Scenario]:
@@ -341,9 +344,9 @@ class _RealShrinker:
     def _candidates_ending_at_violation(self) -> Iterator[Scenario]:
         """Yields a copy of the scenario that ends at the time of its violation.
 
-        Scenarios with sequential faults, which wait for the store and never overlap, cannot be cut short.
+        Scenarios with scripted faults, which wait for the store and never overlap, cannot be cut short.
         """
-        if has_exclusive_faults(self.best):
+        if has_scripted_faults(self.best):
             return
         violation_ns = self._read_latest_violation_ns()
         faults = [
@@ -358,10 +361,10 @@ class _RealShrinker:
     def _candidates_with_less_load(self) -> Iterator[Scenario]:
         """Yields scenarios with less load: only the operations on the key of the violation, and then a lower rate.
 
-        Scenarios with sequential (never overlapping) faults are skipped. Those faults wait for updates, so less load
+        Scenarios with scripted (never overlapping) faults are skipped. Those faults wait for updates, so less load
         only slows them down.
         """
-        if self.best.operations is not None or has_exclusive_faults(self.best):
+        if self.best.operations is not None or has_scripted_faults(self.best):
             return
         violated_key = (read_run(self.last_failed_run).invalid_verdict or {}).get("key")
         operations = planned_ops_from_events(read_json_lines(self.last_failed_run / "history.jsonl"))

@@ -29,12 +29,12 @@ from typing import NamedTuple, Self, TypeVar
 import msgspec
 
 from splitbrain.harness.analysis.findings import Failure
-from splitbrain.harness.driver.scenario import Scenario, scenario_as_run
+from splitbrain.harness.driver.scenario import Scenario, build_replay_scenario
 from splitbrain.harness.failures import shrink_passes
-from splitbrain.harness.failures.acceptance_rule import AcceptanceRule
 from splitbrain.harness.failures.failure_summary import simulate_with_events, summarize_scenario
 from splitbrain.harness.failures.scenario_metrics import FailureRate, ScenarioSize, scenario_digest, scenario_size
-from splitbrain.harness.failures.shrink_passes import ScenarioEdit, remove_unused_parts, replace_scenario_fields
+from splitbrain.harness.failures.shrink_acceptance_rule import AcceptanceRule
+from splitbrain.harness.failures.shrink_passes import ScenarioEdit, prune_unused_scenario_data, replace_scenario_fields
 from splitbrain.harness.failures.validate_scenario import explain_unsurvivable_faults
 from splitbrain.harness.failures.worker_pool import create_worker_pool
 from splitbrain.harness.faults.triggers import remove_dangling_references
@@ -111,7 +111,7 @@ def reproduces_failure(scenario: Scenario, failure: Failure, salt: int | None = 
         return False
 
 
-def reproduces_per_salt(scenario: Scenario, failure: Failure, salts: Sequence[int]) -> list[bool]:
+def check_reproduction_per_timing_seed(scenario: Scenario, failure: Failure, salts: Sequence[int]) -> list[bool]:
     """Simulates the scenario with each timing seed in `salts`, and returns for each whether the failure occurred."""
     return [reproduces_failure(scenario, failure, salt) for salt in salts]
 
@@ -123,7 +123,7 @@ def _simulate_with_all_salts(scenario: Scenario, failure: Failure) -> list[bool]
     """
     if not reproduces_failure(scenario, failure):
         return None
-    return reproduces_per_salt(scenario, failure, ACCEPTANCE_SALTS)
+    return check_reproduction_per_timing_seed(scenario, failure, ACCEPTANCE_SALTS)
 
 
 def normalize_candidate(scenario: Scenario) -> Scenario | None:
@@ -153,7 +153,7 @@ def shrink_simulated_run(
             f"when it was repeated, the run ended as {failure or first_run.outcome},"
             f" not as {scenario.failure or 'a violation'}: was it recorded with another revision?"
         )
-    original = scenario_as_run(scenario, first_run.log, failure)
+    original = build_replay_scenario(scenario, first_run.log, failure)
     with _SimulationPool(start_time + budget_seconds, progress, processes or os.cpu_count() or 1) as pool:
         shrinker = _SimulatedShrinker(original, failure, pool)
         ended_by = ShrinkEnd.COMPLETED
@@ -248,7 +248,7 @@ class _SimulatedShrinker:
         self.required_rates = tuple(FailureRate(sum(results[:count]), count) for count in SALT_COUNTS)
         # Timing seeds with which the original scenario failed are tried first, both among the first 12 and the rest.
         self._salt_order = sorted(ACCEPTANCE_SALTS, key=lambda salt: (salt > SALT_COUNTS[0], not results[salt - 1]))
-        self._accept_first_candidate([remove_unused_parts(self.best)])
+        self._accept_first_candidate([prune_unused_scenario_data(self.best)])
         self._run_removal_passes()
         self._must_keep_salt = False
         self._repeat_until_unchanged(self._run_removal_and_simplification_passes)
@@ -266,7 +266,7 @@ class _SimulatedShrinker:
     def _run_removal_and_simplification_passes(self) -> None:
         """Removes as much as possible, and then simplifies the remaining environment, faults and operations."""
         self._repeat_until_unchanged(self._run_removal_passes)
-        self._apply_acceptable_edits(shrink_passes.default_condition_edits(self.best))
+        self._apply_acceptable_edits(shrink_passes.edits_resetting_environment(self.best))
         self._apply_acceptable_edits(shrink_passes.simpler_fault_edits(self.best))
         for edits in shrink_passes.shorter_fault_edits(self.best):
             self._apply_acceptable_edits(edits)
@@ -274,7 +274,7 @@ class _SimulatedShrinker:
         for fault in shrink_passes.faults_with_fixed_start(self.best):
             events = simulate_with_events(self.best).trigger_events
             self._accept_most_reliable_candidate(shrink_passes.event_trigger_candidates(self.best, fault, events))
-        self._apply_acceptable_edits(shrink_passes.default_timeout_edits(self.best))
+        self._apply_acceptable_edits(shrink_passes.edits_resetting_timeouts(self.best))
         for edits in shrink_passes.time_rounding_edits(self.best):
             self._apply_acceptable_edits(edits)
 
@@ -406,7 +406,9 @@ class _SimulatedShrinker:
     def _simulate_salts(self, scenario: Scenario, salts: Sequence[int], status: str) -> list[bool]:
         """Returns for each timing seed whether the scenario reproduces the failure. Uses all worker processes."""
         batches = [salts[start : start + SALTS_PER_TASK] for start in range(0, len(salts), SALTS_PER_TASK)]
-        futures = [self._pool.submit(reproduces_per_salt, scenario, self._failure, batch) for batch in batches]
+        futures = [
+            self._pool.submit(check_reproduction_per_timing_seed, scenario, self._failure, batch) for batch in batches
+        ]
         return [has_failed for future in futures for has_failed in self._pool.await_result(future, status)]
 
     def _format_status(self) -> str:

@@ -11,8 +11,12 @@ from msgspec.structs import replace
 from splitbrain.harness.analysis.findings import Finding, sort_root_causes_first
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.driver.scenario import Scenario
-from splitbrain.harness.failures.exclusive_faults import close_gaps_between_faults, extra_time_ns, is_exclusive
 from splitbrain.harness.failures.fault_times import fixed_end_ns, fixed_start_ns
+from splitbrain.harness.failures.scripted_faults import (
+    close_gaps_between_faults,
+    is_scripted_fault,
+    time_margin_for_slow_faults_ns,
+)
 from splitbrain.harness.faults.schedule import postpone_faults
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.counterexample import counterexample_rows
@@ -54,9 +58,9 @@ def rank_suspect_faults(scenario: Scenario, run: RunFiles) -> list[Fault]:
         if span is None or span.start_ns > violation_end_ns:
             continue
         end_ns = scenario.plan.faults_end_ns if span.end_ns is None else span.end_ns
-        if is_exclusive(fault):
+        if is_scripted_fault(fault):
             # After the violation, this fault may have waited long for the broken cluster, so that time is cut off.
-            # Cutting it off is safe, because the clients keep running until a sequential fault has finished anyway.
+            # Cutting it off is safe, because the clients keep running until a scripted fault has finished anyway.
             end_ns = min(end_ns, max(violation_end_ns, span.start_ns + 1))
         targets = fault.targets
         if any(target == "actor" or target.startswith("$") for target in targets):
@@ -85,7 +89,7 @@ def build_short_scenario(
 ) -> Scenario:
     """Returns a short scenario with only these faults, of which the first starts at `first_fault_ns`.
 
-    The faults stay as far apart as they were, except that long gaps next to sequential (never overlapping) faults are
+    The faults stay as far apart as they were, except that long gaps next to scripted (never overlapping) faults are
     closed. The run lasts long enough for the violation, which originally happened at `violation_ns`, to happen again.
     """
     original_start_ns = min(map(fixed_start_ns, faults), default=LOAD_BEFORE_FAULTS_NS)
@@ -93,7 +97,7 @@ def build_short_scenario(
     moved_faults = sorted(postpone_faults(faults, first_fault_ns - original_start_ns), key=fixed_start_ns)
     moved_faults = close_gaps_between_faults(moved_faults, LOAD_BEFORE_FAULTS_NS)
     moved_end_ns = max(map(fixed_end_ns, moved_faults), default=LOAD_BEFORE_FAULTS_NS)
-    faults_end_ns = moved_end_ns + extra_time_ns(moved_faults)
+    faults_end_ns = moved_end_ns + time_margin_for_slow_faults_ns(moved_faults)
 
     load_end_ns = faults_end_ns
     # A violation after the end of the load was found by the final reads, which every run makes in any case.

@@ -24,7 +24,7 @@ from splitbrain.harness.config.plan import (
     Plan,
     register_user_workloads,
 )
-from splitbrain.harness.config.sim_fault_series import TRIGGER_EVENT_STRIDES
+from splitbrain.harness.config.random_sim_faults import TRIGGER_EVENT_STRIDES
 from splitbrain.harness.driver.loop_state import RECOVERY_PROBE_KEY
 from splitbrain.harness.driver.recorder import TIMELINE_EVENT_KINDS
 from splitbrain.harness.driver.scenario import MAX_KEY_BYTES, Scenario
@@ -34,7 +34,7 @@ from splitbrain.harness.faults.crash_parameters import find_invalid_crash_parame
 from splitbrain.harness.faults.fault_type import FaultType, NumberParameter
 from splitbrain.harness.faults.triggers import CLIENT_EVENT_KINDS, OWN_START_EVENT, TRIGGERING_FAULT_PHASES
 from splitbrain.harness.util.errors import UsageError
-from splitbrain.harness.util.program import PROGRAM
+from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.text import format_count
 from splitbrain.harness.util.units import SECOND
 from splitbrain.workloads.catalog import WORKLOADS

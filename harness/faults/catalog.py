@@ -13,7 +13,6 @@ import msgspec
 from splitbrain.harness.cluster import Edge, Fault, Trigger
 from splitbrain.harness.faults.bitrot import BIT_ROT
 from splitbrain.harness.faults.clock_skew import CLOCK
-from splitbrain.harness.faults.clog import CLOG
 from splitbrain.harness.faults.compound.catalog import COMPOUND
 from splitbrain.harness.faults.connection_reset import RESET
 from splitbrain.harness.faults.crash import CRASH
@@ -37,6 +36,7 @@ from splitbrain.harness.faults.restarts import RESTART
 from splitbrain.harness.faults.slow_fsync import STALL
 from splitbrain.harness.faults.slow_process import SLOW
 from splitbrain.harness.faults.snapshot import SNAPSHOT
+from splitbrain.harness.faults.stalled_link import CLOG
 from splitbrain.harness.faults.version_change import VERSION
 
 FAULT_TYPES: dict[str, FaultType] = {
@@ -155,7 +155,9 @@ def any_needs_sync_tracking(fault_types: Collection[str]) -> bool:
     return any(real and real.needs_sync_tracking for real in implementations)
 
 
-def resolve_edges(fault: Fault, leader: str, node_ids: Sequence[str], previous_leader: str = "") -> list[Edge]:
+def list_links_affected_by_fault(
+    fault: Fault, leader: str, node_ids: Sequence[str], previous_leader: str = ""
+) -> list[Edge]:
     """Returns the sorted directed links that a fault affects, or an empty list if it is not a network fault.
 
     If the leader or the previous leader is unknown (""), the first suitable node of the fault's shuffled node list (the

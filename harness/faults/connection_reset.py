@@ -20,7 +20,7 @@ from splitbrain.harness.faults.fault_type import (
 from splitbrain.harness.faults.lifecycle import Evidence, FaultLifecycle
 from splitbrain.harness.faults.packet_impairment import require_lossy_network
 from splitbrain.harness.faults.partition import network_unsupported_reason
-from splitbrain.harness.faults.targets import select_edges_of_targets
+from splitbrain.harness.faults.targets import select_links_of_target_nodes
 from splitbrain.harness.net.interface import LossyNetwork
 from splitbrain.harness.sim.env.fault_context import SimulatedFault, SimulatedFaultContext, break_peer_connection
 from splitbrain.harness.util.errors import HostError
@@ -98,7 +98,7 @@ RESET = FaultType(
     ),
     simulated=SimulatedImplementation(_inject_simulated_reset, _count_simulated_resets),
     sample_for_chaos=lambda rng, _node_ids: SampledFault(None, sample_targets(rng), {}),
-    select_edges=select_edges_of_targets,
+    select_edges=select_links_of_target_nodes,
     format_label=format_kind_and_targets,
     describe_start=lambda _fault, nodes, _resolved: f"the connections of {format_nodes(nodes)} break",
 )

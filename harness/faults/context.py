@@ -14,7 +14,7 @@ from splitbrain.harness.disk.interface import Disks
 from splitbrain.harness.net.interface import is_port_open
 from splitbrain.harness.net.partitions import PartitionTracker
 from splitbrain.harness.nodes.cluster_node import ClusterNode, NodeProgram
-from splitbrain.harness.util.waiters import Waiters
+from splitbrain.harness.util.condition_waiters import Waiters
 
 CONNECT_TIMEOUT_SECONDS = 0.2
 

@@ -9,8 +9,8 @@ Such a call is a crash point. The kind of the fault says what happens there:
 
 When the fault starts, it chooses a phase of the node, such as catching up, and a crash point in that phase (see
 `harness/disk/crash_coverage.py`). These choices become parameters of the fault, so that a replay crashes the node at
-the same point. `crash_phases.py` brings the node into the phase, and afterwards makes the cluster depend on that node.
-`crash_series.py` arms the traps that stop the node at the point.
+the same point. `prepare_node_for_crash.py` brings the node into the phase, and afterwards makes the cluster depend on
+that node. `crash_at_syscall.py` arms the traps that stop the node at the point.
 
 Simulated nodes make no system calls, so there the node dies in the middle of a step, as with the fault type `kill`.
 """
@@ -28,13 +28,12 @@ from splitbrain.harness.disk.crash_coverage import (
     WRITE_CALL,
     CrashChoice,
     NodePhase,
-    call_kind_of_point,
+    syscall_of_crash_point,
 )
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.context import FaultContext, FaultTargets
+from splitbrain.harness.faults.crash_at_syscall import CRASH_METHODS, TRAP_MECHANISM, CrashSeries
 from splitbrain.harness.faults.crash_parameters import validate_crash_parameters
-from splitbrain.harness.faults.crash_phases import CrashScript, list_possible_phases
-from splitbrain.harness.faults.crash_series import CRASH_METHODS, TRAP_MECHANISM, CrashSeries
 from splitbrain.harness.faults.describe_crash import crashes_from_parameters, crashes_to_parameters, format_crash_label
 from splitbrain.harness.faults.description_helpers import format_nodes
 from splitbrain.harness.faults.fault_type import (
@@ -47,7 +46,12 @@ from splitbrain.harness.faults.fault_type import (
 )
 from splitbrain.harness.faults.kill import KILL, heal_simulated_kill, inject_simulated_kill
 from splitbrain.harness.faults.lifecycle import FaultLifecycle, await_serving
-from splitbrain.harness.faults.power_cut import check_node_files_readable, mark_all_data_durable, sample_survival_seed
+from splitbrain.harness.faults.power_cut import (
+    check_node_files_readable,
+    mark_all_data_durable,
+    sample_seed_for_surviving_writes,
+)
+from splitbrain.harness.faults.prepare_node_for_crash import CrashScript, list_node_states_to_crash_in
 
 # Maps each kind of crash to the fault types that it relies on. Excluding one of those types excludes the crash too.
 REQUIRED_TYPES_BY_KIND = {"kill": {"kill"}, "power": {"power"}, "stall": {"stall"}, "error": {"disk", "power"}}
@@ -155,7 +159,7 @@ def _choose_phase_and_points(lifecycle: FaultLifecycle, ctx: FaultContext) -> Cr
     fault = lifecycle.fault
     parameters = fault.parameters
     has_leader, spares_majority = bool(lifecycle.resolved["leader"]), bool(parameters.get("spares_majority"))
-    phases = list_possible_phases(ctx, has_leader=has_leader, spares_majority=spares_majority)
+    phases = list_node_states_to_crash_in(ctx, has_leader=has_leader, spares_majority=spares_majority)
     if "phase" in parameters:
         phases = [phase for phase in phases if phase == parameters["phase"]]
     elif _uses_write_points(fault) and len(ctx.nodes) > 1:
@@ -170,7 +174,9 @@ def _choose_phase_and_points(lifecycle: FaultLifecycle, ctx: FaultContext) -> Cr
 
 
 def _uses_write_points(fault: Fault) -> bool:
-    return bool(fault.parameters.get("writes")) or call_kind_of_point(str(fault.parameters.get("point"))) == WRITE_CALL
+    return (
+        bool(fault.parameters.get("writes")) or syscall_of_crash_point(str(fault.parameters.get("point"))) == WRITE_CALL
+    )
 
 
 def _prepare_victim(lifecycle: FaultLifecycle, ctx: FaultContext, script: CrashScript) -> None:
@@ -204,7 +210,7 @@ def _expose_damage_on_victim(lifecycle: FaultLifecycle, script: CrashScript, ser
 def _sample_crash_variant(variant: str, rng: Random, _number: int) -> SampledFault:
     kind = "kill" if variant == MINORITY_VARIANT else variant
     parameters = {
-        "survives": sample_survival_seed(rng),
+        "survives": sample_seed_for_surviving_writes(rng),
         "promote": rng.random() < 0.5,
         "effects": rng.randint(1, 4),  # Only the simulator reads the parameter `effects`.
         "crashes": rng.randint(1, MAX_CRASHES_PER_FAULT),

@@ -6,8 +6,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from splitbrain.harness.cluster import ClusterError, Fault
-from splitbrain.harness.disk.crash_coverage import CALL_KINDS, KILLING_FAULT_KINDS, NodePhase, call_kind_of_point
-from splitbrain.harness.faults.crash_series import CRASH_METHODS
+from splitbrain.harness.disk.crash_coverage import CALL_KINDS, KILLING_FAULT_KINDS, NodePhase, syscall_of_crash_point
+from splitbrain.harness.faults.crash_at_syscall import CRASH_METHODS
 
 # These three parameters together say exactly where a node crashes.
 LOCATION_PARAMETERS = ("phase", "method", "point")
@@ -79,7 +79,7 @@ def _validate_single_crash(
         if name in crash and crash[name] not in allowed:
             yield InvalidCrashParameter(name_prefix + name, crash[name], f"one of {', '.join(allowed)}")
     point = crash.get("point")
-    if "point" in crash and not (isinstance(point, str) and call_kind_of_point(point) in CALL_KINDS):
+    if "point" in crash and not (isinstance(point, str) and syscall_of_crash_point(point) in CALL_KINDS):
         expected = f"a call ({', '.join(CALL_KINDS)}) and a path, such as 'sync wal/*.wal'"
         yield InvalidCrashParameter(name_prefix + "point", point, expected)
     if not isinstance(crash.get("action"), str | None):

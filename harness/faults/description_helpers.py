@@ -23,7 +23,7 @@ def format_as_ms(duration_ns: int) -> str:
     return f"{duration_ns / SECOND * 1000:g} ms"
 
 
-def describe_mid_step_crash(fault: Fault) -> str:
+def describe_crash_within_raft_step(fault: Fault) -> str:
     """Returns a clause that says how far into a Raft step a simulated node crashes, or "" if it crashes at once."""
     effects = fault.parameters.get("effects", 0)
     if not effects:

@@ -25,7 +25,7 @@ from splitbrain.harness.faults.fault_type import (
     SimulatedImplementation,
 )
 from splitbrain.harness.faults.lifecycle import Evidence, FaultLifecycle, await_serving
-from splitbrain.harness.sim.env.admin import is_leader, request_leadership_transfer, request_snapshot
+from splitbrain.harness.sim.env.admin_requests import is_leader, request_leadership_transfer, request_snapshot
 from splitbrain.harness.sim.env.fault_context import SimulatedFault, SimulatedFaultContext, launch_node
 from splitbrain.harness.sim.env.host import SimulatedFailpoint
 

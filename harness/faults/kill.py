@@ -16,7 +16,7 @@ from random import Random
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.context import FaultContext, FaultTargets
-from splitbrain.harness.faults.description_helpers import describe_mid_step_crash, format_nodes, is_or_are
+from splitbrain.harness.faults.description_helpers import describe_crash_within_raft_step, format_nodes, is_or_are
 from splitbrain.harness.faults.fault_type import (
     FaultTimeRanges,
     FaultType,
@@ -149,7 +149,7 @@ def _await_new_processes(lifecycle: FaultLifecycle, killed: Sequence[ClusterNode
     lifecycle.await_recovery(probe_all_restarted, describe_restart_timeout, pids=new_pids)
 
 
-def kill_nodes_in_script(lifecycle: FaultLifecycle, nodes: Sequence[ClusterNode]) -> list[ClusterNode]:
+def kill_nodes_and_report_step(lifecycle: FaultLifecycle, nodes: Sequence[ClusterNode]) -> list[ClusterNode]:
     """Kills nodes as one step of a scripted fault, and returns those that the script has to restart."""
     # A node that has exited unexpectedly is restarted by the cluster's supervisor, and not by the script.
     # If a fault allowed the exit, the script has to restart the node.
@@ -203,7 +203,7 @@ def _kill_now_or_mid_step(ctx: SimulatedFaultContext, active: SimulatedFault, no
         kill_starting_node(ctx, node, power_cut=active.fault.family == "power")
 
 
-def kill_after_last_effect(ctx: SimulatedFaultContext, node: str) -> None:
+def kill_node_within_raft_step(ctx: SimulatedFaultContext, node: str) -> None:
     """Kills a simulated node in the middle of a Raft step, when the countdown to its planned crash has run out."""
     _kill_and_record_node(ctx, ctx.pending_crashes.pop(node), node)
 
@@ -266,6 +266,6 @@ KILL = FaultType(
     to_real_fault=_translate_kill_for_real_nodes,
     format_label=format_kind_and_targets,
     describe_start=lambda fault, nodes, _resolved: (
-        f"{format_nodes(nodes)} {is_or_are(nodes)} killed{describe_mid_step_crash(fault)}"
+        f"{format_nodes(nodes)} {is_or_are(nodes)} killed{describe_crash_within_raft_step(fault)}"
     ),
 )

@@ -20,7 +20,7 @@ from splitbrain.harness.faults.fault_type import (
     SimulatedImplementation,
 )
 from splitbrain.harness.faults.lifecycle import Evidence, FaultLifecycle
-from splitbrain.harness.sim.env.admin import is_leader, request_leadership_transfer
+from splitbrain.harness.sim.env.admin_requests import is_leader, request_leadership_transfer
 from splitbrain.harness.sim.env.fault_context import SimulatedFault, SimulatedFaultContext
 
 TRANSFER_METHODS = frozenset({"transfer_leadership"})

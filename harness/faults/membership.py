@@ -36,7 +36,7 @@ from splitbrain.harness.faults.fault_type import (
     shuffled_copy,
 )
 from splitbrain.harness.faults.lifecycle import Evidence, FaultLifecycle
-from splitbrain.harness.sim.env.admin import (
+from splitbrain.harness.sim.env.admin_requests import (
     ADMIN_RETRY_INTERVAL_NS,
     is_leader,
     latest_configuration_index,
@@ -70,7 +70,7 @@ def membership_unsupported_reason(ctx: FaultContext) -> str | None:
 
 
 @contextmanager
-def exclusive_membership_change(lifecycle: FaultLifecycle, admin: ClusterOperator) -> Iterator[None]:
+def lock_and_restore_membership(lifecycle: FaultLifecycle, admin: ClusterOperator) -> Iterator[None]:
     """Holds the lock on membership changes during the `with` block, and afterwards makes all nodes voters again."""
     restore_all_voters = partial(admin.reconcile_membership, admin.nodes, (), ANY_CONFIGURATION_INDEX)
     while not admin.membership_lock.acquire(timeout=OPERATOR_POLL_SECONDS):
@@ -94,7 +94,7 @@ def _run_real_membership_change(lifecycle: FaultLifecycle, ctx: FaultContext, ta
             remaining = [node for node in admin.nodes if node not in targets.nodes[:removed_count]]
             lifecycle.poll_for_result(partial(admin.reconcile_membership, remaining, (), ANY_CONFIGURATION_INDEX), 0)
 
-    with exclusive_membership_change(lifecycle, admin):
+    with lock_and_restore_membership(lifecycle, admin):
         old_membership = admin.fetch_membership()
         old_index = old_membership.index if old_membership else 0
         lifecycle.report_phase(

@@ -27,8 +27,8 @@ from splitbrain.harness.faults.packet_impairment import (
     impairment_from_fault,
     inject_simulated_impairment,
 )
-from splitbrain.harness.faults.partition import network_unsupported_reason, select_probeable_pairs
-from splitbrain.harness.faults.targets import select_edges_of_targets
+from splitbrain.harness.faults.partition import network_unsupported_reason, select_initially_reachable_pairs
+from splitbrain.harness.faults.targets import select_links_of_target_nodes
 from splitbrain.harness.net.interface import AddressPair
 from splitbrain.harness.net.partitions import PROBE_TIMEOUT_SECONDS, PartitionTracker
 
@@ -49,7 +49,7 @@ class _DelayProber:
         self, partitions: PartitionTracker, pairs: Sequence[AddressPair], delay_ms: float, jitter_ms: float
     ) -> None:
         self._partitions = partitions
-        self._probed_pairs = select_probeable_pairs(partitions, pairs)
+        self._probed_pairs = select_initially_reachable_pairs(partitions, pairs)
         self._delay_ms = delay_ms
         self._timeout_seconds = PROBE_TIMEOUT_SECONDS + (delay_ms + jitter_ms) / 1000
         self._lowest_before_ms: LatenciesMs = {}
@@ -171,7 +171,7 @@ DELAY = FaultType(
         leader_variant="slow-leader",
     ),
     sample_for_chaos=_sample_delay_for_chaos,
-    select_edges=select_edges_of_targets,
+    select_edges=select_links_of_target_nodes,
     targets_nodes=False,
     valid_kinds=DELAY_KINDS,
     parameters=(NumberParameter("delay_ms", 0, 60_000), NumberParameter("jitter_ms", 0, 60_000)),

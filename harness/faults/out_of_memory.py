@@ -27,8 +27,8 @@ from splitbrain.harness.nodes.cluster_node import EXIT_TIMEOUT_SECONDS, ClusterN
 from splitbrain.harness.process.memory_limits import (
     MemoryLimits,
     address_space_bytes,
+    get_or_set_memory_limits,
     kill_largest_process,
-    swap_memory_limits,
 )
 
 # Allocations fail for this long before the node's largest process is killed.
@@ -42,7 +42,7 @@ def _memory_fault_unsupported_reason(ctx: FaultContext) -> str | None:
             continue
         if not node.runtime.is_pid_visible:
             return f"the process of {node.name} is not visible from this machine"
-        swap_memory_limits(node.pid, swap_memory_limits(node.pid))
+        get_or_set_memory_limits(node.pid, get_or_set_memory_limits(node.pid))
     return None
 
 
@@ -68,9 +68,9 @@ def _run_real_out_of_memory(lifecycle: FaultLifecycle, ctx: FaultContext, target
                 continue
             for pid in node.runtime.process_ids():
                 if pid not in original_limits_by_pid and address_space_bytes(pid):
-                    original_limits_by_pid[pid] = swap_memory_limits(pid)
+                    original_limits_by_pid[pid] = get_or_set_memory_limits(pid)
                     hard_limit = original_limits_by_pid[pid][1]
-                    swap_memory_limits(pid, (address_space_bytes(pid), hard_limit))
+                    get_or_set_memory_limits(pid, (address_space_bytes(pid), hard_limit))
         return all(original_limits_by_pid.keys() & node.runtime.process_ids() for node in nodes)
 
     def kill_largest_processes() -> Evidence | None:
@@ -111,7 +111,7 @@ def _restore_memory_limits(node: ClusterNode, original_limits_by_pid: Mapping[in
     default_limits = next(iter(original_limits_by_pid.values()))
     for pid in node.runtime.process_ids():
         if address_space_bytes(pid):
-            swap_memory_limits(pid, original_limits_by_pid.get(pid, default_limits))
+            get_or_set_memory_limits(pid, original_limits_by_pid.get(pid, default_limits))
 
 
 def _describe_out_of_memory(_fault: Fault, nodes: Sequence[str], _resolved: Mapping[str, Any]) -> str:

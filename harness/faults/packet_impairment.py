@@ -34,8 +34,8 @@ from splitbrain.harness.faults.fault_type import (
     SimulatedImplementation,
 )
 from splitbrain.harness.faults.lifecycle import Evidence, FaultLifecycle
-from splitbrain.harness.faults.partition import network_unsupported_reason, select_probeable_pairs
-from splitbrain.harness.faults.targets import select_edges_of_targets
+from splitbrain.harness.faults.partition import network_unsupported_reason, select_initially_reachable_pairs
+from splitbrain.harness.faults.targets import select_links_of_target_nodes
 from splitbrain.harness.net.interface import (
     PROBE_BURST_INTERVAL_SECONDS,
     AddressPair,
@@ -183,7 +183,7 @@ def _run_real_impairment(lifecycle: FaultLifecycle, ctx: FaultContext, targets: 
     """Impairs the links until the fault is healed. Bursts of probes confirm both the impairment and its removal."""
     network, impairment = require_lossy_network(ctx), impairment_from_fault(lifecycle.fault)
     pairs = ctx.partitions.edges_to_address_pairs(targets.edges)
-    probed_pairs = select_probeable_pairs(ctx.partitions, pairs)
+    probed_pairs = select_initially_reachable_pairs(ctx.partitions, pairs)
 
     def probe_links_impaired() -> Evidence | None:
         counts, _ = _send_probe_bursts(ctx, probed_pairs)
@@ -306,7 +306,7 @@ PACKETS = FaultType(
         sample_variant=_sample_impairment_variant,
     ),
     sample_for_chaos=_sample_impairment_for_chaos,
-    select_edges=select_edges_of_targets,
+    select_edges=select_links_of_target_nodes,
     valid_kinds=(*IMPAIRMENT_KINDS, "packets"),
     parameters=tuple(NumberParameter(name, 0, 1) for name in PROBABILITY_PARAMETERS),
     to_real_fault=_translate_impairment_for_real_nodes,

@@ -168,7 +168,7 @@ def partition_unsupported_reason(ctx: FaultContext) -> str | None:
     return network_unsupported_reason(ctx) or ctx.partitions.check_partition_support()
 
 
-def select_probeable_pairs(partitions: PartitionTracker, pairs: Sequence[AddressPair]) -> list[AddressPair]:
+def select_initially_reachable_pairs(partitions: PartitionTracker, pairs: Sequence[AddressPair]) -> list[AddressPair]:
     """Returns the address pairs that could reach each other before the first fault. Only these can confirm a fault."""
     return [pair for pair in pairs if pair in partitions.probeable_pairs]
 
@@ -177,11 +177,11 @@ def _run_real_partition(lifecycle: FaultLifecycle, ctx: FaultContext, targets: F
     """Installs the partition until the fault is healed. Lost probes and the kernel's drop counters are the evidence."""
     partitions = ctx.partitions
     pairs = partitions.edges_to_address_pairs(targets.edges, clients_only=lifecycle.fault.kind == "clients-cut")
-    probed_pairs = select_probeable_pairs(partitions, pairs)
+    probed_pairs = select_initially_reachable_pairs(partitions, pairs)
     notes = {}
     if not probed_pairs:
         pairs = partitions.edges_to_address_pairs(targets.edges)
-        probed_pairs = select_probeable_pairs(partitions, pairs)
+        probed_pairs = select_initially_reachable_pairs(partitions, pairs)
         notes["clients"] = "they have no addresses of their own here, so the nodes are cut off as well"
     install_ms = lifecycle.measure_duration_ms(lambda: partitions.install_partition(pairs))
     blocked_pairs = list(pairs)
@@ -226,7 +226,9 @@ def _probe_links_blocked(
     The open direction of a one-way partition is probed too, as a control.
     """
     network = partitions.network
-    reverse_pairs = select_probeable_pairs(partitions, [(b, a) for a, b in probed_pairs if (b, a) not in probed_pairs])
+    reverse_pairs = select_initially_reachable_pairs(
+        partitions, [(b, a) for a, b in probed_pairs if (b, a) not in probed_pairs]
+    )
     reverse_pairs = partitions.filter_unpartitioned(reverse_pairs)
     reachable = network.probe_reachability([*probed_pairs, *reverse_pairs])
     probe_results = [reachable[pair] for pair in probed_pairs if pair in reachable]

@@ -23,7 +23,7 @@ import msgspec
 from splitbrain.harness.cluster import ClusterError, Fault, Trigger
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.context import FaultContext, FaultTargets
-from splitbrain.harness.faults.description_helpers import describe_mid_step_crash, format_nodes
+from splitbrain.harness.faults.description_helpers import describe_crash_within_raft_step, format_nodes
 from splitbrain.harness.faults.fault_type import (
     FaultTimeRanges,
     FaultType,
@@ -57,7 +57,7 @@ def describe_power_loss(nodes: Sequence[str]) -> str:
     return f"{format_nodes(nodes)} {verb} power"
 
 
-def sample_survival_seed(rng: Random) -> int:
+def sample_seed_for_surviving_writes(rng: Random) -> int:
     """Returns the seed that decides which unsynced writes survive a power cut. Half of the time it is 0, for none."""
     return rng.choice((0, rng.randrange(1, MAX_SURVIVAL_SEED)))
 
@@ -104,7 +104,7 @@ def _run_real_power_cut(lifecycle: FaultLifecycle, ctx: FaultContext, targets: F
 
 
 def _sample_power_cut_variant(variant: str, rng: Random, _number: int) -> SampledFault:
-    parameters = {"survives": sample_survival_seed(rng)}
+    parameters = {"survives": sample_seed_for_surviving_writes(rng)}
     if variant == UNSYNCED_NAMES:
         return SampledFault(variant, ("all",), parameters)
     return SampledFault(None, (variant,), parameters)
@@ -154,5 +154,7 @@ POWER = FaultType(
     sample_for_chaos=_sample_power_cut_for_chaos,
     to_real_fault=_translate_power_cut_for_real_nodes,
     format_label=_format_power_cut_label,
-    describe_start=lambda fault, nodes, _resolved: f"{describe_power_loss(nodes)}{describe_mid_step_crash(fault)}",
+    describe_start=lambda fault, nodes, _resolved: (
+        f"{describe_power_loss(nodes)}{describe_crash_within_raft_step(fault)}"
+    ),
 )

@@ -23,11 +23,11 @@ from splitbrain.harness.faults.membership import (
     ANY_CONFIGURATION_INDEX,
     MEMBERSHIP_CONTRACT,
     MEMBERSHIP_METHODS,
-    exclusive_membership_change,
+    lock_and_restore_membership,
     membership_unsupported_reason,
 )
 from splitbrain.harness.nodes.cluster_node import JOINING_NODE, ClusterNode
-from splitbrain.harness.sim.env.admin import (
+from splitbrain.harness.sim.env.admin_requests import (
     ADMIN_RETRY_INTERVAL_NS,
     has_left_cluster,
     is_leader,
@@ -47,7 +47,7 @@ def _run_real_replacement(lifecycle: FaultLifecycle, ctx: FaultContext, targets:
     """Replaces one node. The evidence is the configuration without the node, and the number of deleted files."""
     admin, node = ctx.admin, ctx.nodes[targets.nodes[0]]
     other_nodes = [name for name in admin.nodes if name != node.name]
-    with exclusive_membership_change(lifecycle, admin):
+    with lock_and_restore_membership(lifecycle, admin):
         mechanism = "the node is removed from the configuration, and restarts with an empty data folder"
         lifecycle.report_phase(FaultPhase.INSTALLED, mechanism=mechanism)
         removal_evidence = lifecycle.poll_for_result(

@@ -27,7 +27,7 @@ from splitbrain.harness.faults.fault_type import (
 )
 from splitbrain.harness.faults.lifecycle import Evidence, FaultLifecycle, TargetsDownError, await_serving
 from splitbrain.harness.nodes.cluster_node import ClusterNode
-from splitbrain.harness.sim.env.admin import is_leader
+from splitbrain.harness.sim.env.admin_requests import is_leader
 from splitbrain.harness.sim.env.fault_context import SimulatedFault, SimulatedFaultContext, kill_node, launch_node
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 

@@ -131,7 +131,7 @@ def postpone_faults(faults: Sequence[Fault], delay_ns: int) -> tuple[Fault, ...]
     return _map_fault_times(faults, lambda time_ns: time_ns + delay_ns)
 
 
-def with_chosen_parameters(
+def update_fault_parameters(
     faults: Sequence[Fault], fault_id: str, chosen_parameters: Mapping[str, Any]
 ) -> tuple[Fault, ...]:
     """Returns the schedule with the parameters that one fault chose while it ran, so that a replay repeats them."""

@@ -21,7 +21,7 @@ from splitbrain.harness.faults.fault_type import (
     format_kind_and_targets,
 )
 from splitbrain.harness.faults.lifecycle import Evidence, FaultLifecycle
-from splitbrain.harness.sim.env.admin import latest_snapshot_index, request_snapshot
+from splitbrain.harness.sim.env.admin_requests import latest_snapshot_index, request_snapshot
 from splitbrain.harness.sim.env.fault_context import SimulatedFault, SimulatedFaultContext
 
 # These settings apply only to the built-in store.

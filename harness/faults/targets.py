@@ -52,14 +52,16 @@ def edges_touching(nodes: Sequence[str], node_ids: Sequence[str]) -> list[Edge]:
     return [(a, b) for a in node_ids for b in node_ids if a != b and (a in nodes or b in nodes)]
 
 
-def select_edges_of_targets(fault: Fault, leader: str, order: Sequence[str], _previous_leader: str) -> list[Edge]:
+def select_links_of_target_nodes(fault: Fault, leader: str, order: Sequence[str], _previous_leader: str) -> list[Edge]:
     """Returns all links to and from the fault's target nodes. A fault without targets affects every link."""
     if not fault.targets:
         return edges_touching(order, order)
     return edges_touching(resolve_targets(fault, leader, order), order)
 
 
-def bind_trigger_targets(fault: Fault, actor: str, nodes_by_fault: Mapping[str, Sequence[str]]) -> Fault | None:
+def resolve_event_dependent_targets(
+    fault: Fault, actor: str, nodes_by_fault: Mapping[str, Sequence[str]]
+) -> Fault | None:
     """Replaces the targets that are known only at run time, `actor` and `$<fault id>`, with node ids.
 
     `actor` is the node whose event triggered the fault. If it is "", the first node of the fault's shuffled node list

@@ -27,7 +27,7 @@ from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES, describe_fault
 from splitbrain.harness.faults.description_helpers import describe_trigger
 from splitbrain.harness.faults.fault_sequencer import FaultSequencer
-from splitbrain.harness.faults.targets import affected_nodes, bind_trigger_targets
+from splitbrain.harness.faults.targets import affected_nodes, resolve_event_dependent_targets
 from splitbrain.harness.util.units import MILLISECOND, NEVER_NS, SECOND
 
 CLIENT_EVENT_KINDS = frozenset({"op-invoked", "op-ok"})
@@ -252,7 +252,7 @@ class FaultScheduler:
     def _start_fault(self, fault: Fault, trigger_event: TriggerEvent | None) -> SchedulerAction:
         """Activates a fault and schedules its end, unless its targets are unknown or it no longer fits into the run."""
         actor = trigger_event.node if trigger_event else ""
-        bound_fault = bind_trigger_targets(fault, actor, self._nodes_by_fault)
+        bound_fault = resolve_event_dependent_targets(fault, actor, self._nodes_by_fault)
         if bound_fault is None:
             return MissedFault(fault.id, f"{', '.join(fault.targets)} refers to a fault that has affected no node yet")
         delay_ns = 0 if trigger_event else self._sequencer.delay_ns_by_type[fault.family]

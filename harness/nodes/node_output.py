@@ -195,7 +195,7 @@ def _find_error_frame(error: str, lines: Sequence[str]) -> str | None:
     return next((report.frame for report in find_log_errors(content, 0, len(content)) if report.message in error), None)
 
 
-def quote_output(details: Mapping[str, Any], separator: str = "; ") -> str | None:
+def summarize_node_output(details: Mapping[str, Any], separator: str = "; ") -> str | None:
     """Returns a node's first error, or else its last output lines, as text for a message.
 
     `details` is the result of `exit_details`. Returns None if the node wrote nothing.

@@ -35,7 +35,7 @@ MainFunction = Callable[[], int | None]
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
-def find_forkable_main(command: Sequence[bytes]) -> MainFunction | None:
+def find_python_main_for_command(command: Sequence[bytes]) -> MainFunction | None:
     """Returns a function that a forked child can call instead of executing the command, or None if there is none."""
     match [os.fsdecode(argument) for argument in command]:
         case [sys.executable, "-P", "-m", client_daemon.__name__]:
@@ -47,7 +47,7 @@ def find_forkable_main(command: Sequence[bytes]) -> MainFunction | None:
 
 def run_module_main(module: ModuleType) -> int | None:
     """Calls the module's `main`, and makes ps(1) show the module's name."""
-    init.set_command_line(module.__name__)
+    init.set_process_title(module.__name__)
     exit_status: int | None = module.main()
     return exit_status
 

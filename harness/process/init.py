@@ -149,7 +149,7 @@ def kill_remaining_children() -> None:
             os.wait()
 
 
-def set_command_line(text: str) -> None:
+def set_process_title(text: str) -> None:
     """Changes the command line that ps(1) shows. The text is truncated to the length of the original command line."""
     with open("/proc/self/stat", "rb") as file:
         fields = file.read().rpartition(b") ")[2].split()
@@ -181,7 +181,7 @@ def main(command: Sequence[str], exec_command: ExecFunction = exec_with_initial_
     if not program_pid:
         exec_node_program(command, init_pid, exec_command)
     # A script that searches for the store by its command line, as pgrep does, must not find this process.
-    set_command_line("")
+    set_process_title("")
     exit_status = await_node_exit(program_pid)
     kill_remaining_children()
     exit_with_node_status(exit_status)

@@ -88,7 +88,7 @@ def remove_orphaned_temp_folders() -> list[str]:
     return removed_paths
 
 
-def ledger_folder() -> Path:
+def process_list_folder() -> Path:
     return cache_folder() / "runs"
 
 
@@ -100,7 +100,7 @@ class ProcessLedger:
 
     def __init__(self, run: str, *, uses_containers: bool = False) -> None:
         """Creates the ledger file. Raises `ClusterError` if the file cannot be written."""
-        self._path = ledger_folder() / f"{run}.json"
+        self._path = process_list_folder() / f"{run}.json"
         harness = RecordedProcess(os.getpid(), process_start_ticks(os.getpid()), "harness")
         self._record = LedgerRecord(run, pid_namespace_id(), harness, uses_containers=uses_containers)
         self._lock = threading.Lock()
@@ -135,11 +135,11 @@ def kill_orphaned_processes() -> tuple[list[str], list[str]]:
 
     Each run lists its processes in a ledger file, which is deleted afterwards. Returns descriptions of the killed
     processes, and the dead runs that used containers. The ledgers of those runs stay until the caller has removed their
-    containers and calls `remove_ledgers`.
+    containers and calls `remove_process_list_files`.
     """
     killed: list[str] = []
     runs_with_containers: list[str] = []
-    for path in sorted(ledger_folder().glob("*.json")):
+    for path in sorted(process_list_folder().glob("*.json")):
         try:
             record = msgspec.json.decode(path.read_bytes(), type=LedgerRecord)
         except FileNotFoundError:
@@ -162,10 +162,10 @@ def kill_orphaned_processes() -> tuple[list[str], list[str]]:
     return killed, runs_with_containers
 
 
-def remove_ledgers(runs: Iterable[str]) -> None:
+def remove_process_list_files(runs: Iterable[str]) -> None:
     """Deletes the files that list the processes of these runs, once the runs have been cleaned up completely."""
     for run in runs:
-        (ledger_folder() / f"{run}.json").unlink(missing_ok=True)
+        (process_list_folder() / f"{run}.json").unlink(missing_ok=True)
 
 
 def _kill_recorded_process(process: RecordedProcess) -> bool:

@@ -18,7 +18,7 @@ STDOUT_FILENO = 1
 STDERR_FILENO = 2
 
 
-def chown_data_and_output(account: pwd.struct_passwd) -> None:
+def chown_data_folder_and_output_files(account: pwd.struct_passwd) -> None:
     """Makes a user the owner of the working directory, its content, and the files of standard output and error."""
     for folder, _, file_names in os.walk("."):
         file_paths = [os.path.join(folder, name) for name in file_names]  # noqa: PTH118 - pathlib is slow to import.
@@ -35,7 +35,7 @@ def main(user: str, *command: str) -> None:
         account = pwd.getpwuid(int(user)) if user.isdecimal() else pwd.getpwnam(user)
     except KeyError:
         sys.exit(f"there is no user {user} here: see `run_as` of the adapter")
-    chown_data_and_output(account)
+    chown_data_folder_and_output_files(account)
     if os.environ.get("HOME") == "/root":
         os.environ["HOME"] = account.pw_dir
     os.environ.update(USER=account.pw_name, LOGNAME=account.pw_name)

@@ -55,20 +55,20 @@ class ContextFact(msgspec.Struct, frozen=True):
     tone: str = ""
 
 
-def first_impossible_index(run: RunFiles) -> int | None:
+def find_first_nonlinearizable_index(run: RunFiles) -> int | None:
     """Returns the history index of the invocation of the first operation that no valid order can explain."""
     first_impossible = (run.invalid_verdict or {}).get("first_impossible") or {}
     return first_impossible.get("invoke_index")
 
 
 def find_impossible_operation(run: RunFiles) -> RecordedOperation | None:
-    index = first_impossible_index(run)
+    index = find_first_nonlinearizable_index(run)
     return next((operation for operation in run.operations if operation.invocation.i == index), None)
 
 
-def list_core_operations(run: RunFiles) -> list[RecordedOperation]:
+def list_counterexample_operations(run: RunFiles) -> list[RecordedOperation]:
     """Returns the operations that contradict each other, including the first impossible one, in invocation order."""
-    indices = {*_list_core_indices(run.invalid_verdict or {}), first_impossible_index(run)}
+    indices = {*_list_core_indices(run.invalid_verdict or {}), find_first_nonlinearizable_index(run)}
     return [operation for operation in run.operations if operation.invocation.i in indices]
 
 
@@ -81,7 +81,7 @@ def violating_operation(run: RunFiles) -> RecordedOperation | None:
 
     If the checker named none, returns the operation of the counterexample that ended last.
     """
-    last_to_end = max(list_core_operations(run), key=lambda operation: operation.last_event_ns, default=None)
+    last_to_end = max(list_counterexample_operations(run), key=lambda operation: operation.last_event_ns, default=None)
     return find_impossible_operation(run) or last_to_end
 
 
@@ -120,10 +120,10 @@ def counterexample_rows(run: RunFiles) -> list[CounterexampleRow]:
     if cycle := find_dependency_cycle(run):
         return [_build_cycle_row(number, *edge) for number, edge in enumerate(cycle, start=1)]
     verdict = run.invalid_verdict or {}
-    impossible_index = first_impossible_index(run)
+    impossible_index = find_first_nonlinearizable_index(run)
     state_by_index = dict(list_linearized_prefix(verdict))
     rows = []
-    for operation in list_core_operations(run):
+    for operation in list_counterexample_operations(run):
         if operation.invocation.i == impossible_index:
             rows.append(_build_operation_row(operation, _format_possible_states(verdict), is_impossible=True))
         else:

@@ -1,7 +1,7 @@
 """Formats the findings of a run as messages for people.
 
-Programs compare the fields of a finding, and never parse these messages. However, analysis/legacy.py must recognize
-the same prefixes in the `reasons` that earlier releases stored.
+Programs compare the fields of a finding, and never parse these messages. However, analysis/legacy_results.py must
+recognize the same prefixes in the `reasons` that earlier releases stored.
 """
 
 from __future__ import annotations
@@ -111,10 +111,10 @@ def format_headline(finding: Finding) -> str:
     return format_reason(finding)
 
 
-def verdict_lines(finding: Finding) -> list[str]:
+def format_finding_for_terminal(finding: Finding) -> list[str]:
     """Returns a finding for the terminal: a short first line, and then one fact per line."""
     if finding.check == Check.HISTORY:
-        return [_summarize_invalid_history(finding), *split_explanation_into_facts(finding.evidence)]
+        return [_summarize_invalid_history(finding), *split_explanation_into_short_lines(finding.evidence)]
     summary, *details = finding.lines
     first_line = _prefix_with_check(finding, summary)
     # Evidence that already has several lines can quote a node's log, and such quotes must stay intact.
@@ -126,7 +126,7 @@ def verdict_lines(finding: Finding) -> list[str]:
     return split_outside_delimiters(first_line, SENTENCE_GAP)
 
 
-def split_explanation_into_facts(explanation: str) -> list[str]:
+def split_explanation_into_short_lines(explanation: str) -> list[str]:
     """Splits the checker's explanation into sentences, and splits the long sentences further into clauses."""
     facts = []
     for line in explanation.splitlines():

@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from splitbrain.harness.nodes.log_timestamps import read_timestamped_lines
-from splitbrain.harness.reports.counterexample import list_core_operations, violating_operation
+from splitbrain.harness.reports.counterexample import list_counterexample_operations, violating_operation
 from splitbrain.harness.reports.format_operations import ELLIPSIS, format_unquoted
 from splitbrain.harness.reports.run_loader import RunFiles, list_elections
 from splitbrain.harness.reports.run_records import RecordedOperation
@@ -87,7 +87,7 @@ def select_violation_log_lines(run: RunFiles) -> list[LogLine]:
         violation = PointOfInterest(broken.at_ns, broken.node)
     else:
         return []
-    core = list_core_operations(run)
+    core = list_counterexample_operations(run)
     first_ns = min([violation.at_ns, *(operation.start_ns for operation in core)])
     points = [violation, *(PointOfInterest(operation.last_event_ns, operation.node) for operation in core)]
     for election in list_elections(run):
@@ -106,7 +106,7 @@ def select_violation_log_lines(run: RunFiles) -> list[LogLine]:
     return sorted(excerpt, key=lambda line: line.at_ns)
 
 
-def weighted_distance_ns(line: LogLine, points: Collection[PointOfInterest]) -> float:
+def score_log_line_distance_ns(line: LogLine, points: Collection[PointOfInterest]) -> float:
     """Scores a log line by how close in time it is to an event of the violation. A lower score is more relevant.
 
     The score is the time to the nearest of `points`, divided by the line's weight. The time counts double if the line
@@ -177,16 +177,16 @@ def _rank_line_groups(groups: list[list[LogLine]], points: Collection[PointOfInt
     relevant_lines = [
         line
         for line in lines
-        if line.weight > ORDINARY_WEIGHT or weighted_distance_ns(line, points) < MAX_ORDINARY_LINE_DISTANCE_NS
+        if line.weight > ORDINARY_WEIGHT or score_log_line_distance_ns(line, points) < MAX_ORDINARY_LINE_DISTANCE_NS
     ]
-    return sorted(relevant_lines, key=lambda line: weighted_distance_ns(line, points))
+    return sorted(relevant_lines, key=lambda line: score_log_line_distance_ns(line, points))
 
 
 def _pick_representative_line(similar_lines: list[LogLine], points: Collection[PointOfInterest]) -> LogLine:
     if similar_lines[0].weight == WRITTEN_VALUE_WEIGHT:
         # The first mention of a written value shows when the node received that value.
         return min(similar_lines, key=lambda line: line.at_ns)
-    nearest = min(similar_lines, key=lambda line: weighted_distance_ns(line, points))
+    nearest = min(similar_lines, key=lambda line: score_log_line_distance_ns(line, points))
     # A message that a node logs all the time is less informative, so repetitions reduce its weight.
     return msgspec.structs.replace(nearest, weight=nearest.weight / len(similar_lines))
 

@@ -148,7 +148,7 @@ def select_diagram_messages(run: RunFiles) -> MessageExtract | None:
     return MessageExtract(title, messages[-MAX_DIAGRAM_MESSAGES:], _format_message_statistics(run))
 
 
-def build_message_steps(extract: MessageExtract) -> list[VisualiserStep]:
+def build_sequence_diagram_steps(extract: MessageExtract) -> list[VisualiserStep]:
     """Turns each message into a step of a sequence diagram. All clients share the diagram's first column."""
     lanes = {lane for message in extract.messages for lane in _source_and_target_lanes(message)}
     tracker = ClusterStateTracker(sorted(lanes, key=lambda lane: (lane != CLIENTS_LANE, len(lane), lane)), {})

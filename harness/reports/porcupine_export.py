@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
 from splitbrain.checker.formats.porcupine import PageAnnotation, PageOperation, PagePartition, build_visualization
-from splitbrain.harness.reports.counterexample import list_core_operations, list_linearized_prefix
+from splitbrain.harness.reports.counterexample import list_counterexample_operations, list_linearized_prefix
 from splitbrain.harness.reports.format_faults import fault_type_colour, format_fault_targets
 from splitbrain.harness.reports.format_operations import format_operation
 from splitbrain.harness.reports.run_loader import RunFiles, list_elections
@@ -32,7 +32,9 @@ def build_porcupine_visualization(run: RunFiles) -> dict[str, Any]:
     """Returns the contents of porcupine.json."""
     verdict = run.invalid_verdict or {}
     prefix = list_linearized_prefix(verdict)
-    required_indices = {index for index, _ in prefix} | {core.invocation.i for core in list_core_operations(run)}
+    required_indices = {index for index, _ in prefix} | {
+        core.invocation.i for core in list_counterexample_operations(run)
+    }
     operations = [
         operation
         for operation in run.operations

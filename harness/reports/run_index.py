@@ -19,9 +19,9 @@ import pandas as pd
 
 from splitbrain.harness.analysis.failure_signature import violation_signatures
 from splitbrain.harness.analysis.findings import worst_outcome
-from splitbrain.harness.analysis.legacy import load_stored_findings
+from splitbrain.harness.analysis.legacy_results import load_stored_findings
 from splitbrain.harness.outcome import Outcome
-from splitbrain.harness.reports.headline import OUTCOME_LABELS, format_root_cause
+from splitbrain.harness.reports.outcome_explanation import OUTCOME_LABELS, format_root_cause
 from splitbrain.harness.reports.templates import render_html_page
 from splitbrain.harness.util.files import (
     JSON_DECODE_ERRORS,
@@ -31,7 +31,7 @@ from splitbrain.harness.util.files import (
     temporary_path_for,
     write_atomically,
 )
-from splitbrain.harness.util.program import PROGRAM
+from splitbrain.harness.util.program_name import PROGRAM
 
 CACHE_FILE = ".runs"  # This file caches the rows of the index, and can be deleted at any time.
 CACHE_VERSION = 3  # Increase this number whenever the same run.json would produce a different row.

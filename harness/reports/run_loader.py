@@ -14,12 +14,12 @@ import msgspec
 
 from splitbrain.harness.analysis.client_errors import ClientError
 from splitbrain.harness.analysis.findings import Finding, sort_root_causes_first
-from splitbrain.harness.analysis.legacy import load_stored_findings, parse_legacy_reasons
+from splitbrain.harness.analysis.legacy_results import load_stored_findings, parse_legacy_reasons
 from splitbrain.harness.disk.crash_coverage import PointSummary
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.nodes.log_timestamps import LOG_TIMES_START_EVENT
 from splitbrain.harness.outcome import Check, Outcome
-from splitbrain.harness.reports.coverage_map import CoverageMap, map_coverage
+from splitbrain.harness.reports.fault_coverage_grid import CoverageMap, build_fault_coverage_grid
 from splitbrain.harness.reports.run_records import (
     BrokenInvariantAt,
     FaultPhaseRecord,
@@ -28,7 +28,7 @@ from splitbrain.harness.reports.run_records import (
     RecordedFault,
     RecordedOperation,
 )
-from splitbrain.harness.search.coverage import SearchCoverage
+from splitbrain.harness.search.fault_coverage import SearchCoverage
 from splitbrain.harness.util.files import JSON_DECODE_ERRORS
 
 T = TypeVar("T")
@@ -95,7 +95,7 @@ class RunFiles(msgspec.Struct):
         """Returns which faults this and earlier runs have tried on the store, or None if that was not recorded."""
         metadata = msgspec.convert(self.metadata, _MetadataSchema)
         if metadata.coverage:
-            return map_coverage(metadata.coverage, metadata.crash_points)
+            return build_fault_coverage_grid(metadata.coverage, metadata.crash_points)
         return None
 
     @property

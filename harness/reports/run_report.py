@@ -21,14 +21,14 @@ from splitbrain.harness.analysis.client_errors import errors_to_show
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.charts import build_charts, load_vega_bundle
 from splitbrain.harness.reports.counterexample import counterexample_rows, describe_violation_context
-from splitbrain.harness.reports.headline import (
+from splitbrain.harness.reports.log_excerpts import read_log_tail, select_violation_log_lines
+from splitbrain.harness.reports.message_diagram import build_sequence_diagram_steps, select_diagram_messages
+from splitbrain.harness.reports.outcome_explanation import (
     OUTCOME_LABELS,
     explain_outcome,
     list_secondary_reasons,
     recorded_outcome,
 )
-from splitbrain.harness.reports.log_excerpts import read_log_tail, select_violation_log_lines
-from splitbrain.harness.reports.message_diagram import build_message_steps, select_diagram_messages
 from splitbrain.harness.reports.performance_summary import summarize_performance
 from splitbrain.harness.reports.porcupine_export import build_porcupine_visualization
 from splitbrain.harness.reports.run_loader import RunFiles, read_run
@@ -40,9 +40,9 @@ from splitbrain.harness.reports.templates import (
 )
 from splitbrain.harness.reports.timeline import build_timeline_data
 from splitbrain.harness.reports.violation_causes import describe_responding_node, explain_violation_causes
-from splitbrain.harness.reports.visualiser_chapters import Walkthrough, build_walkthrough
+from splitbrain.harness.reports.visualiser_chapters import Walkthrough, build_run_animation_chapters
 from splitbrain.harness.util.files import path_to_text, write_atomically
-from splitbrain.harness.util.program import PROGRAM
+from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.text import PROPERTY_STATUS_LABELS, format_count
 from splitbrain.harness.util.units import SECOND
 
@@ -89,7 +89,7 @@ def render_report(folder: Path) -> str:
     """
     run = read_run(folder)
     outcome = recorded_outcome(run)
-    walkthrough = build_walkthrough(run) if outcome == Outcome.VIOLATION else Walkthrough([])
+    walkthrough = build_run_animation_chapters(run) if outcome == Outcome.VIOLATION else Walkthrough([])
     coverage = run.coverage
     subject = Path(run.imported_from).name or f"{_read_build_name(run)}, seed {run.metadata.get('seed')}"
     return render_html_page(
@@ -195,7 +195,7 @@ def _build_diagram_variables(run: RunFiles, walkthrough: Walkthrough) -> Templat
     if run.operations or run.faults or run.cluster_events:
         variables["timeline_data"] = compress_json_for_page(build_timeline_data(run))
     if messages:
-        variables["message_steps"] = compress_json_for_page(build_message_steps(messages))
+        variables["message_steps"] = compress_json_for_page(build_sequence_diagram_steps(messages))
     if walkthrough.violation_step is not None and run.nodes:
         variables["violation_steps"] = compress_json_for_page(walkthrough.chapters[0].steps)
         variables["has_no_relevant_log_lines"] = has_log_timestamps and not select_violation_log_lines(run)

@@ -18,7 +18,11 @@ import msgspec
 from markupsafe import Markup
 
 from splitbrain.harness.outcome import Outcome
-from splitbrain.harness.reports.coverage_text import coverage_headline, format_duration, list_names_before_violation
+from splitbrain.harness.reports.fault_coverage_text import (
+    coverage_headline,
+    format_duration,
+    list_faults_preceding_violations,
+)
 from splitbrain.harness.reports.format_faults import format_evidence_lines, format_fault_targets
 from splitbrain.harness.reports.format_operations import abbreviate_value
 from splitbrain.harness.util.text import escape_markdown, format_count, format_markdown_code
@@ -97,7 +101,7 @@ def _html_environment() -> jinja2.Environment:
         "elapsed_since": _format_elapsed_time,
         "evidence_lines": format_evidence_lines,
         "fault_targets": format_fault_targets,
-        "names_before_violation": list_names_before_violation,
+        "names_before_violation": list_faults_preceding_violations,
         "setting": _format_setting_value,
         "thousands": "{:,}".format,
         "timestamp": _format_timestamp,

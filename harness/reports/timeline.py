@@ -15,9 +15,9 @@ from typing import Any
 import msgspec
 
 from splitbrain.harness.reports.counterexample import (
+    find_first_nonlinearizable_index,
     find_impossible_operation,
-    first_impossible_index,
-    list_core_operations,
+    list_counterexample_operations,
 )
 from splitbrain.harness.reports.format_faults import format_fault_targets
 from splitbrain.harness.reports.format_operations import format_operation, format_unquoted, list_attempt_results
@@ -128,7 +128,7 @@ def build_timeline_data(
     """Returns the data of a run's timeline. With `core_only`, only the counterexample's operations are embedded."""
     verdict = run.invalid_verdict
     violated_key = (verdict or {}).get("key")
-    core = list_core_operations(run)
+    core = list_counterexample_operations(run)
     core_indices = {operation.invocation.i for operation in core}
     focus = find_impossible_operation(run) or next(reversed(core), None)
     broken = run.broken_invariant
@@ -149,7 +149,7 @@ def build_timeline_data(
         complete_window=window,
         initial_view=_choose_initial_view(run, focus, core),
         broken_invariant=marker,
-        impossible_op=_index_or_minus_one(columns.index, first_impossible_index(run)),
+        impossible_op=_index_or_minus_one(columns.index, find_first_nonlinearizable_index(run)),
         core_ops=[position for position, index in enumerate(columns.index) if index in core_indices],
         violation_key=_index_or_minus_one(keys, format_unquoted(violated_key)) if verdict else -1,
         has_all_ops_of_key=bool(verdict) and omitted_of_key == 0,

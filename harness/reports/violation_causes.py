@@ -18,7 +18,7 @@ from splitbrain.harness.reports.compound_faults import explain_compound_fault
 from splitbrain.harness.reports.counterexample import (
     find_dependency_cycle,
     find_impossible_operation,
-    list_core_operations,
+    list_counterexample_operations,
     violating_operation,
 )
 from splitbrain.harness.reports.format_operations import format_request, format_result
@@ -32,8 +32,8 @@ from splitbrain.harness.reports.log_excerpts import (
     WRITTEN_VALUE_WEIGHT,
     LogLine,
     PointOfInterest,
+    score_log_line_distance_ns,
     select_violation_log_lines,
-    weighted_distance_ns,
 )
 from splitbrain.harness.reports.node_outages import NODE_DOWN_FAMILIES, list_downtimes, list_pauses
 from splitbrain.harness.reports.run_loader import RunFiles, list_elections
@@ -107,7 +107,9 @@ def describe_responding_node(run: RunFiles) -> str | None:
 
 def _find_missing_updates(run: RunFiles, impossible: RecordedOperation | None) -> list[RecordedOperation]:
     """Returns the completed updates of the counterexample whose values the impossible operation did not observe."""
-    updates = [core for core in list_core_operations(run) if not core.is_read and core.type != "info" and core.node]
+    updates = [
+        core for core in list_counterexample_operations(run) if not core.is_read and core.type != "info" and core.node
+    ]
     if impossible is None:
         return updates
     return [update for update in updates if update is not impossible and not _may_have_observed(impossible, update)]
@@ -311,7 +313,7 @@ def _may_be_newly_elected(run: RunFiles, operation: RecordedOperation) -> bool:
 
 def _find_conflicting_read(run: RunFiles, impossible: RecordedOperation) -> RecordedOperation | None:
     """Returns the last earlier read in the counterexample for which another node returned a different result."""
-    for earlier in reversed(_filter_acknowledged_before(list_core_operations(run), impossible)):
+    for earlier in reversed(_filter_acknowledged_before(list_counterexample_operations(run), impossible)):
         is_from_other_node = earlier.node not in {"", impossible.node}
         if earlier.is_read and is_from_other_node and format_result(earlier) != format_result(impossible):
             return earlier
@@ -378,7 +380,7 @@ def _quote_most_relevant_log_line(run: RunFiles, operation: RecordedOperation) -
     lines = [line for line in select_violation_log_lines(run) if _may_explain_operation(line, operation)]
     if not lines:
         return []
-    line = min(lines, key=lambda line: weighted_distance_ns(line, [PointOfInterest(response_ns, node)]))
+    line = min(lines, key=lambda line: score_log_line_distance_ns(line, [PointOfInterest(response_ns, node)]))
     if operation.start_ns <= line.at_ns <= response_ns:
         timing = f"while it handled {_name_operation(operation)}"
     else:

@@ -1,6 +1,6 @@
 """Builds the chapters of a run's step-by-step animation (visualiser.html), such as an election or the violation.
 
-The run's events are replayed once, and each chapter's filter from chapter_queries.py selects its steps.
+The run's events are replayed once, and each chapter's filter from visualiser_event_filters.py selects its steps.
 """
 
 from __future__ import annotations
@@ -10,12 +10,16 @@ from collections.abc import Iterable, Sequence
 import msgspec
 
 from splitbrain.harness.outcome import Outcome
-from splitbrain.harness.reports.chapter_queries import ChapterQuery, list_chapter_queries
 from splitbrain.harness.reports.rule_descriptions import RuleDescription, find_violated_rule
 from splitbrain.harness.reports.run_loader import RunFiles
 from splitbrain.harness.reports.trace_messages import find_causal_messages
 from splitbrain.harness.reports.violation_causes import explain_violation_causes
-from splitbrain.harness.reports.visualiser_events import iter_replication_events, read_control_events, read_entry_labels
+from splitbrain.harness.reports.visualiser_event_filters import ChapterQuery, build_chapter_event_filters
+from splitbrain.harness.reports.visualiser_events import (
+    iter_replication_events,
+    read_non_replication_events,
+    read_raft_log_entry_descriptions,
+)
 from splitbrain.harness.reports.visualiser_steps import ClusterStateTracker, VisualiserEvent, VisualiserStep
 from splitbrain.harness.util.units import SECOND
 
@@ -45,11 +49,11 @@ class Walkthrough(msgspec.Struct):
     causes: list[str] = []
 
 
-def build_walkthrough(run: RunFiles) -> Walkthrough:
+def build_run_animation_chapters(run: RunFiles) -> Walkthrough:
     """Builds the chapters of a run's step-by-step animation. If the run has a violation, its chapter comes first."""
-    events, clock_offset_ns = read_control_events(run)
-    labels = read_entry_labels(run.folder)
-    queries = list_chapter_queries(run, _sort_by_time(events), labels)
+    events, clock_offset_ns = read_non_replication_events(run)
+    labels = read_raft_log_entry_descriptions(run.folder)
+    queries = build_chapter_event_filters(run, _sort_by_time(events), labels)
     events += [event for query in queries for event in query.extra_events]
     if broken := run.broken_invariant:
         events += find_causal_messages(run.folder, broken.node, clock_offset_ns)

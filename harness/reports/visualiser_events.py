@@ -45,7 +45,7 @@ OBSERVED_EVENT_PHRASES = {
 RawEvent = dict[str, Any]
 
 
-def read_control_events(run: RunFiles) -> tuple[list[VisualiserEvent], int]:
+def read_non_replication_events(run: RunFiles) -> tuple[list[VisualiserEvent], int]:
     """Returns a run's infrequent events, such as elections and faults. Events of log replication are left out.
 
     Also returns the offset between the nodes' clock and the run's clock.
@@ -90,7 +90,7 @@ def iter_replication_events(
             yield _to_visualiser_event(event, node, clock_offset_ns)
 
 
-def read_entry_labels(run_folder: Path) -> EntryLabels:
+def read_raft_log_entry_descriptions(run_folder: Path) -> EntryLabels:
     labels: dict[int, dict[int, str]] = {}
     for index, term, label in read_gzipped_jsonl(run_folder / ENTRY_LABELS_FILE, tuple[int, int, str]):
         labels.setdefault(index, {})[term] = label

@@ -1,8 +1,8 @@
 """Replays a run's events to track the state of each node, and turns events into the steps of the visualiser.
 
 A step has a sentence, arrows for messages, and a snapshot of all nodes. The input is mostly the events that the nodes
-wrote themselves, so simulated nodes, processes and containers all look alike. chapter_queries.py decides which steps
-are worth showing.
+wrote themselves, so simulated nodes, processes and containers all look alike. visualiser_event_filters.py decides which
+steps are worth showing.
 """
 
 from __future__ import annotations

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any
 
-from splitbrain.harness.adapter_check.result_cache import check_if_needed
+from splitbrain.harness.adapter_check.result_cache import check_adapter_unless_cached
 from splitbrain.harness.adapter_check.run_checks import ClusterOpener
 from splitbrain.harness.adapters.builtin.log_dump import write_log_dump
 from splitbrain.harness.adapters.catalog import PreparedAdapter
@@ -22,22 +22,22 @@ from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import Cluster, ClusterError, UnsupportedFault
 from splitbrain.harness.clusters.docker_cluster import open_docker_cluster
 from splitbrain.harness.clusters.external_cluster import open_external_cluster
-from splitbrain.harness.clusters.first_start_crash import FirstStart, plan_first_start
+from splitbrain.harness.clusters.first_start_crash import FirstStart, plan_crash_during_first_start
 from splitbrain.harness.clusters.local_cluster import open_local_cluster
 from splitbrain.harness.clusters.real_cluster import RealCluster
 from splitbrain.harness.config.fd_budget import require_file_descriptors
 from splitbrain.harness.config.plan import ADAPTER_CHECK_SKIPPED_WARNING, CHAOS, COMPARISON_SIDES, Plan
 from splitbrain.harness.config.user_workloads import locate_error_in_files
 from splitbrain.harness.disk.crash_coverage import CoverageRecord
-from splitbrain.harness.driver.loop import create_loop, run_loop
+from splitbrain.harness.driver.loop import create_run_loop_state, run_loop
 from splitbrain.harness.driver.loop_state import LoopState
 from splitbrain.harness.driver.recorder import FolderRecording
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.driver.streaming_check import StreamingChecks
 from splitbrain.harness.run_dir import RunFolder
-from splitbrain.harness.search.fault_kinds import allowed_fault_kinds
-from splitbrain.harness.search.memory import SearchMemory
-from splitbrain.harness.search.planner import plan_chaos
+from splitbrain.harness.search.allowed_faults import allowed_fault_kinds
+from splitbrain.harness.search.chaos_planner import plan_chaos_schedule
+from splitbrain.harness.search.search_history import SearchHistory
 from splitbrain.harness.sim.cluster import SimulatedCluster
 from splitbrain.harness.sim.run import drive_simulated_run
 from splitbrain.harness.sim.setup import collect_raft_logs, open_simulated_cluster
@@ -69,7 +69,7 @@ def check_adapter(adapter: PreparedAdapter, log: RunLog, progress: ProgressRepor
     if plan.cluster not in CLUSTER_OPENERS:
         return None
     try:
-        result = check_if_needed(adapter, CLUSTER_OPENERS[plan.cluster], progress.print_message, plan.nodes)
+        result = check_adapter_unless_cached(adapter, CLUSTER_OPENERS[plan.cluster], progress.print_message, plan.nodes)
     except ClusterError as error:
         log.add_infrastructure_error(str(error))
         return None
@@ -83,13 +83,13 @@ def check_adapter(adapter: PreparedAdapter, log: RunLog, progress: ProgressRepor
     return result.metadata
 
 
-def drive_scenario(
+def run_scenario_on_cluster(
     scenario: Scenario,
     adapter: PreparedAdapter,
     folder: RunFolder,
     log: RunLog,
     progress: ProgressReporter,
-    memory: SearchMemory | None = None,
+    memory: SearchHistory | None = None,
 ) -> CoverageRecord:
     """Starts the cluster, runs the clients and the faults, and shuts the cluster down. All observations go into `log`.
 
@@ -109,7 +109,7 @@ def drive_scenario(
             _drop_unsupported_chaos_faults(cluster, log, progress, memory)
         first_start.add_to_schedule(log)
         if CHAOS in plan.faults or _check_requested_faults_are_supported(cluster, log):
-            loop = create_loop(plan, cluster, FolderRecording(folder), log, progress, scenario.operations)
+            loop = create_run_loop_state(plan, cluster, FolderRecording(folder), log, progress, scenario.operations)
             loop.before_load = partial(_prepare_for_load, scenario, cluster, folder, log)
             if plan.stop_at_violation:
                 streaming_checks = _start_streaming_checks(plan, folder)
@@ -145,15 +145,15 @@ def _record_run_error(log: RunLog, error: Exception) -> None:
         log.add_infrastructure_error(f"{source}: {type(error).__name__}: {error}")
 
 
-def _plan_first_start_crash(adapter: PreparedAdapter, log: RunLog, memory: SearchMemory | None) -> FirstStart:
+def _plan_first_start_crash(adapter: PreparedAdapter, log: RunLog, memory: SearchHistory | None) -> FirstStart:
     """Decides whether a node is crashed during its very first start."""
     if log.plan.cluster not in CLUSTER_OPENERS:
         return FirstStart()
     # A crash is not generated if first starts have their own command, because the right restart command is unknown.
     if memory is None or adapter.capabilities.uses_first_start:
-        return plan_first_start(log, None)
+        return plan_crash_during_first_start(log, None)
     may_crash_nodes = "crash:kill" in allowed_fault_kinds(log.plan).get("crash", ())
-    return plan_first_start(log, memory.crash_points if may_crash_nodes else None)
+    return plan_crash_during_first_start(log, memory.crash_points if may_crash_nodes else None)
 
 
 def _open_cluster(
@@ -194,7 +194,7 @@ def _check_requested_faults_are_supported(cluster: Cluster, log: RunLog) -> bool
 
 
 def _drop_unsupported_chaos_faults(
-    cluster: Cluster, log: RunLog, progress: ProgressReporter, memory: SearchMemory | None
+    cluster: Cluster, log: RunLog, progress: ProgressReporter, memory: SearchHistory | None
 ) -> None:
     """Removes the faults that do not work on this machine from a randomly generated schedule.
 
@@ -213,7 +213,7 @@ def _drop_unsupported_chaos_faults(
     if memory is None:
         log.schedule = tuple(fault for fault in log.schedule if fault.family not in log.unsupported_fault_types)
     else:
-        log.schedule = plan_chaos(log.plan, memory, log.unsupported_fault_types)
+        log.schedule = plan_chaos_schedule(log.plan, memory, log.unsupported_fault_types)
     log.fault_types = tuple(sorted({fault.family for fault in log.schedule}))
     if not log.schedule:
         log.add_infrastructure_error("none of the faults of this run works here")

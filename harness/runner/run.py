@@ -12,30 +12,33 @@ from typing import Literal
 
 import msgspec
 
-from splitbrain.harness.adapters.catalog import PreparedAdapter, prepare_adapter, store_hooks
+from splitbrain.harness.adapters.catalog import PreparedAdapter, get_store_specific_checks, prepare_adapter
 from splitbrain.harness.analysis.analyze import RunAnalysis, analyze_run
 from splitbrain.harness.analysis.plan_warnings import plan_warnings
 from splitbrain.harness.analysis.run_log import RunLog, create_run_log
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.config.adapter_fitting import fit_plan_to_adapter
+from splitbrain.harness.config.adapt_plan_to_store import fit_plan_to_adapter
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.plan_validation import validate_plan
 from splitbrain.harness.config.rerun_command import format_run_command
 from splitbrain.harness.disk.crash_coverage import CoverageRecord, summarize_crash_points
-from splitbrain.harness.driver.recorder import load_recorded_files
-from splitbrain.harness.driver.scenario import Scenario, default_conditions, generate_scenario
+from splitbrain.harness.driver.recorder import load_history_into_run_log
+from splitbrain.harness.driver.scenario import Scenario, default_environment_parameters, generate_scenario
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.run_dir import RunFolder
-from splitbrain.harness.runner.cluster_lifecycle import check_adapter, drive_scenario
-from splitbrain.harness.runner.other_revision import needs_revision_subprocess, run_plan_in_revision
+from splitbrain.harness.runner.cluster_lifecycle import check_adapter, run_scenario_on_cluster
+from splitbrain.harness.runner.git_revision_subprocess import (
+    needs_subprocess_for_git_revision,
+    run_plan_with_git_revision,
+)
 from splitbrain.harness.runner.run_metadata import RunMetadata, collect_run_metadata, store_fingerprint
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.runner.write_results import write_results
-from splitbrain.harness.search import memory_file
-from splitbrain.harness.search.coverage import SearchCoverage, summarize_search
-from splitbrain.harness.search.fault_kinds import uses_search_memory
-from splitbrain.harness.search.memory import SearchMemory
-from splitbrain.harness.search.run_record import build_search_run_record
+from splitbrain.harness.search import search_history_file
+from splitbrain.harness.search.allowed_faults import uses_search_history
+from splitbrain.harness.search.extract_tried_faults import build_search_run_record
+from splitbrain.harness.search.fault_coverage import SearchCoverage, summarize_fault_coverage
+from splitbrain.harness.search.search_history import SearchHistory
 from splitbrain.harness.sim.env.config import Conditions
 from splitbrain.harness.util.progress import ProgressReporter
 from splitbrain.harness.util.text import format_count
@@ -66,15 +69,15 @@ def run_plan(
         ClusterError: This machine cannot run such a cluster. A later failure gives the outcome `infrastructure`.
     """
     plan = validate_plan(plan)
-    if needs_revision_subprocess(plan):
-        return run_plan_in_revision(plan, command)
+    if needs_subprocess_for_git_revision(plan):
+        return run_plan_with_git_revision(plan, command)
     adapter = None
-    if store_hooks(plan.system).needs_plan_fitting:
-        adapter = _prepare_plan_adapter(plan, default_conditions(plan), progress, is_new_run=True)
+    if get_store_specific_checks(plan.system).needs_plan_fitting:
+        adapter = _prepare_plan_adapter(plan, default_environment_parameters(plan), progress, is_new_run=True)
         plan = fit_plan_to_adapter(plan, adapter.capabilities, progress.print_message)
     memory = None
-    if use_search_memory and uses_search_memory(plan):
-        memory = memory_file.load_memory(plan)
+    if use_search_memory and uses_search_history(plan):
+        memory = search_history_file.load_search_history(plan)
     scenario = generate_scenario(plan, memory)
     for warning in plan_warnings(plan, scenario.faults):
         progress.print_message(warning)
@@ -89,7 +92,7 @@ def run_scenario(
     adapter: PreparedAdapter | None = None,
     *,
     report: ReportPolicy = True,
-    memory: SearchMemory | None = None,
+    memory: SearchHistory | None = None,
 ) -> RunResult:
     """Performs and analyzes one run like `run_plan`, but with a given scenario instead of a newly generated one.
 
@@ -108,10 +111,10 @@ def run_scenario(
     crash_points = CoverageRecord()
     has_adapter_passed_check = not log.findings
     if has_adapter_passed_check:
-        crash_points = drive_scenario(scenario, adapter, folder, log, progress, memory)
+        crash_points = run_scenario_on_cluster(scenario, adapter, folder, log, progress, memory)
     folder.write_json("run.json", {**metadata, "phase": "ran"})
 
-    load_recorded_files(folder, log)
+    load_history_into_run_log(folder, log)
     analysis = analyze_run(log, progress.print_message)
     if analysis.findings_of_checks(Check.INTERRUPTED):
         # Ctrl-C during the analysis also marks the whole run as interrupted, so that the search history ignores it.
@@ -168,10 +171,10 @@ def _add_run_to_search(
     log: RunLog,
     analysis: RunAnalysis,
     metadata: RunMetadata,
-    memory: SearchMemory,
+    memory: SearchHistory,
     folder: RunFolder,
     progress: ProgressReporter,
-) -> tuple[SearchMemory, SearchCoverage]:
+) -> tuple[SearchHistory, SearchCoverage]:
     """Adds this run to the search history, which records the faults that runs have tried so far.
 
     Returns the updated history, and a summary of how much has been tried. If the history cannot be saved, only later
@@ -179,9 +182,9 @@ def _add_run_to_search(
     """
     record = build_search_run_record(log, analysis, store_fingerprint(metadata))
     try:
-        folder.write_json(memory_file.RUN_RECORD_FILE, record)
-        memory = memory_file.add_run_to_memory(log.plan, record)
+        folder.write_json(search_history_file.RUN_RECORD_FILE, record)
+        memory = search_history_file.add_run_to_search_history(log.plan, record)
     except (OSError, ClusterError) as error:
         progress.print_message(f"later runs will not know what this run has tried: {error}")
         memory.add_run(record)
-    return memory, summarize_search(log.plan, memory, record, log.unsupported_fault_types)
+    return memory, summarize_fault_coverage(log.plan, memory, record, log.unsupported_fault_types)

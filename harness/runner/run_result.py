@@ -16,7 +16,7 @@ from splitbrain.harness.disk.crash_coverage import PointSummary
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.format_findings import format_reasons
-from splitbrain.harness.search.coverage import SearchCoverage
+from splitbrain.harness.search.fault_coverage import SearchCoverage
 from splitbrain.harness.util.units import SECOND
 
 

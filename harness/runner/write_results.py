@@ -16,8 +16,8 @@ from splitbrain.harness.adapters.builtin.log_dump import write_log_dump
 from splitbrain.harness.analysis.analyze import RunAnalysis, summarize_consensus_properties
 from splitbrain.harness.analysis.findings import INTERRUPTED_MESSAGE, Finding, worst_outcome
 from splitbrain.harness.analysis.raft.consensus_properties import PROPERTIES_FILE, ConsensusProperty
-from splitbrain.harness.analysis.run_log import RunLog, schedule_as_run
-from splitbrain.harness.driver.scenario import Scenario, scenario_as_run
+from splitbrain.harness.analysis.run_log import RunLog, actual_fault_schedule
+from splitbrain.harness.driver.scenario import Scenario, build_replay_scenario
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.counterexample import violating_operation
 from splitbrain.harness.reports.message_diagram import collect_messages
@@ -29,12 +29,12 @@ from splitbrain.harness.reports.visualiser import write_visualiser
 from splitbrain.harness.run_dir import LEFT_OUT_FILE, MIB, RunFolder
 from splitbrain.harness.runner.run_metadata import RunMetadata
 from splitbrain.harness.runner.run_result import RunResult, result_from_analysis
-from splitbrain.harness.search.coverage import SearchCoverage
+from splitbrain.harness.search.fault_coverage import SearchCoverage
 from splitbrain.harness.sim.env.host import StepObserver
 from splitbrain.harness.sim.invariants.step_checks import InvariantChecker
 from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.sim.trace import TraceRecorder
-from splitbrain.harness.util.program import PROGRAM
+from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.progress import ProgressReporter
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 
@@ -167,9 +167,9 @@ def _write_replay_files(folder: RunFolder, scenario: Scenario, log: RunLog, resu
     is_deterministic = log.capabilities.is_deterministic
     if not is_deterministic and not log.extended_for:
         # The schedule was written before the run, and the loop may have adapted it to the cluster since then.
-        folder.write_json("schedule.json", schedule_as_run(log))
+        folder.write_json("schedule.json", actual_fault_schedule(log))
     if is_deterministic or scenario.operations is not None or log.extended_ns:
-        folder.write_json("scenario.json", scenario_as_run(scenario, log, result.failure))
+        folder.write_json("scenario.json", build_replay_scenario(scenario, log, result.failure))
 
 
 def _write_message_trace(scenario: Scenario, folder: RunFolder, progress: ProgressReporter) -> None:

@@ -2,6 +2,7 @@
 
 The runs against one store thereby form a search for bugs. The search history records what those runs have tried.
 
-`planner.py` makes a schedule from the search history. After the run, `run_record.py` extracts what was tried,
-`memory_file.py` adds that to the history on disk, and `coverage.py` summarizes the history for the user.
+`chaos_planner.py` makes a schedule from the search history. After the run, `extract_tried_faults.py` extracts what was
+tried, `search_history_file.py` adds that to the history on disk, and `fault_coverage.py` summarizes the history for the
+user.
 """

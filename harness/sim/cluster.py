@@ -35,12 +35,12 @@ from splitbrain.harness.cluster import (
     UnsupportedFault,
 )
 from splitbrain.harness.fault_phase import FaultPhase
-from splitbrain.harness.faults.catalog import FAULT_TYPES, resolve_edges
+from splitbrain.harness.faults.catalog import FAULT_TYPES, list_links_affected_by_fault
 from splitbrain.harness.faults.targets import resolve_targets
 from splitbrain.harness.sim.cluster_listener import SimulatedClusterListener
 from splitbrain.harness.sim.coverage.counters import Coverage
 from splitbrain.harness.sim.coverage.probes import ClusterProbes
-from splitbrain.harness.sim.env.admin import find_newest_leader, schedule_membership_restore
+from splitbrain.harness.sim.env.admin_requests import find_newest_leader, schedule_membership_restore
 from splitbrain.harness.sim.env.clients import ClientContext, SimulatedClient
 from splitbrain.harness.sim.env.config import Conditions
 from splitbrain.harness.sim.env.fault_context import SimulatedFault, SimulatedFaultContext, break_peer_connection
@@ -63,7 +63,7 @@ EXTRA_EVENTS_PER_OPERATION = 100
 DEFAULT_LIMITS = Limits()
 
 
-def apply_drawn_limits(build: Build, limits: Limits) -> Build:
+def build_with_raft_limits(build: Build, limits: Limits) -> Build:
     """Returns a copy of the node build that uses the given Raft settings (`Limits`), such as timeouts and batch sizes.
 
     A build with a planted bug may need a particular value of some setting. So every setting that the build has changed
@@ -79,7 +79,7 @@ def apply_drawn_limits(build: Build, limits: Limits) -> Build:
 
 def _list_node_builds(build: Build, conditions: Conditions, node_index: int) -> list[Build]:
     """Returns one copy of the build for each set of Raft settings that the node uses in turn when it restarts."""
-    return [apply_drawn_limits(build, limits) for limits in conditions.limits_for_node(node_index)]
+    return [build_with_raft_limits(build, limits) for limits in conditions.limits_for_node(node_index)]
 
 
 def _resolve_fault_targets(ctx: SimulatedFaultContext, fault: Fault) -> SimulatedFault:
@@ -88,7 +88,7 @@ def _resolve_fault_targets(ctx: SimulatedFaultContext, fault: Fault) -> Simulate
     nodes: tuple[str, ...] = ()
     if FAULT_TYPES[fault.family].targets_nodes:
         nodes = resolve_targets(fault, leaders.current, node_ids) if fault.targets else node_ids
-    edges = resolve_edges(fault, leaders.current, node_ids, leaders.previous)
+    edges = list_links_affected_by_fault(fault, leaders.current, node_ids, leaders.previous)
     links = ctx.links_for_edges(edges, clients_only=fault.kind == "clients-cut")
     return SimulatedFault(fault, nodes, links, edges=edges)
 

@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 
 from splitbrain.harness.cluster import ClusterReport, Completion, NodeEvent
-from splitbrain.harness.faults.kill import kill_after_last_effect
+from splitbrain.harness.faults.kill import kill_node_within_raft_step
 from splitbrain.harness.sim.coverage.probes import CoverageListener
 from splitbrain.harness.sim.env.fault_context import SimulatedFault, SimulatedFaultContext, kill_node
 from splitbrain.harness.sim.env.host import NodeCodeError, SimulatedHost
@@ -105,7 +105,7 @@ class SimulatedClusterListener:
 
     def on_planned_crash(self, host: SimulatedHost) -> None:
         self.coverage.record_hit("dies-between-effects")
-        kill_after_last_effect(self.ctx, host.id)
+        kill_node_within_raft_step(self.ctx, host.id)
 
     def on_node_code_error(self, failure: NodeCodeError) -> None:
         """Kills a node whose own code has raised an exception, and reports the exit that a real process would have."""

@@ -14,7 +14,7 @@ import msgspec
 from splitbrain.harness.analysis.analyze import RunAnalysis, analyze_run
 from splitbrain.harness.analysis.findings import Failure, Finding, extract_failures
 from splitbrain.harness.analysis.run_log import RunLog, create_run_log
-from splitbrain.harness.driver.loop import create_loop, run_loop
+from splitbrain.harness.driver.loop import create_run_loop_state, run_loop
 from splitbrain.harness.driver.loop_state import LoopState
 from splitbrain.harness.driver.recorder import MemoryRecording
 from splitbrain.harness.driver.scenario import Scenario
@@ -74,7 +74,7 @@ def simulate(
     cluster = create_simulated_cluster(scenario, event_log_handler, observer, coverage)
     log = create_run_log(scenario.plan, scenario.faults, scenario.periods)
     recording = MemoryRecording()
-    loop = create_loop(scenario.plan, cluster, recording, log, SilentProgress(), scenario.operations)
+    loop = create_run_loop_state(scenario.plan, cluster, recording, log, SilentProgress(), scenario.operations)
     drive_simulated_run(loop, cluster, scenario)
     cluster.close()
     log.history = recording.events

@@ -7,7 +7,7 @@ import re
 from collections.abc import Sequence
 from typing import Any
 
-from splitbrain.checker.printable import escape_controls
+from splitbrain.checker.terminal_escaping import escape_controls
 
 # This pattern matches the characters that Markdown reads as inline markup.
 # An underscore or a closing bracket matches only where it could be markup, so that `read_round` stays readable.

@@ -25,7 +25,7 @@ from splitbrain.harness.campaigns.compare.result import Comparison, render_compa
 from splitbrain.harness.reports.templates import render_html_page
 from splitbrain.harness.util.files import JSON_READ_ERRORS, path_to_text
 from splitbrain.harness.web.live_runs import LiveRunIndex
-from splitbrain.harness.web.run_list_page import compute_change_marker, filter_runs, render_run_list_page
+from splitbrain.harness.web.run_list_page import compute_run_list_fingerprint, filter_runs, render_run_list_page
 from splitbrain.harness.web.token_auth import TokenAuthMiddleware
 
 LIVE_POLL_SECONDS = 1.0
@@ -85,7 +85,7 @@ async def _stream_live_status(
 
 
 def _encode_live_status(index: LiveRunIndex) -> str:
-    status = {"underway": index.list_work_in_progress(), "mark": compute_change_marker(index.list_runs())}
+    status = {"underway": index.list_work_in_progress(), "mark": compute_run_list_fingerprint(index.list_runs())}
     return msgspec.json.encode(status).decode()
 
 

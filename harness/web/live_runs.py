@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from splitbrain.harness.campaigns.failure_groups import JOURNAL_FILE, METADATA_FILE, read_campaign_outline
+from splitbrain.harness.campaigns.failure_groups import JOURNAL_FILE, METADATA_FILE, read_basic_campaign_info
 from splitbrain.harness.reports.run_index import UNFINISHED, RunIndex, RunIndexRow
 from splitbrain.harness.util.files import JSON_READ_ERRORS
 from splitbrain.harness.util.units import SECOND
@@ -64,7 +64,7 @@ class LiveRunIndex(RunIndex):
     def _read_campaign_progress(self, folder: Path) -> WorkInProgress | None:
         """Returns the progress of a running campaign, or None if it has ended or its files cannot be read."""
         try:
-            outline = read_campaign_outline(folder)
+            outline = read_basic_campaign_info(folder)
             position = _advance_journal(folder / JOURNAL_FILE, self._journal_positions.get(folder, _JournalPosition()))
         except (*JSON_READ_ERRORS, KeyError):
             return None

@@ -43,7 +43,7 @@ def render_run_list_page(index: RunIndex, query: Mapping[str, str]) -> str:
         scripts=["serve.js"],
         title="Splitbrain runs",
         query=query,
-        change_marker=compute_change_marker(all_runs),
+        change_marker=compute_run_list_fingerprint(all_runs),
         runs=matching_runs[(page - 1) * RUNS_PER_PAGE : page * RUNS_PER_PAGE],
         match_count=len(matching_runs),
         total_count=len(all_runs),
@@ -75,7 +75,7 @@ def _contains_all_words(run: RunIndexRow, words: list[str]) -> bool:
     return all(word in text for word in words)
 
 
-def compute_change_marker(runs: list[RunIndexRow]) -> str:
+def compute_run_list_fingerprint(runs: list[RunIndexRow]) -> str:
     """Returns a string that changes whenever a run starts or finishes, so that an open page can offer a reload."""
     return f"{len(runs)}-{sum(run.outcome == UNFINISHED for run in runs)}"
 

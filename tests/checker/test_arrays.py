@@ -52,7 +52,7 @@ def test_dense_and_hashed_tables_match_the_model(monkeypatch: pytest.MonkeyPatch
         problem = Problem(model, simulate.small_history(Random(seed), model, 30))
         if not len(problem):
             continue
-        encoded = array_encoding.encode_problem_from_lists(problem)
+        encoded = array_encoding.convert_problem_lists_to_arrays(problem)
         assert not encoded.has_assignment_form
         table = TransitionTable(problem.transitions, len(set(problem.classes)))
         for _ in range(3):  # Covers the states that are reachable in three steps.
@@ -65,7 +65,7 @@ def test_assignment_form_matches_the_model() -> None:
     for seed in seeds(100):
         model = Register()
         problem = Problem(model, simulate.small_history(Random(seed), model))
-        encoded = array_encoding.encode_problem_from_lists(problem)
+        encoded = array_encoding.convert_problem_lists_to_arrays(problem)
         if not encoded.has_assignment_form:
             continue
         states = {0: model.init}
@@ -85,7 +85,7 @@ def test_assignment_form_matches_the_model() -> None:
 
 def test_select_keeps_state_numbers_and_renumbers_classes() -> None:
     problem = Problem(Register(), simulate.small_history(Random(3), Register()))
-    encoded = array_encoding.encode_problem_from_lists(problem)
+    encoded = array_encoding.convert_problem_lists_to_arrays(problem)
     numbers = np.arange(0, len(encoded.rows), 2)
     selection = encoded.select(numbers, encoded.returned)
     assert selection.rows.tolist() == numbers.tolist()
@@ -101,7 +101,7 @@ def test_columns_and_operations_have_the_same_encoding() -> None:
         problem = Problem(Register(), history.operations)
         from_columns, from_ops = (
             array_encoding.encode_columns_by_state_effects(Register(), history.columns),
-            array_encoding.encode_problem_from_lists(problem),
+            array_encoding.convert_problem_lists_to_arrays(problem),
         )
         assert (from_columns is not None) == from_ops.has_assignment_form
         if from_columns is None:

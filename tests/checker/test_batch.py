@@ -10,10 +10,10 @@ import pytest
 
 from splitbrain.checker import Budget, History, Progress, check, make_model
 from splitbrain.checker.budget import BudgetMeter
-from splitbrain.checker.by_key import SelectedOperations, split_by_object
 from splitbrain.checker.history import OK, HistoryBuilder
 from splitbrain.checker.scheduling import batching, key_check
 from splitbrain.checker.search import batched_register_search
+from splitbrain.checker.split_history import SelectedOperations, split_by_object
 from splitbrain.checker.verdict import VALID, Valid
 from tests.support.checker import random_histories as simulate
 from tests.support.sampling import seeds

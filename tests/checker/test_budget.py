@@ -19,7 +19,7 @@ from splitbrain.checker.scheduling import worker_pool
 from splitbrain.checker.scheduling.key_check import describe_most_concurrent_window
 from splitbrain.checker.search import compiled_depth_first, depth_first
 from splitbrain.checker.search.algorithm_dispatch import ObjectSearch
-from splitbrain.checker.search.array_encoding import encode_problem_from_lists
+from splitbrain.checker.search.array_encoding import convert_problem_lists_to_arrays
 from splitbrain.checker.search.compiled_frontier_sweep import CompiledSweep
 from splitbrain.checker.search.frontier_sweep import Sweep
 from splitbrain.checker.search.problem_encoding import Problem
@@ -249,16 +249,16 @@ SEARCHES = {
     "beam": lambda problem, meter: Sweep(problem, meter, 1 << 20, width=32).decide(),
     "relaxed": lambda problem, meter: Sweep(problem, meter, 1 << 30, relaxed=True).decide(),
     "compiled depth": lambda problem, meter: compiled_depth_first.run_compiled_depth_first_search(
-        encode_problem_from_lists(problem), None, meter, 1 << 30
+        convert_problem_lists_to_arrays(problem), None, meter, 1 << 30
     ),
     "compiled exact": lambda problem, meter: CompiledSweep(
-        encode_problem_from_lists(problem), None, meter, 1 << 30
+        convert_problem_lists_to_arrays(problem), None, meter, 1 << 30
     ).decide(),
     "compiled beam": lambda problem, meter: CompiledSweep(
-        encode_problem_from_lists(problem), None, meter, 1 << 20, width=32
+        convert_problem_lists_to_arrays(problem), None, meter, 1 << 20, width=32
     ).decide(),
     "compiled relaxed": lambda problem, meter: CompiledSweep(
-        encode_problem_from_lists(problem), None, meter, 1 << 30, relaxed=True
+        convert_problem_lists_to_arrays(problem), None, meter, 1 << 30, relaxed=True
     ).decide(),
 }
 

@@ -13,9 +13,9 @@ from random import Random
 import msgspec
 import pytest
 
-from splitbrain.checker import algorithms, by_key, check
+from splitbrain.checker import algorithms, check, split_history
 from splitbrain.checker.budget import Budget, BudgetMeter
-from splitbrain.checker.fast import register_zones
+from splitbrain.checker.fast import unique_value_registers
 from splitbrain.checker.history import FAIL, OK, History, HistoryBuilder, Op
 from splitbrain.checker.models.base import Model, State
 from splitbrain.checker.models.lists import AppendList
@@ -51,7 +51,7 @@ SEARCH_LIMIT = 1 << 16
 
 def _run_compiled_algorithms(problem: Problem) -> dict[str, _Result]:
     """Returns the result of each compiled algorithm by name, before and after resolving the info operations."""
-    encoded = array_encoding.encode_problem_from_lists(problem)
+    encoded = array_encoding.convert_problem_lists_to_arrays(problem)
     results = _run_searches(encoded, problem, "")
     if encoded.has_assignment_form:
         resolved = resolve_info_ops.resolve_indeterminate_operations(encoded)
@@ -59,7 +59,7 @@ def _run_compiled_algorithms(problem: Problem) -> dict[str, _Result]:
             return {**results, "settling": resolved}
         results |= _run_searches(resolved, problem, "settled, ")
         results["settled, zones"] = _with_original_indices(
-            register_zones.check_register_with_zones(resolved, witness=True), resolved
+            unique_value_registers.check_register_with_unique_values(resolved, witness=True), resolved
         )
     return results
 
@@ -228,7 +228,7 @@ def test_model_without_declarations_agrees_with_brute_force(
 ) -> None:
     """The declarations are inferred if there are few states. Otherwise transitions are computed on demand."""
     monkeypatch.setattr(effect_inference, "MAX_STEP_CALLS", calls)
-    monkeypatch.setattr(by_key, "_MIN_OPS_FOR_COLUMNS", 0)
+    monkeypatch.setattr(split_history, "_MIN_OPS_FOR_COLUMNS", 0)
     monkeypatch.setattr(algorithms, "MIN_OPS_FOR_COMPILED_SEARCH", 0)
     inferred_count = 0
     for seed in seeds(250):
@@ -238,7 +238,7 @@ def test_model_without_declarations_agrees_with_brute_force(
             builder.add(op)
         model = _UndeclaredRegister()
         for history in (source_history, builder.finish()):
-            (operations,) = by_key.split_by_object(history, model).values()
+            (operations,) = split_history.split_by_object(history, model).values()
             inferred_count += ObjectSearch(
                 algorithms.build_problem(model, operations), BudgetMeter(Budget()), large=True
             ).arrays.has_assignment_form
@@ -387,7 +387,7 @@ def test_zones_give_the_same_result_in_plain_python_and_compiled() -> None:
     """The evidence and the witness are identical. A refutation by `resolve_info_ops` always names two operations."""
     decided = 0
     for seed in seeds(600):
-        encoded = array_encoding.encode_problem_from_lists(
+        encoded = array_encoding.convert_problem_lists_to_arrays(
             Problem(Register(), simulate.small_history(Random(seed), Register()))
         )
         resolved: ProblemArrays | Refuted = encoded
@@ -396,9 +396,9 @@ def test_zones_give_the_same_result_in_plain_python_and_compiled() -> None:
         if isinstance(resolved, Refuted):
             assert len(resolved.evidence) == 2
             continue
-        result = register_zones.check_register_with_zones(resolved, witness=True)
+        result = unique_value_registers.check_register_with_unique_values(resolved, witness=True)
         with override_compile_threshold(0):
-            assert str(register_zones.check_register_with_zones(resolved, witness=True)) == str(result)
+            assert str(unique_value_registers.check_register_with_unique_values(resolved, witness=True)) == str(result)
         decided += not isinstance(result, GaveUp)
         assert not isinstance(result, Refuted) or 1 <= len(result.evidence) <= 4
     assert decided >= scaled_count(100)
@@ -406,7 +406,7 @@ def test_zones_give_the_same_result_in_plain_python_and_compiled() -> None:
 
 @pytest.mark.parametrize("count,expected_algorithm", [(100, "depth first"), (300, "zones")])
 def test_noop_between_write_and_read_is_valid(count: int, expected_algorithm: str) -> None:
-    """One client writes 1, pings `count` times, and reads 1. A ping belongs to no block in `fast/register_zones.py`."""
+    """One client writes 1, pings `count` times, and reads 1. A ping belongs to no block."""
     shapes = [("write", 1, None), *[("ping", None, None)] * count, ("read", None, 1)]
     spans = [(2 * number, 2 * number + 1) for number in range(len(shapes))]
 
@@ -445,7 +445,7 @@ def test_compiled_searches_give_up_when_they_reach_their_limit() -> None:
         model = (AppendList(), Register(), Register())[seed % 3]
         operations = simulate.small_history(Random(seed), model)
         problem, expected = Problem(model, operations), referee.is_linearizable(model, operations)
-        encoded = array_encoding.encode_problem_from_lists(problem)
+        encoded = array_encoding.convert_problem_lists_to_arrays(problem)
         table = make_table(encoded, problem)
         for outcome in (
             compiled_depth_first.run_compiled_depth_first_search(encoded, table, make_meter(), 2),
@@ -462,7 +462,7 @@ def test_info_write_that_is_read_before_its_invocation_is_refuted() -> None:
     read = Op(process=0, f="read", result=1, type=OK, invoked=0, returned=1)
     write = Op(process=1, f="write", value=1, type="info", invoked=2)
     resolved = resolve_info_ops.resolve_indeterminate_operations(
-        array_encoding.encode_problem_from_lists(Problem(Register(), [read, write]))
+        array_encoding.convert_problem_lists_to_arrays(Problem(Register(), [read, write]))
     )
     assert isinstance(resolved, Refuted)
     assert sorted(resolved.evidence) == [0, 1]

@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 from splitbrain.checker import History, HistoryError, Op, Verdict, check, make_model
-from splitbrain.checker.formats.files import FORMATS, load_from_bytes
+from splitbrain.checker.formats.history_loader import FORMATS, load_from_bytes
 from splitbrain.checker.models.catalog import infer_model_name
 from tests.support.sampling import seeds
 

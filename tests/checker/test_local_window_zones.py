@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from splitbrain.checker import Budget, History, Op, Verdict, by_key, check
+from splitbrain.checker import Budget, History, Op, Verdict, check, split_history
 from splitbrain.checker.explain import explanation, large_register_failure, text_formatting
 from splitbrain.checker.history import FAIL, OK, HistoryBuilder
 from splitbrain.checker.models.registers import Register
@@ -175,7 +175,7 @@ def test_columns_and_operations_give_the_same_weaker_guarantees() -> None:
     for seed in seeds(600):
         history = to_columnar(history_with_several_wrong_reads(Random(seed)))
         expected = guarantees.check_object_session_guarantees(Register(), list(history))
-        columns = by_key.SelectedOperations(history.columns, history.kept, None)
+        columns = split_history.SelectedOperations(history.columns, history.kept, None)
         assert guarantees.check_object_session_guarantees(Register(), columns) == expected, seed
         outcomes.update((name, result.holds) for name, result in expected.guarantees.items())
         if expected.stale is not None and expected.stale.read_count > 1:

@@ -14,9 +14,9 @@ from hypothesis import strategies as st
 
 from splitbrain.checker import MODELS as CATALOG
 from splitbrain.checker import Budget, History, HistoryError, ModelError, Op, Verdict, check, make_model
-from splitbrain.checker.explain import explanation, list_violations, minimal_core
+from splitbrain.checker.explain import explanation, list_violations, minimal_counterexample
 from splitbrain.checker.explain.first_failure import make_op_indeterminate, truncate_history_at
-from splitbrain.checker.fast import register_zones
+from splitbrain.checker.fast import unique_value_registers
 from splitbrain.checker.history import INFO, OK
 from splitbrain.checker.models.base import Model
 from splitbrain.checker.models.lists import AppendList
@@ -39,7 +39,7 @@ def rebuild_core(model: Model, operations: Sequence[Op], verdict: Verdict) -> li
     if "part" in taken_as.values():
         assert verdict.first_impossible is not None
         end = by_index[verdict.first_impossible["invoke_index"]].returned or 0
-        core = list_violations.remove_unrelated_elements_from_core(
+        core = list_violations.remove_unrelated_elements_from_reads(
             model, core, truncate_history_at(model, operations, end)
         )
     return [_weaken(op, taken_as[op.invoke_index]) for op in core]
@@ -57,9 +57,10 @@ def is_invalid(model: Model, core: Sequence[Op], verdict: Verdict) -> bool:
     """Checks by brute force that the core has no linearization from any state in which it may start."""
     states = [model.init]
     if verdict.core_from == "any state":
-        states = minimal_core.list_relevant_initial_states(model, core)
+        states = minimal_counterexample.list_relevant_initial_states(model, core)
     return not any(
-        referee.is_linearizable(minimal_core.copy_model_with_initial_state(model, state), core) for state in states
+        referee.is_linearizable(minimal_counterexample.copy_model_with_initial_state(model, state), core)
+        for state in states
     )
 
 
@@ -157,7 +158,7 @@ def test_exception_in_the_explanation_keeps_the_invalid_verdict(monkeypatch: pyt
 
 
 def test_core_is_discarded_if_brute_force_linearizes_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(minimal_core.algorithms, "can_prove_invalid", lambda *_: True)
+    monkeypatch.setattr(minimal_counterexample.algorithms, "can_prove_invalid", lambda *_: True)
     operations = [
         Op(process=0, f="write", value=1, type=OK, invoked=0, returned=1),
         Op(process=0, f="write", value=2, type=OK, invoked=2, returned=3),
@@ -178,7 +179,9 @@ def test_wrong_invalid_verdict_is_reported_as_a_checker_bug(
     history = History(operations)
     assert check(history, Register(), workers=1).warnings == []
     monkeypatch.setattr(
-        register_zones, "check_register_with_zones", lambda arrays, **_: Refuted(tuple(range(len(arrays.rows)))[-1:])
+        unique_value_registers,
+        "check_register_with_unique_values",
+        lambda arrays, **_: Refuted(tuple(range(len(arrays.rows)))[-1:]),
     )
     verdict = check(history, Register(), workers=1)
     assert (verdict.verdict, verdict.way, verdict.core) == ("invalid", "zones", [])

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from splitbrain.checker import History, HistoryError, Op, check, make_model
+from splitbrain.checker.follow_growing_file import FollowOptions, follow_file
 from splitbrain.checker.models.base import Model
-from splitbrain.checker.tail import FollowOptions, follow_file
 
 Call = tuple[int, str, str, Any, Any]
 """The process, outcome, function and argument of an operation, followed by its result or error."""

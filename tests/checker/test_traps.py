@@ -127,7 +127,7 @@ def test_eight_mostly_indeterminate_transactions_are_decided() -> None:
     """This fuzz case needs more than 4,096 configurations, so a sweep with that limit is right to give up."""
     case = fuzz.generate_case(704_128, "list-append")
     problem = Problem(case.model, case.operations)
-    encoded = array_encoding.encode_problem_from_lists(problem)
+    encoded = array_encoding.convert_problem_lists_to_arrays(problem)
     table = array_encoding.TransitionTable(problem.transitions, len(set(problem.classes)))
     outcome = CompiledSweep(encoded, table, BudgetMeter(Budget(seconds=None)), 1 << 12).decide()
     assert isinstance(outcome, GaveUp)

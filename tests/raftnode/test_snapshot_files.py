@@ -15,7 +15,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from splitbrain.harness.adapters.builtin.hooks import classify_builtin_node_exit
+from splitbrain.harness.adapters.builtin.raft_specific_checks import classify_builtin_node_exit
 from splitbrain.harness.sim.env.file_system import PowerCut, SimulatedFiles
 from splitbrain.raftnode import snapshot_file
 from splitbrain.raftnode.checksummed_records import DamagedError, StorageError

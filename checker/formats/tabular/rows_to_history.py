@@ -23,7 +23,7 @@ from ...history import (
 )
 from ...ignored_input import Ignored, IgnoredKind
 from ...models.http_statuses import USUAL_STATUSES, status_code
-from ...values import freeze
+from ...value_interning import freeze
 from ..http_status_fields import are_http_statuses, is_http_status_field_name
 from ..input_limits import iter_with_budget_checks
 from ..reader_helpers import flatten_keyed_transaction, pair_invocations_with_completions

@@ -22,10 +22,10 @@ from typing import Any, NamedTuple, TypeAlias
 import numpy as np
 import numpy.typing as npt
 
-from ...columns import UNKNOWN
 from ...history import History, HistoryError
+from ...history_columns import UNKNOWN
 from ...timestamp_order import can_order_by_time
-from ...values import Integers
+from ...value_interning import Integers
 from ..reader_helpers import NumberedEvents, TruncatedInputError
 from .cell_parsing import CellError, normalize_cell, parse_scientific_notation
 

@@ -25,7 +25,7 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.adapters.container_image import image_name_in_build, run_in_system_image, system_image_id
+from splitbrain.harness.adapters.container_image import look_up_image_id, parse_image_build_option, run_in_store_image
 from splitbrain.harness.adapters.git_builds import Repository
 from splitbrain.harness.cache import cache_folder
 from splitbrain.harness.cluster import ClusterError
@@ -49,7 +49,7 @@ SIMULATOR_SOURCE_PATHS = (
     "harness/sim",
     "harness/driver",
     "harness/faults",
-    "harness/config/sim_chaos.py",
+    "harness/config/random_sim_run.py",
     "harness/adapters/builtin/requests.py",
     "harness/cluster.py",
     "workloads",
@@ -105,7 +105,7 @@ def require_simulator_build(build: str) -> None:
         )
 
 
-def chaos_overrides_for_build(build: str) -> dict[str, Any]:
+def sim_parameters_required_by_bug(build: str) -> dict[str, Any]:
     """Returns the simulator parameters that a planted bug needs at fixed values, such as the clock drift.
 
     A simulated chaos run would otherwise choose these parameters at random.
@@ -125,11 +125,12 @@ def chaos_overrides_for_build(build: str) -> dict[str, Any]:
 def prepare_build_settings(build_name: str, settings: Mapping[str, Any]) -> dict[str, Any]:
     """Returns the settings from which the built-in adapter starts the nodes of a build.
 
-    `settings` has the key `cluster`, and optionally `limits`. Raises the errors of `resolve_build` and `apply_limits`.
+    `settings` has the key `cluster`, and optionally `limits`. Raises the errors of `resolve_build` and
+    `add_limits_to_command_line`.
     """
     build = resolve_build(build_name, settings["cluster"])
     if limits := settings.get("limits"):
-        build = apply_limits(build, msgspec.convert(limits, Limits))
+        build = add_limits_to_command_line(build, msgspec.convert(limits, Limits))
     if settings["cluster"] == "local":
         program, environment = build.argv, build.env
     else:
@@ -185,10 +186,12 @@ def _resolve_working_tree_build(build_name: str, bug_name: str) -> NodeBuild:
 
 
 def _resolve_image_build(build_name: str, tag: str, cluster: str) -> NodeBuild:
-    image_name_in_build(build_name, cluster)  # This call raises `UsageError` if the cluster does not use containers.
+    parse_image_build_option(
+        build_name, cluster
+    )  # This call raises `UsageError` if the cluster does not use containers.
     # The build refers to the image by its id, so that the inspected image is the one that runs even if the tag moves.
-    image_id = system_image_id(tag)
-    formats_output = run_in_system_image(image_id, ("", "--formats"), NODE_QUERY_TIMEOUT_SECONDS)
+    image_id = look_up_image_id(tag)
+    formats_output = run_in_store_image(image_id, ("", "--formats"), NODE_QUERY_TIMEOUT_SECONDS)
     digest = image_id.removeprefix("sha256:")[:DIGEST_LENGTH]
     return NodeBuild(
         name=build_name,
@@ -254,7 +257,7 @@ def simulator_digest() -> str:
     return source_digest(PROJECT_ROOT, SIMULATOR_SOURCE_PATHS)
 
 
-def apply_limits(build: NodeBuild, limits: Limits) -> NodeBuild:
+def add_limits_to_command_line(build: NodeBuild, limits: Limits) -> NodeBuild:
     """Returns the build with the option --limits, which sets tuning values such as the snapshot interval.
 
     A value that the build's planted bug sets itself is kept.
@@ -293,7 +296,7 @@ def working_tree_state() -> dict[str, Any]:
     return {"revision": state.get("revision"), "dirty": state.get("dirty")}
 
 
-def list_node_commits(good: str, bad: str) -> list[tuple[str, str]]:
+def list_commits_changing_raftnode(good: str, bad: str) -> list[tuple[str, str]]:
     """Lists the commits between two revisions that change the node. See `Repository.list_commits`."""
     return _project_repository().list_commits(good, bad, NODE_FOLDERS)
 

@@ -8,7 +8,7 @@ from dataclasses import replace
 
 from splitbrain.harness.adapters.api import Unreachable, begin_operation, http_request
 from splitbrain.harness.adapters.builtin.requests import StoreSession, parse_response
-from splitbrain.harness.adapters.client_group import AdapterClient, ClientGroup, describe_error
+from splitbrain.harness.adapters.client_threads import AdapterClient, ClientGroup, describe_error
 from splitbrain.harness.cluster import OperationAttempt, OperationRequest
 from splitbrain.harness.util.units import SECOND
 from splitbrain.raftnode.attempts import Got, KnownNodes, Try, carry_out

@@ -13,8 +13,8 @@ from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.recorder import read_json_lines
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.units import MILLISECOND, SECOND
+from splitbrain.workloads.alternating_load import LATENCY_PHASE_FRACTION
 from splitbrain.workloads.generator import READS
-from splitbrain.workloads.turns import LATENCY_PHASE_FRACTION
 
 KIBIBYTE = 1024
 # Operations during the warm-up are ignored, because caches are cold and connections are still being opened.

@@ -1,7 +1,7 @@
 """Runs two builds at the same time, with the same seeds and faults, in order to compare them.
 
 Before the faults start, the two builds receive load alternately, so that noise from the machine affects both alike (see
-`workloads/turns.py`).
+`workloads/alternating_load.py`).
 
 Freshly started clusters also differ for reasons that have nothing to do with the build, such as which node leads and
 where its files are. So pairs of runs are repeated until they could detect a difference of the requested size.
@@ -46,7 +46,7 @@ from splitbrain.harness.config.plan import (
 from splitbrain.harness.config.plan_validation import validate_plan
 from splitbrain.harness.reports.run_index import write_index
 from splitbrain.harness.run_dir import ResultsWriteError
-from splitbrain.harness.runner.other_revision import is_other_revision, require_compatible_revision
+from splitbrain.harness.runner.git_revision_subprocess import is_other_git_revision, require_compatible_revision
 from splitbrain.harness.runner.run_result import RunResult, interrupted_result
 from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.files import write_atomically
@@ -112,7 +112,7 @@ def compare_builds(
     pairs = PairedRuns(spec.a, spec.b, runs, find_new_signatures)
     for number, seed in enumerate(spec.seeds, start=1):
         progress.print_message(f"compare: pair {number} of {len(spec.seeds)}, seed {seed}")
-        records = _run_both_builds(replace(plan, seed=seed, turn_ms=choose_turn_ms(pairs)), spec, runner)
+        records = _run_both_builds(replace(plan, seed=seed, turn_ms=choose_load_time_slice_ms(pairs)), spec, runner)
         for side, record in zip(COMPARISON_SIDES, records, strict=True):
             progress.print_message(f"  {side.upper()} = {record.build}: {record.outcome}, {record.reasons[0]}")
             runs.append((side, measure_run(record, _make_plan_for_side(plan, side))))
@@ -150,7 +150,7 @@ def prepare_comparison_plan(spec: ComparisonSpec, progress: ProgressReporter) ->
         validate_plan(replace(plan, build=build))
         # Computing the digest raises an error if the build does not exist.
         compute_store_digest(plan.system, build, plan.cluster, progress.print_message, plan.options)
-        if plan.cluster == "sim" and is_other_revision(build):
+        if plan.cluster == "sim" and is_other_git_revision(build):
             require_compatible_revision(build)
     require_file_descriptors(plan)
     if spec.plan.seconds or plan.system == BUILTIN or not plan.faults:
@@ -161,7 +161,7 @@ def prepare_comparison_plan(spec: ComparisonSpec, progress: ProgressReporter) ->
     return replace(plan, seconds=MAX_COMPARISON_BASELINE_SECONDS + fault_seconds)
 
 
-def builds_take_turns(plan: Plan) -> bool:
+def should_alternate_load_between_builds(plan: Plan) -> bool:
     """Returns whether the two builds receive load in alternating time slots at the start of their runs.
 
     Alternating cancels out noise from the machine. The simulator has no such noise, and `--faults chaos` leaves no
@@ -170,7 +170,7 @@ def builds_take_turns(plan: Plan) -> bool:
     return plan.cluster != "sim" and CHAOS not in plan.faults
 
 
-def choose_turn_ms(pairs: PairedRuns) -> int:
+def choose_load_time_slice_ms(pairs: PairedRuns) -> int:
     """Chooses the length of the time slots in which the two builds alternately receive load.
 
     This is the shortest length that fits several operations, so that few operations overrun their build's slot.
@@ -183,7 +183,7 @@ def choose_turn_ms(pairs: PairedRuns) -> int:
 
 
 def _make_plan_for_side(plan: Plan, side: str) -> Plan:
-    return replace(plan, side=side) if builds_take_turns(plan) else plan
+    return replace(plan, side=side) if should_alternate_load_between_builds(plan) else plan
 
 
 def _run_both_builds(plan: Plan, spec: ComparisonSpec, runner: PlanRunner) -> list[RunResult]:

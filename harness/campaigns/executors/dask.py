@@ -23,7 +23,7 @@ import msgspec
 from msgspec.structs import replace
 
 from splitbrain.harness.adapters.builtin.builds import PROJECT_ROOT
-from splitbrain.harness.adapters.dependencies import LogMessage, install_libraries
+from splitbrain.harness.adapters.install_dependencies import LogMessage, install_libraries
 from splitbrain.harness.campaigns.executors import dask_task
 from splitbrain.harness.campaigns.executors.local import (
     POLL_TIMEOUT_SECONDS,
@@ -35,9 +35,9 @@ from splitbrain.harness.campaigns.jobs import Job, JobResult
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.run_dir import create_unique_folder
-from splitbrain.harness.search import memory_file
-from splitbrain.harness.search.fault_kinds import uses_search_memory
-from splitbrain.harness.util.program import PROGRAM
+from splitbrain.harness.search import search_history_file
+from splitbrain.harness.search.allowed_faults import uses_search_history
+from splitbrain.harness.util.program_name import PROGRAM
 
 DASK_REQUIREMENTS = ("distributed==2026.11.0",)  # All machines must use the same version of Dask.
 JOBS_PER_THREAD = 2  # Each worker thread has a second job queued, so that it never waits for the next one.
@@ -96,7 +96,7 @@ class DaskPool(WorkerPool):
         return len(self._jobs_by_future) < max(1, JOBS_PER_THREAD * self.count_threads())
 
     def submit_job(self, job: Job) -> None:
-        memory = memory_file.load_memory(job.plan) if uses_search_memory(job.plan) else None
+        memory = search_history_file.load_search_history(job.plan) if uses_search_history(job.plan) else None
         future = self._client.submit(
             dask_task.run_job_on_worker,
             self._source_future,
@@ -148,7 +148,7 @@ class DaskPool(WorkerPool):
         If that fails, the run's result still counts.
         """
         try:
-            memory_file.add_remote_run_to_memory(plan, run_folder)
+            search_history_file.add_remote_run_to_search_history(plan, run_folder)
         except (OSError, ClusterError, msgspec.DecodeError) as error:
             self._log_message(f"later runs will not know what {run_folder.name} has tried: {error}")
 

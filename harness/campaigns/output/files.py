@@ -18,7 +18,7 @@ from splitbrain.harness.campaigns.output.html import render_campaign_page
 from splitbrain.harness.campaigns.output.junit import render_junit
 from splitbrain.harness.campaigns.output.markdown import render_markdown_summary
 from splitbrain.harness.campaigns.report import CampaignReport, summarize_groups
-from splitbrain.harness.config.rerun_command import format_standalone_command
+from splitbrain.harness.config.rerun_command import format_rerun_command_outside_campaign
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.run_index import RunIndexRow, format_start_time, write_index
 from splitbrain.harness.util.files import temporary_path_for, write_atomically
@@ -97,7 +97,7 @@ def _make_run_index_row(report: CampaignReport, result: JobResult, row: SeedResu
         if (report.folder / folder_name / "report.html").is_file():
             link = quote(f"{run}/report.html")
     elif row.outcome != Outcome.PASS:
-        command = format_standalone_command(report.metadata.cells[result.cell].make_plan_for_seed(row.seed))
+        command = format_rerun_command_outside_campaign(report.metadata.cells[result.cell].make_plan_for_seed(row.seed))
     return RunIndexRow(
         outcome=row.outcome,
         campaign=report.folder.name,

@@ -7,26 +7,26 @@ from collections.abc import Sequence
 from functools import partial
 from itertools import islice
 
-from splitbrain.harness.campaigns.coverage import coverage_by_store
 from splitbrain.harness.campaigns.failure_groups import (
     GroupStatus,
     GroupSummary,
     format_failure_rate,
     read_earlier_summaries,
 )
+from splitbrain.harness.campaigns.fault_coverage import coverage_by_store
 from splitbrain.harness.campaigns.output.markdown import (
-    describe_campaign_scope,
+    describe_how_much_was_tested,
     find_example_pages,
     format_campaign_headline,
-    format_cell_columns,
+    format_configuration_table_rows,
 )
 from splitbrain.harness.campaigns.report import CampaignReport, find_disappeared_failures
 from splitbrain.harness.outcome import Outcome
-from splitbrain.harness.reports.headline import OUTCOME_LABELS
+from splitbrain.harness.reports.outcome_explanation import OUTCOME_LABELS
 from splitbrain.harness.reports.rule_descriptions import RULE_DESCRIPTIONS
 from splitbrain.harness.reports.templates import render_html_page
 from splitbrain.harness.run_dir import relative_to_cwd
-from splitbrain.harness.util.program import PROGRAM
+from splitbrain.harness.util.program_name import PROGRAM
 
 MAX_LISTED_CAMPAIGNS = 14
 STATUS_LABELS = {GroupStatus.NEW: "New", GroupStatus.BACK: "Back: it was marked as fixed", GroupStatus.KNOWN: "Known"}
@@ -47,9 +47,9 @@ def render_campaign_page(report: CampaignReport, groups: Sequence[GroupSummary])
         new_groups=[group for group in groups if group.status != GroupStatus.KNOWN],
         known_groups=[group for group in groups if group.status == GroupStatus.KNOWN],
         disappeared=find_disappeared_failures(report, groups),
-        cells=list(zip(format_cell_columns(report), report.results.tallies, strict=True)),
+        cells=list(zip(format_configuration_table_rows(report), report.results.tallies, strict=True)),
         outcomes=list(Outcome),
-        scope_notes=describe_campaign_scope(report),
+        scope_notes=describe_how_much_was_tested(report),
         earlier_campaigns=list(islice(earlier_campaigns, MAX_LISTED_CAMPAIGNS)),
         status_labels=STATUS_LABELS,
         rules=RULE_DESCRIPTIONS,

@@ -12,7 +12,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from xml.etree import ElementTree as ET
 
-from splitbrain.checker.printable import escape_controls
+from splitbrain.checker.terminal_escaping import escape_controls
 from splitbrain.harness.campaigns.jobs import format_reasons_by_signature
 from splitbrain.harness.campaigns.matrix import Cell
 from splitbrain.harness.campaigns.report import CampaignReport

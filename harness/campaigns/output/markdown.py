@@ -7,12 +7,12 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 
 from splitbrain.harness.campaigns.aggregate import CellTally
-from splitbrain.harness.campaigns.coverage import coverage_by_store
 from splitbrain.harness.campaigns.failure_groups import GroupStatus, GroupSummary, format_failure_rate
+from splitbrain.harness.campaigns.fault_coverage import coverage_by_store
 from splitbrain.harness.campaigns.report import CampaignReport, find_disappeared_failures
 from splitbrain.harness.config.rerun_command import describe_non_default_fields
 from splitbrain.harness.outcome import Outcome
-from splitbrain.harness.reports.coverage_text import describe_coverage_map
+from splitbrain.harness.reports.fault_coverage_text import describe_coverage_map
 from splitbrain.harness.reports.templates import render_markdown_document
 from splitbrain.harness.sim.coverage.counters import COVERAGE_PROBES
 from splitbrain.harness.util.text import escape_for_terminal, format_count, join_with_and
@@ -31,7 +31,7 @@ def render_markdown_summary(report: CampaignReport, groups: Sequence[GroupSummar
         headline=format_campaign_headline(report, groups),
         outcome_counts=", ".join(f"{count:,} {outcome}" for outcome, count in counts.items() if count) or "none",
         run_seconds=sum(tally.wall_seconds for tally in tallies),
-        scope_notes=describe_campaign_scope(report),
+        scope_notes=describe_how_much_was_tested(report),
         coverage={store: describe_coverage_map(coverage) for store, coverage in coverage_maps.items()},
         groups=groups,
         format_rate=format_failure_rate,
@@ -78,7 +78,7 @@ def _describe_group_counts(groups: Sequence[GroupSummary]) -> str:
     return f"{join_with_and(parts)}."
 
 
-def describe_campaign_scope(report: CampaignReport) -> list[str]:
+def describe_how_much_was_tested(report: CampaignReport) -> list[str]:
     """Describes how much the campaign has tested and what it has missed, which shows how much a pass is worth."""
     results = report.results
     lines = []
@@ -107,7 +107,7 @@ def describe_campaign_scope(report: CampaignReport) -> list[str]:
 def _merge_tallies_with_equal_columns(report: CampaignReport) -> dict[tuple[str, ...], CellTally]:
     """Returns the rows of the table of configurations. Configurations that would look identical share one row."""
     merged: dict[tuple[str, ...], CellTally] = {}
-    for columns, tally in zip(format_cell_columns(report), report.results.tallies, strict=True):
+    for columns, tally in zip(format_configuration_table_rows(report), report.results.tallies, strict=True):
         total = merged.setdefault(columns, CellTally())
         total.outcomes.update(tally.outcomes)
         total.ok_operations += tally.ok_operations
@@ -115,7 +115,7 @@ def _merge_tallies_with_equal_columns(report: CampaignReport) -> dict[tuple[str,
     return merged
 
 
-def format_cell_columns(report: CampaignReport) -> Iterator[tuple[str, ...]]:
+def format_configuration_table_rows(report: CampaignReport) -> Iterator[tuple[str, ...]]:
     """Yields the build, cluster, workloads and faults of each campaign configuration, for a table.
 
     The workloads are those that actually ran, because the store's adapter or `--faults chaos` may have chosen them.

@@ -15,7 +15,7 @@ from splitbrain.harness.faults.compound.cluster_controls import Injection
 from splitbrain.harness.faults.compound.definition import CompoundFault
 from splitbrain.harness.faults.compound.failovers import UPDATES_TO_EXPOSE_LOSS, isolate_each_new_leader
 from splitbrain.harness.faults.compound.real_driver import RealControls, require_real_controls
-from splitbrain.harness.faults.compound.recoveries import cut_power_of_followers
+from splitbrain.harness.faults.compound.restart_scenarios import cut_power_of_followers
 from splitbrain.harness.faults.compound.script import Script, ScriptAbortedError
 from splitbrain.harness.faults.compound.sync_blocker import (
     ANY_SYNC,
@@ -23,8 +23,8 @@ from splitbrain.harness.faults.compound.sync_blocker import (
     CampaignBlocker,
     SyncBlocker,
     cut_power_during_sync,
-    find_log_sync,
-    step_syncs_until_leader_elected,
+    identify_log_fsync,
+    release_syncs_one_by_one_until_elected,
     wait_until_all_blocked,
     wait_until_started,
 )
@@ -55,7 +55,7 @@ async def request_votes_twice_in_one_term(script: Script) -> None:
     favorite = script.other_nodes(rival)[0]
     voters, bystanders = _split_voters(script, rival, favorite)
     script.controls.prepare_power_cut(voters)
-    log_sync = await find_log_sync(script)
+    log_sync = await identify_log_fsync(script)
 
     # The voters are killed so that they fall behind, and can later vote for either candidate.
     # Both candidates are then held just before they campaign for the same term.
@@ -77,7 +77,10 @@ async def request_votes_twice_in_one_term(script: Script) -> None:
     # So on the candidate that is meant to win first, only the syncs of the log are blocked.
     voter_blockers = [SyncBlocker(script, node, ANY_SYNC) for node in voters]
     favorite_blocker = SyncBlocker(script, favorite, log_sync)
-    if await step_syncs_until_leader_elected(script, [favorite_blocker, *voter_blockers]) is not favorite_blocker:
+    if (
+        await release_syncs_one_by_one_until_elected(script, [favorite_blocker, *voter_blockers])
+        is not favorite_blocker
+    ):
         raise ScriptAbortedError
     term = script.controls.leader_term(favorite)
     outage = script.cut_power(*voters)
@@ -103,7 +106,7 @@ async def reenact_raft_figure_8(script: Script) -> None:
     """Follows figure 8 of the Raft paper: entries of an old term reach a majority, and are overwritten all the same."""
     first = await script.wait_for_stable_leader()
     script.controls.prepare_power_cut(script.other_nodes(first))
-    log_sync = await find_log_sync(script)
+    log_sync = await identify_log_fsync(script)
 
     # (a) The first leader accepts updates that reach no other node.
     # (b) The second leader is elected, and is killed before any other node has synced its first entry.
@@ -111,7 +114,7 @@ async def reenact_raft_figure_8(script: Script) -> None:
     # The followers need some time to sync the entries that were in flight when the leader was isolated.
     await script.sleep(STALL_SHARE * script.failover_seconds)
     blockers = [SyncBlocker(script, node, log_sync) for node in script.other_nodes(first)]
-    second_blocker = await step_syncs_until_leader_elected(script, blockers)
+    second_blocker = await release_syncs_one_by_one_until_elected(script, blockers)
     await second_blocker.wait_until_blocked(STALL_SHARE * script.failover_seconds)
     second = second_blocker.node
     voters, bystanders = _split_voters(script, first, second)
@@ -124,7 +127,7 @@ async def reenact_raft_figure_8(script: Script) -> None:
     script.controls.prepare_power_cut(voters)  # Each power cut has to be prepared separately.
     await script.wait_until_serving([first, *voters])
     first_blocker, *voter_blockers = [SyncBlocker(script, node, log_sync) for node in (first, *voters)]
-    if await step_syncs_until_leader_elected(script, [first_blocker, *voter_blockers]) is not first_blocker:
+    if await release_syncs_one_by_one_until_elected(script, [first_blocker, *voter_blockers]) is not first_blocker:
         raise ScriptAbortedError
     await script.sleep(STALL_SHARE * script.failover_seconds)
     script.undo(first_blocker.active_injection)
@@ -149,7 +152,7 @@ async def reenact_raft_figure_8(script: Script) -> None:
     await _expose_state_as_leader(script, first)
 
 
-async def commit_past_stale_tail(script: Script) -> None:
+async def send_commit_index_before_log_repair(script: Script) -> None:
     """Lets a node with uncommitted entries learn the new commit index before it gets the entries that replace them."""
     old_leader = await script.wait_for_stable_leader()
     # Only outgoing links are blocked, so the leader still appends the updates that followers forward to it.
@@ -257,7 +260,7 @@ MOVES = (
     CompoundFault(
         name="stale-tail",
         summary="a deposed leader returns while the log of its successor is stalled, and is then elected again",
-        run=commit_past_stale_tail,
+        run=send_commit_index_before_log_repair,
         fault_types=ELECTION_FAULT_TYPES - {"pause", "power"},
         simulated_run=isolate_each_new_leader,
     ),

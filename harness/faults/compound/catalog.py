@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from random import Random
 
-from splitbrain.harness.faults.compound import blocked_syncs, failovers, recoveries, stale_leaders
+from splitbrain.harness.faults.compound import blocked_syncs, failovers, restart_scenarios, stale_leaders
 from splitbrain.harness.faults.compound.real_driver import run_real_compound_fault, track_syncs_if_possible
 from splitbrain.harness.faults.compound.simulated_driver import (
     end_simulated_compound_fault,
@@ -24,14 +24,14 @@ from splitbrain.harness.faults.partition import partition_unsupported_reason
 
 COMPOUND_FAULTS = {
     compound.name: compound
-    for compound in (*failovers.MOVES, *stale_leaders.MOVES, *recoveries.MOVES, *blocked_syncs.MOVES)
+    for compound in (*failovers.MOVES, *stale_leaders.MOVES, *restart_scenarios.MOVES, *blocked_syncs.MOVES)
 }
 DEFAULT_COMPOUND_FAULTS = tuple(name for name, compound in COMPOUND_FAULTS.items() if not compound.opt_in)
 
 MAX_SEED = 2**31
 
 
-def possible_compound_kinds(excluded_types: Collection[str], *, node_count: int, has_leader: bool) -> list[str]:
+def list_supported_compound_faults(excluded_types: Collection[str], *, node_count: int, has_leader: bool) -> list[str]:
     """Returns the `compound:KIND` names that suit the cluster and need none of the excluded fault types."""
     if COMPOUND.name in excluded_types:
         return []
@@ -49,7 +49,7 @@ def expand_to_possible_compound_faults(
 
     The name stays as it is if all of them suit the store, or if none does.
     """
-    kinds = possible_compound_kinds(excluded_types, node_count=node_count, has_leader=has_leader)
+    kinds = list_supported_compound_faults(excluded_types, node_count=node_count, has_leader=has_leader)
     if COMPOUND.name not in names or len(kinds) in {0, len(DEFAULT_COMPOUND_FAULTS)}:
         return tuple(names)
     expanded: list[str] = []

@@ -88,7 +88,7 @@ async def deliver_stale_connection_after_failover(script: Script) -> None:
     await script.wait_for_updates()
 
 
-async def clog_and_unclog_links_in_random_order(script: Script) -> None:
+async def stall_and_release_links_in_random_order(script: Script) -> None:
     """Reorders messages across links and passes through many asymmetric partitions, as FoundationDB's tests do."""
     await script.wait_for_stable_leader()
     edges = script.all_edges()
@@ -132,7 +132,7 @@ MOVES = (
     CompoundFault(
         name="swizzle",
         summary="all links are held back one by one, and released in another order",
-        run=clog_and_unclog_links_in_random_order,
+        run=stall_and_release_links_in_random_order,
         fault_types=frozenset({"partition", "clog"}),
         needs_leader=False,
     ),

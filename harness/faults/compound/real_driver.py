@@ -13,10 +13,10 @@ from splitbrain.harness.faults.compound.cluster_controls import Injection
 from splitbrain.harness.faults.compound.definition import MIN_NODES, CompoundFault
 from splitbrain.harness.faults.compound.script import Script, ScriptAbortedError
 from splitbrain.harness.faults.context import FaultContext
-from splitbrain.harness.faults.kill import await_exit_of_killed_nodes, kill_nodes_in_script
+from splitbrain.harness.faults.kill import await_exit_of_killed_nodes, kill_nodes_and_report_step
 from splitbrain.harness.faults.lifecycle import FaultLifecycle, await_serving
 from splitbrain.harness.faults.packet_impairment import add_impairment_or_roll_back
-from splitbrain.harness.faults.partition import select_probeable_pairs
+from splitbrain.harness.faults.partition import select_initially_reachable_pairs
 from splitbrain.harness.faults.power_cut import mark_all_data_durable
 from splitbrain.harness.net.interface import AddressPair, Impairment
 from splitbrain.harness.nodes.cluster_node import ClusterNode
@@ -81,7 +81,7 @@ class RealControls:
         partitions, pairs = self.ctx.partitions, self._edges_to_node_addresses(edges)
 
         def verify_delay() -> bool | None:
-            probed_pairs = select_probeable_pairs(partitions, partitions.filter_unpartitioned(pairs))[:1]
+            probed_pairs = select_initially_reachable_pairs(partitions, partitions.filter_unpartitioned(pairs))[:1]
             if not probed_pairs:
                 return None
             latencies_ms = partitions.network.probe_latencies_ms(probed_pairs, seconds + PROBE_MARGIN_SECONDS)
@@ -147,14 +147,14 @@ class RealControls:
 
     def _verify_links_blocked(self, pairs: Sequence[AddressPair]) -> bool | None:
         partitions = self.ctx.partitions
-        reachable = partitions.network.probe_reachability(select_probeable_pairs(partitions, pairs))
+        reachable = partitions.network.probe_reachability(select_initially_reachable_pairs(partitions, pairs))
         if not reachable:
             return None
         return not any(reachable.values())
 
     def _kill_and_await_exit(self, names: Sequence[str]) -> list[ClusterNode]:
         """Kills the nodes, and returns those that the script has to restart."""
-        killed = kill_nodes_in_script(self.lifecycle, [self.ctx.nodes[name] for name in names])
+        killed = kill_nodes_and_report_step(self.lifecycle, [self.ctx.nodes[name] for name in names])
         self.has_killed_nodes |= bool(killed)
         await_exit_of_killed_nodes(self.ctx, killed)
         return killed

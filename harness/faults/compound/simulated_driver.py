@@ -11,7 +11,6 @@ from typing import Any
 
 from splitbrain.harness.cluster import Edge, Fault
 from splitbrain.harness.faults.clock_skew import CLOCK, FROZEN_RATE_PPM
-from splitbrain.harness.faults.clog import CLOG
 from splitbrain.harness.faults.compound.cluster_controls import Injection
 from splitbrain.harness.faults.compound.definition import CompoundFault
 from splitbrain.harness.faults.compound.script import Script, ScriptAbortedError
@@ -22,7 +21,8 @@ from splitbrain.harness.faults.network_delay import DELAY
 from splitbrain.harness.faults.partition import PARTITION
 from splitbrain.harness.faults.pause import PAUSE
 from splitbrain.harness.faults.power_cut import POWER
-from splitbrain.harness.sim.env.admin import is_leader
+from splitbrain.harness.faults.stalled_link import CLOG
+from splitbrain.harness.sim.env.admin_requests import is_leader
 from splitbrain.harness.sim.env.fault_context import SimulatedFault, SimulatedFaultContext
 from splitbrain.harness.util.units import SECOND
 

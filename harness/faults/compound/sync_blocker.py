@@ -111,7 +111,7 @@ async def wait_until_started(script: Script, nodes: Sequence[str], blockers: Seq
     await script.wait_until(poll_blockers_and_check_serving, timeout_seconds, TRAP_POLL_SECONDS)
 
 
-async def find_log_sync(script: Script) -> TrapSpec:
+async def identify_log_fsync(script: Script) -> TrapSpec:
     """Observes a few updates, and returns a trap for the sync that accompanies most of them, or else for any sync."""
     disks = require_real_controls(script).ctx.disks
     counts: Counter[str] = Counter()
@@ -165,7 +165,7 @@ async def cut_power_during_sync(script: Script, nodes: Sequence[str]) -> ActiveI
     return outage
 
 
-async def step_syncs_until_leader_elected(script: Script, blockers: Sequence[SyncBlocker]) -> SyncBlocker:
+async def release_syncs_one_by_one_until_elected(script: Script, blockers: Sequence[SyncBlocker]) -> SyncBlocker:
     """Releases one sync at a time until one of the nodes is elected, and returns the blocker of that node.
 
     At that point, no node has synced an entry of the new term. A voter that responds before its vote is durable is

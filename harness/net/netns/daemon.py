@@ -21,7 +21,7 @@ import msgspec
 from splitbrain.harness.net.netns.bridge_network import BridgeNetwork
 from splitbrain.harness.net.netns.links import NetworkInterfaces
 from splitbrain.harness.net.netns.unshare import enter_new_namespaces
-from splitbrain.harness.process.forking import enter_namespace_and_folder, find_forkable_main, start_forked
+from splitbrain.harness.process.forking import enter_namespace_and_folder, find_python_main_for_command, start_forked
 from splitbrain.harness.process.rpc_server import (
     STATUS_REPLY_ID,
     ReapingRpcServer,
@@ -78,7 +78,7 @@ class NamespaceDaemon(ReapingRpcServer):
 
         try:
             netns_path = self._ensure_netns(address)
-            if program_main := find_forkable_main(command):
+            if program_main := find_python_main_for_command(command):
                 prepare_child = partial(enter_namespace_and_folder, netns_path, environment, folder)
                 pid = start_forked(program_main, stdio_fds, prepare_child)
             else:

@@ -33,7 +33,7 @@ import time
 from collections.abc import Iterator
 from random import Random
 
-from splitbrain.harness.net.connection_picker import ConnectionPicker
+from splitbrain.harness.net.pick_connection_to_delay import ConnectionPicker
 
 # A frame from the packet socket consists of a struct virtio_net_hdr, an Ethernet header and an IPv4 packet.
 VIRTIO_NET_HDR_BYTES = 10
@@ -238,7 +238,7 @@ class FrameScheduler:
         return max(0.0, self._departures[0][0] - now)
 
 
-def report_drained_pairs(pairs: list[tuple[str, str]]) -> None:
+def report_links_with_empty_queues(pairs: list[tuple[str, str]]) -> None:
     os.write(STDOUT_FILENO, json.dumps(pairs).encode() + b"\n")
 
 
@@ -262,7 +262,7 @@ def forward_frames_until_eof(packet_socket: socket.socket) -> None:
                 return
             *lines, partial_line = (partial_line + data).split(b"\n")
             for line in lines:
-                report_drained_pairs(scheduler.update_links(json.loads(line), now))
+                report_links_with_empty_queues(scheduler.update_links(json.loads(line), now))
         if packet_fd in ready_fds:
             scheduler.receive_frames()
             now = time.monotonic()
@@ -271,7 +271,9 @@ def forward_frames_until_eof(packet_socket: socket.socket) -> None:
 
 def main(argv: list[str]) -> int:
     packet_socket = socket.socket(fileno=int(argv[0]))
-    report_drained_pairs([])  # The controller waits for this first line as a sign that the daemon has started.
+    report_links_with_empty_queues(
+        []
+    )  # The controller waits for this first line as a sign that the daemon has started.
     try:
         forward_frames_until_eof(packet_socket)
     except OSError as error:

@@ -13,7 +13,7 @@ import time
 from collections import deque
 from random import Random
 
-from splitbrain.harness.net.connection_picker import ConnectionPicker
+from splitbrain.harness.net.pick_connection_to_delay import ConnectionPicker
 from splitbrain.harness.process.event_loop import EventLoop, Timer
 
 MAX_CHUNK_BYTES = 1 << 16

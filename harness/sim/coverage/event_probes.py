@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from splitbrain.harness.sim.coverage.tracked_state import TrackedCluster, TrackedNode
+from splitbrain.harness.sim.coverage.probe_state import TrackedCluster, TrackedNode
 from splitbrain.raftnode.replica import CANDIDATE, FOLLOWER, LEADER, PRE_CANDIDATE, Core
 
 EventFields = dict[str, Any]
@@ -23,7 +23,7 @@ PROBES_BY_STEP_DOWN_REASON = {
 CHANGE_REJECTIONS_WITH_OWN_PROBE = ("not-caught-up", "leader-changed", "term-not-committed")
 
 
-def probe_new_commit(cluster: TrackedCluster, core: Core, index: int) -> None:
+def count_coverage_of_new_commit(cluster: TrackedCluster, core: Core, index: int) -> None:
     """Counts coverage hits for log entries that this node is the first to commit.
 
     The node has already applied at least some of these entries in the same step.

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from splitbrain.harness.cluster import OperationAttempt
-from splitbrain.harness.sim.coverage.tracked_state import TrackedCluster, TrackedNode
-from splitbrain.harness.sim.env.admin import is_leader
+from splitbrain.harness.sim.coverage.probe_state import TrackedCluster, TrackedNode
+from splitbrain.harness.sim.env.admin_requests import is_leader
 from splitbrain.raftnode.messages import SaveSnapshot, Send, VoteReply
 from splitbrain.raftnode.replica import FOLLOWER, LEADER
 from splitbrain.raftnode.storage import Recovered
@@ -26,7 +26,7 @@ PROBES_BY_CLIENT_ERROR = {
 }
 
 
-def probe_node_crash(cluster: TrackedCluster, node: TrackedNode) -> None:
+def count_coverage_of_node_crash(cluster: TrackedCluster, node: TrackedNode) -> None:
     """Counts coverage hits for the situation in which a node has just crashed, such as "while it was the leader".
 
     This must run before the host discards the memory of the process.
@@ -63,7 +63,7 @@ def probe_node_crash(cluster: TrackedCluster, node: TrackedNode) -> None:
         record_hit("all-down")
 
 
-def probe_node_restart(cluster: TrackedCluster, node: TrackedNode, recovered: Recovered) -> None:
+def count_coverage_of_node_restart(cluster: TrackedCluster, node: TrackedNode, recovered: Recovered) -> None:
     record_hit, host = cluster.record_hit, node.host
     record_hit("restart")
     leaders = [other for other in cluster.hosts.values() if other is not host and is_leader(other)]
@@ -85,7 +85,7 @@ def probe_node_restart(cluster: TrackedCluster, node: TrackedNode, recovered: Re
         record_hit("vote-recovered")
 
 
-def probe_partition_shape(cluster: TrackedCluster) -> None:
+def count_coverage_of_partition(cluster: TrackedCluster) -> None:
     """Counts coverage hits for a new partition, depending on which nodes still have two-way links to a majority."""
     peers = cluster.network.peers
     is_open = {
@@ -106,7 +106,7 @@ def probe_partition_shape(cluster: TrackedCluster) -> None:
         cluster.record_hit("leader-in-minority")
 
 
-def probe_client_attempts(cluster: TrackedCluster, attempts: Sequence[OperationAttempt]) -> None:
+def count_coverage_of_client_attempts(cluster: TrackedCluster, attempts: Sequence[OperationAttempt]) -> None:
     """Counts coverage hits for the errors and retries of one completed client operation."""
     is_outcome_unknown = False
     for attempt in attempts:

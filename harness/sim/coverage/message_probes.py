@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from splitbrain.harness.sim.coverage.tracked_state import TrackedCluster, TrackedNode
-from splitbrain.harness.sim.invariants.shadow_state import quorum_value, voter_groups
+from splitbrain.harness.sim.coverage.probe_state import TrackedCluster, TrackedNode
+from splitbrain.harness.sim.invariants.shadow_state import highest_value_reached_by_quorum, voter_groups
 from splitbrain.raftnode.messages import (
     AppendEntries,
     AppendReply,
@@ -30,7 +30,9 @@ from splitbrain.raftnode.messages import (
 from splitbrain.raftnode.replica import CANDIDATE, LEADER, PRE_CANDIDATE, Core
 
 
-def probe_append_sender(cluster: TrackedCluster, node: TrackedNode, core: Core, message: AppendEntries) -> None:
+def count_coverage_of_stale_append(
+    cluster: TrackedCluster, node: TrackedNode, core: Core, message: AppendEntries
+) -> None:
     """Counts a coverage hit if an AppendEntries comes from an old term, or from a process that has died since.
 
     This runs for the first AppendEntries of each term, and for the first one after any node has restarted.
@@ -43,7 +45,7 @@ def probe_append_sender(cluster: TrackedCluster, node: TrackedNode, core: Core, 
         node.append_term, node.append_round, node.append_commit = message.term, message.round, message.commit
 
 
-def probe_appended_entries(cluster: TrackedCluster, core: Core, message: AppendEntries) -> None:
+def count_coverage_of_appended_entries(cluster: TrackedCluster, core: Core, message: AppendEntries) -> None:
     entries, log = message.entries, core.log
     if message.prev_index < log.base and message.term >= core.term:
         cluster.record_hit("entries-before-snapshot")
@@ -55,7 +57,7 @@ def probe_appended_entries(cluster: TrackedCluster, core: Core, message: AppendE
         cluster.record_hit("full-message")
 
 
-def probe_non_append_message(cluster: TrackedCluster, core: Core, message: Message) -> None:
+def count_coverage_of_non_append_message(cluster: TrackedCluster, core: Core, message: Message) -> None:
     """Counts coverage hits for an arriving Raft message other than AppendEntries and AppendReply."""
     if type(message) is RequestVote:
         if message.term < core.term and not message.pre:
@@ -88,7 +90,7 @@ def probe_non_append_message(cluster: TrackedCluster, core: Core, message: Messa
             cluster.record_hit("snapshot-resumed")
 
 
-def probe_unusual_append_reply(cluster: TrackedCluster, core: Core, reply: AppendReply) -> None:
+def count_coverage_of_append_reply(cluster: TrackedCluster, core: Core, reply: AppendReply) -> None:
     """Counts coverage hits for an AppendReply that rejects, is stale, or arrives before the leader's first commit."""
     if reply.term < core.term or (reply.term == core.term and core.role != LEADER):
         cluster.record_hit("reply-to-old-leadership")
@@ -122,7 +124,7 @@ def _probe_old_term_entry_on_majority(cluster: TrackedCluster, core: Core, reply
     """Detects the paper's figure 8: with this reply, an uncommitted entry of an earlier term reaches a majority."""
     match_indexes = {core.id: core.durable, **{peer: progress.match for peer, progress in core.progress.items()}}
     match_indexes[reply.follower] = max(match_indexes.get(reply.follower, 0), reply.match)
-    index = min(quorum_value(voter_groups(core.configuration), match_indexes), core.log.last_index)
+    index = min(highest_value_reached_by_quorum(voter_groups(core.configuration), match_indexes), core.log.last_index)
     term = core.log.term_at(index) or 0
     if cluster.commit < index and term < core.term and (index, term) not in cluster.old_term_replicas:
         cluster.old_term_replicas[index, term] = [node for node, match in match_indexes.items() if match >= index]
@@ -143,7 +145,9 @@ def _probe_vote_reply(cluster: TrackedCluster, core: Core, reply: VoteReply) -> 
         cluster.record_hit("late-vote")
 
 
-def probe_rejected_vote_requests(cluster: TrackedCluster, core: Core, event: Arrived, effects: list[Effect]) -> None:
+def count_coverage_of_rejected_votes(
+    cluster: TrackedCluster, core: Core, event: Arrived, effects: list[Effect]
+) -> None:
     """Classifies why the node rejected vote requests. This function runs after the step that handled them."""
     for effect in effects:
         if type(effect) is not Send or type(effect.message) is not VoteReply or effect.message.granted:
@@ -163,7 +167,7 @@ def probe_rejected_vote_requests(cluster: TrackedCluster, core: Core, event: Arr
                 cluster.record_hit("vote-already-given")
 
 
-def probe_requests_at_leader(cluster: TrackedCluster, core: Core, requests: Sequence[Request]) -> None:
+def count_coverage_of_leader_requests(cluster: TrackedCluster, core: Core, requests: Sequence[Request]) -> None:
     is_deposed = cluster.newest_leader_term > core.term
     for request in requests:
         if type(request.ask) is not Read:

@@ -13,9 +13,9 @@ from typing import Any
 from splitbrain.harness.cluster import Completion
 from splitbrain.harness.sim.coverage import failure_probes, message_probes
 from splitbrain.harness.sim.coverage.counters import Coverage, CoverageCounter
-from splitbrain.harness.sim.coverage.event_probes import PROBES_BY_EVENT_KIND, probe_new_commit
-from splitbrain.harness.sim.coverage.tracked_state import TrackedCluster, TrackedNode
-from splitbrain.harness.sim.env.admin import is_leader
+from splitbrain.harness.sim.coverage.event_probes import PROBES_BY_EVENT_KIND, count_coverage_of_new_commit
+from splitbrain.harness.sim.coverage.probe_state import TrackedCluster, TrackedNode
+from splitbrain.harness.sim.env.admin_requests import is_leader
 from splitbrain.harness.sim.env.config import Conditions
 from splitbrain.harness.sim.env.fault_context import SimulatedFault
 from splitbrain.harness.sim.env.host import SimulatedHost
@@ -50,7 +50,7 @@ class NodeProbes:
         for message in event.messages:
             if type(message) is AppendEntries:
                 if message.term != node.append_term:
-                    message_probes.probe_append_sender(cluster, node, core, message)
+                    message_probes.count_coverage_of_stale_append(cluster, node, core, message)
                 elif message.commit < node.append_commit or 0 < message.round < node.append_round:
                     # A leader's heartbeat counter and commit index never fall, so this message was overtaken.
                     cluster.record_hit("append-overtaken")
@@ -59,17 +59,17 @@ class NodeProbes:
                     if message.round:
                         node.append_round = message.round
                 if message.entries:
-                    message_probes.probe_appended_entries(cluster, core, message)
+                    message_probes.count_coverage_of_appended_entries(cluster, core, message)
             elif type(message) is AppendReply:
                 is_unusual = not message.success or message.term != core.term or core.role != LEADER
                 if is_unusual or core.commit < core.first_of_term:
-                    message_probes.probe_unusual_append_reply(cluster, core, message)
+                    message_probes.count_coverage_of_append_reply(cluster, core, message)
             else:
                 if type(message) is RequestVote:
                     self.wants_next_step = True  # Only the step's effects show whether the vote was rejected.
-                message_probes.probe_non_append_message(cluster, core, message)
+                message_probes.count_coverage_of_non_append_message(cluster, core, message)
         if event.requests and core.role == LEADER:
-            message_probes.probe_requests_at_leader(cluster, core, event.requests)
+            message_probes.count_coverage_of_leader_requests(cluster, core, event.requests)
 
     def on_connection_lost(self, peer: str) -> None:
         core = self.host.core
@@ -87,7 +87,7 @@ class NodeProbes:
         if self.wants_next_step:
             self.wants_next_step = False
             if type(event) is Arrived:
-                message_probes.probe_rejected_vote_requests(self.cluster, core, event, effects)
+                message_probes.count_coverage_of_rejected_votes(self.cluster, core, event, effects)
         if core.role != self.role or core.term != self.term:
             self.term, self.role = core.term, core.role
             self.node.append_term = 0
@@ -95,13 +95,13 @@ class NodeProbes:
 
     def on_crash(self) -> None:
         self.cluster.running_count -= 1
-        failure_probes.probe_node_crash(self.cluster, self.node)
+        failure_probes.count_coverage_of_node_crash(self.cluster, self.node)
         self.cluster.record_abstract_state()
 
     def on_restart(self, recovered: Recovered) -> None:
         cluster = self.cluster
         if recovered.starts > 1:
-            failure_probes.probe_node_restart(cluster, self.node, recovered)
+            failure_probes.count_coverage_of_node_restart(cluster, self.node, recovered)
         cluster.running_count += 1
         cluster.first_rounds[self.host.id] = recovered.starts * LIFE
         self.term, self.role = self.host.core.term, FOLLOWER
@@ -165,7 +165,7 @@ class ClusterProbes(CoverageListener):
         cluster = self._cluster
         if kind == "committed":
             if fields["index"] > cluster.commit:
-                probe_new_commit(cluster, host.core, fields["index"])
+                count_coverage_of_new_commit(cluster, host.core, fields["index"])
         elif kind in PROBES_BY_EVENT_KIND:
             PROBES_BY_EVENT_KIND[kind](cluster, cluster.nodes[host.id], fields)
 
@@ -177,7 +177,7 @@ class ClusterProbes(CoverageListener):
         if fault_type == "pause" and any(is_leader(cluster.hosts[node]) for node in injected.nodes):
             cluster.record_hit("leader-paused")
         if fault_type in {"partition", "clog"}:
-            failure_probes.probe_partition_shape(cluster)
+            failure_probes.count_coverage_of_partition(cluster)
         if fault_type in STATE_CHANGING_FAULT_TYPES:
             cluster.record_abstract_state()
 
@@ -192,4 +192,4 @@ class ClusterProbes(CoverageListener):
             cluster.record_abstract_state()
 
     def on_operation_completed(self, completion: Completion) -> None:
-        failure_probes.probe_client_attempts(self._cluster, completion.attempts)
+        failure_probes.count_coverage_of_client_attempts(self._cluster, completion.attempts)

@@ -44,7 +44,7 @@ def record_arrived_requests(cluster: ClusterShadow, node: NodeShadow, event: Arr
             node.pending_reads[token] = cluster.commit
 
 
-def record_unparked_commands(node: NodeShadow) -> None:
+def record_commands_appended_after_transfer(node: NodeShadow) -> None:
     """Records the log indexes of commands that were appended after waiting for the end of a leadership transfer."""
     core = node.core
     for token in sorted(token for token in node.parked_tokens if token in core.waiting_at):

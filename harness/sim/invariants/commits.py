@@ -13,8 +13,8 @@ from splitbrain.harness.sim.invariants.shadow_state import (
     ClusterShadow,
     NodeShadow,
     fingerprint_state,
+    highest_value_reached_by_quorum,
     is_quorum,
-    quorum_value,
     raise_violation,
     voter_groups,
 )
@@ -95,7 +95,7 @@ def _check_commit_quorum(cluster: ClusterShadow, leader: NodeShadow, index: int)
                 raise_violation("commit-on-quorum", leader, message, cause)
 
 
-def check_applied_change(cluster: ClusterShadow, node: NodeShadow) -> None:
+def check_state_after_applying_entries(cluster: ClusterShadow, node: NodeShadow) -> None:
     """Checks that the node's state machine matches the correct one after the entries that this step has applied."""
     core = node.core
     index, previous_index = core.applied, node.applied
@@ -143,7 +143,7 @@ def check_leader_progress(cluster: ClusterShadow, leader: NodeShadow, event: Eve
                     raise_violation("match-is-true", leader, message)
     if may_commit_more:
         stored_indexes = {**leader.match_indexes, leader.id: core.durable}
-        quorum_index = quorum_value(voter_groups(leader.configuration), stored_indexes)
+        quorum_index = highest_value_reached_by_quorum(voter_groups(leader.configuration), stored_indexes)
         if quorum_index > core.commit and core.log.term_at(quorum_index) == core.term:
             message = (
                 f"knows that a majority has index {quorum_index}, of its term, and has committed {core.commit} only"

@@ -17,7 +17,7 @@ from splitbrain.raftnode.storage import Recovered
 # --- Disk writes ---
 
 
-def record_durable_persists(cluster: ClusterShadow, node: NodeShadow, batch: Sequence[Persist]) -> None:
+def record_durable_writes(cluster: ClusterShadow, node: NodeShadow, batch: Sequence[Persist]) -> None:
     """Updates the checker's copy of the node's disk with the writes that have just become durable."""
     for persist in batch:
         number, first = persist.number, persist.first

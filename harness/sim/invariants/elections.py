@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from splitbrain.harness.sim.invariants.root_causes import (
     IGNORED_HIGHER_TERM,
-    explain_incomplete_leader,
+    explain_leader_missing_commits,
     explain_missing_votes,
     explain_obeyed_stale_message,
 )
@@ -19,8 +19,8 @@ from splitbrain.harness.sim.invariants.shadow_state import (
     Cause,
     ClusterShadow,
     NodeShadow,
+    highest_value_reached_by_quorum,
     is_quorum,
-    quorum_value,
     raise_violation,
     voter_groups,
 )
@@ -234,9 +234,9 @@ def _lease_depends_on_voter(cluster: ClusterShadow, leader: NodeShadow, voter_id
             for node_id, acked_round in acked_rounds.items()
             if acked_round >= min_round and node_id != voter_id
         }
-        return max(quorum_value(groups, other_promises_ns) for groups in all_groups)
+        return max(highest_value_reached_by_quorum(groups, other_promises_ns) for groups in all_groups)
 
-    lease_round = max(quorum_value(groups, acked_rounds) for groups in all_groups)
+    lease_round = max(highest_value_reached_by_quorum(groups, acked_rounds) for groups in all_groups)
     if follower_rounds.get(voter_id, -1) < lease_round:
         return False
     if promises_ns[voter_id] < quorum_promise_without_voter_ns(lease_round):
@@ -308,7 +308,7 @@ def _check_new_leader(cluster: ClusterShadow, leader: NodeShadow) -> None:
         index -= 1
     if index >= len(leader.digests) or leader.digests[index] != cluster.committed_digests[index]:
         text = f"leads term {term} without what is committed up to index {index}"
-        raise_violation("leader-completeness", leader, text, explain_incomplete_leader(leader, index))
+        raise_violation("leader-completeness", leader, text, explain_leader_missing_commits(leader, index))
 
 
 def check_followed_leader(cluster: ClusterShadow, node: NodeShadow) -> None:

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from splitbrain.harness.sim.invariants.full_checks import find_joint_consensus_error
 from splitbrain.harness.sim.invariants.root_causes import explain_wrong_configuration, explain_wrong_restored_state
 from splitbrain.harness.sim.invariants.shadow_state import ClusterShadow, NodeShadow, encode_state, raise_violation
+from splitbrain.harness.sim.invariants.whole_cluster_checks import find_joint_consensus_error
 from splitbrain.raftnode.messages import Effect, Persist, SnapshotReady
 from splitbrain.raftnode.replica import LEADER
 
@@ -13,7 +13,7 @@ UNPERSISTED_CHANGE_MESSAGE = "changes its log without persisting it"
 # --- The log ---
 
 
-def check_issued_persist(cluster: ClusterShadow, node: NodeShadow, effects: list[Effect]) -> None:
+def check_requested_log_write(cluster: ClusterShadow, node: NodeShadow, effects: list[Effect]) -> None:
     """Checks that the disk write which a node requests is a legal change of its log, and records that change."""
     core = node.core
     persist = effects[0] if effects else None

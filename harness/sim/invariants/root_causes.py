@@ -155,7 +155,7 @@ def explain_wrong_commit(event: Event, index: int) -> Cause:
     return Cause("not-compared", explanation)
 
 
-def explain_incomplete_leader(leader: NodeShadow, committed_index: int) -> Cause:
+def explain_leader_missing_commits(leader: NodeShadow, committed_index: int) -> Cause:
     """Guesses why a node was elected although it lacks committed entries."""
     if leader.last_index >= committed_index:
         last_term = leader.core.log.term_at(leader.last_index - 1)

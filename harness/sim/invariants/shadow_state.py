@@ -281,7 +281,7 @@ def voter_groups(configuration: Configuration) -> VoterGroups:
     return (configuration.voters,)
 
 
-def quorum_value(groups: VoterGroups, values: Mapping[str, int]) -> int:
+def highest_value_reached_by_quorum(groups: VoterGroups, values: Mapping[str, int]) -> int:
     """Returns the highest value that a majority of each group has reached. Missing nodes count as 0.
 
     The checker does not use the node's quorum function, because a planted bug may have replaced it.
@@ -295,4 +295,4 @@ def quorum_value(groups: VoterGroups, values: Mapping[str, int]) -> int:
 
 def is_quorum(groups: VoterGroups, nodes: Iterable[str]) -> bool:
     """Returns whether these nodes include a majority of each group."""
-    return quorum_value(groups, dict.fromkeys(nodes, 1)) == 1
+    return highest_value_reached_by_quorum(groups, dict.fromkeys(nodes, 1)) == 1

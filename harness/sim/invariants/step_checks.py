@@ -4,9 +4,9 @@ The invariants are the safety properties of the paper's figure 3, and stricter r
 rules turn a bug that only rarely loses data into an immediate failure. A run ends at its first violation.
 
 Each check looks only at what the step has changed, and compares that with a shadow state (`shadow_state.py`). A step
-therefore costs O(1), or O(n) if a quorum must be counted. From time to time, `full_checks.py` checks everything again
-from scratch. No check uses the node's `Rules`, because planted bugs replace those: the checker counts quorums itself,
-and runs its own correct state machine.
+therefore costs O(1), or O(n) if a quorum must be counted. From time to time, `whole_cluster_checks.py` checks
+everything again from scratch. No check uses the node's `Rules`, because planted bugs replace those: the checker counts
+quorums itself, and runs its own correct state machine.
 
 Section numbers refer to the Raft paper, or to Ongaro's thesis where that is stated.
 
@@ -57,7 +57,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from splitbrain.harness.sim.env.host import StepObserver
-from splitbrain.harness.sim.invariants import client_responses, commits, durability, elections, full_checks, log_changes
+from splitbrain.harness.sim.invariants import (
+    client_responses,
+    commits,
+    durability,
+    elections,
+    log_changes,
+    whole_cluster_checks,
+)
 from splitbrain.harness.sim.invariants.shadow_state import (
     ClusterShadow,
     InvariantViolation,
@@ -120,7 +127,7 @@ class InvariantChecker(StepObserver):
         elif type(event) is SnapshotReady:
             log_changes.check_durable_snapshot(self.shadow, node, event)
         if node.parked_tokens:
-            client_responses.record_unparked_commands(node)
+            client_responses.record_commands_appended_after_transfer(node)
         # Most steps change none of these values, so one tuple comparison lets them skip all further checks.
         digest = node.core_digests[-1]
         summary = (core.term, core.vote, core.role, core.leader, core.issued, core.commit, core.applied, digest)
@@ -141,7 +148,7 @@ class InvariantChecker(StepObserver):
         # A leader that commits its own removal steps down in the same step (thesis 4.2.2), but commits as a leader.
         as_leader = core.role == LEADER or (node.role == LEADER and node.term == core.term)
         if core.issued != node.issued_persist:
-            log_changes.check_issued_persist(cluster, node, effects)
+            log_changes.check_requested_log_write(cluster, node, effects)
         elif node.core_digests[-1] != node.last_digest:
             raise_violation("form", node, log_changes.UNPERSISTED_CHANGE_MESSAGE)
         if core.term != node.term or core.role != node.role or core.vote != node.vote:
@@ -154,7 +161,7 @@ class InvariantChecker(StepObserver):
             else:
                 commits.check_commit_change(cluster, node, event, as_leader=as_leader)
         if core.applied != node.applied:
-            commits.check_applied_change(cluster, node)
+            commits.check_state_after_applying_entries(cluster, node)
         if core.role == LEADER and (core.leader != node.id or core.vote != node.id):
             text = f"leads term {core.term}, follows {core.leader!r}, voted for {core.vote!r}"
             raise_violation("leader-is-itself", node, text)
@@ -173,7 +180,7 @@ class InvariantChecker(StepObserver):
         node.term, node.vote, node.role = core.term, core.vote, core.role
 
     def on_durable(self, host: ObservedHost, batch: Sequence[Persist]) -> None:
-        durability.record_durable_persists(self.shadow, self._nodes[host.id], batch)
+        durability.record_durable_writes(self.shadow, self._nodes[host.id], batch)
 
     def on_send(self, host: ObservedHost, effects: Sequence[Send | Reply]) -> None:
         node = self._nodes[host.id]
@@ -215,7 +222,7 @@ class InvariantChecker(StepObserver):
         self._nodes.pop(host.id, None)
 
     def run_full_check(self) -> None:
-        entry_count = full_checks.check_whole_cluster(self.shadow)
+        entry_count = whole_cluster_checks.check_whole_cluster(self.shadow)
         interval = MIN_CHANGES_BETWEEN_FULL_CHECKS + EXTRA_CHANGES_PER_CHECKED_ENTRY * entry_count
         self._next_full_check = self.change_count + interval
 

@@ -15,7 +15,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from splitbrain.checker.formats.convert import Conversion, convert, format_for_filename
-from splitbrain.checker.formats.files import FORMATS, load, load_from_bytes
+from splitbrain.checker.formats.history_loader import FORMATS, load, load_from_bytes
 from splitbrain.checker.history import History, HistoryError, Op
 from tests.support.checker.random_histories import list_history
 

@@ -14,9 +14,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from splitbrain.checker import HistoryError, ModelError
-from splitbrain.checker.command import check_file
+from splitbrain.checker.file_check import check_file
 from splitbrain.checker.formats.edn import to_edn
-from splitbrain.checker.formats.files import load
+from splitbrain.checker.formats.history_loader import load
 from splitbrain.checker.history import freeze
 
 NONE, NUMBER, FLAG = st.none(), st.integers(0, 2), st.booleans()

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from splitbrain.checker import check, make_model
-from splitbrain.checker.formats.files import FORMATS, detect_text_format, load, load_from_bytes
+from splitbrain.checker.formats.history_loader import FORMATS, detect_text_format, load, load_from_bytes
 from splitbrain.checker.history import History, HistoryError
 
 STACK = """# A small one

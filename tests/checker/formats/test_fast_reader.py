@@ -17,7 +17,7 @@ from splitbrain.checker.formats import byte_source, jepsen, jsonl
 from splitbrain.checker.formats.byte_source import Source
 from splitbrain.checker.formats.edn import to_edn
 from splitbrain.checker.formats.fast_reader import FastPathError
-from splitbrain.checker.formats.files import FORMATS, load, read_with_general_reader
+from splitbrain.checker.formats.history_loader import FORMATS, load, read_with_general_reader
 from splitbrain.checker.formats.tabular.timestamps import scale_to_nanoseconds
 from splitbrain.checker.history import HistoryError, Op
 

@@ -9,11 +9,11 @@ from pathlib import Path
 import pytest
 
 from splitbrain.checker import Budget, HistoryError
-from splitbrain.checker.command import check_file
+from splitbrain.checker.file_check import check_file
+from splitbrain.checker.follow_growing_file import FollowOptions, follow_file
 from splitbrain.checker.formats import input_limits
-from splitbrain.checker.formats.files import load, load_from_bytes
-from splitbrain.checker.tail import FollowOptions, follow_file
-from splitbrain.checker.values import MAX_NESTING
+from splitbrain.checker.formats.history_loader import load, load_from_bytes
+from splitbrain.checker.value_interning import MAX_NESTING
 
 TEMPLATES = {
     "jsonl": '{"process": 0, "type": "invoke", "f": "write", "value": %s}\n{"process": 0, "type": "ok"}\n',

@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 from splitbrain.checker import check, make_model
-from splitbrain.checker.command import check_file
-from splitbrain.checker.formats.files import load, load_from_bytes
+from splitbrain.checker.file_check import check_file
+from splitbrain.checker.formats.history_loader import load, load_from_bytes
 from splitbrain.checker.history import History, HistoryError
 
 TABLE = """client,op,key,value,result,start,end

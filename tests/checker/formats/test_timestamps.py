@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from splitbrain.checker import check, make_model
-from splitbrain.checker.command import check_file
+from splitbrain.checker.file_check import check_file
 from splitbrain.checker.formats.convert import convert
-from splitbrain.checker.formats.files import load, load_from_bytes
+from splitbrain.checker.formats.history_loader import load, load_from_bytes
 from splitbrain.checker.history import History, HistoryError
 
 SPANS = [(0.1, 0.2), (0.7, 0.8), (0.4, 0.5)]

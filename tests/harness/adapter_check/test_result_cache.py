@@ -49,7 +49,10 @@ class FakeChecks:
         def open_cluster(**_: Any) -> Any:
             raise AssertionError
 
-        assert result_cache.check_if_needed(adapter or self.prepare(), open_cluster, print, nodes) == self.result
+        assert (
+            result_cache.check_adapter_unless_cached(adapter or self.prepare(), open_cluster, print, nodes)
+            == self.result
+        )
         return self.count
 
 
@@ -117,7 +120,7 @@ def test_a_cached_warning_names_its_settings_and_holds_for_one_number_of_nodes(c
     warning = AdapterFinding("command", "my_store.py:7", "starts nodes that forget", "Look", "the store forgets")
     checks.result = msgspec.structs.replace(checks.result, warnings=[warning], settings=("flush=0",))
     checks.count_after_run(checks.prepare_with_flush(0))
-    cached = result_cache.check_if_needed(checks.prepare_with_flush(2), lambda **_: None, print, 3)
+    cached = result_cache.check_adapter_unless_cached(checks.prepare_with_flush(2), lambda **_: None, print, 3)
     assert cached is not None
     assert [warning.problem for warning in cached.warnings] == ["starts nodes that forget (seen with --set flush=0)"]
     assert checks.count == 1
@@ -136,7 +139,7 @@ def test_an_incomplete_check_is_repeated_with_other_settings(checks: FakeChecks)
 def test_a_refusal_by_try_replaces_a_cached_pass(checks: FakeChecks) -> None:
     checks.count_after_run()
     checks.result = msgspec.structs.replace(checks.result, findings=[AdapterFinding("read", "", "is wrong", "Fix it")])
-    result_cache.check_and_cache(checks.prepare_with_flush(2), lambda **_: None, print, 3)
+    result_cache.check_adapter_and_cache_result(checks.prepare_with_flush(2), lambda **_: None, print, 3)
     assert checks.count_after_run(checks.prepare_with_flush(2)) == 3
 
 
@@ -150,5 +153,5 @@ def test_an_unreadable_cache_entry_is_ignored(checks: FakeChecks) -> None:
 @pytest.mark.parametrize("name", ["etcd", "maelstrom:./node"])
 def test_shipped_adapters_are_not_checked(checks: FakeChecks, name: str) -> None:
     shipped = msgspec.structs.replace(checks.prepare(), name=name)
-    assert result_cache.check_if_needed(shipped, lambda **_: None, print, 3) is None
+    assert result_cache.check_adapter_unless_cached(shipped, lambda **_: None, print, 3) is None
     assert checks.count == 0

@@ -42,7 +42,7 @@ def image_requests(monkeypatch: pytest.MonkeyPatch) -> list[ImageRequest]:
     def fake_run_in_image(_engine: object, image: str, arguments: Sequence[str], _seconds: float, program: str) -> str:
         return f"{program} {' '.join(arguments)} in {image}\nand more\n"
 
-    container_image.run_in_system_image.cache_clear()
+    container_image.run_in_store_image.cache_clear()
     monkeypatch.setattr(container_image, "connect_to_engine", lambda: SimpleNamespace(close=lambda: None))
     monkeypatch.setattr(container_image, "ensure_store_image", record_request)
     monkeypatch.setattr(container_image, "run_in_image", fake_run_in_image)

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from splitbrain.harness.adapters.catalog import find_adapter, prepare_adapter
-from splitbrain.harness.adapters.loader import AdapterChoice, AdapterError, load_adapter, locate_thread
+from splitbrain.harness.adapters.loader import AdapterChoice, AdapterError, find_adapter_line_of_thread, load_adapter
 from splitbrain.harness.util.errors import UsageError
 
 
@@ -84,16 +84,16 @@ def test_a_hung_thread_is_located_by_file_line_and_function(tmp_path: Path) -> N
     thread = threading.Thread(target=runpy.run_path(str(file))["hangs"], args=(has_started, may_return))
     thread.start()
     has_started.wait()
-    location = locate_thread(thread.ident or 0, file)
+    location = find_adapter_line_of_thread(thread.ident or 0, file)
     may_return.set()
     thread.join()
     assert location == f"{file.name}:2, in hangs"
-    assert locate_thread(thread.ident or 0, file) == ""
+    assert find_adapter_line_of_thread(thread.ident or 0, file) == ""
 
 
 STACK_DUMP_STRESS_TEST = """
 import gc, pathlib, random, threading, time
-from splitbrain.harness.adapters.loader import locate_thread
+from splitbrain.harness.adapters.loader import find_adapter_line_of_thread
 
 class Connection:
     def __init__(self): self.cycle = self
@@ -114,7 +114,7 @@ gc.set_threshold(40)
 for _ in range(60):
     garbage = [Connection() for _ in range(random.randrange(40))]
     del garbage
-    locate_thread(thread.ident, pathlib.Path())
+    find_adapter_line_of_thread(thread.ident, pathlib.Path())
 print("alive", flush=True)
 """
 

@@ -9,7 +9,7 @@ import pytest
 
 from splitbrain.harness.adapters.adapter_errors import PersistentErrorDetector
 from splitbrain.harness.adapters.api import Node, System
-from splitbrain.harness.adapters.client_group import ClientGroup
+from splitbrain.harness.adapters.client_threads import ClientGroup
 from splitbrain.harness.analysis.client_errors import FailedOperation, most_frequent_errors
 from splitbrain.harness.cluster import Completion, OperationAttempt, OperationRequest
 from splitbrain.harness.commands.run_output import print_run_result

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from splitbrain.harness.analysis.failover import LeaderAbsence, leader_absence
+from splitbrain.harness.analysis.failover import LeaderAbsence, find_leader_isolation_period
 from splitbrain.harness.analysis.pass_criteria import evaluate_pass_criteria
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import Fault, FaultProgress
@@ -60,7 +60,7 @@ def test_leader_is_absent_only_if_a_majority_can_replace_it(
     expected: LeaderAbsence | None,
 ) -> None:
     log = make_run_log(family, kind, resolved, elections)
-    assert leader_absence(log.schedule[0], log) == expected
+    assert find_leader_isolation_period(log.schedule[0], log) == expected
 
 
 @pytest.mark.parametrize("elections, met", [([], False), ([(12, "n2", 2)], True), ([(21, "n2", 2)], False)])

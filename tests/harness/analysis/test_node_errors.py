@@ -17,7 +17,7 @@ from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.faults.compound.catalog import COMPOUND_FAULTS
 from splitbrain.harness.nodes.log_timestamps import LOG_TIMES_FILE
 from splitbrain.harness.nodes.node_output import NodeOutput
-from splitbrain.harness.reports.format_findings import format_reason, verdict_lines
+from splitbrain.harness.reports.format_findings import format_finding_for_terminal, format_reason
 from splitbrain.harness.util.units import SECOND
 
 STACK = "\n\ngoroutine 1 [running]:\nmain.apply(0x0)\n\t/src/kv.go:4\n"
@@ -78,7 +78,7 @@ def test_logged_error_names_the_node_the_time_the_fault_and_how_to_ignore_it(run
     run.write_output("n2", 6.5, NIL)
     run.write_output("n1", 9, NIL)
     (finding,) = run.analyze_findings()
-    assert verdict_lines(finding) == [
+    assert format_finding_for_terminal(finding) == [
         "safety: log: n2 logged an error at 6.5 s",
         "`panic: runtime error: invalid memory address or nil pointer dereference`",
         "in main.apply",
@@ -208,7 +208,7 @@ def test_failed_starts_are_grouped_by_their_error_and_old_known_failures_match(r
     run.exit_node("n2", 2, "2025-11-12 13:14:15 FATAL cannot open /q/n2/data/00af.snap (index 175)\n", crashed=False)
     run.exit_node("n3", 3, "error: peer n1 is slow\n", crashed=False, code=-11)
     findings = run.analyze_findings()
-    assert verdict_lines(findings[0])[0] == "safety: exit: n1 could not start again"
+    assert format_finding_for_terminal(findings[0])[0] == "safety: exit: n1 could not start again"
     signatures = violation_signatures(findings)
     assert signatures == ("exit/FATAL cannot open # (index #)", "exit/signal 11")
     first, second = (f"etcd: {signature}" for signature in signatures)

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.campaigns import report as report_module
-from splitbrain.harness.campaigns.aggregate import cluster_by_cause
+from splitbrain.harness.campaigns.aggregate import cluster_failures_by_cause
 from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.campaigns.failure_groups import GroupStatus, read_campaign_summary
 from splitbrain.harness.campaigns.known_failures import KnownFailure, TriageStatus, write_known_failures
@@ -30,10 +30,10 @@ from tests.support.harness.fake_campaign import (
 
 def test_failures_that_turn_into_one_another_get_the_same_cause() -> None:
     votes, terms, lost = {"votes": 4, "terms": 3}, {"terms": 5, "votes": 2}, {"lost": 7}
-    votes_cause, terms_cause, lost_cause = cluster_by_cause([votes, terms, lost])
+    votes_cause, terms_cause, lost_cause = cluster_failures_by_cause([votes, terms, lost])
     assert votes_cause == terms_cause != lost_cause
-    assert cluster_by_cause([lost]) == [0]
-    assert cluster_by_cause([]) == []
+    assert cluster_failures_by_cause([lost]) == [0]
+    assert cluster_failures_by_cause([]) == []
 
 
 def test_failure_on_restarted_nodes_joins_the_same_failure_on_any_node(tmp_path: Path) -> None:

@@ -15,7 +15,12 @@ from msgspec.structs import replace
 
 from splitbrain.harness.analysis.findings import Failure, Finding
 from splitbrain.harness.campaigns import seed_search
-from splitbrain.harness.campaigns.seed_search import SeedSearchResult, reconcile_rerun, search_seeds, simulate_seed
+from splitbrain.harness.campaigns.seed_search import (
+    SeedSearchResult,
+    keep_violation_if_rerun_passed,
+    search_for_failing_seed,
+    simulate_seed,
+)
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.runner.run import run_plan
@@ -28,7 +33,7 @@ CHAOS_PLAN = Plan(cluster="sim", faults=("chaos",))
 
 
 def search_with_two_processes(seeds: range, **plan_fields: object) -> SeedSearchResult:
-    return search_seeds(replace(CHAOS_PLAN, **plan_fields), seeds, None, SilentProgress(), processes=2)
+    return search_for_failing_seed(replace(CHAOS_PLAN, **plan_fields), seeds, None, SilentProgress(), processes=2)
 
 
 def test_correct_build_passes_thirty_seeds_of_chaos() -> None:
@@ -107,7 +112,7 @@ def test_coverage_is_merged_over_all_seeds_and_lacks_the_probes_of_excluded_faul
 
 
 def test_budget_ends_the_search() -> None:
-    search = search_seeds(CHAOS_PLAN, range(1, 10**9), 1.0, SilentProgress(), processes=2)
+    search = search_for_failing_seed(CHAOS_PLAN, range(1, 10**9), 1.0, SilentProgress(), processes=2)
     assert 1.0 <= search.wall_seconds < 30
     assert search.runs
 
@@ -124,7 +129,7 @@ def test_ctrl_c_kills_running_seeds_and_keeps_finished_ones(monkeypatch: pytest.
                 raise KeyboardInterrupt
 
     monkeypatch.setattr(seed_search, "simulate_seed", hang_after_seed_2)
-    search = search_seeds(CHAOS_PLAN, range(1, 100), None, InterruptAfterTwoSeeds(), processes=2)
+    search = search_for_failing_seed(CHAOS_PLAN, range(1, 100), None, InterruptAfterTwoSeeds(), processes=2)
     assert (search.interrupted, search.outcome, len(search.runs)) == (True, Outcome.INCONCLUSIVE, 2)
     assert not multiprocessing.active_children()
 
@@ -152,7 +157,7 @@ def test_killed_worker_process_is_an_infrastructure_error_and_earlier_results_re
             if not status.startswith("0 ") and (workers := multiprocessing.active_children()):
                 workers[0].kill()
 
-    search = search_seeds(CHAOS_PLAN, range(1, 10**6), 60.0, KillWorkerAfterFirstResult(), processes=2)
+    search = search_for_failing_seed(CHAOS_PLAN, range(1, 10**6), 60.0, KillWorkerAfterFirstResult(), processes=2)
     assert search.outcome == Outcome.INFRASTRUCTURE
     assert "was killed" in search.summary
     assert search.runs
@@ -160,11 +165,11 @@ def test_killed_worker_process_is_an_infrastructure_error_and_earlier_results_re
 
 def test_violation_remains_even_if_its_rerun_passes() -> None:
     original = replace(make_result_with_findings(CHAOS_PLAN, GENERIC_VIOLATION), failure=Failure(Check.INVARIANT, "x"))
-    result = reconcile_rerun(original, make_result_with_findings(CHAOS_PLAN))
+    result = keep_violation_if_rerun_passed(original, make_result_with_findings(CHAOS_PLAN))
     assert (result.outcome, result.failure) == (Outcome.VIOLATION, original.failure)
     assert result.reasons[0] == original.reasons[0]
     assert "must give the same run" in result.reasons[1]
-    assert reconcile_rerun(original, original) is original
+    assert keep_violation_if_rerun_passed(original, original) is original
 
 
 def test_bug_in_the_harness_affects_only_one_seed(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -174,7 +179,7 @@ def test_bug_in_the_harness_affects_only_one_seed(monkeypatch: pytest.MonkeyPatc
         return simulate_seed(plan, coverage)
 
     monkeypatch.setattr(seed_search, "simulate_seed", raise_at_seed_2)
-    search = search_seeds(CHAOS_PLAN, range(1, 5), None, SilentProgress(), processes=1)
+    search = search_for_failing_seed(CHAOS_PLAN, range(1, 5), None, SilentProgress(), processes=1)
     assert [record.outcome for record in search.runs] == ["pass", "infrastructure", "pass", "pass"]
     assert search.outcome == Outcome.INFRASTRUCTURE
     assert "KeyError" in search.runs[1].reasons[0]

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from splitbrain.harness.config.chaos_strategies import STRATEGIES
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.plan_validation import validate_plan
-from splitbrain.harness.driver.scenario import Scenario, generate_scenario, scenario_as_run
+from splitbrain.harness.driver.scenario import Scenario, build_replay_scenario, generate_scenario
 from splitbrain.harness.faults.catalog import SIM_CHAOS_TYPES, TIMED_SIM_CHAOS_TYPES
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.sim.run import simulate
@@ -45,7 +45,7 @@ def test_salt_changes_the_trace_but_not_the_operations() -> None:
     """The salt reseeds the network and the disks, which imitates the variation of a real cluster."""
     generated = generate_scenario(make_chaos_plan(5))
     original = simulate(generated)
-    scenario = scenario_as_run(generated, original.log, None)
+    scenario = build_replay_scenario(generated, original.log, None)
     salted = [simulate(replace(scenario, salt=salt)) for salt in (1, 1, 2)]
     assert salted[0].log.trace_hash == salted[1].log.trace_hash
     assert len({original.log.trace_hash, salted[0].log.trace_hash, salted[2].log.trace_hash}) == 3

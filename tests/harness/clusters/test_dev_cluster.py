@@ -20,10 +20,10 @@ from splitbrain.harness.__main__ import run_command_line
 from splitbrain.harness.adapters.builtin.builds import resolve_build
 from splitbrain.harness.clusters.dev_cluster import (
     DevClusterAccess,
-    access_file_path,
+    connection_info_path,
     find_joining_nodes,
-    read_dev_cluster_access,
-    write_access_file,
+    read_dev_cluster_connection_info,
+    write_connection_info_file,
 )
 from splitbrain.harness.commands.node import start_builtin_cluster
 from tests.support.raftnode import loopback_cluster
@@ -162,7 +162,7 @@ def test_explain_prints_the_steps_of_a_request_in_order(kv: RunKv) -> None:
     trace_lines = output.out[output.out.rindex("PUT /kv/X at n") :].splitlines()
     steps = [line.split(maxsplit=2) for line in trace_lines[1:]]
     expected_prefixes = ["received", "appended to its log at index", "sent it to n", "has it on disk", "committed by n"]
-    expected_prefixes += ["has applied index", "reports the commit to n", "answered with status 200"]
+    expected_prefixes += ["has applied index", "reports the commit to n", "responded with status 200"]
     step_indexes = [
         next(index for index, step in enumerate(steps) if step[2].startswith(prefix)) for prefix in expected_prefixes
     ]
@@ -246,7 +246,7 @@ def test_secure_cluster_requires_its_token_and_certificates(
                 break
         assert "certificate verify failed" in message
         secret_files = [tmp_path / "secrets" / name for name in ("token", "n1.key", "authority.key")]
-        assert {path.stat().st_mode & 0o077 for path in (*secret_files, access_file_path())} == {0}
+        assert {path.stat().st_mode & 0o077 for path in (*secret_files, connection_info_path())} == {0}
 
 
 def test_node_without_data_waits_to_be_added_to_the_existing_cluster(
@@ -286,11 +286,11 @@ def test_access_file_of_a_killed_process_is_ignored(
 ) -> None:
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
     access = DevClusterAccess({"n1": "http://127.0.0.1:1"})
-    write_access_file(access)
-    assert read_dev_cluster_access() == access
+    write_connection_info_file(access)
+    assert read_dev_cluster_connection_info() == access
     program = (
         "import os, splitbrain.harness.clusters.dev_cluster as dev\n"
-        f"dev.write_access_file(dev.DevClusterAccess({access.urls}))\n"
+        f"dev.write_connection_info_file(dev.DevClusterAccess({access.urls}))\n"
         "os.kill(os.getpid(), 9)"
     )
     assert subprocess.run([sys.executable, "-c", program], cwd=ROOT, check=False).returncode == -signal.SIGKILL

@@ -9,9 +9,9 @@ from contextlib import closing
 import pytest
 
 from splitbrain.harness.adapters import cluster_operator
+from splitbrain.harness.adapters.admin_method_calls import OperatorCalls
 from splitbrain.harness.adapters.cluster_operator import ClusterOperator
 from splitbrain.harness.adapters.loader import AdapterError, AdapterProgrammingError
-from splitbrain.harness.adapters.operator_calls import OperatorCalls
 from splitbrain.harness.cluster import Fault, LeaderHistory
 from splitbrain.harness.clusters.nemesis import Nemesis
 from splitbrain.harness.fault_phase import FaultPhase

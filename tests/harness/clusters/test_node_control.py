@@ -12,7 +12,7 @@ from splitbrain.harness.adapters import skeleton
 from splitbrain.harness.adapters.catalog import find_missing_programs
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.disk.daemon_client import DiskDaemonClient
-from splitbrain.harness.disk.interface import point_matches_pattern
+from splitbrain.harness.disk.interface import crash_point_matches_glob
 from splitbrain.harness.testing import open_test_cluster
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.testing import Recorder, Unknown
@@ -175,7 +175,7 @@ def test_without_the_mark_a_node_can_restart_but_has_no_crash_points(tmp_path):
     ],
 )
 def test_point_pattern_matches_the_end_of_a_path(point, pattern, is_match):
-    assert point_matches_pattern(point, pattern) == is_match
+    assert crash_point_matches_glob(point, pattern) == is_match
 
 
 @pytest.mark.thorough

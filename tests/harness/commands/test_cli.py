@@ -16,7 +16,7 @@ from typer.main import get_command
 
 from splitbrain.harness.__main__ import COMMANDS, HELP_PANELS, build_app
 from splitbrain.harness.util.errors import UsageError
-from splitbrain.harness.util.program import PROGRAM
+from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.raftnode.bugs import BUGS
 from tests.support.harness.cli import RunCli
 from tests.support.source_tree import ROOT

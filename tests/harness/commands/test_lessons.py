@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from splitbrain.harness.commands.lessons import LESSONS, Lesson, record_lesson
+from splitbrain.harness.commands.lessons import LESSONS, Lesson, simulate_raft_tutorial_example
 
 EXPECTED_PHRASES = {
     "1.": ("votes for itself", "have voted for it, a majority of 4"),
@@ -28,7 +28,7 @@ EXPECTED_PHRASES = {
 @pytest.mark.parametrize("lesson", LESSONS, ids=lambda lesson: lesson.title)
 @pytest.mark.thorough
 def test_lesson_contains_the_steps_of_its_subject(lesson: Lesson) -> None:
-    chapter = record_lesson(lesson)
+    chapter = simulate_raft_tutorial_example(lesson)
     text = " ".join(step.text for step in chapter.steps)
     for phrase in EXPECTED_PHRASES[lesson.title.split()[0]]:
         assert phrase in text
@@ -36,4 +36,4 @@ def test_lesson_contains_the_steps_of_its_subject(lesson: Lesson) -> None:
 
 def test_lesson_on_a_write_has_eight_steps() -> None:
     """The write is requested, proposed, copied to two followers, committed, answered, and learned by both."""
-    assert len(record_lesson(LESSONS[1]).steps) == 8
+    assert len(simulate_raft_tutorial_example(LESSONS[1]).steps) == 8

@@ -15,12 +15,12 @@ from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.containers import docker_engine
 from splitbrain.harness.containers.docker_engine import (
     create_network,
+    format_owner_process_label,
     labels_for_run,
-    owner_label,
     remove_container,
     remove_network,
     remove_orphaned_resources,
-    start_bridge_placeholder,
+    start_idle_container_to_keep_bridge,
 )
 from splitbrain.harness.containers.node_image import PROJECT_ROOT, ensure_node_image
 from splitbrain.harness.containers.store_image import ImageRequest, ensure_store_image
@@ -100,10 +100,10 @@ def test_subnet_in_use_is_skipped(engine: Any, monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setattr(docker_engine, "SUBNET_POOL", IPv4Network("10.213.254.0/23"))
     networks = []
     try:
-        networks.append(create_network(engine, f"{owner_label(1).replace(':', '')}a"))
+        networks.append(create_network(engine, f"{format_owner_process_label(1).replace(':', '')}a"))
         # With an empty routing table, only the engine's error can show that the first subnet is in use.
         monkeypatch.setattr(docker_engine, "_read_routed_subnets", list)
-        networks.append(create_network(engine, f"{owner_label(1).replace(':', '')}a2"))
+        networks.append(create_network(engine, f"{format_owner_process_label(1).replace(':', '')}a2"))
         assert {network.subnet for network in networks} == {"10.213.254.0/24", "10.213.255.0/24"}
         with pytest.raises(ClusterError, match=r"every /24 of 10.213.254.0/23 is in use"):
             create_network(engine, "third")
@@ -149,9 +149,11 @@ def test_orphaned_network_is_removed_only_once_it_has_no_containers(
     run = f"{os.getpid():08x}"
     image = ensure_node_image(PROJECT_ROOT, print, engine)
     with monkeypatch.context() as patch:
-        patch.setattr(docker_engine, "owner_label", lambda _: "1:1")  # No live process has this id and start time.
+        patch.setattr(
+            docker_engine, "format_owner_process_label", lambda _: "1:1"
+        )  # No live process has this id and start time.
         network = create_network(engine, run)
-    bridge = start_bridge_placeholder(engine, image, run, network)
+    bridge = start_idle_container_to_keep_bridge(engine, image, run, network)
     try:
         assert network.name not in str(remove_orphaned_resources(engine))
         assert engine.networks.get(network.id).name == network.name

@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 from splitbrain.harness.disk import durable_file
-from splitbrain.harness.disk.durable_names import inode_of_status
+from splitbrain.harness.disk.durable_directory_entries import inode_from_stat_result
 from splitbrain.harness.disk.durable_state import MAX_LOST_PATHS, DurableState
 from splitbrain.harness.disk.sparse_files import BLOCK_BYTES, copy_sparse_file
 
@@ -388,7 +388,7 @@ def make_file_busy(state, path):
     """Syncs a file until its syncs are deferred, and returns its inode."""
     for _ in range(20):
         state.record_sync(path)
-    return inode_of_status(path.stat())
+    return inode_from_stat_result(path.stat())
 
 
 @pytest.mark.parametrize("is_prepared", [False, True])

@@ -28,9 +28,9 @@ from splitbrain.harness.cluster import (
 )
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.load_phases import OPS_PER_PROGRESS_UPDATE, update_progress_line
-from splitbrain.harness.driver.loop import create_loop, run_loop
+from splitbrain.harness.driver.loop import create_run_loop_state, run_loop
 from splitbrain.harness.driver.recorder import FolderRecording, MemoryRecording, Recording
-from splitbrain.harness.driver.scenario import Scenario, scenario_as_run
+from splitbrain.harness.driver.scenario import Scenario, build_replay_scenario
 from splitbrain.harness.faults.schedule import generate_schedule
 from splitbrain.harness.run_dir import RunFolder
 from splitbrain.harness.sim.cluster import SimulatedCluster
@@ -65,7 +65,7 @@ def run_loop_on(
     faults: Sequence[Fault] | None = None,
 ) -> RunLog:
     log = make_run_log(plan, faults)
-    run_loop(create_loop(plan, cluster, recording, log, SilentProgress(), operations))
+    run_loop(create_run_loop_state(plan, cluster, recording, log, SilentProgress(), operations))
     return log
 
 
@@ -135,7 +135,7 @@ def test_replaying_recorded_operations_gives_the_same_trace(seed: int) -> None:
     original, replayed = MemoryRecording(), MemoryRecording()
     log = run_loop_on(plan, first, original)
     log.history = original.events
-    scenario = scenario_as_run(Scenario(plan, Conditions(), make_run_log(plan).schedule), log, None)
+    scenario = build_replay_scenario(Scenario(plan, Conditions(), make_run_log(plan).schedule), log, None)
     assert scenario.operations is not None
     assert len(scenario.operations) > 250
     replay_log = run_loop_on(scenario.plan, second, replayed, scenario.operations, scenario.faults)
@@ -180,7 +180,7 @@ def test_progress_line_is_updated_every_thousand_operations() -> None:
         def update_progress(self, _seconds: float, _total_seconds: float, state: str) -> None:
             states.append(state)
 
-    loop = create_loop(PLAN, FakeCluster(), MemoryRecording(), make_run_log(PLAN), StateRecordingProgress())
+    loop = create_run_loop_state(PLAN, FakeCluster(), MemoryRecording(), make_run_log(PLAN), StateRecordingProgress())
     for _ in range(10 * OPS_PER_PROGRESS_UPDATE):
         loop.log.completions.append((0, "register", "read", "ok"))
         update_progress_line(loop, 0)
@@ -202,7 +202,7 @@ def test_progress_line_names_an_exclusive_fault_that_outlasts_its_planned_end() 
     plan = Plan(nodes=3, seconds=8, faults=("crash",))
     crash = Fault("crash-1", "crash", "kill", ("one",), {"order": ["n1", "n2", "n3"]}, SECOND, 2 * SECOND)
     run_loop(
-        create_loop(
+        create_run_loop_state(
             plan, SlowHealingCluster(), MemoryRecording(), make_run_log(plan, [crash]), StateRecordingProgress()
         )
     )

@@ -10,14 +10,14 @@ import msgspec
 import pytest
 
 from splitbrain.harness.__main__ import run_command_line
-from splitbrain.harness.adapters.builtin.builds import apply_limits, resolve_build, simulator_digest
+from splitbrain.harness.adapters.builtin.builds import add_limits_to_command_line, resolve_build, simulator_digest
 from splitbrain.harness.analysis.findings import Failure, Finding, extract_failures
 from splitbrain.harness.campaigns.seed_search import simulate_seed
 from splitbrain.harness.cluster import ClusterError, Fault, Trigger
 from splitbrain.harness.commands.replay import _format_recurrence
 from splitbrain.harness.commands.run_output import print_run_result
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.driver.scenario import Scenario, generate_scenario, scenario_as_run
+from splitbrain.harness.driver.scenario import Scenario, build_replay_scenario, generate_scenario
 from splitbrain.harness.failures.replay import _compute_replay_statistics, replay_simulated
 from splitbrain.harness.failures.replay_source import load_replay_source
 from splitbrain.harness.failures.run_timeline import format_run_timeline
@@ -68,7 +68,7 @@ def test_stored_scenarios_of_failing_seeds_reproduce_their_failure_and_trace() -
         for failed_seed in find_failing_seeds(bug, scaled_count(5)):
             generated = generate_scenario(plan_of_result(failed_seed))
             run = simulate(generated)
-            encoded = msgspec.json.encode(scenario_as_run(generated, run.log, failed_seed.failure))
+            encoded = msgspec.json.encode(build_replay_scenario(generated, run.log, failed_seed.failure))
             replayed_run = simulate(msgspec.json.decode(encoded, type=Scenario))
             assert (replayed_run.failure, replayed_run.log.trace_hash) == (
                 failed_seed.failure,
@@ -274,15 +274,15 @@ def test_faults_that_depend_on_an_omitted_fault_are_omitted_too() -> None:
 
 def test_limits_are_passed_to_the_node_without_overriding_those_of_a_bug() -> None:
     limits = Limits(election_min=150_000_000, pre_vote=False, check_quorum=1)
-    build = apply_limits(resolve_build("current", "local"), limits)
+    build = add_limits_to_command_line(resolve_build("current", "local"), limits)
     assert build.argv[-2:] == build.node_options[-2:]
     assert parse_limits(build.argv[-1], Limits()) == limits
-    bug = apply_limits(resolve_build("bug:read-without-quorum", "local"), limits)
+    bug = add_limits_to_command_line(resolve_build("bug:read-without-quorum", "local"), limits)
     bug_limits = BUGS["read-without-quorum"].build.limits
     assert parse_limits(bug.argv[-1], bug_limits) == msgspec.structs.replace(
         limits, check_quorum=bug_limits.check_quorum
     )
-    assert apply_limits(build, Limits()) == build
+    assert add_limits_to_command_line(build, Limits()) == build
 
 
 def test_revision_without_support_for_limits_raises_an_error(tmp_path: Path) -> None:
@@ -293,8 +293,8 @@ def test_revision_without_support_for_limits_raises_an_error(tmp_path: Path) -> 
         resolve_build("current", "local"), name="git:old", env={"PYTHONPATH": str(tmp_path)}, source=tmp_path
     )
     with pytest.raises(ClusterError, match=r"does not take the limits of this scenario \(window\)"):
-        apply_limits(old, Limits(window=1))
-    assert apply_limits(old, Limits()) == old
+        add_limits_to_command_line(old, Limits(window=1))
+    assert add_limits_to_command_line(old, Limits()) == old
 
 
 @pytest.mark.parametrize(

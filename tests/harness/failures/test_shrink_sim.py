@@ -14,9 +14,9 @@ from splitbrain.harness.cluster import Fault, Trigger
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario, decode_scenario, encode_scenario, generate_scenario
 from splitbrain.harness.failures import shrink_passes
-from splitbrain.harness.failures.acceptance_rule import AcceptanceRule
 from splitbrain.harness.failures.failure_summary import simulate_with_events
 from splitbrain.harness.failures.scenario_metrics import FailureRate
+from splitbrain.harness.failures.shrink_acceptance_rule import AcceptanceRule
 from splitbrain.harness.failures.shrink_passes import replace_scenario_fields
 from splitbrain.harness.failures.shrink_sim import ShrinkEnd, ShrinkResult, reproduces_failure, shrink_simulated_run
 from splitbrain.harness.fault_phase import FaultPhase
@@ -168,15 +168,15 @@ def test_remaining_nodes_keep_their_faults_and_clients_under_new_names() -> None
 def test_cluster_with_joining_nodes_is_tried_with_all_nodes_as_founders() -> None:
     scenario = generate_scenario(Plan(cluster="sim", nodes=3))
     grown = replace_scenario_fields(scenario, conditions=msgspec.structs.replace(scenario.conditions, founders=1))
-    assert [edit(grown) for edit in shrink_passes.default_condition_edits(grown)] == [scenario]
-    assert shrink_passes.default_condition_edits(scenario) == []
+    assert [edit(grown) for edit in shrink_passes.edits_resetting_environment(grown)] == [scenario]
+    assert shrink_passes.edits_resetting_environment(scenario) == []
 
 
 def test_operations_and_faults_after_the_end_of_a_shortened_run_are_removed() -> None:
     late = replace_scenario_fields(
         FIVE_NODE_SCENARIO, operations=(PlannedOp(5_000_000_000, 7, "register", "read", "r1"), *make_appends_by(1, 1))
     )
-    reduced = shrink_passes.remove_unused_parts(
+    reduced = shrink_passes.prune_unused_scenario_data(
         replace_scenario_fields(late, seconds=1.0, faults=(make_partition("late", ("n1",), ("n1",), 3_000_000_000),))
     )
     assert reduced.faults == ()

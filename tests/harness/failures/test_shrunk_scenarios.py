@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.harness.campaigns.detection_table import read_detections
+from splitbrain.harness.campaigns.bug_detection_stats import read_bug_detection_stats
 from splitbrain.harness.driver.scenario import decode_scenario, encode_scenario
 from splitbrain.harness.failures.failure_summary import MAX_SUMMARY_LINES, summarize_scenario
 from splitbrain.harness.failures.scenario_metrics import FailureRate
@@ -19,7 +19,7 @@ SCENARIOS_BY_BUG = {
     path.stem: decode_scenario(path.read_bytes())
     for path in sorted((Path(__file__).parent / "scenarios").glob("*.json"))
 }
-SHRINK_RECORDS_BY_BUG = {row.bug: row.shrunk for row in read_detections()}
+SHRINK_RECORDS_BY_BUG = {row.bug: row.shrunk for row in read_bug_detection_stats()}
 
 
 def test_at_least_ten_scenarios_are_stored() -> None:

@@ -15,7 +15,7 @@ from splitbrain.harness.faults.catalog import SCHEDULABLE_TYPES
 from splitbrain.harness.faults.compound.catalog import (
     COMPOUND_FAULTS,
     expand_to_possible_compound_faults,
-    possible_compound_kinds,
+    list_supported_compound_faults,
 )
 from splitbrain.harness.faults.compound.script import Script, parse_script_step
 from splitbrain.harness.outcome import Outcome
@@ -134,7 +134,7 @@ def test_compound_faults_use_only_schedulable_fault_types():
 
 def test_compound_fault_is_excluded_with_the_fault_types_that_it_uses():
     def possible_kinds(*excluded_types, node_count=3, has_leader=True):
-        names = possible_compound_kinds(excluded_types, node_count=node_count, has_leader=has_leader)
+        names = list_supported_compound_faults(excluded_types, node_count=node_count, has_leader=has_leader)
         return {name.removeprefix("compound:") for name in names}
 
     assert possible_kinds() == set(COMPOUND_FAULTS) - {"stopped-clock"}

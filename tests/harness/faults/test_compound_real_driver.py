@@ -80,9 +80,11 @@ def script(monkeypatch):
     mock.wait_for_stable_leader.return_value = "n1"
     monkeypatch.setattr(blocked_syncs, "SyncBlocker", Mock())
     monkeypatch.setattr(blocked_syncs, "CampaignBlocker", Mock())
-    monkeypatch.setattr(blocked_syncs, "find_log_sync", AsyncMock())
+    monkeypatch.setattr(blocked_syncs, "identify_log_fsync", AsyncMock())
     monkeypatch.setattr(blocked_syncs, "wait_until_all_blocked", AsyncMock(return_value=False))
-    monkeypatch.setattr(blocked_syncs, "step_syncs_until_leader_elected", AsyncMock(return_value=AsyncMock(node="n2")))
+    monkeypatch.setattr(
+        blocked_syncs, "release_syncs_one_by_one_until_elected", AsyncMock(return_value=AsyncMock(node="n2"))
+    )
     return mock
 
 

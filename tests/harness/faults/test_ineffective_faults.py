@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
+from splitbrain.harness.adapters.admin_method_calls import OperatorCalls
 from splitbrain.harness.adapters.cluster_operator import ClusterOperator
-from splitbrain.harness.adapters.operator_calls import OperatorCalls
 from splitbrain.harness.clusters.nemesis import Nemesis
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.disk.daemon_client import DiskDaemonClient

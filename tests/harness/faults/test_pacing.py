@@ -6,12 +6,12 @@ import msgspec
 import pytest
 
 from splitbrain.harness.analysis.pass_criteria import evaluate_pass_criteria
-from splitbrain.harness.analysis.run_log import create_run_log, describe_fault_as_run
+from splitbrain.harness.analysis.run_log import create_run_log, describe_fault_with_actual_target
 from splitbrain.harness.cluster import Fault, FaultProgress, OperationAttempt
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.driver.loop import create_loop, run_loop
+from splitbrain.harness.driver.loop import create_run_loop_state, run_loop
 from splitbrain.harness.driver.recorder import MemoryRecording
-from splitbrain.harness.driver.scenario import generate_scenario, scenario_as_run
+from splitbrain.harness.driver.scenario import build_replay_scenario, generate_scenario
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.schedule import generate_schedule
 from splitbrain.harness.outcome import Outcome
@@ -54,7 +54,7 @@ def run_loop_with_schedule(plan, cluster):
     log = create_run_log(
         plan, generate_schedule(plan.seed, plan.faults, plan.node_ids, plan.baseline_ns, plan.faults_end_ns)
     )
-    run_loop(create_loop(plan, cluster, MemoryRecording(), log, SilentProgress()))
+    run_loop(create_run_loop_state(plan, cluster, MemoryRecording(), log, SilentProgress()))
     return log
 
 
@@ -72,13 +72,15 @@ def test_replay_injects_faults_at_their_actual_original_times():
     plan = msgspec.structs.replace(TUTORIAL_PLAN, seconds=30.0, rate=15.0)
     scenario = generate_scenario(plan)
     log = create_run_log(plan, scenario.faults)
-    run_loop(create_loop(plan, original, recording, log, SilentProgress()))
+    run_loop(create_run_loop_state(plan, original, recording, log, SilentProgress()))
     log.history = recording.events
     assert log.faults_delayed
     assert log.extended_ns
-    saved = scenario_as_run(scenario, log, None)
+    saved = build_replay_scenario(scenario, log, None)
     replay_log = create_run_log(saved.plan, saved.faults, saved.periods)
-    run_loop(create_loop(saved.plan, replay, MemoryRecording(), replay_log, SilentProgress(), saved.operations))
+    run_loop(
+        create_run_loop_state(saved.plan, replay, MemoryRecording(), replay_log, SilentProgress(), saved.operations)
+    )
     assert [fault.id for _, fault in replay.injected] == [fault.id for _, fault in original.injected]
     for (replayed_at, _), (original_at, _) in zip(replay.injected, original.injected, strict=True):
         assert abs(replayed_at - original_at) < SECOND
@@ -116,7 +118,7 @@ def test_fault_label_names_node_that_replaced_the_leader_as_target(has_leader):
     log.fault_steps.append(
         FaultProgress("pause-1", FaultPhase.REQUESTED, 0, {"stands_in_for_leader": "n1", "nodes": ["n1"]})
     )
-    assert describe_fault_as_run(log, pause) == "pause n1"
+    assert describe_fault_with_actual_target(log, pause) == "pause n1"
 
 
 def test_equal_responses_from_different_nodes_end_the_wait_for_convergence():

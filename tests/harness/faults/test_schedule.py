@@ -14,7 +14,7 @@ from splitbrain.harness.faults.catalog import (
     SCHEDULABLE_TYPES,
     default_variants_of,
     describe_fault,
-    resolve_edges,
+    list_links_affected_by_fault,
 )
 from splitbrain.harness.faults.kill import KILL_VARIANTS
 from splitbrain.harness.faults.network_delay import DELAY_KINDS
@@ -43,8 +43,8 @@ def test_same_seed_gives_same_schedule_and_other_seed_a_different_one() -> None:
 def test_schedule_keeps_its_partitions_after_json_round_trip() -> None:
     schedule = make_schedule(4)
     decoded = msgspec.json.decode(msgspec.json.encode(schedule), type=tuple[Fault, ...])
-    assert [resolve_edges(fault, "n2", NODES) for fault in decoded if fault.family == "partition"] == [
-        resolve_edges(fault, "n2", NODES) for fault in schedule if fault.family == "partition"
+    assert [list_links_affected_by_fault(fault, "n2", NODES) for fault in decoded if fault.family == "partition"] == [
+        list_links_affected_by_fault(fault, "n2", NODES) for fault in schedule if fault.family == "partition"
     ]
 
 
@@ -118,11 +118,11 @@ def test_first_isolated_leader_is_not_killed_before_it_can_do_harm(seed: int) ->
 
 def test_leaders_apart_separates_only_the_leader_and_its_predecessor() -> None:
     leaders = LeaderHistory().after_election(1, "n4").after_election(2, "n2")
-    assert resolve_edges(make_partition("leaders-apart"), leaders.current, NODES, leaders.previous) == [
+    assert list_links_affected_by_fault(make_partition("leaders-apart"), leaders.current, NODES, leaders.previous) == [
         ("n2", "n4"),
         ("n4", "n2"),
     ]
-    assert len(resolve_edges(make_partition("leaders-apart"), "", NODES)) == 2
+    assert len(list_links_affected_by_fault(make_partition("leaders-apart"), "", NODES)) == 2
 
 
 def test_leader_history_keeps_distinct_predecessor_and_ignores_old_terms() -> None:
@@ -142,7 +142,7 @@ def test_delays_affect_every_edge_of_their_targets_by_less_than_election_timeout
     schedule = [fault for seed in range(20) for fault in make_schedule(seed, ("delay",))]
     assert {fault.kind for fault in schedule} == set(DELAY_KINDS)
     for fault in schedule:
-        edges = resolve_edges(fault, "n2", NODES)
+        edges = list_links_affected_by_fault(fault, "n2", NODES)
         targets = set(resolve_targets(fault, "n2", NODES))
         assert set(edges) == {(a, b) for a in NODES for b in NODES if a != b and {a, b} & targets}
         assert fault.kind != "slow-leader" or targets == {"n2"}
@@ -151,7 +151,7 @@ def test_delays_affect_every_edge_of_their_targets_by_less_than_election_timeout
 
 
 def test_halves_blocks_both_directions_between_majority_and_minority() -> None:
-    edges = resolve_edges(make_partition("halves"), "n1", NODES)
+    edges = list_links_affected_by_fault(make_partition("halves"), "n1", NODES)
     assert set(edges) == {(a, b) for a in NODES for b in NODES if (a in {"n1", "n2"}) != (b in {"n1", "n2"})}
 
 
@@ -159,35 +159,38 @@ def test_halves_blocks_both_directions_between_majority_and_minority() -> None:
 def test_halves_puts_leader_on_the_side_that_the_fault_names(leader: str) -> None:
     for targets, size in [(("leader",), 2), ((), 3)]:
         fault = msgspec.structs.replace(make_partition("halves"), targets=targets)
-        edges = resolve_edges(fault, leader, NODES)
+        edges = list_links_affected_by_fault(fault, leader, NODES)
         assert len({node for node, _ in edges} - {b for a, b in edges if a == leader}) == size
 
 
 @pytest.mark.parametrize("leader", NODES)
 def test_leader_is_never_the_bridge(leader: str) -> None:
-    assert any(leader in edge for edge in resolve_edges(make_partition("bridge"), leader, NODES))
+    assert any(leader in edge for edge in list_links_affected_by_fault(make_partition("bridge"), leader, NODES))
 
 
 def test_isolate_leader_cuts_off_the_current_leader() -> None:
-    assert resolve_edges(make_partition("isolate-leader"), "n4", NODES) == sorted(
+    assert list_links_affected_by_fault(make_partition("isolate-leader"), "n4", NODES) == sorted(
         [("n4", other) for other in NODES if other != "n4"] + [(other, "n4") for other in NODES if other != "n4"]
     )
     assert {
-        a for a, _ in resolve_edges(make_partition("isolate-leader", ("n3", "n1", "n2", "n4", "n5")), "", NODES)
+        a
+        for a, _ in list_links_affected_by_fault(
+            make_partition("isolate-leader", ("n3", "n1", "n2", "n4", "n5")), "", NODES
+        )
     } == set(NODES)
 
 
 @pytest.mark.parametrize("size", [3, 4, 5, 7, 9])
 def test_majority_ring_gives_every_node_a_different_majority(size: int) -> None:
     nodes = tuple(f"n{number}" for number in range(1, size + 1))
-    edges = set(resolve_edges(make_partition("majority-ring", nodes), "n1", nodes))
+    edges = set(list_links_affected_by_fault(make_partition("majority-ring", nodes), "n1", nodes))
     senders = {node: frozenset(other for other in nodes if (other, node) not in edges) for node in nodes}
     assert all(len(others) == size // 2 + 1 for others in senders.values())
     assert len(set(senders.values())) == size
 
 
 def test_bridge_leaves_one_node_connected_to_both_halves() -> None:
-    edges = set(resolve_edges(make_partition("bridge"), "n1", NODES))
+    edges = set(list_links_affected_by_fault(make_partition("bridge"), "n1", NODES))
     assert not any("n3" in edge for edge in edges)
     assert ("n1", "n5") in edges
     assert ("n5", "n1") in edges
@@ -196,7 +199,7 @@ def test_bridge_leaves_one_node_connected_to_both_halves() -> None:
 
 @pytest.mark.parametrize("direction, expected", [("deaf", ("n1", "n2")), ("mute", ("n2", "n1"))])
 def test_one_way_partition_blocks_only_one_direction(direction: str, expected: tuple[str, str]) -> None:
-    edges = set(resolve_edges(make_partition("one-way", direction=direction), "n2", NODES))
+    edges = set(list_links_affected_by_fault(make_partition("one-way", direction=direction), "n2", NODES))
     assert expected in edges
     assert (expected[1], expected[0]) not in edges
     assert len(edges) == 4
@@ -204,7 +207,7 @@ def test_one_way_partition_blocks_only_one_direction(direction: str, expected: t
 
 def test_unknown_partition_kind_raises_error_with_its_name() -> None:
     with pytest.raises(ValueError, match="no partition is called 'star'"):
-        resolve_edges(make_partition("star"), "n1", NODES)
+        list_links_affected_by_fault(make_partition("star"), "n1", NODES)
 
 
 @pytest.mark.parametrize(

@@ -19,8 +19,8 @@ from splitbrain.harness.faults.compound.sync_blocker import (
     CampaignBlocker,
     SyncBlocker,
     cut_power_during_sync,
-    find_log_sync,
-    step_syncs_until_leader_elected,
+    identify_log_fsync,
+    release_syncs_one_by_one_until_elected,
     wait_until_started,
 )
 from splitbrain.harness.outcome import Outcome
@@ -111,12 +111,12 @@ def test_find_log_sync_picks_sync_that_accompanies_every_update():
     rare = [(0.01, "n1", "sync checkpoint"), (0.01, "n2", "sync checkpoint")]
     usual = [(tick / 20, "n1", point) for tick in range(1, 20) for point in ("allocate journal", "sync journal")]
     cluster = FakeSyncCluster(rare + usual)
-    assert cluster.run_coroutine(find_log_sync(cluster.script)).only == "sync journal"
+    assert cluster.run_coroutine(identify_log_fsync(cluster.script)).only == "sync journal"
 
 
 def test_find_log_sync_falls_back_to_any_sync_if_updates_have_none():
     cluster = FakeSyncCluster([])
-    assert cluster.run_coroutine(find_log_sync(cluster.script)) == ANY_SYNC
+    assert cluster.run_coroutine(identify_log_fsync(cluster.script)) == ANY_SYNC
 
 
 def test_campaign_blocker_lets_node_start_and_blocks_its_campaign():
@@ -151,14 +151,14 @@ def test_leader_is_detected_before_any_node_syncs_its_first_entry(vote_file):
     votes = [(0.3, "n2", f"sync {vote_file}"), (0.3, "n3", f"sync {vote_file}")]
     cluster = FakeSyncCluster([*votes, (0.3, "n2", "sync log"), (0.3, "n3", "sync log")], leader_after=(2, "n2"))
     blockers = [SyncBlocker(cluster.script, node, ANY_SYNC) for node in ("n2", "n3")]
-    assert cluster.run_coroutine(step_syncs_until_leader_elected(cluster.script, blockers)) is blockers[0]
+    assert cluster.run_coroutine(release_syncs_one_by_one_until_elected(cluster.script, blockers)) is blockers[0]
     assert len(cluster.completed) == 2
 
 
 def test_voter_that_responds_before_its_sync_stays_blocked_in_that_sync():
     cluster = FakeSyncCluster([(0.3, "n2", "sync vote"), (0.3, "n3", "sync vote")], leader_after=(1, "n2"))
     blockers = [SyncBlocker(cluster.script, node, ANY_SYNC) for node in ("n2", "n3")]
-    cluster.run_coroutine(step_syncs_until_leader_elected(cluster.script, blockers))
+    cluster.run_coroutine(release_syncs_one_by_one_until_elected(cluster.script, blockers))
     assert cluster.completed == [("n2", "sync vote")]
 
 
@@ -166,7 +166,7 @@ def test_wait_for_leader_times_out_and_unfired_blocker_is_no_evidence():
     cluster = FakeSyncCluster([])
     with pytest.raises(NoLeaderError):
         cluster.run_coroutine(
-            step_syncs_until_leader_elected(cluster.script, [SyncBlocker(cluster.script, "n1", ANY_SYNC)])
+            release_syncs_one_by_one_until_elected(cluster.script, [SyncBlocker(cluster.script, "n1", ANY_SYNC)])
         )
     cluster.script.undo_all()
     assert not cluster.script.took_effect

@@ -7,8 +7,8 @@ import pytest
 
 from splitbrain.harness.cluster import Fault, FaultProgress, FaultTime, Trigger
 from splitbrain.harness.fault_phase import FaultPhase
-from splitbrain.harness.faults.catalog import describe_fault, resolve_edges
-from splitbrain.harness.faults.targets import affected_nodes, bind_trigger_targets
+from splitbrain.harness.faults.catalog import describe_fault, list_links_affected_by_fault
+from splitbrain.harness.faults.targets import affected_nodes, resolve_event_dependent_targets
 from splitbrain.harness.faults.triggers import (
     EndFault,
     FaultScheduler,
@@ -202,21 +202,21 @@ def test_awaited_event_kinds_lists_only_node_events_that_triggers_need() -> None
 
 def test_actor_can_be_the_target_of_partitions_and_delays() -> None:
     partition = Fault("f1", "partition", "halves", ("actor",), {"order": NODES}, Trigger(on="cut"), 5)
-    bound = bind_trigger_targets(partition, "n4", {})
+    bound = resolve_event_dependent_targets(partition, "n4", {})
     assert bound is not None
-    minority = {a for a, b in resolve_edges(bound, "n1", NODES) if b == "n1"}
+    minority = {a for a, b in list_links_affected_by_fault(bound, "n1", NODES) if b == "n1"}
     assert "n4" in minority
     assert len(minority) == 2
     slow = Fault("f2", "delay", "slow-one", ("actor", "$f1"), {"order": NODES, "delay_ms": 5}, Trigger(on="cut"), 5)
-    bound = bind_trigger_targets(slow, "n4", {"f1": ("n2", "n4")})
+    bound = resolve_event_dependent_targets(slow, "n4", {"f1": ("n2", "n4")})
     assert bound is not None
     assert bound.targets == ("n4", "n2")
-    assert all({a, b} & {"n4", "n2"} for a, b in resolve_edges(bound, "n1", NODES))
+    assert all({a, b} & {"n4", "n2"} for a, b in list_links_affected_by_fault(bound, "n1", NODES))
 
 
 def test_target_one_after_a_named_node_selects_a_different_node() -> None:
     pair = Fault("f1", "partition", "isolate", ("n1", "one"), {"order": NODES}, 0, 5)
-    assert {a for a, b in resolve_edges(pair, "n5", NODES) if b == "n3"} == {"n1", "n2"}
+    assert {a for a, b in list_links_affected_by_fault(pair, "n5", NODES) if b == "n3"} == {"n1", "n2"}
 
 
 @pytest.mark.parametrize(

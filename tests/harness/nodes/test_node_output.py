@@ -2,7 +2,7 @@
 
 import pytest
 
-from splitbrain.harness.nodes.node_output import NodeOutput, quote_output
+from splitbrain.harness.nodes.node_output import NodeOutput, summarize_node_output
 
 GO_STACKS = "goroutine 7 [running]:\nmain.apply(...)\n\t/src/error.go:12 +0x1d\n" * 500
 
@@ -48,7 +48,7 @@ GO_STACKS = "goroutine 7 [running]:\nmain.apply(...)\n\t/src/error.go:12 +0x1d\n
 )
 def test_quote_shows_the_error_that_caused_the_exit(tmp_path, log, quote):
     (tmp_path / "stderr.log").write_text(log)
-    assert quote_output(NodeOutput(tmp_path).exit_details()) == quote
+    assert summarize_node_output(NodeOutput(tmp_path).exit_details()) == quote
 
 
 def test_errors_of_an_earlier_process_are_not_quoted(tmp_path):
@@ -56,4 +56,4 @@ def test_errors_of_an_earlier_process_are_not_quoted(tmp_path):
     (tmp_path / "stderr.log").write_text("panic: fsync failed\n")
     output.mark_start()
     (tmp_path / "stdout.log").write_text("ERROR the snapshot is missing\n")
-    assert quote_output(output.exit_details()) == "its first error: ERROR the snapshot is missing"
+    assert summarize_node_output(output.exit_details()) == "its first error: ERROR the snapshot is missing"

@@ -21,8 +21,8 @@ from splitbrain.harness.process.orphans import (
     kill_orphaned_processes,
     pid_namespace_id,
     process_start_ticks,
-    remove_ledgers,
     remove_orphaned_temp_folders,
+    remove_process_list_files,
     temp_folder_prefix,
 )
 from tests.support.harness.real_time_polling import TIMEOUT_SECONDS
@@ -125,7 +125,7 @@ def test_ledger_of_a_run_with_containers_stays_until_it_is_removed_explicitly(le
     )
     assert kill_orphaned_processes() == ([], ["r1"])
     assert kill_orphaned_processes() == ([], ["r1"])
-    remove_ledgers(["r1"])
+    remove_process_list_files(["r1"])
     assert not path.exists()
     assert kill_orphaned_processes() == ([], [])
 

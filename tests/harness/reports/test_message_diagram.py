@@ -11,7 +11,7 @@ import pytest
 from splitbrain.harness.reports.message_diagram import (
     MessageExtract,
     RecordedMessage,
-    build_message_steps,
+    build_sequence_diagram_steps,
     collect_messages,
     select_diagram_messages,
 )
@@ -155,7 +155,7 @@ def test_each_message_becomes_a_step_and_all_clients_share_a_lane() -> None:
         RecordedMessage("n1", "n2", 1, {"type": "<i>"}),
         RecordedMessage("lin-kv", "c2", 902 * MILLISECOND, {}, 903 * MILLISECOND),
     ]
-    steps = build_message_steps(MessageExtract("Messages", messages, ""))
+    steps = build_sequence_diagram_steps(MessageExtract("Messages", messages, ""))
     assert [node.id for node in steps[0].nodes] == ["clients", "n1", "n2", "lin-kv"]
     assert [(step.kind, step.arrows[0].source, step.arrows[0].target) for step in steps] == [
         ("message", "clients", "n1"),

@@ -9,7 +9,7 @@ import pytest
 
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.raft import invariants as raft_invariants
-from splitbrain.harness.campaigns.detection_table import read_detections
+from splitbrain.harness.campaigns.bug_detection_stats import read_bug_detection_stats
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.rule_descriptions import RULE_DESCRIPTIONS, find_violated_rule
 from splitbrain.harness.sim.invariants import step_checks
@@ -24,7 +24,7 @@ def test_every_invariant_in_a_module_docstring_has_a_description(module: ModuleT
 
 
 def test_every_detection_of_a_planted_bug_has_a_rule() -> None:
-    for detection in read_detections():
+    for detection in read_bug_detection_stats():
         failure = detection.failure
         if failure is not None and failure.check in {Check.INVARIANT, Check.HISTORY, Check.LIVENESS}:
             rule = "" if failure.check == Check.HISTORY else failure.kind

@@ -8,17 +8,17 @@ from msgspec.structs import replace
 
 from splitbrain.harness.campaigns.campaign import run_campaign
 from splitbrain.harness.campaigns.config import Campaign, Matrix
-from splitbrain.harness.campaigns.coverage import combine_run_coverage
+from splitbrain.harness.campaigns.fault_coverage import combine_run_coverage
 from splitbrain.harness.campaigns.jobs import run_job
 from splitbrain.harness.commands import show
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.disk.crash_coverage import NodePhase, PointSummary
-from splitbrain.harness.reports.coverage_text import coverage_lines
+from splitbrain.harness.reports.fault_coverage_text import format_fault_coverage_lines
 from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.reports.run_report import render_report, write_counterexample, write_report
 from splitbrain.harness.runner.run_result import make_run_result
-from splitbrain.harness.search.coverage import FaultKindSummary, SearchCoverage
-from splitbrain.harness.search.memory import SearchTotals
+from splitbrain.harness.search.fault_coverage import FaultKindSummary, SearchCoverage
+from splitbrain.harness.search.search_history import SearchTotals
 from splitbrain.harness.util.progress import SilentProgress
 from tests.support.harness.browser_page import BrowserPage
 from tests.support.harness.inline_pool import InlinePool
@@ -34,7 +34,7 @@ from tests.support.harness.search_coverage_samples import (
 
 
 def test_first_run_reports_a_search_that_has_only_begun_and_lists_the_gaps():
-    assert coverage_lines(*make_first_run_coverage()) == [
+    assert format_fault_coverage_lines(*make_first_run_coverage()) == [
         "the search has only begun (30 s under load in 1 run)",
         "4 faults, 2 elections, 3 restarts",
         "crash points: 2 of 5 tried",
@@ -47,7 +47,7 @@ def test_first_run_reports_a_search_that_has_only_begun_and_lists_the_gaps():
 def test_opt_in_fault_kinds_are_listed_until_a_run_uses_them(tmp_path):
     coverage, points = make_first_run_coverage()
     coverage = replace(coverage, on_request=["power:unsynced-names"])
-    assert coverage_lines(coverage, points)[-1] == "only if added to --faults: power:unsynced-names"
+    assert format_fault_coverage_lines(coverage, points)[-1] == "only if added to --faults: power:unsynced-names"
     assert "survives them: power:unsynced-names." in render_report(
         write_run_with_coverage(tmp_path / "run", coverage, points)
     )
@@ -60,7 +60,7 @@ def test_opt_in_fault_kinds_are_listed_until_a_run_uses_them(tmp_path):
 
 
 def test_exhaustive_search_is_reported_as_complete():
-    assert coverage_lines(*make_long_search_coverage()) == [
+    assert format_fault_coverage_lines(*make_long_search_coverage()) == [
         "the search has tried everything that it knows of (7 h 12 min under load in 800 runs)",
         "5,200 faults, 3,100 elections, 4,400 restarts",
         "crash points: 200 of 200 tried, half of them 13 times or more",
@@ -69,7 +69,7 @@ def test_exhaustive_search_is_reported_as_complete():
 
 
 def test_failed_crash_point_is_listed_only_in_the_phase_in_which_it_failed():
-    lines = coverage_lines(*make_long_search_coverage(has_failed=True))
+    lines = format_fault_coverage_lines(*make_long_search_coverage(has_failed=True))
     assert lines[0].startswith("the search has not tried everything yet")
     assert lines[-2:] == [
         f"last fault before a violation: {HOSTILE_POINT} (catch-up), crash:kill",
@@ -81,15 +81,15 @@ def test_crash_points_do_not_hide_untried_faults_and_long_lists_are_abbreviated(
     coverage, points = make_long_search_coverage()
     kinds = [FaultKindSummary(f"kill:{number}", 0, int(number == 0), 0) for number in range(11)]
     kinds += [FaultKindSummary(family, 0, 0, 0) for family in ("pause", "clock", "slow", "disk")]
-    lines = coverage_lines(replace(coverage, kinds=kinds), points)
+    lines = format_fault_coverage_lines(replace(coverage, kinds=kinds), points)
     assert lines[0].startswith("the search has only begun")
     assert lines[-1] == "never tried: pause, clock, slow, disk, 10 kinds of kill"
-    lines = coverage_lines(replace(coverage, ruled_out=list("abcdefghij")), points)
+    lines = format_fault_coverage_lines(replace(coverage, ruled_out=list("abcdefghij")), points)
     assert lines[-1] == "ruled out: a, b, c, d, e, f and 4 more"
 
 
 def test_search_without_any_options_is_not_reported_as_complete():
-    assert coverage_lines(SearchCoverage(SearchTotals(), SearchTotals(), []), [])[0].startswith(
+    assert format_fault_coverage_lines(SearchCoverage(SearchTotals(), SearchTotals(), []), [])[0].startswith(
         "the search has only begun"
     )
 

@@ -10,8 +10,8 @@ import pandas as pd
 import pytest
 
 from splitbrain.checker import HistoryError
-from splitbrain.checker.command import check_file
-from splitbrain.checker.formats.files import load
+from splitbrain.checker.file_check import check_file
+from splitbrain.checker.formats.history_loader import load
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.reports.tables import OPERATION_COLUMNS, build_unavailability_table, write_tables

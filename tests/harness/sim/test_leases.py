@@ -8,7 +8,7 @@ import pytest
 from splitbrain.harness.analysis.findings import Failure
 from splitbrain.harness.cluster import Fault, Trigger
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.config.sim_chaos import draw_chaos
+from splitbrain.harness.config.random_sim_run import generate_random_sim_run
 from splitbrain.harness.driver.scenario import Scenario, generate_scenario
 from splitbrain.harness.failures.validate_scenario import explain_unsurvivable_faults
 from splitbrain.harness.outcome import Check
@@ -87,5 +87,5 @@ def test_chaos_keeps_clocks_within_the_drift_bound_in_runs_with_leases(strategy:
 
 def test_chaos_keeps_clocks_within_the_drift_bound_of_a_planted_lease_bug() -> None:
     for seed in range(60):
-        for fault in draw_chaos(seed, "", {"lease_drift": 110_000}).faults:
+        for fault in generate_random_sim_run(seed, "", {"lease_drift": 110_000}).faults:
             assert fault.family != "clock" or abs(fault.parameters["rate_ppm"]) <= 50_000

@@ -11,7 +11,7 @@ from splitbrain.harness.analysis.findings import Failure, extract_failures
 from splitbrain.harness.analysis.run_log import RunLog, create_run_log
 from splitbrain.harness.cluster import OperationAttempt, OperationRequest
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.driver.loop import create_loop, run_loop
+from splitbrain.harness.driver.loop import create_run_loop_state, run_loop
 from splitbrain.harness.driver.loop_state import RECOVERY_PROBE_KEY
 from splitbrain.harness.driver.recorder import MemoryRecording
 from splitbrain.harness.driver.scenario import Scenario
@@ -60,7 +60,7 @@ def run_on_fake_cluster(
 ) -> tuple[RunLog, MemoryRecording]:
     log, recording = create_run_log(PLAN, ()), MemoryRecording()
     log.refused_starts = list(refused_starts)
-    loop = create_loop(PLAN, cluster, recording, log, SilentProgress())
+    loop = create_run_loop_state(PLAN, cluster, recording, log, SilentProgress())
     loop.introspection = introspection
     run_loop(loop)
     return log, recording

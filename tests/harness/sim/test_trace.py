@@ -10,7 +10,7 @@ from typing import Any, NoReturn
 import msgspec
 import pytest
 
-from splitbrain.harness.campaigns.seed_search import search_seeds
+from splitbrain.harness.campaigns.seed_search import search_for_failing_seed
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario, generate_scenario
 from splitbrain.harness.outcome import Check, Outcome
@@ -35,7 +35,7 @@ def record_trace(seed: int) -> tuple[list[dict[str, Any]], str]:
 
 def find_failing_plan(out: Path) -> Plan:
     plan = Plan(cluster="sim", faults=("chaos",), build="bug:vote-twice", out=str(out))
-    violation = search_seeds(plan, range(1, 50), None, SilentProgress(), processes=2).violation
+    violation = search_for_failing_seed(plan, range(1, 50), None, SilentProgress(), processes=2).violation
     assert violation is not None
     return msgspec.structs.replace(plan, seed=violation.seed)
 

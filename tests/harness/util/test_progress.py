@@ -10,7 +10,7 @@ import pytest
 from rich.markup import escape
 from rich.table import Table
 
-from splitbrain.checker.printable import escape_controls, escape_json_controls
+from splitbrain.checker.terminal_escaping import escape_controls, escape_json_controls
 from splitbrain.harness.util.progress import MAX_SILENCE_SECONDS, EscapingConsole, EscapingFormatter, LineProgress
 
 

@@ -212,7 +212,7 @@ TWINS = [
     ),
     Mutant(
         "true is 1",
-        "splitbrain.checker.values",
+        "splitbrain.checker.value_interning",
         "    if value is True or value is False:\n        return Truth.TRUE if value else Truth.FALSE\n",
         "",
         "in Python True equals 1, in a history it does not",
@@ -220,7 +220,7 @@ TWINS = [
     ),
     Mutant(
         '"6" is 6',
-        "splitbrain.checker.values",
+        "splitbrain.checker.value_interning",
         "value is None:\n        return value  # type: ignore[no-any-return]",
         "value is None:\n        return int(value) if kind is str and value.isdigit() else value",
         "types are never coerced: a client that answers strings has a bug",
@@ -292,7 +292,7 @@ TWINS = [
 
 _COMPILED_DEPTH = "splitbrain.checker.search.compiled_depth_first"
 _SETTLING = "splitbrain.checker.search.resolve_info_ops"
-_ZONES = "splitbrain.checker.fast.register_zones"
+_ZONES = "splitbrain.checker.fast.unique_value_registers"
 
 KERNELS = [
     Mutant(

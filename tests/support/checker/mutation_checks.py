@@ -11,7 +11,7 @@ from random import Random
 
 from splitbrain.checker import History, Op, check
 from splitbrain.checker.budget import Budget, BudgetMeter
-from splitbrain.checker.fast import register_zones
+from splitbrain.checker.fast import unique_value_registers
 from splitbrain.checker.models.base import Model
 from splitbrain.checker.models.lists import AppendList
 from splitbrain.checker.models.locks import Mutex
@@ -41,7 +41,7 @@ def _compare_array_algorithms(model: Model, operations: list[Op]) -> Iterator[st
     """Runs the array-based algorithms as plain Python. These are the checks of `test_compiled.py` that stay fast."""
     problem = Problem(model, operations)
     expected = referee.is_linearizable(model, operations)
-    columns = array_encoding.encode_problem_from_lists(problem)
+    columns = array_encoding.convert_problem_lists_to_arrays(problem)
     outcomes: dict[str, OrderFound | Refuted | GaveUp] = {}
     if columns.has_assignment_form:
         resolved = resolve_info_ops.resolve_indeterminate_operations(columns)
@@ -51,7 +51,9 @@ def _compare_array_algorithms(model: Model, operations: list[Op]) -> Iterator[st
             outcomes["resolved, compiled depth first"] = compiled_depth_first.run_compiled_depth_first_search(
                 resolved, None, BudgetMeter(Budget()), 1 << 12
             )
-            outcomes["resolved, zones"] = register_zones.check_register_with_zones(resolved, witness=True)
+            outcomes["resolved, zones"] = unique_value_registers.check_register_with_unique_values(
+                resolved, witness=True
+            )
     table = _build_transition_table(problem, is_needed=not columns.has_assignment_form)
     outcomes["compiled depth first"] = compiled_depth_first.run_compiled_depth_first_search(
         columns, table, BudgetMeter(Budget()), 1 << 12
@@ -178,7 +180,7 @@ def check_search_limits() -> Iterator[str]:
         expected = referee.is_linearizable(model, operations)
         problem = Problem(model, operations)
         meter = BudgetMeter(Budget(seconds=None))
-        columns = array_encoding.encode_problem_from_lists(problem)
+        columns = array_encoding.convert_problem_lists_to_arrays(problem)
         table = _build_transition_table(problem, is_needed=not columns.has_assignment_form)
         for outcome in (
             depth_first.run_depth_first_search(problem, meter, 2),

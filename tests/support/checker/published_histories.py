@@ -18,8 +18,8 @@ from typing import NamedTuple
 
 from splitbrain.checker.budget import Budget
 from splitbrain.checker.check import check
-from splitbrain.checker.command import check_file
-from splitbrain.checker.formats import files
+from splitbrain.checker.file_check import check_file
+from splitbrain.checker.formats import history_loader
 from splitbrain.checker.history import HistoryError
 from splitbrain.checker.models.base import ModelError
 from splitbrain.checker.models.catalog import make_model
@@ -73,7 +73,7 @@ def check_history(path: Path, name: str, model: str, label: str | None, budget: 
     gc.collect()
     start = time.process_time()
     try:
-        history = files.load(path)
+        history = history_loader.load(path)
         if len(history):
             verdict = check_file(path, model, budget=budget)
         else:  # `check_file` rejects an empty history, but such a history is valid.

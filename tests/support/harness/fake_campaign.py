@@ -18,7 +18,7 @@ from splitbrain.harness.campaigns.jobs import PlanRunner, run_job
 from splitbrain.harness.campaigns.matrix import Cell, expand_campaign
 from splitbrain.harness.campaigns.report import CampaignReport
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.config.rerun_command import format_standalone_command
+from splitbrain.harness.config.rerun_command import format_rerun_command_outside_campaign
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.format_findings import format_reasons
 from splitbrain.harness.runner.run_result import RunResult, make_run_result
@@ -69,7 +69,7 @@ class FakeRunner:
             run=str(folder),
             operations={"ok": 100, "fail": 1, "info": 2},
             wall_seconds=15.5,
-            command=format_standalone_command(plan),
+            command=format_rerun_command_outside_campaign(plan),
         )
         build = {"name": plan.build, "revision": "0123456789abcdef", "dirty": True}
         run_json = {**msgspec.to_builtins(record), "build": build, "plan": plan}

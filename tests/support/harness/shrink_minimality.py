@@ -7,9 +7,9 @@ from collections.abc import Sequence
 from splitbrain.harness.analysis.findings import Failure
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.failures import shrink_passes
-from splitbrain.harness.failures.acceptance_rule import AcceptanceRule
 from splitbrain.harness.failures.scenario_metrics import FailureRate
-from splitbrain.harness.failures.shrink_sim import reproduces_failure, reproduces_per_salt
+from splitbrain.harness.failures.shrink_acceptance_rule import AcceptanceRule
+from splitbrain.harness.failures.shrink_sim import check_reproduction_per_timing_seed, reproduces_failure
 
 
 def single_removal_candidates(scenario: Scenario) -> dict[str, Scenario]:
@@ -37,7 +37,7 @@ def salt_if_accepted(scenario: Scenario, failure: Failure, required_rates: Seque
     """Returns None if the shrinker would reject the scenario, or else a failing salt, preferably the scenario's own."""
     rule = AcceptanceRule(required_rates)
     while salts := rule.next_salts():
-        rule.record_results(reproduces_per_salt(scenario, failure, salts))
+        rule.record_results(check_reproduction_per_timing_seed(scenario, failure, salts))
     if not rule.is_accepted:
         return None
     return scenario.salt if reproduces_failure(scenario, failure) else rule.first_failing_salt

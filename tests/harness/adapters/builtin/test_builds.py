@@ -234,7 +234,7 @@ class FakeDockerEngine:
 
 
 def use_fake_engine(monkeypatch: pytest.MonkeyPatch, output: str) -> None:
-    container_image.run_in_system_image.cache_clear()
+    container_image.run_in_store_image.cache_clear()
     monkeypatch.setattr(container_image, "connect_to_engine", lambda: FakeDockerEngine(output))
 
 

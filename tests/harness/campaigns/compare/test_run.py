@@ -14,7 +14,7 @@ import pytest
 from splitbrain.harness.adapters.catalog import PreparedAdapter
 from splitbrain.harness.campaigns.compare.run import (
     ComparisonSpec,
-    choose_turn_ms,
+    choose_load_time_slice_ms,
     compare_builds,
     parse_limits,
     prepare_comparison_plan,
@@ -143,7 +143,7 @@ def test_slow_store_gets_more_time_for_its_faults(
 )
 def test_slower_store_gets_longer_turns(latencies_ms: tuple[float, ...], turn_ms: int) -> None:
     runs = [make_measured_run(latency_ms=latency_ms) for latency_ms in latencies_ms]
-    assert choose_turn_ms(pair_up_runs(runs, [])) == turn_ms
+    assert choose_load_time_slice_ms(pair_up_runs(runs, [])) == turn_ms
 
 
 def test_limit_for_a_named_metric_overrides_the_limit_for_all_metrics() -> None:

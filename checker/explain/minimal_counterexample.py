@@ -1,0 +1,310 @@
+"""Finds a minimal counterexample, called a core: a small set of operations that is not linearizable by itself.
+
+A history is shrunk only by steps that keep every valid history valid. So if the result is invalid, it proves that the
+original is invalid. The steps are:
+
+1. Drop a read.
+2. Treat a completed update as indeterminate.
+3. Drop an indeterminate update whose effect no operation can observe.
+4. Treat a cas as a write of its new value.
+5. Replace everything that ended before some position with an unknown state at that position.
+
+An update is never simply deleted. A read without its source is impossible for a trivial reason, and the core would
+blame the wrong operation.
+
+A core is 1-minimal: one more application of the steps 1 to 3 would make it valid or undecided. Each core is
+cross-checked by the search in `brute_force_search.py`, which shares no code with the checker's algorithms.
+"""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Callable, Sequence
+from typing import NamedTuple
+
+import msgspec
+
+from .. import algorithms
+from ..budget import Budget, BudgetMeter, OutOfBudgetError
+from ..history import FAIL, OK, Op
+from ..models.base import NOTHING, Model, State
+from ..models.lists import AppendList
+from ..models.registers import Register
+from . import list_violations
+from .brute_force_search import is_linearizable_by_brute_force
+from .first_failure import FirstFailure, make_op_indeterminate
+from .value_lifetimes import collect_value_lifetimes, get_produced_state
+
+_STEPS_PER_TRIAL = 2_000
+"""The budget for checking one candidate. If that leaves it undecided, the operations in question stay in the core."""
+_FIRST_WINDOW_RETURNS = 8
+"""The first window reaches back this many returns. Each further window is twice as large."""
+_MAX_OPS_WITHOUT_WINDOW = 48
+"""A prefix of up to this many operations is minimized as a whole, starting from the initial state."""
+_MAX_BRUTE_FORCE_OPS = 500
+"""The limit for cross-checking a whole object. Each node of the brute-force search scans all operations."""
+_OTHER_STATE = object()
+"""Represents all states that no operation requires, since the operations cannot distinguish between them."""
+
+_IsInvalid = Callable[[Sequence[Op]], bool]
+"""Checks whether a candidate for the core is provably not linearizable."""
+
+
+class MinimalCore(NamedTuple):
+    """A minimal counterexample: a small set of operations that is not linearizable by itself.
+
+    The operations may be simplified. A completed update may have become indeterminate, a cas may have become a write,
+    and a read of a list may have lost elements.
+    """
+
+    operations: list[Op]
+    from_any_state: bool = False
+    """Whether that holds for every starting state. Otherwise, it holds for the model's initial state."""
+
+
+def copy_model_with_initial_state(model: Model, state: State) -> Model:
+    """Returns a copy of the model that starts in `state`."""
+    other = copy.copy(model)
+    other.init = state
+    return other
+
+
+def list_relevant_initial_states(model: Model, operations: Sequence[Op]) -> list[State]:
+    """Returns the starting states to try: those that the operations require, and one that stands for the rest."""
+    effects = (model.effect(op) for op in operations)
+    required = (effect.requires for effect in effects if effect is not None and effect.requires is not NOTHING)
+    return [*dict.fromkeys(required), _OTHER_STATE]
+
+
+def shrink_suspects_to_counterexample(
+    model: Model, failure: FirstFailure, candidates: Sequence[Op], meter: BudgetMeter, *, from_any_state: bool = False
+) -> MinimalCore | None:
+    """Shrinks the suspected operations to a minimal counterexample.
+
+    Returns None unless they are non-linearizable on their own.
+
+    Some candidates may not be in `failure.prefix`, the history up to the violation. Failed ones are kept only to show
+    where a value cannot have come from. The others were invoked after the violation, and count as indeterminate.
+    """
+    candidate_positions = {op.invoked for op in candidates}
+    inside = [op for op in failure.prefix if op.invoked in candidate_positions]
+    inside_positions = {op.invoked for op in inside}
+    outside = [op for op in candidates if op.invoked not in inside_positions]
+    later = [make_op_indeterminate(op) for op in outside if op.type != FAIL]
+    failed = [op for op in outside if op.type == FAIL]
+    if isinstance(model, AppendList):
+        self_contained = list_violations.remove_unrelated_elements_from_reads(model, inside, failure.prefix)
+    else:
+        self_contained = _weaken_ops_with_external_writers(model, failure, inside)
+
+    is_invalid = _make_invalidity_check(model, meter, from_any_state=from_any_state)
+    if not self_contained or not is_invalid(self_contained + later):
+        return None
+    minimal = _shrink_invalid_operations(model, self_contained + later, failure.impossible, is_invalid, meter)
+    return _verify_core_by_brute_force(
+        model, MinimalCore(sorted(minimal + failed, key=lambda op: op.invoked), from_any_state)
+    )
+
+
+def add_writers_of_required_values(model: Model, failure: FirstFailure, evidence: Sequence[Op]) -> list[Op]:
+    """Adds to the blamed operations (`evidence`) the writes of all values that they depend on, transitively.
+
+    A checking algorithm can omit these writes, because its proof of correctness accounts for them. A counterexample has
+    to be self-contained.
+    """
+    lifetimes = collect_value_lifetimes(model, failure.prefix)
+    included = {op.invoked for op in evidence}
+    stack = [op for op in failure.prefix if op.invoked in included]
+    while stack:
+        required = lifetimes.effects[stack.pop().invoked].requires
+        for op in lifetimes.lifetime_of(required).producers:
+            if op.invoked not in included:
+                included.add(op.invoked)
+                stack.append(op)
+    return [op for op in failure.prefix if op.invoked in included]
+
+
+def search_for_minimal_counterexample(model: Model, failure: FirstFailure, meter: BudgetMeter) -> MinimalCore | None:
+    """Shrinks the history up to the violation to a minimal counterexample.
+
+    Returns None if the budget is too small to prove even that whole history invalid.
+    """
+    recent = failure.prefix[-2 * _MAX_OPS_WITHOUT_WINDOW :]
+    if all(model.effect(op) is not None for op in recent) and len(failure.prefix) > _MAX_OPS_WITHOUT_WINDOW:
+        core = _search_core_in_recent_operations(model, failure, meter)
+        if core is not None:
+            return _verify_core_by_brute_force(model, core)
+    if failure.window_start >= 0:
+        return None  # The prefix is incomplete, so it cannot be checked from the initial state.
+    is_invalid = _make_invalidity_check(model, meter, from_any_state=False)
+    if not is_invalid(failure.prefix):
+        return None
+    return _verify_core_by_brute_force(
+        model, MinimalCore(_shrink_invalid_operations(model, failure.prefix, failure.impossible, is_invalid, meter))
+    )
+
+
+def _verify_core_by_brute_force(model: Model, core: MinimalCore) -> MinimalCore | None:
+    """Double-checks a counterexample. Returns it, or None if a brute-force search finds a linearization of it."""
+    start_states = [model.init]
+    if core.from_any_state:
+        start_states = list_relevant_initial_states(model, core.operations)
+    if any(_has_order_within_budget(model, core.operations, state) for state in start_states):
+        return None
+    return core
+
+
+def brute_force_finds_order(model: Model, operations: Sequence[Op]) -> bool:
+    """Cross-checks an "invalid" verdict. True means that the algorithm which gave that verdict has a bug."""
+    return len(operations) <= _MAX_BRUTE_FORCE_OPS and _has_order_within_budget(model, operations, model.init)
+
+
+def _has_order_within_budget(model: Model, operations: Sequence[Op], init: State) -> bool:
+    try:
+        return is_linearizable_by_brute_force(model, operations, init) is True
+    except OutOfBudgetError:
+        return False
+
+
+def _make_invalidity_check(model: Model, meter: BudgetMeter, *, from_any_state: bool) -> _IsInvalid:
+    def is_invalid_for(start_model: Model, operations: Sequence[Op]) -> bool:
+        trial_meter = BudgetMeter(Budget(steps=_STEPS_PER_TRIAL, seconds=None, bytes=meter.budget.bytes))
+        return algorithms.can_prove_invalid(start_model, operations, trial_meter)
+
+    def is_invalid(operations: Sequence[Op]) -> bool:
+        if not from_any_state:
+            return is_invalid_for(model, operations)
+        states = list_relevant_initial_states(model, operations)
+        return all(is_invalid_for(copy_model_with_initial_state(model, state), operations) for state in states)
+
+    return is_invalid
+
+
+def _search_core_in_recent_operations(model: Model, failure: FirstFailure, meter: BudgetMeter) -> MinimalCore | None:
+    """Looks for a counterexample among the last operations before the violation, from any starting state.
+
+    The operations tried are called the window. The model must define `effect` for each of them.
+
+    This is sound for the following reason. Take any linearization, and let s be its state at the start of the window.
+    Its remainder is a linearization, starting from s, of the operations that were invoked later and some of the updates
+    that were in flight or indeterminate at that point. So if the window has no linearization from any state, the whole
+    history has none.
+    """
+    is_invalid = _make_invalidity_check(model, meter, from_any_state=True)
+    all_returns = (op.returned for op in failure.prefix if op.returned is not None)
+    returns = sorted(end for end in all_returns if end > failure.window_start)
+    width = _FIRST_WINDOW_RETURNS
+    while width < len(returns) and not meter.is_exhausted():
+        window = _drop_unobservable_operations(model, _select_operations_after(model, failure.prefix, returns[-width]))
+        if all(model.effect(op) is not None for op in window) and is_invalid(window):
+            return MinimalCore(
+                _shrink_invalid_operations(model, window, failure.impossible, is_invalid, meter), from_any_state=True
+            )
+        width *= 2
+    return None
+
+
+def _select_operations_after(model: Model, prefix: Sequence[Op], start: int) -> list[Op]:
+    """Returns the operations that may take effect after the position `start`.
+
+    An operation that is in flight at `start` may also have taken effect already. Such an update therefore becomes
+    indeterminate, and such a read is dropped.
+    """
+    window = []
+    for op in prefix:
+        if op.invoked > start or op.returned is None:
+            window.append(op)
+        elif op.returned > start and not model.readonly(op):
+            window.append(make_op_indeterminate(op))
+    return window
+
+
+def _shrink_invalid_operations(
+    model: Model, operations: Sequence[Op], impossible: Op, is_invalid: _IsInvalid, meter: BudgetMeter
+) -> list[Op]:
+    """Shrinks a non-linearizable list of operations by delta debugging.
+
+    Each attempt takes one chunk, drops its reads and makes its updates indeterminate. The change is kept if the result
+    is still invalid.
+
+    The chunk size is halved after each pass. Passes over single operations repeat until nothing changes.
+    """
+    core = _drop_unobservable_operations(model, operations)
+    chunk_size = max(1, len(core) // 2)
+    while not meter.is_exhausted():
+        core_before_pass = core
+        start = 0
+        while start < len(core) and not meter.is_exhausted():
+            candidate = _drop_unobservable_operations(
+                model, _weaken_chunk(model, core, start, start + chunk_size, impossible)
+            )
+            if candidate != core and is_invalid(candidate):
+                removed_count = len(core) - len(candidate)
+                start = max(0, start - removed_count + chunk_size)
+                core = candidate
+            else:
+                start += chunk_size
+        if chunk_size == 1 and core == core_before_pass:
+            break
+        chunk_size = max(1, chunk_size // 2)
+    return core
+
+
+def _weaken_chunk(model: Model, operations: Sequence[Op], start: int, stop: int, impossible: Op) -> list[Op]:
+    """Drops the reads in `operations[start:stop]` and makes the updates there indeterminate.
+
+    The failing operation, `impossible`, is left unchanged.
+    """
+    weakened = []
+    for index, op in enumerate(operations):
+        if not start <= index < stop or op.invoked == impossible.invoked:
+            weakened.append(op)
+        elif op.type == FAIL or model.readonly(op) or model.readonly(make_op_indeterminate(op)):
+            continue
+        elif op.returned is None:
+            weakened.append(op)
+        else:
+            weakened.append(make_op_indeterminate(op))
+    return weakened
+
+
+def _drop_unobservable_operations(model: Model, operations: Sequence[Op]) -> list[Op]:
+    """Drops the indeterminate operations whose effect no other operation observes.
+
+    Nothing is dropped unless the model defines `effect` for every operation. `search/resolve_info_ops.py` proves that
+    this does not change the verdict (reduction 5).
+    """
+    lifetimes = collect_value_lifetimes(model, operations)
+    if not lifetimes.is_assignment_form:
+        return list(operations)
+    required = lifetimes.required_states()
+    return [
+        op
+        for op in operations
+        if op.returned is not None or get_produced_state(lifetimes.effects[op.invoked]) in required
+    ]
+
+
+def _weaken_ops_with_external_writers(model: Model, failure: FirstFailure, operations: Sequence[Op]) -> list[Op]:
+    """Makes `operations` self-contained: simplifies each one that depends on a value written only outside of them.
+
+    Such a cas becomes a write of its new value, because the write is legal wherever the cas is and leaves the same
+    state. Such a read is dropped.
+    """
+    core_lifetimes = collect_value_lifetimes(model, operations)
+    prefix_lifetimes = collect_value_lifetimes(model, failure.prefix)
+
+    def has_only_outside_source(state: State) -> bool:
+        if state in (NOTHING, model.init) or core_lifetimes.lifetime_of(state).producers:
+            return False
+        return bool(prefix_lifetimes.lifetime_of(state).producers)
+
+    weakened = []
+    for op in operations:
+        effect = core_lifetimes.effects.get(op.invoked)
+        is_exempt = op.returned is None or op.invoked == failure.impossible.invoked
+        if effect is None or is_exempt or not has_only_outside_source(effect.requires):
+            weakened.append(op)
+        elif isinstance(model, Register) and get_produced_state(effect) is not NOTHING:
+            weakened.append(msgspec.structs.replace(op, f="write", value=op.value[1], type=OK))
+    return weakened

@@ -1,0 +1,211 @@
+"""Matches each element of a queue or stack with the operations that insert and remove it.
+
+A *put* is an enqueue or a push, and a *take* is a dequeue or a pop. An *empty take* is a take that found no element.
+The *span* of an element is the time from the return of its put to the invocation of its take. During its span, the
+element is in the container in every linearization. If the put and the take overlap, the element has no span.
+
+A *gap* is the time between one event and the next, and it is identified by the position of the earlier event. A gap is
+*free* if it lies in no span, which means that the container may be empty in it.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Hashable, Iterable, Sequence
+
+import msgspec
+
+from ..history import INFO, freeze
+from ..models.queues import ElementContainer
+from ..search.problem_encoding import NEVER, Problem
+from ..verdict import GaveUp, Invalid
+
+END_OF_HISTORY = NEVER - 1
+"""An element that is never taken is treated as if its take were invoked here: after every event, but before NEVER."""
+
+
+class Element(msgspec.Struct, gc=False):
+    """An element of a queue or stack, with the operations that insert (put) and remove (take) it.
+
+    The `start` and `end` fields bound when each operation can have taken effect. They are the operation's invocation
+    and return, narrowed by the fact that the put precedes the take: the put ends no later than the take ends, and the
+    take starts no earlier than the put starts.
+    """
+
+    put: int
+    put_start: int
+    put_end: int
+    take: int | None = None  # None if the element is never taken.
+    take_start: int = END_OF_HISTORY
+    take_end: int = NEVER
+
+
+class Matching(msgspec.Struct):
+    """The operations on a queue or stack: matched insert/remove pairs, empty removals, and indeterminate removals."""
+
+    elements: list[Element]
+    empty_takes: list[int]
+    # The indeterminate dequeues or pops, in invocation order. Each may have removed any element, or none.
+    info_takes: list[int]
+
+    def without_untaken_elements(self) -> Matching:
+        return msgspec.structs.replace(
+            self, elements=[element for element in self.elements if element.take is not None]
+        )
+
+
+def list_insert_and_remove_op_indices(elements: Iterable[Element]) -> list[int]:
+    """Returns the indices of the put and the take of each element."""
+    indices = []
+    for element in elements:
+        indices.append(element.put)
+        if element.take is not None:
+            indices.append(element.take)
+    return indices
+
+
+def match_removals_with_insertions(problem: Problem, model: ElementContainer) -> Matching | Invalid | GaveUp:
+    """Matches each removal (take) from a queue or stack with the insertion (put) of the same element.
+
+    Gives up if an element was inserted twice. Returns Invalid if a removal has no possible insertion.
+
+    An indeterminate put whose element was taken must have taken effect before the take returned. Any other
+    indeterminate put is dropped. That is safe, because it can be deleted from any linearization, together with the
+    indeterminate take that removed its element, if there is one.
+    """
+    if model.init:
+        return GaveUp("the initial value is not empty")
+    puts: dict[Hashable, int] = {}
+    takes: dict[Hashable, int] = {}
+    matching = Matching([], [], [])
+    invoked, returned = problem.invoked, problem.returned
+    for index, op in problem.iter_with_budget(enumerate(problem.operations)):
+        if op.f == model.puts:
+            value = freeze(op.value)
+            if value in puts:
+                return GaveUp("an element was inserted by several operations")
+            puts[value] = index
+        elif op.type == INFO:
+            matching.info_takes.append(index)
+        elif model.is_empty_response(op):
+            matching.empty_takes.append(index)
+        else:
+            value = freeze(op.result)
+            if value in takes:
+                return _check_duplicate_take(problem, model, [takes[value], index])
+            takes[value] = index
+    for value, index in takes.items():
+        if value not in puts:
+            return Invalid(problem.operations_at([index]))
+        if returned[index] < invoked[puts[value]]:
+            return Invalid(problem.operations_at([index, puts[value]]))
+    for value, put in puts.items():
+        take = takes.get(value)
+        if take is not None:
+            put_end = min(returned[put], returned[take])
+            take_start = max(invoked[take], invoked[put])
+            matching.elements.append(Element(put, invoked[put], put_end, take, take_start, returned[take]))
+        elif returned[put] != NEVER:
+            matching.elements.append(Element(put, invoked[put], returned[put]))
+    matching.info_takes.sort(key=invoked.__getitem__)
+    return matching
+
+
+def _check_duplicate_take(problem: Problem, model: ElementContainer, takes: list[int]) -> Invalid | GaveUp:
+    """Handles two takes of the same value, which are a violation unless the value was put more than once.
+
+    The whole history is scanned, because a second put may come later than the caller has read.
+    """
+    value = freeze(problem.operations[takes[0]].result)
+    indexed_ops = problem.iter_with_budget(enumerate(problem.operations))
+    puts = [index for index, op in indexed_ops if op.f == model.puts and freeze(op.value) == value]
+    if len(puts) > 1:
+        return GaveUp("an element was inserted by several operations")
+    return Invalid(problem.operations_at([*puts, *takes]))
+
+
+def assign_elements_to_indeterminate_removals(
+    problem: Problem, matching: Matching, deadlines: dict[int, int]
+) -> Matching:
+    """Decides which elements were removed by the indeterminate dequeues or pops.
+
+    The element that must be gone first is assigned to the operation that was invoked first, and so on.
+
+    `deadlines` maps the put of each element that needs a take to the position by which the element must be gone.
+    """
+    needing_take = [element for element in matching.elements if element.put in deadlines]
+    needing_take.sort(key=lambda element: deadlines[element.put])
+    assigned: dict[int, Element] = {}
+    for element, take in zip(needing_take, matching.info_takes, strict=False):
+        take_start = max(problem.invoked[take], element.put_start)
+        assigned[element.put] = msgspec.structs.replace(element, take=take, take_start=take_start, take_end=NEVER)
+    return Matching([assigned.get(element.put, element) for element in matching.elements], matching.empty_takes, [])
+
+
+def find_times_for_empty_removals(problem: Problem, matching: Matching) -> dict[int, int] | Invalid:
+    """Finds, for each dequeue or pop that returned nothing, the first moment at which the container could be empty.
+
+    The moment must lie between that operation's invocation and its return. If some element was certainly present at
+    every such moment, returns Invalid with the operation and those elements.
+    """
+    spans = _SpanUnion(matching.elements)
+    gaps: dict[int, int] = {}
+    for take in problem.iter_with_budget(matching.empty_takes):
+        invoked, returned = problem.invoked[take], problem.returned[take]
+        gap = spans.first_free_gap(invoked, returned)
+        if gap is None:
+            covering_elements = find_elements_covering_interval(matching.elements, invoked, returned)
+            return Invalid(problem.operations_at([*list_insert_and_remove_op_indices(covering_elements), take]))
+        gaps[take] = gap
+    return gaps
+
+
+class _SpanUnion:
+    """Stores the periods in which some element was certainly present, as sorted, disjoint intervals."""
+
+    def __init__(self, elements: Sequence[Element]) -> None:
+        self._starts: list[int] = []
+        self._ends: list[int] = []
+        spans = [(element.put_end, element.take_start) for element in elements if element.put_end < element.take_start]
+        for start, end in sorted(spans):
+            if self._ends and start <= self._ends[-1]:
+                self._ends[-1] = max(self._ends[-1], end)
+            else:
+                self._starts.append(start)
+                self._ends.append(end)
+
+    def first_free_gap(self, start: int, end: int) -> int | None:
+        """Returns the first moment from `start` to `end` at which the container could be empty, or else None."""
+        interval = bisect_right(self._starts, start) - 1
+        if interval >= 0 and start < self._ends[interval]:
+            start = self._ends[interval]
+        if start < end:
+            return start
+        return None
+
+
+def sort_elements_by_presence_start(elements: Iterable[Element]) -> list[Element]:
+    """Returns the elements that were certainly present for some period, sorted by the start of that period."""
+    with_span = [element for element in elements if element.put_end < element.take_start]
+    return sorted(with_span, key=lambda element: element.put_end)
+
+
+def find_elements_covering_interval(elements: Sequence[Element], start: int, end: int) -> list[Element]:
+    """Returns as few elements as possible that together keep the container non-empty from `start` to `end`.
+
+    Such elements must exist. The greedy choice is optimal: among the elements that are certainly present at the first
+    uncovered moment, choose the one that stays longest.
+    """
+    candidates = sort_elements_by_presence_start(elements)
+    cover: list[Element] = []
+    next_candidate = 0
+    while start < end:
+        longest: Element | None = None
+        while next_candidate < len(candidates) and candidates[next_candidate].put_end <= start:
+            if longest is None or candidates[next_candidate].take_start > longest.take_start:
+                longest = candidates[next_candidate]
+            next_candidate += 1
+        assert longest is not None
+        cover.append(longest)
+        start = longest.take_start
+    return cover

@@ -1,0 +1,260 @@
+"""Checks registers in which each observed value was written once, with the Gibbons-Korach zone algorithm.
+
+This is the algorithm of Gibbons & Korach 1997 ("Testing shared memories") for reads and writes with a known read
+mapping, extended by chains of compare-and-set (cas). It applies to workloads with unique values, after
+`search/resolve_info_ops.py` has eliminated the info operations.
+
+A *block* consists of a write (or the initial value), the reads of its value, the cas that replaces that value, the
+reads of the new value, and so on. The operations that require the same value form one *link* of the block's chain. A
+block is contiguous in every linearization, because nothing else may change the state between a write and the last read
+or cas of its value. So a linearization is an order of blocks. A block's *zone* is bounded by its earliest return and
+its latest invocation, and block i must precede block j if and only if earliest_return(i) < latest_invocation(j).
+
+Theorem: the history is linearizable if and only if
+
+- every block is consistent: no operation returns before an operation of an earlier link is invoked, no value is
+  replaced by two cas operations, and there is no cycle of cas operations that no write leads into; and
+- no two blocks must each precede the other.
+
+It is enough to consider pairs of blocks. In any cycle of "must precede", let m be the block with the greatest latest
+invocation, n its successor, and p the successor of n. Then earliest_return(m) < latest_invocation(n), and
+earliest_return(n) < latest_invocation(p) <= latest_invocation(m). So m and n already conflict.
+
+An operation that neither requires nor produces a value (a ping, or a read with an unknown result) belongs to no block,
+because it is legal anywhere and changes nothing. It is left out, and inserted into the linearization afterwards.
+
+The loops run as plain Python for small histories and are compiled for large ones (see `transactions/jit.py`).
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+import numpy as np
+
+from ..search.array_encoding import NONE, Int64Array, OrderFound, ProblemArrays, Refuted
+from ..search.problem_encoding import NEVER
+from ..transactions.jit import run_kernel
+from ..transactions.numba_kernels import Column
+from ..verdict import GaveUp
+
+_INITIAL_PRODUCER = -2
+"""Stands for the producer of the initial value, which is not an operation."""
+_BEFORE_HISTORY = -1
+"""The position at which the initial value is produced."""
+
+# The loops below return one of these status codes.
+_CONSISTENT = 0
+_INCONSISTENT = 1  # The history is invalid, and the loop has filled `evidence`.
+_SEVERAL_PRODUCERS = 2  # A value has several writers, so the zone algorithm does not apply.
+
+
+class Blocks(NamedTuple):
+    """Groups a register's operations into blocks, which must each be contiguous in any linearization.
+
+    A block is a write, the chain of cas operations that build on it, and the reads of their values. For example,
+    write(1), read 1, cas(1, 2), read 2 is one block. In all columns, NONE means that there is no such entry.
+    """
+
+    # These columns are indexed by value.
+    is_required: Column  # 1 if some read or cas observed the value.
+    producer: Column  # The operation that produces the value, or `_INITIAL_PRODUCER`.
+    consumer: Column  # The cas that replaces the value.
+    first_reader: Column  # The reader of the value that returned first.
+    last_reader: Column  # The reader of the value that was invoked last.
+    block: Column
+    link: Column  # The number of cas operations between the original write and this value.
+    # The next columns have one entry per block (a write and all that depends on it). Block 0 is the initial value's.
+    earliest_return: Column
+    latest_invocation: Column
+    earliest_return_op: Column
+    latest_invocation_op: Column
+    # The write that starts each block, except for block 0, which starts with the initial value.
+    roots: Column
+
+
+_VALUE_COLUMN_COUNT = 7
+_BLOCK_COLUMN_COUNT = 4
+
+
+def index_writers_and_readers(arrays: ProblemArrays, blocks: Blocks, initial_value: int, evidence: Column) -> int:
+    """Finds the write, the reads and the replacing cas of each value. Returns a status code."""
+    requires, produces, invoked, returned = arrays.requires, arrays.produces, arrays.invoked, arrays.returned
+    for index in range(len(requires)):
+        if requires[index] != NONE:
+            blocks.is_required[requires[index]] = 1
+    blocks.producer[initial_value] = _INITIAL_PRODUCER
+    for index in range(len(requires)):
+        value = produces[index]
+        if value != NONE and blocks.is_required[value] == 1:
+            if blocks.producer[value] != NONE:
+                return _SEVERAL_PRODUCERS
+            blocks.producer[value] = index
+    for index in range(len(requires)):
+        value = requires[index]
+        if value == NONE:
+            continue
+        evidence[0] = index
+        if blocks.producer[value] == NONE:
+            return _INCONSISTENT
+        if produces[index] != NONE:
+            if blocks.consumer[value] != NONE:
+                evidence[1] = blocks.consumer[value]
+                return _INCONSISTENT
+            blocks.consumer[value] = index
+        else:
+            first, last = blocks.first_reader[value], blocks.last_reader[value]
+            if first == NONE or returned[index] < returned[first]:
+                blocks.first_reader[value] = index
+            if last == NONE or invoked[index] > invoked[last]:
+                blocks.last_reader[value] = index
+    return _CONSISTENT
+
+
+def follow_cas_chains(arrays: ProblemArrays, blocks: Blocks, initial_value: int, evidence: Column) -> int:
+    """Groups each write with the chain of cas operations that build on it, and with the reads of their values.
+
+    The initial value counts as a write. The groups are stored in `blocks`. Returns a status code.
+    """
+    status = index_writers_and_readers(arrays, blocks, initial_value, evidence)
+    if status != _CONSISTENT:
+        return status
+    produces, invoked, returned = arrays.produces, arrays.invoked, arrays.returned
+    for block in range(len(blocks.earliest_return)):
+        if block == 0:
+            earliest_return_op = latest_invocation_op = NONE
+            earliest_return = latest_invocation = _BEFORE_HISTORY
+            value = initial_value
+        else:
+            write = blocks.roots[block - 1]
+            earliest_return_op = latest_invocation_op = write
+            earliest_return, latest_invocation = returned[write], invoked[write]
+            value = produces[write]
+        link = 0
+        while value != NONE and blocks.is_required[value] == 1:
+            blocks.block[value] = block
+            blocks.link[value] = link
+            consumer = blocks.consumer[value]
+            # The readers of the value come first, and then the cas that replaces it.
+            for first, last in ((blocks.first_reader[value], blocks.last_reader[value]), (consumer, consumer)):
+                if first == NONE:
+                    continue
+                # The block is invalid if this operation returned before an earlier part of the cas chain was invoked.
+                if returned[first] < latest_invocation:
+                    evidence[0] = latest_invocation_op
+                    evidence[1] = first
+                    return _INCONSISTENT
+                if returned[first] < earliest_return:
+                    earliest_return, earliest_return_op = returned[first], first
+                if invoked[last] > latest_invocation:
+                    latest_invocation, latest_invocation_op = invoked[last], last
+            if consumer == NONE:
+                break
+            value = produces[consumer]
+            link += 1
+        blocks.earliest_return[block] = earliest_return
+        blocks.latest_invocation[block] = latest_invocation
+        blocks.earliest_return_op[block] = earliest_return_op
+        blocks.latest_invocation_op[block] = latest_invocation_op
+    # If an observed value traces back to no write, it comes from a cycle such as cas(1, 2) and cas(2, 1).
+    for index in range(len(produces)):
+        if arrays.requires[index] != NONE and blocks.block[arrays.requires[index]] == NONE:
+            evidence[0] = index
+            return _INCONSISTENT
+    return _CONSISTENT
+
+
+def check_register_with_unique_values(arrays: ProblemArrays, *, witness: bool = False) -> OrderFound | Refuted | GaveUp:
+    """Checks the linearizability of a register with unique values, using the Gibbons-Korach algorithm.
+
+    Gives up at once if an observed value has several writers, if an indeterminate operation remains, or if an operation
+    is not a plain read, write or cas (see `ProblemArrays.has_assignment_form`).
+    """
+    blocks = group_operations_by_cas_chain(arrays)
+    if not isinstance(blocks, Blocks):
+        return blocks
+    # Sort the blocks by their earliest return or their latest invocation, whichever comes first.
+    # On a tie, a block whose operations all overlap (a "backward zone" in Gibbons & Korach) goes first.
+    # If any valid order of the blocks exists, this sorted order is valid.
+    # Proof: if block i must precede block j, then j can sort first only if j must also precede i.
+    # So it is enough to check that no operation returned before an operation of an earlier block was invoked.
+    zone_starts = np.minimum(blocks.earliest_return, blocks.latest_invocation)
+    is_forward_zone = blocks.earliest_return < blocks.latest_invocation
+    order = np.argsort(2 * zone_starts + is_forward_zone, kind="stable")
+    invocations = blocks.latest_invocation[order]
+    conflicts = np.flatnonzero(blocks.earliest_return[order[1:]] < np.maximum.accumulate(invocations)[:-1])
+    if len(conflicts):
+        later = conflicts[0] + 1
+        earlier = int(np.argmax(invocations[:later]))
+        pair = order[[earlier, later]]
+        return _build_refutation(
+            np.stack([blocks.earliest_return_op[pair], blocks.latest_invocation_op[pair]], axis=1).ravel()
+        )
+    if not witness:
+        return OrderFound()
+    return OrderFound(_build_witness(arrays, blocks, order))
+
+
+def group_operations_by_cas_chain(arrays: ProblemArrays) -> Blocks | Refuted | GaveUp:
+    """Groups the operations into blocks: a write, the cas operations that build on it, and the reads of their values.
+
+    Returns Refuted if the operations within one block contradict each other. The order of the blocks is not checked
+    here.
+    """
+    if not arrays.has_assignment_form:
+        return GaveUp("some operation is not a plain read, write or cas")
+    if (arrays.returned == NEVER).any():
+        return GaveUp("an indeterminate operation could not be resolved, since several operations write its value")
+    roots = np.flatnonzero((arrays.requires == NONE) & (arrays.produces != NONE))
+    value_columns = np.full((_VALUE_COLUMN_COUNT, arrays.state_count), NONE, np.int64)
+    block_columns = np.full((_BLOCK_COLUMN_COUNT, len(roots) + 1), NONE, np.int64)
+    columns = [*value_columns, *block_columns, roots]
+    blocks = Blocks(*columns)
+    evidence = np.full(2, NONE, np.int64)
+    status = run_kernel(follow_cas_chains, arrays, blocks, arrays.initial_state, evidence)
+    if status == _SEVERAL_PRODUCERS:
+        return GaveUp("an observed value was written by several operations")
+    if status == _INCONSISTENT:
+        return _build_refutation(evidence)
+    return blocks
+
+
+def _build_refutation(evidence: Int64Array) -> Refuted:
+    """Builds a refutation from operation indices, leaving out duplicates and NONE."""
+    return Refuted(tuple(dict.fromkeys(index for index in evidence.tolist() if index >= 0)))
+
+
+def _build_witness(arrays: ProblemArrays, blocks: Blocks, block_order: Int64Array) -> Int64Array:
+    """Builds the linearization from the sorted blocks. Each write is followed by its reads, then by its cas."""
+    block_of_op = np.zeros(len(arrays.invoked), np.int64)
+    rank_in_block = np.zeros(len(arrays.invoked), np.int64)
+    block_of_op[blocks.roots] = np.arange(1, len(block_order))
+    observers = np.flatnonzero(arrays.requires != NONE)
+    required = arrays.requires[observers]
+    block_of_op[observers] = blocks.block[required]
+    rank_in_block[observers] = 2 * blocks.link[required] + 1 + (arrays.produces[observers] != NONE)
+    block_rank = np.empty(len(block_order), np.int64)
+    block_rank[block_order] = np.arange(len(block_order))
+    order: Int64Array = np.lexsort((rank_in_block, block_rank[block_of_op]))
+    noops = np.flatnonzero((arrays.requires == NONE) & (arrays.produces == NONE))
+    if not len(noops):
+        return order
+    return _insert_noops(arrays, np.setdiff1d(order, noops, assume_unique=True), noops)
+
+
+def _insert_noops(arrays: ProblemArrays, order: Int64Array, noops: Int64Array) -> Int64Array:
+    """Inserts no-ops, such as reads with an unknown result, into a linearization of the other operations.
+
+    Each no-op goes directly after x, the last operation in `order` that returned before the no-op was invoked. This
+    respects real time: an operation that was invoked after the no-op returned was also invoked after x returned, so it
+    comes after x. No-ops at the same index are sorted by invocation, and a later no-op never gets an earlier index.
+    """
+    by_return = np.argsort(arrays.returned[order], kind="stable")
+    # prefix_lengths[k] is the length of the shortest prefix of `order` that contains the first k operations to return.
+    prefix_lengths = np.concatenate([[0], np.maximum.accumulate(by_return + 1)])
+    earlier_return_counts = np.searchsorted(arrays.returned[order][by_return], arrays.invoked[noops])
+    indices = np.concatenate([order, noops])
+    primary_keys = np.concatenate([np.arange(1, len(order) + 1), prefix_lengths[earlier_return_counts]])
+    secondary_keys = np.concatenate([np.full(len(order), -1, np.int64), arrays.invoked[noops]])
+    merged: Int64Array = indices[np.lexsort((secondary_keys, primary_keys))]
+    return merged

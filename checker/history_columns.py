@@ -1,0 +1,142 @@
+"""Stores a history as columns of integers, one row per operation, which compiled code can use directly.
+
+A million operations take about 230 MB while they are being read; as `Op` objects they would take five times as much.
+`History.operations` creates each `Op` on demand. `history.py` defines operations and how events are paired into them.
+"""
+
+from __future__ import annotations
+
+from array import array
+from collections.abc import Sequence
+
+import msgspec
+import numpy as np
+import numpy.typing as npt
+
+from .value_interning import Integers, ValueTable
+
+OK_CODE, FAIL_CODE, INFO_CODE = 0, 1, 2
+NEVER = 1 << 62
+"""The return position of an operation that never returned. It is greater than the position of every event."""
+UNKNOWN = -1
+"""Stands for an index, a time or a line that is not known."""
+NAMED_PROCESS_BASE = -NEVER
+"""A named process is stored as this number minus the code of its name. Numbered processes are stored above it."""
+
+
+class Columns(msgspec.Struct, kw_only=True, eq=False):
+    """Holds operations in invocation order, as one-dimensional arrays of equal length.
+
+    - `process` is the process's number, or encodes its name (see `NAMED_PROCESS_BASE`).
+    - `f` is an index into `names`.
+    - `key`, `value`, `result`, `error`, `node`, `op`, `workload`, `fields` and `result_fields` are codes in `values`,
+      where 0 is None. Each of the last five columns is None if no operation has that attribute.
+    - `type` is OK_CODE, FAIL_CODE or INFO_CODE.
+    - `invoked` and `returned` are positions in the order of events. `returned` is NEVER if the operation never
+      returned.
+    - Indices, times (in nanoseconds) and lines are UNKNOWN where they were not recorded.
+    """
+
+    names: list[str]
+    values: ValueTable
+    process: Integers
+    f: Integers
+    key: Integers
+    value: Integers
+    result: Integers
+    error: Integers
+    type: npt.NDArray[np.int8]
+    invoked: Integers
+    returned: Integers
+    invoke_index: Integers
+    return_index: Integers
+    invoke_time: Integers
+    return_time: Integers
+    line: Integers
+    node: Integers | None = None
+    op: Integers | None = None
+    workload: Integers | None = None
+    fields: Integers | None = None
+    result_fields: Integers | None = None
+
+    def __len__(self) -> int:
+        return len(self.process)
+
+    def take(self, rows: Integers | npt.NDArray[np.bool_]) -> Columns:
+        """Returns the rows selected by an index array or a mask. The result shares `names` and `values` with self."""
+        arrays = {name: column[rows] for name, column in self.arrays().items() if column is not None}
+        return Columns(names=self.names, values=self.values, **arrays)  # type: ignore[arg-type]
+
+    def arrays(self) -> dict[str, Integers | None]:
+        """Returns the columns by name."""
+        return {name: getattr(self, name) for name in FIELDS}
+
+    def decode_process(self, number: int) -> int | str:
+        """Returns the number or name of the process that an entry of the `process` column stands for."""
+        if number > NAMED_PROCESS_BASE:
+            return number
+        name: int | str = self.values[NAMED_PROCESS_BASE - number]
+        return name
+
+    def function_code(self, name: str) -> int:
+        """Returns the number that stands for a function in the `f` column, or -1 if no operation has that function."""
+        if name not in self.names:
+            return -1
+        return self.names.index(name)
+
+
+FIELDS = tuple(name for name in Columns.__struct_fields__ if name not in {"names", "values"})
+"""The names of the columns, in the order in which they appear in a row."""
+EXTRA_FIELDS = ("fields", "result_fields")
+OPTIONAL_FIELDS = ("node", "op", "workload", *EXTRA_FIELDS)
+
+
+def none_if_unknown(number: int) -> int | None:
+    if number == UNKNOWN:
+        return None
+    return number
+
+
+class ColumnsBuilder:
+    """Builds `Columns` row by row. Rows can be added in any order; `finish` sorts them by invocation."""
+
+    def __init__(self) -> None:
+        self.values = ValueTable()
+        self.names: dict[str, int] = {}
+        self.columns = {name: array("q") for name in FIELDS}
+        self.columns["type"] = array("b")
+        self._appenders = [column.append for column in self.columns.values()]
+
+    def add(self, row: Sequence[int]) -> None:
+        """Adds one operation, given as integers in the order of `FIELDS`."""
+        for append, number in zip(self._appenders, row, strict=True):
+            append(number)
+
+    def intern_function(self, f: str) -> int:
+        """Returns the number that stands for a function in the `f` column, and assigns one if the function is new."""
+        return self.names.setdefault(f, len(self.names))
+
+    def finish(self) -> tuple[Columns, Integers | None]:
+        """Returns the columns, and the permutation that sorted the rows (None if they were added in order).
+
+        The columns take over the builder's buffers without copying them, so the builder must not be used afterwards.
+        """
+        arrays = {name: self._pop_column(name) for name in FIELDS}
+        invoked = arrays["invoked"]
+        assert invoked is not None
+        order = None
+        if not np.all(invoked[:-1] <= invoked[1:]):
+            order = np.argsort(invoked, kind="stable")
+            for name, column in arrays.items():
+                if column is not None:
+                    arrays[name] = column[order]
+        return Columns(names=list(self.names), values=self.values, **arrays), order  # type: ignore[arg-type]
+
+    def _pop_column(self, name: str) -> Integers | None:
+        """Removes a column from the builder and returns it as an array, or None if it is optional and unused."""
+        if name not in self.columns:
+            return None
+        column: Integers = np.frombuffer(self.columns.pop(name), dtype=np.int8 if name == "type" else np.int64)
+        if name in OPTIONAL_FIELDS and not column.any():
+            return None
+        return column

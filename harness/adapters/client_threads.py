@@ -1,0 +1,632 @@
+"""Runs the clients of one node. Each client sends one operation at a time through the adapter, with safe retries.
+
+A client only records its attempts. `harness/driver/worker.py` decides from them whether the operation is ok, fail or
+info. This module runs in the adapter's environment, so it uses only the standard library and msgspec.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import inspect
+import math
+import socket
+import threading
+import time
+import traceback
+from collections.abc import Callable, Collection, Iterator, Sequence
+from dataclasses import replace
+from functools import lru_cache
+from http.client import HTTPException
+from operator import attrgetter
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+
+from splitbrain.harness.adapters.adapter_call_thread_pool import CallThreads
+from splitbrain.harness.adapters.adapter_errors import is_programming_error
+from splitbrain.harness.adapters.api import (
+    CasMismatch,
+    Node,
+    NotDone,
+    OutcomeUnknown,
+    System,
+    Unreachable,
+    begin_operation,
+    ignored_error_status,
+    last_contacted_address,
+    last_response_status,
+    unchecked_error_status,
+)
+from splitbrain.harness.adapters.renamed_member_aliases import get_member_by_any_alias
+from splitbrain.harness.adapters.return_values import (
+    UNACKNOWLEDGED,
+    find_result_error,
+    normalize_result,
+    normalize_value,
+)
+from splitbrain.harness.adapters.source_locations import find_adapter_line_of_thread, locate_error, locate_method
+from splitbrain.harness.cluster import STATUS_OK, STATUS_REJECTED, Completion, OperationAttempt, OperationRequest
+from splitbrain.harness.util.units import SECOND
+
+if TYPE_CHECKING:
+    from asyncio import AbstractEventLoop
+
+# A client backs off exponentially after each round in which every node has refused its operation.
+FIRST_BACKOFF_SECONDS = 0.04
+MAX_BACKOFF_SECONDS = 0.2
+# During an outage, clients would otherwise retry the same nodes hundreds of times a second.
+# So the clients of one process share which nodes have just failed.
+# All of them skip a node for UNREACHABLE_SECONDS after a failed connection.
+# An operation that has already tried every node also skips a node for REFUSAL_SECONDS after a `NotDone`.
+# REFUSAL_SECONDS is short because some bugs show only in a new leader's first milliseconds.
+# An operation's first attempt is never skipped.
+UNREACHABLE_SECONDS = 0.1
+REFUSAL_SECONDS = 0.03
+GRACE_SECONDS = 0.25  # An adapter method counts as hung if it has not returned this long after its deadline.
+MIN_ATTEMPT_TIMEOUT_SECONDS = 0.05
+DISCONNECT_TIMEOUT_SECONDS = 10.0
+STACK_DUMP_INTERVAL_SECONDS = 1.0  # Stack dumps are rate-limited, because each one stops all threads for a moment.
+MAX_ERROR_LENGTH = 200
+ADDRESS_CACHE_SIZE = 256
+READ_OPERATIONS = frozenset({"read", "elements", "read_pair", "members", "total", "messages", "contains", "balances"})
+RECEIVE = "receive"
+OPERATIONS_WITH_RESULT = READ_OPERATIONS | {RECEIVE}
+NOT_FOUND_STATUSES = frozenset({404, 410})
+CALLER_LOCATIONS = ("client_threads.py:", "client_daemon.py:")  # These modules call the adapter's methods.
+NON_AWAITABLE_TYPES = frozenset({type(None), bool, int, str, list})
+CONNECT_FAILED = "connect-failed"
+# UNNAMED_REDIRECT stands in for the leader's name if a node refuses a request without saying who the leader is.
+UNNAMED_REDIRECT = "*"
+
+
+class ClientGroup:
+    """The state that the clients of one node share: the adapter, the last known leader, and recent refusals."""
+
+    def __init__(
+        self,
+        system: System,
+        nodes: Sequence[Node],
+        home: str,
+        on_completion: Callable[[Completion], None],
+        on_contract_violation: Callable[[str], None] = lambda _message: None,
+        prefix: str = "",
+    ) -> None:
+        """Creates the shared state for the clients of the node `home`.
+
+        `on_contract_violation` is called if the adapter misbehaves so that the run says nothing about the store.
+        `prefix` goes in front of every key and client name that the store sees.
+        """
+        self.system = system
+        self.nodes = tuple(nodes)
+        self.nodes_by_name = {node.name: node for node in nodes}
+        self.home = home
+        self.on_completion = on_completion
+        self.on_contract_violation = on_contract_violation
+        self.prefix = prefix
+        self.has_own_connect = getattr(system.connect, "__func__", None) is not System.connect
+        self.leader: str | None = None
+        self.resolve_node = lru_cache(ADDRESS_CACHE_SIZE)(self._find_node_by_address)
+        self._adapter_file = Path(inspect.getfile(type(system)))
+        self._unreachable_until = dict.fromkeys(self.nodes_by_name, 0.0)
+        # Reads and updates are kept apart, because a node may serve reads while it refuses updates.
+        self._refuses_until = {is_read: dict.fromkeys(self.nodes_by_name, 0.0) for is_read in (False, True)}
+        self._event_loop: AbstractEventLoop | None = None
+        self._event_loop_lock = threading.Lock()
+        self._last_stack_dump_at = 0.0
+        self._logged_error_locations: set[str] = set()
+        self._location_by_traceback: dict[tuple[tuple[int, int], ...], str] = {}
+
+    def start_client(self, requests: Iterator[OperationRequest]) -> AdapterClient:
+        """Starts a client. An adapter may bring its own client class as `_client`, as the built-in adapter does."""
+        client_class: type[AdapterClient] = getattr(self.system, "_client", AdapterClient)
+        return client_class(self, requests)
+
+    def await_result(self, result: Any, timeout_seconds: float) -> Any:
+        """Returns the result of an adapter method. The coroutine of an `async` method runs on a shared event loop."""
+        if type(result) in NON_AWAITABLE_TYPES or not inspect.isawaitable(result):
+            return result
+        import asyncio  # Few adapters need asyncio, and it is slow to import.
+
+        with self._event_loop_lock:
+            if self._event_loop is None:
+                self._event_loop = asyncio.new_event_loop()
+                threading.Thread(target=self._event_loop.run_forever, name="async", daemon=True).start()
+
+        async def await_with_timeout() -> Any:
+            async with asyncio.timeout(timeout_seconds):
+                return await result
+
+        return asyncio.run_coroutine_threadsafe(await_with_timeout(), self._event_loop).result()
+
+    def locate_failure(self, error: BaseException, method: str) -> dict[str, Any]:
+        """Returns the adapter method and the source line at which an attempt failed, to be stored with the attempt.
+
+        Locations are cached, because followers may refuse most attempts.
+        """
+        positions = []
+        entry = error.__traceback__
+        while entry is not None:
+            # The cache key avoids `tb_frame`, because each access to that attribute calls the audit hook.
+            positions.append((entry.tb_lineno, entry.tb_lasti))
+            entry = entry.tb_next
+        key = tuple(positions)
+        if key not in self._location_by_traceback:
+            self._location_by_traceback[key] = locate_error(error, self._adapter_file)
+        return {"method": method, "at": self._location_by_traceback[key]}
+
+    def log_programming_error(self, error: BaseException, method: str) -> str | None:
+        """Returns a programming error of a method with its file and line, or None for any other error.
+
+        The first traceback from each line goes to standard error, which is the run's adapter.log.
+        """
+        if not is_programming_error(error):
+            return None
+        location = locate_error(error, self._adapter_file)
+        if location.startswith(CALLER_LOCATIONS):  # The call itself failed, so the method's signature is wrong.
+            location = f"{locate_method(getattr(self.system, method, None))}, in {method}"
+        if location not in self._logged_error_locations:
+            self._logged_error_locations.add(location)
+            traceback.print_exception(error)
+        return f"{_truncate_error(f'{type(error).__name__}: {error}')} ({location})"
+
+    def locate_hung_client(self, thread_id: int) -> str:
+        """Returns the line of the adapter at which a client hangs, or "" if the last stack dump is too recent."""
+        now = time.monotonic()
+        if now < self._last_stack_dump_at + STACK_DUMP_INTERVAL_SECONDS:
+            return ""
+        self._last_stack_dump_at = now
+        return find_adapter_line_of_thread(thread_id, self._adapter_file)
+
+    def _find_node_by_address(self, address: str) -> str | None:
+        """Returns the node that a name, a URL, HOST:PORT or HOST refers to, or None unless exactly one node matches."""
+        authority = (address.partition("//")[2] or address).partition("/")[0]
+        host = authority.rpartition(":")[0] or authority
+        matches = [node.name for node in self.nodes if authority in {node.name, node.address}]
+        if not matches:
+            matches = [node.name for node in self.nodes if node.host == host]
+        return matches[0] if len(matches) == 1 else None
+
+    def record_attempt(self, node_name: str, attempt: OperationAttempt, *, is_read: bool) -> None:
+        """Remembers whether a node has refused an attempt."""
+        now = time.monotonic()
+        self._unreachable_until[node_name] = now + UNREACHABLE_SECONDS if attempt.error == CONNECT_FAILED else 0.0
+        self._refuses_until[is_read][node_name] = now + REFUSAL_SECONDS if _was_refused(attempt) else 0.0
+
+    def recently_refusing_nodes(self, *, is_read: bool) -> set[str]:
+        """Returns the nodes that have just refused a read, or an update."""
+        now = time.monotonic()
+        return {name for name, until in self._refuses_until[is_read].items() if until > now}
+
+    def choose_next_node(self, failed_node: str, redirect: str | None, excluded: Collection[str]) -> str | None:
+        """Returns the node for the next attempt: the redirect's target, the last known leader, or the next in order.
+
+        Returns None if all nodes are excluded or have just refused a connection.
+        """
+        if not get_member_by_any_alias(self.system, "tries_other_nodes"):
+            return None
+        now = time.monotonic()
+        names = list(self.nodes_by_name)
+        next_index = names.index(failed_node) + 1
+        redirect_target = self.resolve_node(redirect) if redirect else None
+        for name in (redirect_target, self.leader, *names[next_index:], *names[:next_index]):
+            if name and name not in excluded and self._unreachable_until[name] <= now:
+                return name
+        return None
+
+
+class AdapterClient:
+    """The thread that runs one worker's operations. If it hangs in the adapter, it is abandoned and replaced."""
+
+    def __init__(self, group: ClientGroup, requests: Iterator[OperationRequest]) -> None:
+        """Starts the thread. `requests` blocks until the next request arrives."""
+        self.requests = requests
+        self.overdue_at = math.inf  # At this value of time.monotonic(), the current operation is abandoned.
+        self._group = group
+        self._connections: dict[str, Any] = {}
+        # A client library may look for the leader itself, so a node's connection can lead to another node's address.
+        self._connection_addresses: dict[str, str] = {}
+        self._current_request: OperationRequest | None = None
+        self._current_node = ""
+        self._attempts: list[OperationAttempt] = []
+        self._total_backoff_ns = 0
+        self._thread_id = 0
+        self._lock = threading.Lock()
+        threading.Thread(target=self._run_client_thread, name="client", daemon=True).start()
+
+    def abandon_if_overdue(self, now: float) -> Completion | None:
+        """Returns a completion with an unknown outcome if the operation is overdue. The client is then unusable."""
+        with self._lock:
+            request = self._current_request
+            if request is None or now < self.overdue_at:
+                return None
+            self._current_request = None
+            self.overdue_at = math.inf
+        body = {"method": request.f, "at": self._group.locate_hung_client(self._thread_id)}
+        timeout = OperationAttempt(self._current_node, error="timeout: the client did not return in time", body=body)
+        return Completion(request.worker, request.op, (*self._attempts, timeout), self._total_backoff_ns)
+
+    def _run_client_thread(self) -> None:
+        self._thread_id = threading.get_ident()
+        try:
+            self._serve_requests()
+        except msgspec.ValidationError as error:
+            self._group.on_contract_violation(f"a client got a malformed operation from the workload: {error}")
+
+    def _serve_requests(self) -> None:
+        for request in self.requests:
+            with self._lock:
+                self._current_request = request
+                self._current_node = request.preferred_node or self._group.home
+                self._attempts = []
+                self._total_backoff_ns = 0
+                self.overdue_at = time.monotonic() + request.deadline_ns / SECOND + GRACE_SECONDS
+            attempts = self._run_attempts_with_prefix(request)
+            with self._lock:
+                if self._current_request is not request:
+                    break  # The operation was abandoned, and a new client has taken over the requests.
+                self._current_request = None
+                self.overdue_at = math.inf
+            self._report_completion(request, attempts)
+        for node_name in tuple(self._connections):
+            self._discard_connection(node_name)
+
+    def _report_completion(self, request: OperationRequest, attempts: Sequence[OperationAttempt]) -> None:
+        try:
+            self._group.on_completion(Completion(request.worker, request.op, tuple(attempts), self._total_backoff_ns))
+        except (ValueError, OverflowError):  # MessagePack cannot encode every result, such as an integer of 65 bits.
+            unreadable = tuple(OperationAttempt(attempt.node, error="unreadable") for attempt in attempts)
+            self._group.on_completion(Completion(request.worker, request.op, unreadable, self._total_backoff_ns))
+
+    def _run_attempts_with_prefix(self, request: OperationRequest) -> list[OperationAttempt]:
+        """Runs an operation with a prefix in front of its keys. The store sees the prefix, but the history does not."""
+        prefix = self._group.prefix
+        if not prefix:
+            return self._run_attempts(request)
+        # The operation id contains the client's name, by which stores recognize retries and lock holders.
+        # So the operation id needs the prefix too.
+        prefixed = msgspec.structs.replace(request, op=prefix + request.op, key=f"{prefix}{request.key}")
+        if request.f != "transact":
+            return self._run_attempts(prefixed)
+        steps = [[kind, f"{prefix}{key}", value] for kind, key, value in request.value]
+        attempts = self._run_attempts(msgspec.structs.replace(prefixed, value=steps))
+        return [_restore_transaction_keys(request, attempt) for attempt in attempts]
+
+    def _run_attempts(self, request: OperationRequest) -> list[OperationAttempt]:
+        """Tries nodes until an attempt is final or the deadline passes. Backs off only when no node is left to try."""
+        group = self._group
+        deadline = time.monotonic() + request.deadline_ns / SECOND
+        is_read = _method_name(request) in READ_OPERATIONS
+        default_node = group.home if is_read else group.leader or group.home
+        node_name = request.preferred_node or default_node
+        backoff_seconds = FIRST_BACKOFF_SECONDS
+        excluded: set[str] = set()
+        was_redirected = False
+        while (remaining_seconds := deadline - time.monotonic()) > 0:
+            self._current_node = node_name
+            timeout_seconds = min(remaining_seconds, request.attempt_timeout_ns / SECOND)
+            attempt, redirect = self._make_attempt(request, node_name, timeout_seconds)
+            if attempt.status:
+                attempt = self._record_serving_node(attempt)
+            self._attempts.append(attempt)
+            group.record_attempt(node_name, attempt, is_read=is_read)
+            if not self._may_retry(attempt, is_read=is_read):
+                if not is_read and not attempt.status:
+                    group.leader = None  # The silent node may be paused or partitioned, while another node leads.
+                elif not is_read and attempt.status == STATUS_OK and was_redirected:
+                    group.leader = node_name
+                break
+            if request.stop_at_refusal and _was_refused(attempt):
+                break
+            was_redirected = was_redirected or redirect is not None
+            if group.leader == node_name:
+                group.leader = None
+            excluded.add(node_name)
+            next_node = group.choose_next_node(node_name, redirect, excluded)
+            while next_node is None and (remaining_seconds := deadline - time.monotonic()) > 0:
+                self._back_off(min(backoff_seconds, remaining_seconds))
+                backoff_seconds = min(backoff_seconds * 2, MAX_BACKOFF_SECONDS)
+                excluded = group.recently_refusing_nodes(is_read=is_read)
+                if get_member_by_any_alias(group.system, "tries_other_nodes"):
+                    next_node = group.choose_next_node(node_name, redirect, excluded)
+                else:
+                    next_node = node_name
+            if next_node is None:
+                break
+            node_name = next_node
+        return self._attempts
+
+    def _may_retry(self, attempt: OperationAttempt, *, is_read: bool) -> bool:
+        """Returns whether an attempt got no final response, and another attempt cannot apply an update twice."""
+        if attempt.status:
+            return False
+        return (
+            is_read
+            or _was_refused(attempt)
+            or bool(get_member_by_any_alias(self._group.system, "deduplicates_retries"))
+        )
+
+    def _record_serving_node(self, attempt: OperationAttempt) -> OperationAttempt:
+        """Records which node really served an attempt, if the store's client library switched to another node."""
+        address = self._connection_addresses[attempt.node] = last_contacted_address()
+        serving_node = self._group.resolve_node(address)
+        if serving_node is None or serving_node == attempt.node:
+            return attempt
+        return msgspec.structs.replace(attempt, served_by=serving_node)
+
+    def _back_off(self, seconds: float) -> None:
+        """Sleeps between attempts. The time is recorded, so that it does not count as the store's latency."""
+        start_ns = time.monotonic_ns()
+        time.sleep(seconds)
+        self._total_backoff_ns += time.monotonic_ns() - start_ns
+
+    def _make_attempt(
+        self, request: OperationRequest, node_name: str, timeout_seconds: float
+    ) -> tuple[OperationAttempt, str | None]:
+        """Calls the adapter's method once. Returns the attempt, and the suggested leader if the node refused."""
+        group = self._group
+        client_name, _, operation_number = request.op.rpartition("-")
+        node = copy_node(
+            group.nodes_by_name[node_name],
+            seconds=max(timeout_seconds, MIN_ATTEMPT_TIMEOUT_SECONDS),
+            client=client_name,
+            operation=int(operation_number or 0),
+        )
+        try:
+            connection = self._get_connection(node) if group.has_own_connect else node
+        except Exception as error:  # noqa: BLE001 - After any error in `connect`, no request has been sent.
+            redirect = _redirect_in_error(error) or _probe_standby(error, node)
+            attempt = _refused_attempt(node_name, error, redirect, group.locate_failure(error, "connect"))
+            return self._mark_programming_error(attempt, error, "connect"), redirect
+        begin_operation(self._connection_addresses.get(node_name, ""))
+        try:
+            result = group.await_result(_call_operation_method(group.system, request, connection), timeout_seconds)
+        except Exception as error:  # noqa: BLE001 - Every exception of the adapter becomes a failed attempt.
+            return self._attempt_from_error(request, node_name, error)
+        return self._attempt_from_result(request, node_name, result, timeout_seconds), None
+
+    def _attempt_from_error(
+        self, request: OperationRequest, node_name: str, error: Exception
+    ) -> tuple[OperationAttempt, str | None]:
+        """Classifies an exception of an operation's method. Returns the attempt and the redirect, if there is one."""
+        if isinstance(error, CasMismatch):
+            return _rejected_attempt(node_name, "cas-mismatch", {"actual": normalize_value(error.found)}), None
+        if isinstance(error, NotDone) and error.final:
+            return _rejected_attempt(node_name, describe_error(error), {"answered": last_response_status()}), None
+        if isinstance(error, OutcomeUnknown) and not isinstance(error, NotDone):
+            return OperationAttempt(node_name, STATUS_REJECTED, describe_error(error), body={}), None
+        # After a refusal, `connect` gets the chance to find the new leader. After any other error, a late response
+        # could still arrive on the old connection and be mistaken for the response to the next request.
+        self._discard_connection(node_name)
+        body = {**self._group.locate_failure(error, request.f), "answered": last_response_status()}
+        if isinstance(error, NotDone):
+            redirect = _redirect_in_error(error)
+            return _refused_attempt(node_name, error, redirect, body), redirect
+        attempt = OperationAttempt(node_name, error=describe_error(error), body=body)
+        return self._mark_programming_error(attempt, error, _method_name(request)), None
+
+    def _attempt_from_result(
+        self, request: OperationRequest, node_name: str, result: Any, timeout_seconds: float
+    ) -> OperationAttempt:
+        """Validates the return value of an operation's method, and turns it into an attempt."""
+        group = self._group
+        if problem := _find_ignored_http_error(request, result):
+            return OperationAttempt(node_name, error=f"{_describe_method(group.system, request)} {problem}")
+        if problem := find_result_error(request.f, result, request.value):
+            group.on_contract_violation(f"{_describe_method(group.system, request)} {problem}")
+            return OperationAttempt(node_name, error="unreadable")
+        if request.f in {"cas", "cas-pair"} and result is False:
+            return _rejected_attempt(node_name, "cas-refused", {})
+        if request.f == RECEIVE and result is not None:
+            element, acknowledge = result
+            # The adapter check sets `request.value` to simulate a client that dies before it acknowledges a message.
+            if request.value:
+                acknowledge = _simulate_lost_client
+            result = self._acknowledge_element(node_name, element, acknowledge, timeout_seconds)
+        return OperationAttempt(
+            node_name, STATUS_OK, body={"value": normalize_result(request.f, result, request.value)}
+        )
+
+    def _mark_programming_error(self, attempt: OperationAttempt, error: Exception, method: str) -> OperationAttempt:
+        """Marks an attempt that failed because of a programming error in the adapter.
+
+        An exception after an HTTP error response does not count, because the store has failed first.
+        """
+        status = last_response_status()
+        if status >= 300 and status not in NOT_FOUND_STATUSES:
+            return attempt
+        adapter_error = self._group.log_programming_error(error, method)
+        if adapter_error is None:
+            return attempt
+        return msgspec.structs.replace(attempt, body={**attempt.body, "adapter_error": adapter_error})
+
+    def _acknowledge_element(
+        self, node_name: str, element: Any, acknowledge: Callable[[], Any], timeout_seconds: float
+    ) -> Any:
+        """Acknowledges a message from a work queue, and returns it.
+
+        The returned message is marked as unacknowledged unless the store has confirmed the acknowledgement.
+        """
+        unacknowledged = {UNACKNOWLEDGED: normalize_value(element)}
+        # If the acknowledgement hangs and the operation is abandoned, this attempt still records the received element.
+        self._attempts.append(OperationAttempt(node_name, STATUS_OK, body={"value": unacknowledged}))
+        try:
+            result = self._group.await_result(acknowledge(), timeout_seconds)
+            is_confirmed = result is not False and not ignored_error_status()
+        except Exception as error:  # noqa: BLE001 - After any error, the acknowledgement may or may not have arrived.
+            is_confirmed = False
+            if not isinstance(error, OutcomeUnknown):
+                self._discard_connection(node_name)  # The store redelivers an element once its client has disconnected.
+        self._attempts.pop()
+        return element if is_confirmed else unacknowledged
+
+    def _get_connection(self, node: Node) -> Any:
+        """Returns the open connection to a node, or opens one. A `Node` from `connect` gets the new timeout."""
+        connection = self._connections.get(node.name)
+        if connection is None:
+            group = self._group
+            begin_operation()
+            connection = group.await_result(group.system.connect(node, group.nodes), node.seconds)
+            self._connections[node.name] = connection
+            self._connection_addresses[node.name] = last_contacted_address()
+        if isinstance(connection, Node):
+            return copy_node(connection, seconds=node.seconds, operation=node.operation)
+        return connection
+
+    def _discard_connection(self, node_name: str) -> None:
+        """Closes a connection in the background, because some libraries take seconds for that."""
+        connection = self._connections.pop(node_name, None)
+        self._connection_addresses.pop(node_name, None)
+        if connection is not None and not isinstance(connection, Node):
+            threading.Thread(target=self._close_connection, args=(connection,), daemon=True).start()
+
+    def _close_connection(self, connection: Any) -> None:
+        with contextlib.suppress(Exception):  # The connection may be broken already.
+            self._group.await_result(self._group.system.disconnect(connection), DISCONNECT_TIMEOUT_SECONDS)
+
+
+def copy_node(node: Node, **changes: Any) -> Node:
+    """Returns a copy of a `Node` with some fields changed, five times as fast as `dataclasses.replace`.
+
+    The speed matters because every attempt needs two copies.
+    """
+    if type(node) is not Node:
+        return replace(node, **changes)  # An adapter's subclass of Node may have its own constructor or slots.
+    copy = object.__new__(Node)
+    copy.__dict__.update(node.__dict__, **changes)
+    return copy
+
+
+def _was_refused(attempt: OperationAttempt) -> bool:
+    """Returns whether an attempt certainly had no effect, while another node might still accept the operation."""
+    return not attempt.status and not attempt.sent
+
+
+def _refused_attempt(node_name: str, error: Exception, redirect: str | None, body: dict[str, Any]) -> OperationAttempt:
+    """Builds the record of an attempt that had no effect and may be retried.
+
+    The attempt is marked `definite` if the node itself has refused it.
+    """
+    return OperationAttempt(
+        node_name, error=describe_error(error), sent=False, definite=redirect is not None, body=body
+    )
+
+
+def _rejected_attempt(node_name: str, error: str, body: dict[str, Any]) -> OperationAttempt:
+    """Builds the record of an attempt that the store has finally rejected, so that the operation has failed."""
+    return OperationAttempt(node_name, STATUS_REJECTED, error, definite=True, body=body)
+
+
+def _restore_transaction_keys(transaction: OperationRequest, attempt: OperationAttempt) -> OperationAttempt:
+    """Returns the attempt with the key prefix removed from the steps in its transaction's result."""
+    if attempt.status != STATUS_OK:
+        return attempt
+    pairs = zip(transaction.value, attempt.body["value"], strict=True)
+    steps = [[kind, key, result[2]] for (kind, key, _), result in pairs]
+    return msgspec.structs.replace(attempt, body={**attempt.body, "value": steps})
+
+
+def _redirect_in_error(error: BaseException) -> str | None:
+    """Returns the leader that a node's refusal names, UNNAMED_REDIRECT if it names none, or None for other errors."""
+    if isinstance(error, Unreachable) or not isinstance(error, NotDone):
+        return None
+    return error.leader or UNNAMED_REDIRECT
+
+
+def _probe_standby(error: BaseException, node: Node) -> str | None:
+    """Checks whether a node that refused a connection is a live standby. Returns UNNAMED_REDIRECT if so.
+
+    In some stores, only the leader opens the port that `connect` uses. A standby still listens at `System.port`.
+    """
+    if isinstance(error, ConnectionRefusedError) or "refused" in str(error).lower():
+        with contextlib.suppress(OSError), socket.create_connection((node.host, node.port), node.seconds):
+            return UNNAMED_REDIRECT
+    return None
+
+
+def _method_name(request: OperationRequest) -> str:
+    return request.f.replace("-", "_")
+
+
+def _call_operation_method(system: System, request: OperationRequest, connection: Any) -> Any:
+    """Calls the adapter's method for an operation, with all arguments converted to strings."""
+    method, value = getattr(system, _method_name(request)), request.value
+    if request.f == "transact":  # A transaction has no key of its own, because each step names one.
+        steps = [[None if part is None else str(part) for part in step] for step in value]
+        if len(inspect.signature(method).parameters) > 2:
+            return method(connection, steps, request.keys_hold_lists)
+        return method(connection, steps)
+    if value is None or request.f == RECEIVE:
+        arguments = []
+    elif request.f == "transfer":
+        arguments = [value["from"], value["to"], value["amount"]]
+    elif request.f.startswith("cas"):
+        arguments = value
+    else:
+        arguments = [value]
+    return method(connection, request.key, *map(str, arguments))
+
+
+def _find_ignored_http_error(request: OperationRequest, result: Any) -> str | None:
+    """Returns a message if a method returned normally although its last HTTP response was an error, or else None."""
+    if status := ignored_error_status():
+        return f"did not look at an answer with status {status}"
+    if result is None and _method_name(request) in OPERATIONS_WITH_RESULT:
+        status = unchecked_error_status()
+        if status and status not in NOT_FOUND_STATUSES:
+            return f"took an answer with status {status} for a value"
+    return None
+
+
+def _simulate_lost_client() -> None:
+    """Fails like a broken connection instead of acknowledging a received element."""
+    raise ConnectionError
+
+
+def _describe_method(system: System, request: OperationRequest) -> str:
+    """Returns the name and location of an operation's method, such as "read() (etcd.py:31)"."""
+    method = getattr(system, _method_name(request))
+    return f"{method.__name__}() ({locate_method(method)})"
+
+
+def describe_error(error: BaseException) -> str:
+    """Returns the short message that the history records for an exception."""
+    if isinstance(error, (NotDone, OutcomeUnknown)):
+        text = str(error) or type(error).__name__
+    elif isinstance(error, TimeoutError):
+        text = "timeout"
+    elif isinstance(error, ConnectionRefusedError):
+        text = CONNECT_FAILED
+    elif isinstance(error, ConnectionError | HTTPException):
+        text = f"broken: {type(error).__name__}"
+    elif type(error) is OSError and error.errno is None:
+        text = str(error)  # The adapter has raised this error itself, usually with the store's error message.
+    else:
+        text = f"{type(error).__name__}: {error}"
+    return _truncate_error(text)
+
+
+def _truncate_error(text: str) -> str:
+    """Shortens an error message, and replaces lone surrogates, which could not be encoded."""
+    return text[:MAX_ERROR_LENGTH].encode(errors="replace").decode()
+
+
+def replace_overdue_clients(clients: dict[int, AdapterClient], group: ClientGroup, now: float) -> None:
+    for worker, client in clients.items():
+        if completion := client.abandon_if_overdue(now):
+            clients[worker] = group.start_client(client.requests)
+            group.on_completion(completion)
+
+
+def enforce_deadlines(clients: dict[int, AdapterClient], group: ClientGroup, calls: CallThreads | None = None) -> None:
+    """Abandons operations and reports hung calls as soon as they are overdue. Runs until the process exits."""
+    while True:
+        now = time.monotonic()
+        first_overdue_at = min(map(attrgetter("overdue_at"), clients.values()), default=math.inf)
+        if first_overdue_at <= now:
+            replace_overdue_clients(clients, group, now)
+        # An operation or call that starts during the sleep cannot be overdue before its grace period has passed.
+        deadlines = [now + GRACE_SECONDS, first_overdue_at]
+        if calls is not None:
+            deadlines += calls.report_overdue(now)
+        time.sleep(max(0.0, min(deadlines) - time.monotonic()))

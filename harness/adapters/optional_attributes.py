@@ -1,0 +1,137 @@
+"""Reads and validates an adapter's optional attributes `varied`, `maintenance`, `log_errors` and `log_ignore`.
+
+These attributes are called declarations here. An older adapter may use the same names for something else. So only a
+class attribute of the expected type, such as a dict for `varied`, counts as a declaration. A class attribute of another
+type is ignored with a note. Methods and instance attributes are ignored silently.
+
+This module runs in the adapter's environment, so it uses only the standard library.
+"""
+
+from __future__ import annotations
+
+import inspect
+import re
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from splitbrain.harness.adapters.api import System
+
+EXPECTED_SHAPES: dict[str, tuple[tuple[type, ...], str]] = {
+    "varied": ((Mapping,), 'a dict such as {"snapshot_count": (10, 1000)}'),
+    "maintenance": ((list, tuple), 'a list of method names such as ["compact"]'),
+    "log_errors": ((list, tuple), 'a list of regular expressions such as ["data corruption"]'),
+    "log_ignore": ((list, tuple), 'a list of regular expressions such as ["expected panic"]'),
+}
+
+
+class DeclarationError(Exception):
+    """An optional attribute of an adapter, such as `maintenance`, has the right type but invalid contents."""
+
+
+def describe_ignored_attributes(adapter: System) -> list[str]:
+    """Returns a note for each optional attribute, such as `varied`, that is ignored because its type is wrong."""
+    notes = []
+    for name, (types, expected) in EXPECTED_SHAPES.items():
+        value = getattr(type(adapter), name, None)
+        if value is None or isinstance(value, (*types, property)) or callable(value):
+            continue
+        notes.append(f"{type(adapter).__name__}.{name} is ignored: it is {value!r}, not {expected}")
+    return notes
+
+
+def _read_declaration(adapter: System, name: str) -> Any:
+    """Returns the current value of an optional attribute, or None if the adapter's class does not declare it.
+
+    The adapter's `prepare` may have replaced the value that the class declares.
+    """
+    types, expected = EXPECTED_SHAPES[name]
+    if not isinstance(getattr(type(adapter), name, None), types):
+        return None
+    value = getattr(adapter, name)
+    if not isinstance(value, types):
+        raise DeclarationError(f"{name} is {value!r}; it must be {expected}")
+    return value
+
+
+def read_randomized_settings(adapter: System, allowed: Mapping[str, Sequence[Any]]) -> dict[str, list[Any]]:
+    """Returns the adapter's `varied`: the settings that a chaos run randomizes, each with its possible values.
+
+    `allowed` has the values that the adapter's `settings` lists for each setting, with the default first.
+    """
+    varied = {}
+    for name, values in (_read_declaration(adapter, "varied") or {}).items():
+        if name not in allowed and _replaces_inherited_settings(type(adapter)):
+            continue
+        if name not in allowed:
+            raise DeclarationError(f"varied names {name!r}, which is not a setting; add its default to `settings`")
+        if not isinstance(values, list | tuple | range) or not values:
+            raise DeclarationError(f"varied[{name!r}] is {values!r}; it must be a list of at least one value")
+        for value in values:
+            _validate_varied_value(name, value, allowed[name])
+        varied[name] = list(values)
+    return varied
+
+
+def _replaces_inherited_settings(adapter_class: type[System]) -> bool:
+    """Returns whether an adapter class overrides `settings`, but inherits `varied` from a base class.
+
+    The inherited `varied` may then name settings that no longer exist.
+    """
+    nearest = next(base for base in adapter_class.__mro__ if {"settings", "varied"} & vars(base).keys())
+    return "varied" not in vars(nearest)
+
+
+def _validate_varied_value(name: str, value: object, allowed: Sequence[Any]) -> None:
+    """Raises `DeclarationError` unless `--set` would accept this value of a randomized setting.
+
+    A run records its chosen values as `--set` options, so that it can be repeated.
+    """
+    default = allowed[0]
+    if not isinstance(value, bool | int | float | str):
+        raise DeclarationError(f"varied[{name!r}] has {value!r}; values must be numbers, strings or booleans")
+    expected = type(default) if type(default) in {bool, int, float} else str
+    if type(value) is not expected and (type(value), expected) != (int, float):
+        raise DeclarationError(
+            f"varied[{name!r}] has {value!r}; values must have the type {expected.__name__}, like {default!r}"
+        )
+    if len(allowed) > 1 and value not in allowed:
+        raise DeclarationError(
+            f"varied[{name!r}] has {value!r}, but settings allows only {', '.join(map(repr, allowed))}"
+        )
+
+
+def read_maintenance_actions(adapter: System) -> list[str]:
+    """Returns the names of the adapter's methods for maintenance tasks, such as a compaction."""
+    actions = _read_declaration(adapter, "maintenance") or ()
+    for action in actions:
+        if not isinstance(action, str):
+            raise DeclarationError(f"maintenance has {action!r}; it must list the names of methods, as strings")
+        if not has_method_taking_node(adapter, action):
+            raise DeclarationError(f"maintenance names {action!r}, but there is no method {action}(self, node)")
+    return list(dict.fromkeys(actions))
+
+
+def read_log_patterns(adapter: System, name: str) -> list[str]:
+    """Returns the regular expressions of `log_errors` or `log_ignore`."""
+    patterns = list(_read_declaration(adapter, name) or ())
+    for pattern in patterns:
+        if not isinstance(pattern, str):
+            raise DeclarationError(f"{name} has {pattern!r}; it must list regular expressions, as strings")
+        try:
+            expression = re.compile(pattern)
+        except re.error as error:
+            raise DeclarationError(f"{name} has {pattern!r}, which is not a regular expression: {error}") from error
+        if expression.search(""):
+            raise DeclarationError(f"{name} has {pattern!r}, which matches even an empty line")
+    return patterns
+
+
+def has_method_taking_node(adapter: System, name: str) -> bool:
+    """Returns whether the adapter has a method that can be called with a node as its only argument."""
+    if not callable(getattr(type(adapter), name, None)):
+        return False
+    try:
+        inspect.signature(getattr(adapter, name)).bind("node")
+    except (TypeError, ValueError):
+        return False
+    return True

@@ -1,0 +1,41 @@
+"""Chooses one run's values for the store settings that an adapter wants randomized (its attribute `varied`).
+
+This module runs in the adapter's environment, so it uses only the standard library.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from random import Random
+from typing import Any
+
+
+def choose_setting_values(
+    varied: Mapping[str, Sequence[Any]], seed: int, pinned: Collection[str] = ()
+) -> tuple[str, ...]:
+    """Picks a value for each randomized setting, except the `pinned` ones. Returns NAME=VALUE strings.
+
+    Consecutive seeds cover all values. For example, a setting with three values takes each value once in the seeds 1 to
+    3, and once more in the seeds 4 to 6. The order is shuffled for each setting and each such block of seeds, so that
+    all combinations of values occur.
+    """
+    options = []
+    for name, values in varied.items():
+        if name in pinned:
+            continue
+        block, position = divmod(seed - 1, len(values))
+        order = list(values)
+        Random(f"varied/{name}/{block}").shuffle(order)  # noqa: S311 - The shuffle protects no secret.
+        options.append(format_option(name, order[position]))
+    return tuple(options)
+
+
+def format_option(name: str, value: object) -> str:
+    """Formats a setting as NAME=VALUE, the form that `--set` takes."""
+    if isinstance(value, bool):
+        return f"{name}={str(value).lower()}"
+    return f"{name}={value}"
+
+
+def option_names(options: Collection[str]) -> set[str]:
+    return {option.partition("=")[0] for option in options}

@@ -1,0 +1,143 @@
+"""Keeps the earlier names of an adapter's methods and attributes working, such as `leads` for `is_leader`.
+
+An adapter class may define either name, and the other name then refers to the same definition. So old and new adapters
+can subclass each other, and `super()` works with both names.
+
+An old adapter may already use a current name for something else, for example for a helper `is_leader` that its `leads`
+calls. The two names then stay independent. The harness always reads the earlier name (`get_member_by_any_alias`),
+because that name has the right meaning in both cases.
+
+The earlier names of classes and functions, such as `ask`, are at the end of `api.py`.
+"""
+
+from __future__ import annotations
+
+import functools
+import inspect
+from collections.abc import Callable
+from typing import Any
+
+# METHOD_ALIASES and ATTRIBUTE_ALIASES map each current name to the name that earlier releases used.
+METHOD_ALIASES = {
+    "is_leader": "leads",
+    "transfer_leadership": "hand_over",
+    "arm_failpoint": "arm",
+    "fired_failpoints": "sprung",
+    "can_receive_from": "hears",
+    "execute_steps": "one_by_one",
+}
+ATTRIBUTE_ALIASES = {
+    "consistency_model": "promises",
+    "time_scale": "tempo",
+    "client_timeout_seconds": "patience",
+    "tries_other_nodes": "moves",
+    "deduplicates_retries": "repeats",
+}
+# RENAMED_PARAMETERS maps a method to (current name, earlier name) of its renamed parameter.
+RENAMED_PARAMETERS = {"transfer_leadership": ("transferee", "heir")}
+EARLIER_NAMES = METHOD_ALIASES | ATTRIBUTE_ALIASES
+CURRENT_NAMES = {earlier: current for current, earlier in EARLIER_NAMES.items()}
+
+
+class MemberAlias:
+    """A descriptor that forwards to the definition of `target` in the class `owner`.
+
+    The alias does not forward to `self.<target>`: an override that calls `super()` would then call itself forever.
+    """
+
+    def __init__(self, owner: type, target: str) -> None:
+        self.owner = owner
+        self.target = target
+
+    def __get__(self, instance: object, instance_class: type | None = None) -> Any:
+        value = vars(self.owner)[self.target]
+        if hasattr(type(value), "__get__"):
+            value = type(value).__get__(value, instance, instance_class)
+        if self.target in RENAMED_PARAMETERS and callable(value):
+            return _accept_earlier_keyword(value, *RENAMED_PARAMETERS[self.target])
+        return value
+
+
+def _accept_earlier_keyword(method: Callable[..., Any], current: str, earlier: str) -> Callable[..., Any]:
+    @functools.wraps(method)
+    def call_with_current_keyword(*args: Any, **kwargs: Any) -> Any:
+        if earlier in kwargs:
+            kwargs[current] = kwargs.pop(earlier)
+        return method(*args, **kwargs)
+
+    return call_with_current_keyword
+
+
+def alias_renamed_members(adapter_class: type) -> None:
+    """Makes the current and the earlier name of each renamed member work on an adapter class.
+
+    Both names then refer to the definition that comes first in method resolution order, whichever name it has.
+    """
+    for current, earlier in EARLIER_NAMES.items():
+        definitions = _find_definitions(adapter_class, current)
+        if not definitions or _has_name_conflict(adapter_class, current):
+            continue
+        owner, defined_name = definitions[0]
+        other_name = earlier if defined_name == current else current
+        existing = inspect.getattr_static(adapter_class, other_name, None)
+        if not (isinstance(existing, MemberAlias) and existing.owner is owner):
+            setattr(adapter_class, other_name, MemberAlias(owner, defined_name))
+
+
+def copy_attribute_to_alias(adapter: object, name: str, value: object) -> None:
+    """Keeps a renamed attribute's two names equal: after `self.tempo = 2`, it also sets `self.time_scale = 2`."""
+    current = CURRENT_NAMES.get(name, name)
+    if current not in ATTRIBUTE_ALIASES or _has_name_conflict(type(adapter), current):
+        return
+    if inspect.isdatadescriptor(inspect.getattr_static(type(adapter), name, None)):
+        # A property needs no copy: its setter has stored the value, and the alias reads the same property.
+        return
+    other_name = EARLIER_NAMES[current] if name == current else current
+    object.__setattr__(adapter, other_name, value)
+
+
+def get_member_by_any_alias(adapter: object, name: str) -> Any:
+    """Returns a method or attribute of an adapter or its class, whichever name the adapter uses for it."""
+    return getattr(adapter, EARLIER_NAMES.get(name, name))
+
+
+def member_name_used_by_adapter(adapter_class: type, name: str) -> str:
+    """Returns the name under which the adapter's author has defined a member, for use in error messages."""
+    definitions = _find_definitions(adapter_class, name) if name in EARLIER_NAMES else []
+    return definitions[0][1] if definitions else name
+
+
+def _find_definitions(adapter_class: type, current: str) -> list[tuple[type, str]]:
+    """Returns (class, name) wherever a renamed member is defined under its current or its earlier name.
+
+    The list is in method resolution order, and leaves out generated aliases.
+    """
+    return [
+        (base, name)
+        for base in adapter_class.__mro__
+        for name in (EARLIER_NAMES[current], current)
+        if name in vars(base) and not isinstance(vars(base)[name], MemberAlias)
+    ]
+
+
+def _has_name_conflict(adapter_class: type, current: str) -> bool:
+    """Returns whether an adapter uses a member's current name and its earlier name for different things."""
+    definitions = _find_definitions(adapter_class, current)
+    if len({owner for owner, _ in definitions}) < len(definitions):
+        return True  # One class defines both names.
+    defined_names = {name for _, name in definitions}
+    for owner, name in definitions:
+        value = vars(owner)[name]
+        if name in METHOD_ALIASES and value is not None and not callable(getattr(owner, name)):
+            return True  # An attribute such as `is_leader = False` is the adapter's own state, not a method.
+        other_name = EARLIER_NAMES[current] if name == current else current
+        inherits_other_name = other_name in defined_names or (owner, name) != definitions[-1]
+        if inherits_other_name and _calls_own_method(value, other_name):
+            return True  # As aliases of each other, the two methods would recurse forever.
+    return False
+
+
+def _calls_own_method(function: object, method_name: str) -> bool:
+    """Returns whether a function seems to call `self.<method_name>`, as opposed to `super().<method_name>`."""
+    code = getattr(inspect.unwrap(function), "__code__", None) if callable(function) else None
+    return code is not None and method_name in code.co_names and "super" not in code.co_names

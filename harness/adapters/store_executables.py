@@ -1,0 +1,49 @@
+"""Finds the files that a node's command line names, so that a campaign notices when the store's programs change."""
+
+from __future__ import annotations
+
+import re
+import shutil
+import subprocess
+import sys
+import tempfile
+from collections.abc import Sequence
+from pathlib import Path
+
+from splitbrain.harness.adapters.client_daemon import ClientStart, NodeLocation
+from splitbrain.harness.adapters.client_pool import ClientProcess
+from splitbrain.harness.adapters.loader import AdapterChoice, AdapterError
+from splitbrain.harness.process.orphans import temp_folder_prefix
+
+NODE_COUNT = 3
+COMMAND_TIMEOUT_SECONDS = 10.0
+
+
+def find_files_in_start_command(choice: AdapterChoice, port: int) -> list[str]:
+    """Returns the files that a node's command line names, or [] if `command` fails without a running cluster."""
+    with tempfile.TemporaryDirectory(prefix=temp_folder_prefix()) as folder:
+        nodes = tuple(
+            NodeLocation(f"n{number}", f"127.0.0.{number}", port, f"{folder}/n{number}/data")
+            for number in range(1, NODE_COUNT + 1)
+        )
+        for node in nodes:
+            Path(node.data).mkdir(parents=True)
+        start = ClientStart(choice, nodes, "n1")
+        client_process = ClientProcess(start, _spawn_python, (), lambda _state: None, lambda _error: None)
+        try:
+            client_process.await_started()
+            command = client_process.call_adapter("command", (), COMMAND_TIMEOUT_SECONDS)
+        except AdapterError:
+            return []
+        finally:
+            client_process.close()
+            client_process.process.wait(COMMAND_TIMEOUT_SECONDS)
+    # A path may be part of a longer word, such as a shell command, a class path or `--option=PATH`.
+    tokens = {token for word in command for token in (word, *re.split(r"[\s:=,'\"]+", word)) if token}
+    paths = {shutil.which(token) or token for token in tokens if folder not in token}
+    return sorted(path for path in paths if Path(path).is_file())
+
+
+def _spawn_python(_node: str, arguments: Sequence[str], fds: tuple[int, int]) -> subprocess.Popen[bytes]:
+    stdin, stdout = fds
+    return subprocess.Popen([sys.executable, *arguments], stdin=stdin, stdout=stdout, stderr=subprocess.DEVNULL)

@@ -1,0 +1,63 @@
+"""Defines store-specific checks and settings, which adjust how a store's runs are planned and analyzed.
+
+An adapter's code runs in separate processes, whereas these checks run inside the harness. So only stores that come with
+Splitbrain can have them. `harness/adapters/catalog.py` looks them up for a store.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from enum import StrEnum
+
+ASSERTION_MARKER = "assertion failed"  # Rust's `assert!` prints this, as do many other programs.
+
+
+@dataclass(frozen=True)
+class FailedAssertion:
+    """Describes a node that stopped itself because it had detected a bug in the store."""
+
+    message: str  # The message is empty if the node printed no text for the assertion.
+    # `cause` names the safety property that was broken, such as "state-machine-safety", or is "" if that is unknown.
+    # It is stored in the field `part` of the finding.
+    cause: str = ""
+
+
+class ExtraCheck(StrEnum):
+    """Names a check in `harness/analysis/raft/` that is sound only for stores that opt in."""
+
+    # RAFT_DISKS compares the Raft logs on the nodes' disks. It needs the built-in store's file format.
+    RAFT_DISKS = "raft-disks"
+    MAJORITY_WRITES = "majority-writes"  # A node that is cut off from the majority must not acknowledge updates.
+
+
+def extract_assertion_message(last_lines: Sequence[str]) -> str:
+    """Returns the text after the last "assertion failed: " in a node's output, or "" if there is none."""
+    for line in reversed(last_lines):
+        _, marker, message = line.rpartition(f"{ASSERTION_MARKER}: ")
+        if marker:
+            return message
+    return ""
+
+
+def find_assertion_in_output(_exit_code: int | None, last_lines: Sequence[str]) -> FailedAssertion | None:
+    """Classifies the exit of a node as a failed assertion if the last lines of its output mention one."""
+    if any(ASSERTION_MARKER in line for line in last_lines):
+        return FailedAssertion(extract_assertion_message(last_lines))
+    return None
+
+
+@dataclass(frozen=True)
+class StoreSpecificChecks:
+    """The store-specific checks and settings of one store. The defaults suit any ordinary adapter."""
+
+    # `classify_exit` recognizes a failed assertion from the exit code and the last output lines of a node.
+    # It is called only for nodes that no fault has killed.
+    classify_exit: Callable[[int | None, Sequence[str]], FailedAssertion | None] = find_assertion_in_output
+    extra_checks: frozenset[ExtraCheck] = frozenset()
+    # If true, a run's default workloads, faults and timeouts are adapted to what the adapter supports.
+    needs_plan_fitting: bool = True
+    # This advice is shown if a new cluster elects no leader.
+    no_leader_advice: str | None = (
+        "check `is_leader` in the adapter; if the store needs longer, raise `time_scale` in its adapter"
+    )

@@ -1,0 +1,146 @@
+"""Reads and formats the measurements of how quickly the simulator's random search finds each planted bug.
+
+`python -m benchmarks.bugs` writes the measurements to `measured.json` in this folder, and `list bugs --measured` prints
+them. `python -m benchmarks.shrink_planted_bugs` adds how far each failure shrinks, and whether it recurs on real
+clusters.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from pathlib import Path
+
+import msgspec
+
+from splitbrain.harness.analysis.findings import Failure
+from splitbrain.harness.util.text import format_count
+
+MEASUREMENTS_FILE = Path(__file__).with_name("measured.json")
+REAL_CLUSTERS = ("local", "docker")
+COLUMN_HEADINGS = (
+    "bug",
+    "found",
+    "seeds",
+    "simulated",
+    "CPU",
+    "found by",
+    "strategy",
+    "minimal scenario",
+    "recurs",
+    *REAL_CLUSTERS,
+)
+
+
+class RealClusterReplays(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The result of replaying a shrunk scenario on a real cluster, with its faults triggered by events."""
+
+    same: int  # The number of replays that had the same kind of failure as the simulation.
+    times: int
+    # The number of failing replays whose history was linearizable, so that only the nodes' Raft events showed the
+    # failure.
+    by_events: int
+
+
+class ShrunkFailureStats(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """How small a planted bug's failing scenario became by shrinking, and how reliably it still fails."""
+
+    faults: int
+    operations: int
+    clients: int
+    nodes: int
+    lines: int
+    minimal: bool
+    # A pair (k, n) means that shrinking accepted a smaller scenario only if it failed in k of n simulations.
+    thresholds: tuple[tuple[int, int], ...] = msgspec.field(name="asked")
+    # A pair (k, n): the shrunk scenario failed in k of n new simulations, whose random timing was not used for
+    # shrinking.
+    recurs: tuple[int, int]
+    wall_seconds: float = msgspec.field(name="wall")  # The wall-clock time that shrinking took on all cores.
+    revision: str
+    # The replay results by type of cluster. A type is missing if it cannot inject the faults that the failure needs.
+    real_clusters: dict[str, RealClusterReplays] = msgspec.field(default_factory=dict, name="elsewhere")
+
+
+class Detection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """How quickly random simulation finds one planted bug, measured in several independent searches.
+
+    Each search simulates seeds on one core until the first failure, or until its CPU time limit. The medians cover all
+    searches, including those that gave up. So the medians are too low unless every search found the bug.
+    """
+
+    bug: str
+    searches: int = msgspec.field(name="hunts")
+    found: int  # The number of searches that found the bug.
+    limit_seconds: float = msgspec.field(name="limit")
+    seeds: float  # This is the median number of seeds that a search tried.
+    simulated_seconds: float = msgspec.field(name="simulated")  # The median simulated time per search.
+    cpu_seconds: float = msgspec.field(name="cpu")  # The median CPU time per search.
+    failures: dict[str, int]  # For each check, the number of searches in which that check detected the bug.
+    # For each strategy of generating random faults, the number of searches in which it triggered the bug.
+    strategies: dict[str, int]
+    seed: int | None  # The failing seed with the fewest simulated events.
+    failure: Failure | None  # This is the failure that `seed` produces.
+    revision: str
+    date: str
+    python: str
+    shrunk: ShrunkFailureStats | None = msgspec.field(default=None, name="story")
+
+
+def read_bug_detection_stats() -> list[Detection]:
+    """Returns the latest measurements, in the order in which `raftnode/bugs.py` defines the bugs."""
+    return msgspec.json.decode(MEASUREMENTS_FILE.read_bytes(), type=list[Detection])
+
+
+def format_bug_detection_row(detection: Detection) -> tuple[str, ...]:
+    """Returns the table row for one planted bug, with one string for each of the `COLUMN_HEADINGS`."""
+    return (
+        detection.bug,
+        f"{detection.found} of {detection.searches}",
+        f"{detection.seeds:g}",
+        _format_seconds(detection.simulated_seconds),
+        _format_seconds(detection.cpu_seconds),
+        _format_names_by_frequency(detection.failures) or f"not within {detection.limit_seconds:g} s",
+        _format_names_by_frequency(detection.strategies),
+        *_format_shrink_columns(detection.shrunk),
+    )
+
+
+def _format_shrink_columns(shrunk: ShrunkFailureStats | None) -> tuple[str, ...]:
+    if shrunk is None:
+        return ("",) * (2 + len(REAL_CLUSTERS))
+    size = (
+        f"{format_count(shrunk.faults, 'fault')}, {format_count(shrunk.operations, 'operation')},"
+        f" {format_count(shrunk.nodes, 'node')}"
+    )
+    if not shrunk.minimal:
+        size += " (timed out)"
+    replays = [_format_replay_counts(shrunk.real_clusters.get(cluster)) for cluster in REAL_CLUSTERS]
+    return size, f"{shrunk.recurs[0]} of {shrunk.recurs[1]}", *replays
+
+
+def _format_replay_counts(replays: RealClusterReplays | None) -> str:
+    if replays is None:
+        return "-"
+    if replays.by_events:
+        return f"{replays.same} of {replays.times} ({replays.by_events} by events)"
+    return f"{replays.same} of {replays.times}"
+
+
+def describe_measurement_dates(detections: Sequence[Detection]) -> str:
+    """Returns a text such as "2026-12-01 to 2026-12-03 with Python 3.11.2"."""
+    dates = sorted({detection.date for detection in detections})
+    pythons = sorted({detection.python for detection in detections})
+    period = dates[0] if len(dates) == 1 else f"{dates[0]} to {dates[-1]}"
+    return f"{period} with Python {', '.join(pythons)}"
+
+
+def _format_seconds(seconds: float) -> str:
+    return f"{seconds:.0f} s" if seconds >= 10 else f"{seconds:.2g} s"
+
+
+def _format_names_by_frequency(counts: dict[str, int]) -> str:
+    """Lists the names with their counts, the most frequent name first. A single name is printed without its count."""
+    names = sorted(counts, key=lambda name: (-counts[name], name))
+    if len(names) == 1:
+        return names[0]
+    return ", ".join(f"{name} ({counts[name]})" for name in names)

@@ -1,0 +1,100 @@
+"""Adds up, for each store, which faults and crash points the runs of a campaign have tried."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Sequence
+
+import msgspec
+
+from splitbrain.harness.campaigns.aggregate import CampaignResults
+from splitbrain.harness.disk.crash_coverage import NodePhase, PointSummary
+from splitbrain.harness.reports.fault_coverage_grid import CoverageMap, build_fault_coverage_grid
+from splitbrain.harness.runner.run_result import RunResult
+from splitbrain.harness.search.fault_coverage import FaultKindSummary, SearchCoverage
+from splitbrain.harness.search.search_history import SearchTotals
+from splitbrain.harness.util.text import format_count
+
+
+def coverage_by_store(results: CampaignResults) -> dict[str, CoverageMap]:
+    """Maps names such as "etcd, 3 nodes" to the faults and crash points that the campaign has tried on that store.
+
+    Only runs with `--faults chaos` on real nodes record this information. Stores without such runs are left out.
+    """
+    runs_by_store: dict[str, list[RunResult]] = defaultdict(list)
+    for cell, runs in zip(results.cells, results.records_by_cell, strict=True):
+        for run in runs:
+            if run.coverage is not None:
+                runs_by_store[f"{cell.plan.target_name}, {format_count(cell.plan.nodes, 'node')}"].append(run)
+    return {store: combine_run_coverage(runs) for store, runs in runs_by_store.items()}
+
+
+def combine_run_coverage(runs: Sequence[RunResult]) -> CoverageMap:
+    """Merges the records of which faults and crash points several runs have tried.
+
+    The fields that normally describe the latest run hold the sum over all of `runs`.
+    """
+    coverages = [run.coverage for run in runs if run.coverage is not None]
+    kinds = _combine_fault_kind_counts(coverages)
+    allowed_fault_types = {kind.fault_type for kind in kinds}
+    ruled_out = dict.fromkeys(name for coverage in coverages for name in coverage.ruled_out)
+    allowed_names = {kind.kind for kind in kinds}
+    on_request = dict.fromkeys(kind for coverage in coverages for kind in coverage.on_request)
+    combined = SearchCoverage(
+        this_run=sum((coverage.this_run for coverage in coverages), SearchTotals()),
+        so_far=_combine_search_totals(coverages),
+        kinds=kinds,
+        ruled_out=[name for name in ruled_out if name not in allowed_fault_types],
+        failed_points=[point for coverage in coverages for point in coverage.failed_points],
+        on_request=[kind for kind in on_request if kind not in allowed_names],
+    )
+    return build_fault_coverage_grid(combined, _combine_crash_point_counts(runs))
+
+
+def _compute_total_after_all_runs(counts: Sequence[tuple[float, float]]) -> float:
+    """Returns the final value of a cumulative counter, such as the number of faults ever injected into a store.
+
+    Each element of `counts` has the amount that one run added, and the total that this run saw at its end. The largest
+    total can be too low, because parallel runs on other machines do not see each other's additions.
+    """
+    before_campaign = min(total - own for own, total in counts)
+    return max(before_campaign + sum(own for own, _ in counts), *(total for _, total in counts))
+
+
+def _combine_search_totals(coverages: Sequence[SearchCoverage]) -> SearchTotals:
+    def combine_counter(field: str) -> float:
+        return _compute_total_after_all_runs(
+            [(getattr(coverage.this_run, field), getattr(coverage.so_far, field)) for coverage in coverages]
+        )
+
+    return msgspec.convert({field: combine_counter(field) for field in SearchTotals.__struct_fields__}, SearchTotals)
+
+
+def _combine_fault_kind_counts(coverages: Sequence[SearchCoverage]) -> list[FaultKindSummary]:
+    by_name: dict[str, list[FaultKindSummary]] = defaultdict(list)
+    for coverage in coverages:
+        for summary in coverage.kinds:
+            by_name[summary.kind].append(summary)
+    return [
+        FaultKindSummary(
+            kind=name,
+            tries=sum(summary.tries for summary in summaries),
+            total_tries=int(
+                _compute_total_after_all_runs([(summary.tries, summary.total_tries) for summary in summaries])
+            ),
+            failures=max(summary.failures for summary in summaries),
+        )
+        for name, summaries in by_name.items()
+    ]
+
+
+def _combine_crash_point_counts(runs: Sequence[RunResult]) -> list[PointSummary]:
+    counts: dict[tuple[NodePhase, str], list[tuple[int, int]]] = defaultdict(list)
+    for run in runs:
+        for summary in run.crash_points:
+            counts[summary.phase, summary.point].append((summary.tries, summary.total_tries))
+    points = [
+        PointSummary(phase, point, sum(own for own, _ in pairs), int(_compute_total_after_all_runs(pairs)))
+        for (phase, point), pairs in counts.items()
+    ]
+    return sorted(points, key=lambda summary: list(NodePhase).index(summary.phase))

@@ -1,0 +1,64 @@
+"""Runs one seed after another on real nodes, for `run --seeds` and `run --budget`."""
+
+from __future__ import annotations
+
+import sys
+import time
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from splitbrain.harness.analysis.failure_signature import violation_signatures
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.process.fork_client import FORK_SERVER
+from splitbrain.harness.runner.run import ReportPolicy, run_plan
+from splitbrain.harness.runner.run_result import RunResult
+from splitbrain.harness.util.progress import make_progress_reporter
+
+# To predict which run is the last one, the next run is assumed to take this many times the average so far.
+RUN_DURATION_MARGIN = 1.2
+
+
+@FORK_SERVER.keep_alive()
+def run_seeds_sequentially(
+    plan: Plan, seeds: range, budget_seconds: float | None, *, keep_going: bool = False
+) -> list[RunResult]:
+    """Runs one seed after another, and returns the results.
+
+    Stops when the time budget is spent, or when the user interrupts. Without `keep_going`, also stops at a violation.
+    """
+    started = time.monotonic()
+    results: list[RunResult] = []
+    for seed in seeds:
+        elapsed_seconds = time.monotonic() - started
+        if budget_seconds is not None and results and elapsed_seconds >= budget_seconds:
+            break
+        # Writing an HTML report takes time away from testing. So a passing run gets a report only if it may be the last
+        # run. That report covers the faults that all runs have tried.
+        expected_seconds = elapsed_seconds / len(results) if results else plan.seconds
+        expected_end = elapsed_seconds + RUN_DURATION_MARGIN * expected_seconds
+        may_be_last = budget_seconds is None or seed == seeds[-1] or expected_end >= budget_seconds
+        report: ReportPolicy = True if may_be_last else "unless-pass"
+        progress = make_progress_reporter()
+        result = run_plan(replace(plan, seed=seed), progress, sys.argv[1:], report=report)
+        results.append(result)
+        if result.is_interrupted or (result.outcome == Outcome.VIOLATION and not keep_going):
+            break
+        if budget_seconds is None:
+            continue
+        if result.outcome == Outcome.INFRASTRUCTURE and not any(sum(run.operations.values()) for run in results):
+            # The store has never started, so further runs would fail in the same way.
+            break
+        spent = f"{time.monotonic() - started:.0f} of {budget_seconds:g} s are spent"
+        progress.print_message(f"run {len(results)}: {result.outcome}; {spent}")
+    return results
+
+
+def group_violations(results: Sequence[RunResult]) -> dict[str, list[int]]:
+    """Groups runs by their type of violation: maps each failure signature to run numbers, which start at 1."""
+    groups: dict[str, list[int]] = {}
+    for number, result in enumerate(results, 1):
+        for signature in violation_signatures(result.findings):
+            groups.setdefault(signature, []).append(number)
+    return groups

@@ -1,0 +1,113 @@
+"""Tracks which directory entries are durable under strict POSIX rules: only an fsync of their directory saves them.
+
+A rename stays atomic, also between two directories: an fsync of either directory saves both of its halves.
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+from collections import defaultdict
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+
+Inode = tuple[int, int]
+"""The device and the inode number, which identify a file whatever its names are."""
+
+EntryKey = tuple[Inode, str]
+"""The inode of a directory, and the name of an entry in that directory."""
+
+
+def inode_from_stat_result(status: os.stat_result) -> Inode:
+    return status.st_dev, status.st_ino
+
+
+class DirectoryEntry(NamedTuple):
+    """Describes the file that a name refers to. Only a symbolic link has a `link_target`."""
+
+    status: os.stat_result
+    link_target: Path | None = None
+
+    @property
+    def inode(self) -> Inode:
+        return inode_from_stat_result(self.status)
+
+    @property
+    def is_directory(self) -> bool:
+        return stat.S_ISDIR(self.status.st_mode)
+
+
+FileTree = Mapping[Path, DirectoryEntry]
+"""A directory and everything below it, by relative path. Each directory comes before its entries."""
+
+
+class DurableNames:
+    """Holds the durable entries of all directories below one root."""
+
+    def __init__(self, root: Path) -> None:
+        self._root = root
+        self._entries: dict[EntryKey, DirectoryEntry] = {}
+        # Directories stay open, or the file system would give the inode number of a removed one to a new one.
+        self._directory_fds: dict[Inode, int] = {}
+
+    @property
+    def durable_inodes(self) -> set[Inode]:
+        return {entry.inode for entry in self._entries.values()}
+
+    def record_sync_of_all_directories(self, tree: FileTree) -> None:
+        self._entries = _entries_by_key(tree)
+        self._update_open_directories(tree)
+
+    def record_directory_sync(self, directory: Inode, tree: FileTree) -> None:
+        """Makes the entries of one directory durable, as they are in `tree`."""
+        current = _entries_by_key(tree)
+        keys_by_inode: dict[Inode, set[EntryKey]] = defaultdict(set)
+        for key, entry in (*self._entries.items(), *current.items()):
+            keys_by_inode[entry.inode].add(key)
+        pending = [key for key in {*self._entries, *current} if key[0] == directory]
+        while pending:
+            key = pending.pop()
+            old, new = self._entries.pop(key, None), current.get(key)
+            if new is not None:
+                self._entries[key] = new
+            if (old and old.inode) != (new and new.inode):
+                for entry in filter(None, (old, new)):
+                    # If the change is a rename, the file's other name must become durable together with this one.
+                    pending += keys_by_inode[entry.inode]
+        self._update_open_directories(tree)
+
+    def durable_tree(self) -> FileTree:
+        """Returns the entries that can be reached from the root after a power cut."""
+        children: dict[Inode, dict[str, DirectoryEntry]] = defaultdict(dict)
+        for (directory, name), entry in self._entries.items():
+            children[directory][name] = entry
+        tree = {Path(): DirectoryEntry(self._root.stat())}
+        pending = [Path()]
+        while pending:
+            parent = pending.pop()
+            for name, entry in sorted(children.pop(tree[parent].inode, {}).items()):
+                tree[parent / name] = entry
+                if entry.is_directory:
+                    pending.append(parent / name)
+        return tree
+
+    def close(self) -> None:
+        while self._directory_fds:
+            os.close(self._directory_fds.popitem()[1])
+
+    def _update_open_directories(self, tree: FileTree) -> None:
+        """Opens all new directories, and closes each removed directory that no durable entry leads to."""
+        existing = {entry.inode: path for path, entry in tree.items() if entry.is_directory}
+        for inode in existing.keys() - self._directory_fds.keys():
+            with suppress(FileNotFoundError):  # The store may have removed the directory since it was listed.
+                self._directory_fds[inode] = os.open(self._root / existing[inode], os.O_PATH)
+        needed = existing.keys() | {entry.inode for entry in self.durable_tree().values()}
+        for inode in self._directory_fds.keys() - needed:
+            os.close(self._directory_fds.pop(inode))
+        self._entries = {key: entry for key, entry in self._entries.items() if key[0] in needed}
+
+
+def _entries_by_key(tree: FileTree) -> dict[EntryKey, DirectoryEntry]:
+    return {(tree[path.parent].inode, path.name): entry for path, entry in tree.items() if path.name}

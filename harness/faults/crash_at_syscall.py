@@ -1,0 +1,306 @@
+"""Crashes a node at a chosen file system call, and then possibly again while the node recovers.
+
+The node is stopped at the call by a trap, which works like a breakpoint. Preparing the first crash takes seconds, but
+another crash during the recovery costs only one more start.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+
+from splitbrain.harness.disk.crash_coverage import (
+    RESTART_PHASES,
+    CrashAttempt,
+    CrashChoice,
+    NodePhase,
+    choose_crash_at_next_syscall,
+)
+from splitbrain.harness.disk.interface import TrapMode, TrapSpec, TrapState
+from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.faults.context import FaultContext
+from splitbrain.harness.faults.describe_crash import Crash, crashes_from_parameters, crashes_to_parameters
+from splitbrain.harness.faults.kill import SIGKILL_EXIT_STATUS
+from splitbrain.harness.faults.lifecycle import Evidence, FaultLifecycle
+from splitbrain.harness.faults.prepare_node_for_crash import (
+    MANY_UPDATES_TIMEOUT_SECONDS,
+    STEP_TIMEOUT_SECONDS,
+    CrashScript,
+)
+
+CRASH_METHODS = {
+    "kill": {"kill before": TrapMode.BEFORE, "kill after": TrapMode.AFTER},
+    "power": {"power cut before": TrapMode.BEFORE, "power cut after": TrapMode.AFTER},
+    "stall": {"stall before": TrapMode.BEFORE},
+    "error": {"error in": TrapMode.FAIL},
+}
+"""This table lists, for each kind of crash fault, the methods of applying it at a crash point, and their trap modes."""
+
+TRAP_MECHANISM = "a trap on the node's file system calls"
+
+# Before a kill, the node's disk is blocked for this long while its network still works.
+# This gives a buggy node the time to acknowledge updates that are not on its disk.
+DISK_FREEZE_SECONDS = 0.3
+# A node that is to be killed after a system call gets at most this long to finish the call.
+SYSCALL_TIMEOUT_SECONDS = 2.0
+STALL_DURATION_SECONDS = 2.0
+# After a system call has failed, a node that ignores the error gets this long to act on its wrong assumption.
+ERROR_REACTION_SECONDS = 0.5
+# If the node makes none of the chosen file system calls, the fault waits this long to crash it at any other call.
+ANY_POINT_TIMEOUT_SECONDS = 1.0
+# Maintenance may continue in the background after it was requested, so its system calls are watched this much longer.
+BACKGROUND_MAINTENANCE_SECONDS = 0.5
+
+# Whether a restarted node has caught up is guessed from its file system calls: they become either steady or quiet.
+# The calls are steady once this many polls have seen only repeats of earlier calls, such as appends to the log.
+# Polls are counted instead of calls, because a starting node makes its calls in bursts.
+STEADY_STATE_POLL_COUNT = 15
+# A leader may wait before it sends a snapshot, so a lagging node must make no new kind of call for this long.
+MIN_STEADY_SECONDS_BY_PHASE = {NodePhase.CATCH_UP: 1.0}
+# A restarted node also counts as caught up if it makes no new kind of file system call for this long.
+QUIET_PERIOD_SECONDS = 2.0
+# The wait for a node's first file system call is longer, because some stores listen long before they touch a file.
+FIRST_POINT_TIMEOUT_SECONDS = 5.0
+
+
+def build_syscall_trap_for_crash(choice: CrashChoice, kind: str, startup: frozenset[str] = frozenset()) -> TrapSpec:
+    """Returns a breakpoint (trap) that stops a node at the chosen file system calls.
+
+    The calls in `startup` are ignored until the node accepts connections.
+    """
+    modes = {point: CRASH_METHODS[kind][method] for point, method in choice.methods.items()}
+    return TrapSpec(None, choice.avoid, modes=modes, startup=startup)
+
+
+def _observe_without_crashing(phase: NodePhase) -> CrashChoice:
+    """Returns a crash choice that selects no system call, so that the node's calls are only recorded."""
+    return CrashChoice(phase, {})
+
+
+class CrashSeries:
+    """Crashes one node at file system calls, one or more times, and records each attempt so that later ones differ.
+
+    The node is the victim that `CrashScript` has selected. A fault is called pinned if its parameters already name the
+    call, as they do in a replay.
+    """
+
+    def __init__(self, lifecycle: FaultLifecycle, ctx: FaultContext, script: CrashScript) -> None:
+        self.crashes: list[Crash] = []
+        self._lifecycle, self._ctx, self._script = lifecycle, ctx, script
+        self._victim, self._disks = script.victim, ctx.disks
+        self._kind, self._parameters = lifecycle.fault.kind, lifecycle.fault.parameters
+        self._is_pinned = "point" in self._parameters
+        self._methods = list(CRASH_METHODS[self._kind])
+        self._last_maintenance_action: str | None = None
+        # The node is not crashed at these file system calls until it accepts connections.
+        self._startup_points: frozenset[str] = frozenset()
+
+    def run_first_crash(self, choice: CrashChoice) -> bool:
+        """Crashes the node at one of the chosen file system calls, and returns whether the crash happened.
+
+        If the crash is to happen during a restart, the node must be down when this method is called.
+        """
+        phase = choice.phase
+        if not self._is_pinned and self._parameters.get("crashes") == 0:
+            self._run_phase_under_trap(_observe_without_crashing(phase))
+            return False
+        if self._kind in {"power", "error"}:
+            self._disks.prepare_power_cut(self._victim.name)
+        if self._kind == "error":
+            self._victim.allow_exit(self._lifecycle.fault.id)
+        first_choice = _observe_without_crashing(phase) if self._parameters.get("late") else choice
+        point, passed_points = self._run_phase_under_trap(first_choice)
+        missed_points = choice.wanted if point is None else ()
+        is_late = point is None and self._script.is_worth_continuing()
+        if is_late:
+            # No chosen call came, but preparing the node was expensive, so it is crashed at a later call instead.
+            if not self._is_pinned:
+                choice = choose_crash_at_next_syscall(phase, self._methods)
+            point = self._await_late_crash_point(choice)
+        coverage = self._ctx.crash_coverage
+        if point is None:
+            self._withdraw_error_excuse()
+            coverage.add_attempt(CrashAttempt(phase, self._methods[0], None, passed_points, missed_points))
+            return False
+        method, was_listening = str(choice.method_at(point)), point in self._startup_points
+        coverage.add_attempt(CrashAttempt(phase, method, point, passed_points, missed_points, is_late))
+        if phase not in RESTART_PHASES:
+            self._lifecycle.report_phase(FaultPhase.INSTALLED, mechanism=TRAP_MECHANISM)
+        self._apply_and_report_crash(Crash(phase, method, point, is_late, was_listening, self._last_maintenance_action))
+        return True
+
+    def run_recovery_crashes(self) -> None:
+        """Restarts the node after its first crash, and crashes it again as often as the fault requests."""
+        script = self._script
+        if self._kind == "stall":
+            script.await_updates()
+            return
+        is_still_behind = script.phase is NodePhase.CATCH_UP and not self.crashes[0].late
+        phase = script.phase if is_still_behind or script.phase is NodePhase.QUORUM else NodePhase.RESTART
+        while True:
+            choice = self._choose_next_recovery_crash(phase)
+            point, passed_points = self._run_phase_under_trap(choice, swap_majority=phase is NodePhase.QUORUM)
+            method = choice.method_at(point) if point else None
+            # Absent calls count as missed only in a plain restart, since an earlier start may have finished a catch-up.
+            missed_points = choice.wanted if point is None and phase is NodePhase.RESTART else ()
+            attempt = CrashAttempt(
+                phase, method or self._methods[0], point, passed_points, missed_points, follow_up=True
+            )
+            self._ctx.crash_coverage.add_attempt(attempt)
+            if point is None or method is None:
+                return
+            self._apply_and_report_crash(Crash(phase, method, point, listening=point in self._startup_points))
+
+    def repeat_maintenance(self) -> None:
+        """Runs the maintenance again, so that it encounters the files that the interrupted attempt has left behind."""
+        _, passed_points = self._run_phase_under_trap(_observe_without_crashing(NodePhase.MAINTENANCE))
+        attempt = CrashAttempt(NodePhase.MAINTENANCE, self._methods[0], None, passed_points, follow_up=True)
+        self._ctx.crash_coverage.add_attempt(attempt)
+
+    def _await_late_crash_point(self, choice: CrashChoice) -> str | None:
+        """Waits for a chosen file system call after the node has finished its restart or other planned work.
+
+        Returns the call at which the node was stopped, or None if no such call came in time.
+        """
+        self._disks.arm_trap(self._victim.name, build_syscall_trap_for_crash(choice, self._kind))
+        timeout_seconds = MANY_UPDATES_TIMEOUT_SECONDS if self._is_pinned else ANY_POINT_TIMEOUT_SECONDS
+        self._script.wait_until(self._has_trap_fired, timeout_seconds, scaled=False)
+        return self._disks.close_trap(self._victim.name)
+
+    def _choose_next_recovery_crash(self, phase: NodePhase) -> CrashChoice:
+        """Returns the file system calls at which the node is to be crashed during its next start."""
+        crash_count = len(self.crashes)
+        # In the phase `quorum`, another start next to the old leader would repair the damage that is being tested for.
+        if phase is NodePhase.QUORUM or self._kind == "error" or not self._script.is_worth_continuing():
+            return _observe_without_crashing(phase)
+        if self._is_pinned:
+            pinned_crashes = crashes_from_parameters(self._parameters)
+            if crash_count < len(pinned_crashes):
+                crash = pinned_crashes[crash_count]
+                return CrashChoice(crash.phase, {crash.point: crash.method})
+        elif crash_count < self._parameters.get("crashes", 1):
+            return self._ctx.crash_coverage.choose_next_crash([phase], self._methods)
+        return _observe_without_crashing(phase)
+
+    def _run_phase_under_trap(
+        self, choice: CrashChoice, *, swap_majority: bool = False
+    ) -> tuple[str | None, tuple[str, ...]]:
+        """Lets the node restart, serve or run maintenance, and stops it at the first of the chosen file system calls.
+
+        Returns the call at which the node was stopped, or None, and all distinct calls that the node has made.
+        """
+        node, script = self._victim.name, self._script
+        self._startup_points = self._list_startup_points(choice.phase)
+        self._disks.arm_trap(node, build_syscall_trap_for_crash(choice, self._kind, self._startup_points))
+        if choice.phase in RESTART_PHASES:
+            if swap_majority:
+                script.swap_majority()
+            script.start_victim(unless=self._has_trap_fired, on_listening=partial(self._disks.end_startup, node))
+            if len(self._ctx.nodes) > 1:
+                self._await_victim_caught_up(choice.phase)
+        elif choice.phase is NodePhase.MAINTENANCE:
+            self._run_maintenance_until_trapped()
+        else:
+            script.await_many_updates(unless=self._has_trap_fired)
+        return self._disks.close_trap(node), self._disks.trap_state(node).seen
+
+    def _list_startup_points(self, phase: NodePhase) -> frozenset[str]:
+        """Returns the file system calls at which the node must not be crashed until it accepts connections.
+
+        For example, a node may rewrite its log when it starts, and again when it installs a snapshot. A crash during
+        the catch-up is meant for the second rewrite, but would otherwise always happen at the first.
+        """
+        if phase is not NodePhase.CATCH_UP:
+            return frozenset()
+        if self._is_pinned:
+            upcoming = crashes_from_parameters(self._parameters)[len(self.crashes) :]
+            return frozenset(crash.point for crash in upcoming[:1] if crash.listening)
+        return self._ctx.crash_coverage.typical_points(NodePhase.RESTART)
+
+    def _await_victim_caught_up(self, phase: NodePhase) -> None:
+        """Waits until the node's system calls suggest that it has caught up, or until it is stopped or exits."""
+        previous_state = TrapState(None, ())
+        polls_with_repeats = 0
+        last_new_point_seconds = self._lifecycle.now_seconds()
+
+        def has_caught_up_or_stopped() -> bool:
+            nonlocal previous_state, polls_with_repeats, last_new_point_seconds
+            state = self._disks.trap_state(self._victim.name)
+            if len(state.seen) > len(previous_state.seen):
+                polls_with_repeats = 0
+                last_new_point_seconds = self._lifecycle.now_seconds()
+            elif state.repeats > previous_state.repeats:
+                polls_with_repeats += 1
+            previous_state = state
+            seconds_without_new_point = self._lifecycle.now_seconds() - last_new_point_seconds
+            min_steady_seconds = MIN_STEADY_SECONDS_BY_PHASE.get(phase, 0.0)
+            is_steady = (
+                polls_with_repeats >= STEADY_STATE_POLL_COUNT and seconds_without_new_point >= min_steady_seconds
+            )
+            quiet_seconds = QUIET_PERIOD_SECONDS if state.seen else FIRST_POINT_TIMEOUT_SECONDS
+            is_quiet = seconds_without_new_point >= quiet_seconds * min(self._lifecycle.time_scale, 2.0)
+            return state.fired_at is not None or self._victim.is_down or is_steady or is_quiet
+
+        self._script.wait_until(has_caught_up_or_stopped, STEP_TIMEOUT_SECONDS)
+
+    def _run_maintenance_until_trapped(self) -> None:
+        """Calls the adapter's maintenance actions in order, until the node is stopped at a chosen file system call."""
+        admin = self._ctx.admin
+        for action in admin.maintenance_actions:
+            self._last_maintenance_action = action
+            # The action runs in its own thread, because it does not return while the node is blocked in a system call.
+            run_action = partial(admin.run_maintenance_action, self._victim.name, action)
+            self._script.run_in_thread_until(run_action, self._has_trap_fired)
+            if self._has_trap_fired():
+                return
+        self._script.wait_until(self._has_trap_fired, BACKGROUND_MAINTENANCE_SECONDS, scaled=False)
+
+    def _has_trap_fired(self) -> bool:
+        return self._disks.trap_state(self._victim.name).fired_at is not None
+
+    def _withdraw_error_excuse(self) -> None:
+        """Stops tolerating an exit or logged errors of the node, because the planned I/O error was never injected."""
+        if self._kind != "error":
+            return
+        victim = self._victim
+        victim.forbid_exit(self._lifecycle.fault.id)
+        victim.output.withdraw_excuse(self._lifecycle.fault.id)
+        if victim.is_down and victim.runtime.exit_status() != SIGKILL_EXIT_STATUS:
+            self._ctx.on_unexpected_exit(victim)
+
+    def _apply_and_report_crash(self, crash: Crash) -> None:
+        """Kills or stalls the node that is stopped at the chosen system call, and records the crash for replays."""
+        self.crashes.append(crash)
+        self._lifecycle.resolved["parameters"] = {**crashes_to_parameters(self.crashes), "crashes": len(self.crashes)}
+        evidence: Evidence = {}
+        if self._kind == "stall":
+            self._script.sleep(STALL_DURATION_SECONDS)
+            self._disks.release_trap(self._victim.name)
+        else:
+            self._kill_trapped_victim(CRASH_METHODS[self._kind][crash.method])
+            if self._kind != "kill":
+                evidence["lost"] = self._drop_unsynced_writes()
+        self._lifecycle.report_phase(FaultPhase.TOOK_EFFECT, point=crash.point, **evidence)
+
+    def _kill_trapped_victim(self, mode: TrapMode) -> None:
+        script, victim = self._script, self._victim
+        if mode is TrapMode.AFTER:
+            script.wait_until(
+                lambda: self._disks.trap_state(victim.name).has_stopped, SYSCALL_TIMEOUT_SECONDS, scaled=False
+            )
+        elif mode is TrapMode.FAIL:
+            script.wait_until(lambda: victim.is_down, ERROR_REACTION_SECONDS, scaled=False)
+        elif victim.is_serving:
+            script.sleep(DISK_FREEZE_SECONDS, scaled=False)
+        script.kill_nodes([victim])
+        # The injected I/O error allowed the old process to exit, but an exit during the recovery is unexpected.
+        victim.forbid_exit(self._lifecycle.fault.id)
+        self._disks.intercept_writes(victim.name, enabled=False)
+
+    def _drop_unsynced_writes(self) -> Evidence | None:
+        """Removes the unsynced writes from the killed node's files, as a power cut would, and returns what was lost."""
+        victim = self._victim
+        lost = victim.call_while_down(partial(self._disks.cut_power, victim.name, self._parameters.get("survives", 0)))
+        if self._kind == "power":
+            # Each power cut has to be prepared separately, and another one may follow during the recovery.
+            self._disks.prepare_power_cut(victim.name)
+        return lost

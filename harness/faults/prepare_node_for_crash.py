@@ -1,0 +1,235 @@
+"""Brings a node into the state in which it is to crash, and afterwards makes the cluster depend on that node.
+
+Such a state is called a phase. Examples are restarting, and catching up with the leader.
+
+Damage to one node stays invisible as long as the other nodes can serve without it. So after the crash, that node has
+to complete a majority or to become the leader.
+
+Every step only kills, starts or pauses nodes, which a correct store must survive in any order. Every wait has a
+timeout, because a damaged store may never reach the awaited state.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable, Sequence
+
+from splitbrain.harness.disk.crash_coverage import NodePhase
+from splitbrain.harness.faults.context import FaultContext
+from splitbrain.harness.faults.kill import await_exit_of_killed_nodes, kill_nodes_and_report_step
+from splitbrain.harness.faults.lifecycle import FaultLifecycle
+from splitbrain.harness.nodes.cluster_node import ClusterNode
+from splitbrain.harness.util.threads import map_in_threads
+
+POLL_INTERVAL_SECONDS = 0.02
+# The cluster counts as serving once it has acknowledged this many more updates.
+FEW_UPDATES = 5
+# Once the crashed node has become the leader, it acknowledges this many updates, so that clients see its state.
+UPDATES_AS_LEADER = 25
+# A store with a low snapshot threshold takes a snapshot within this many updates.
+MANY_UPDATES = 150
+MANY_UPDATES_TIMEOUT_SECONDS = 4.0
+# Before a crash is injected, a node that is restarting after an unexpected exit gets this long to come back.
+HEALTH_TIMEOUT_SECONDS = 2.0
+# A node counts as healthy only this long after its last exit, since a crash-looping node may listen briefly.
+MIN_STABLE_SECONDS = 3.0
+# A script waits at most this long for a node to start or for an election to finish.
+STEP_TIMEOUT_SECONDS = 10.0
+
+
+def list_node_states_to_crash_in(ctx: FaultContext, *, has_leader: bool, spares_majority: bool) -> list[NodePhase]:
+    """Returns the states, such as leading or catching up, in which a node of this cluster can be crashed."""
+    node_count = len(ctx.nodes)
+    phases = [NodePhase.LEADER if has_leader else NodePhase.SERVING]
+    if node_count >= 3:
+        phases.append(NodePhase.CATCH_UP)
+        if not spares_majority:
+            phases.append(NodePhase.QUORUM)
+    if ctx.admin.maintenance_actions:
+        phases.append(NodePhase.MAINTENANCE)
+    if has_leader and node_count >= 2:
+        phases.append(NodePhase.FOLLOWER)
+    return [*phases, NodePhase.RESTART]
+
+
+class CrashScript:
+    """Kills, starts and pauses nodes around one crash. The node that crashes is called the victim.
+
+    Methods block, and raise `FaultAbandonedError` if the cluster shuts down meanwhile.
+    """
+
+    def __init__(self, lifecycle: FaultLifecycle, ctx: FaultContext, phase: NodePhase, preferred: str) -> None:
+        """Selects the node to crash. That is `preferred`, unless the phase requires a leader or a follower instead."""
+        self.phase = phase
+        self._lifecycle, self._ctx = lifecycle, ctx
+        self._ever_killed: dict[str, ClusterNode] = {}
+        self._awaiting_start: set[str] = set()
+        # This flag is set once the cluster has failed to acknowledge updates in time.
+        self._has_cluster_stalled = False
+        leader = lifecycle.resolved["leader"]
+        names = list(dict.fromkeys([preferred, *lifecycle.fault.parameters["order"]]))
+        # The first node of the sorted list is crashed, so the leader comes first if the crash is meant for the leader.
+        # Otherwise the leader comes last, so that it is neither crashed nor among the nodes that are kept down.
+        names.sort(key=lambda name: (name == leader) != (phase is NodePhase.LEADER))
+        self.victim, *self._others = (ctx.nodes[name] for name in names)
+        self._minority_size = len(self._others) // 2
+
+    @property
+    def affected_nodes(self) -> list[ClusterNode]:
+        """Returns the node that is crashed, and all other nodes that this script has killed."""
+        return list({self.victim.name: self.victim, **self._ever_killed}.values())
+
+    def await_healthy_cluster(self) -> bool:
+        """Returns whether all nodes are up, and the cluster still acknowledges updates if it ever has."""
+        nodes = self._ctx.nodes.values()
+        timeout_seconds = HEALTH_TIMEOUT_SECONDS + MIN_STABLE_SECONDS
+        if not self.wait_until(lambda: all(map(self._is_node_stable, nodes)), timeout_seconds):
+            return False
+        return not self._ctx.acknowledged_updates() or self.await_updates(1)
+
+    def prepare_restart_phase(self) -> None:
+        """Kills the node that is to crash during its restart, and sets up the other nodes for that restart.
+
+        Depending on the phase, the others get far ahead of the node, or need the node for a majority.
+        """
+        self.kill_nodes([self.victim])
+        if not self._minority_size:
+            return
+        if self.phase is NodePhase.CATCH_UP:
+            self.await_many_updates()
+            if not self._lifecycle.fault.parameters.get("spares_majority"):
+                # The other nodes are restarted so that the leader drops its cached entries and has to send a snapshot.
+                self.kill_nodes(self._others)
+                self.start_nodes(self._others)
+            return
+        self.await_updates()
+        if self.phase is NodePhase.QUORUM:
+            self.kill_nodes(self._others[: self._minority_size])
+
+    def start_victim(
+        self, unless: Callable[[], bool] = lambda: False, on_listening: Callable[[], None] = lambda: None
+    ) -> None:
+        """Starts the node that this fault crashes (the victim), and waits until it listens and the cluster serves.
+
+        The wait ends early if the victim exits or `unless` returns True.
+        """
+        victim = self.victim
+        self.start_nodes([victim])
+        self.wait_until(lambda: unless() or victim.is_serving or victim.is_down, STEP_TIMEOUT_SECONDS)
+        on_listening()
+        self.await_updates(unless=lambda: unless() or victim.is_down)
+
+    def restart_victim(self) -> None:
+        self.kill_nodes([self.victim])
+        self.start_victim()
+
+    def swap_majority(self) -> None:
+        """Forces a new majority that depends on the crashed node for the latest updates.
+
+        Kills the nodes that were up during the crash, and starts the crashed node and those that were down. The nodes
+        that were down have missed the latest updates. This is used in the phase `quorum`.
+        """
+        self.kill_nodes(self._others[-self._minority_size :])
+        self.start_nodes([self.victim, *self._others[: self._minority_size]])
+
+    def promote_victim(self) -> None:
+        """Makes the crashed node the leader, because in many stores clients see only the leader's state.
+
+        First, a minority is killed so that it misses a few updates. Then another minority, which includes the leader,
+        is paused, and the killed nodes restart. Of the nodes that can now vote, only the crashed node is up to date.
+        """
+        if not self._minority_size or not self._lifecycle.resolved["leader"] or not self.is_worth_continuing():
+            return
+        leader = self._find_leader()
+        if leader in {None, self.victim.name}:
+            return
+        others = sorted(self._others, key=lambda node: node.name == leader)
+        lagging = others[: self._minority_size]
+        self.kill_nodes(lagging)
+        self.await_updates()
+        paused = [node for node in others[-self._minority_size :] if node.pause()]
+        self._lifecycle.report_step("paused", paused)
+        try:
+            self.start_nodes(lagging)
+            self.wait_until(lambda: self._find_leader() is not None or self.victim.is_down, STEP_TIMEOUT_SECONDS)
+        finally:
+            for node in paused:
+                node.resume()
+            self._lifecycle.report_step("resumed", paused)
+        self.await_updates(UPDATES_AS_LEADER)
+
+    def is_worth_continuing(self) -> bool:
+        """Returns False if the target node has exited unexpectedly, the cluster has stalled, or the load is over."""
+        has_exited = self.victim.is_down and self.victim.name not in self._awaiting_start
+        return not has_exited and not self._has_cluster_stalled and self._ctx.is_under_load()
+
+    def start_all_killed_nodes(self) -> None:
+        self.start_nodes(list(self._ever_killed.values()))
+
+    def kill_nodes(self, nodes: Sequence[ClusterNode]) -> None:
+        killed = kill_nodes_and_report_step(self._lifecycle, nodes)
+        for node in killed:
+            self._ever_killed[node.name] = node
+            self._awaiting_start.add(node.name)
+        await_exit_of_killed_nodes(self._ctx, killed)
+
+    def start_nodes(self, nodes: Sequence[ClusterNode]) -> None:
+        """Starts those of the nodes that this script has killed and not yet restarted."""
+        down_nodes = [node for node in nodes if node.name in self._awaiting_start]
+        self._awaiting_start -= {node.name for node in down_nodes}
+        map_in_threads(ClusterNode.start, down_nodes)
+        self._lifecycle.report_step("started", down_nodes)
+
+    def await_updates(self, count: int = FEW_UPDATES, unless: Callable[[], bool] = lambda: False) -> bool:
+        """Waits until the cluster has acknowledged `count` more updates. Returns False if the wait times out."""
+        has_served = self._await_acknowledgements(count, STEP_TIMEOUT_SECONDS * self._lifecycle.time_scale, unless)
+        self._has_cluster_stalled |= not has_served
+        return has_served
+
+    def await_many_updates(self, unless: Callable[[], bool] = lambda: False) -> None:
+        """Waits for as many updates as a store with a low threshold needs to take a snapshot."""
+        self._await_acknowledgements(MANY_UPDATES, MANY_UPDATES_TIMEOUT_SECONDS, unless)
+
+    def _await_acknowledgements(self, count: int, timeout_seconds: float, unless: Callable[[], bool]) -> bool:
+        ctx = self._ctx
+        required_total = ctx.acknowledged_updates() + count
+        return self.wait_until(
+            lambda: ctx.acknowledged_updates() >= required_total or not ctx.is_under_load() or unless(),
+            timeout_seconds,
+            scaled=False,
+        )
+
+    def wait_until(self, condition: Callable[[], bool], timeout_seconds: float, *, scaled: bool = True) -> bool:
+        """Polls until the condition holds, and returns False if the timeout expires first.
+
+        With `scaled`, the timeout is multiplied by `time_scale`, which is above 1 for a store that reacts slowly. Use
+        this for waits that depend on the store's timers.
+        """
+        if scaled:
+            timeout_seconds *= self._lifecycle.time_scale
+        deadline = time.monotonic() + timeout_seconds
+        while not condition():
+            if time.monotonic() >= deadline:
+                return False
+            self._lifecycle.raise_if_abandoned()
+            time.sleep(POLL_INTERVAL_SECONDS)
+        return True
+
+    def sleep(self, seconds: float, *, scaled: bool = True) -> None:
+        """Sleeps in short intervals, so that the script notices when the cluster shuts down."""
+        self.wait_until(lambda: False, seconds, scaled=scaled)
+
+    def run_in_thread_until(self, function: Callable[[], object], condition: Callable[[], bool]) -> None:
+        """Calls a function in another thread, and waits until it returns or the condition holds."""
+        thread = threading.Thread(target=function, name=f"call-{self._lifecycle.fault.id}", daemon=True)
+        thread.start()
+        self.wait_until(lambda: condition() or not thread.is_alive(), STEP_TIMEOUT_SECONDS)
+
+    def _is_node_stable(self, node: ClusterNode) -> bool:
+        seconds_since_exit = time.monotonic() - node.unexpected_exit_at
+        return node.is_serving and seconds_since_exit >= MIN_STABLE_SECONDS * self._lifecycle.time_scale
+
+    def _find_leader(self) -> str | None:
+        leader = self._ctx.admin.find_leader()
+        return leader[0] if leader else None

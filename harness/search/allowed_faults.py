@@ -1,0 +1,148 @@
+"""Lists the faults among which `--faults chaos` chooses on real nodes, by names such as `kill:leader`.
+
+In such a name, `kill` is the fault type and `leader` is the variant. This module calls the whole name a kind.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from splitbrain.harness.cluster import Fault
+from splitbrain.harness.config.plan import CHAOS, Plan
+from splitbrain.harness.disk.crash_coverage import NodePhase
+from splitbrain.harness.faults.catalog import (
+    FAULT_TYPES,
+    OPT_IN_VARIANTS,
+    SCHEDULABLE_TYPES,
+    all_variants_of,
+    default_variants_of,
+    fault_type_of,
+)
+from splitbrain.harness.faults.cluster_size import fault_fits_cluster
+from splitbrain.harness.faults.compound.catalog import COMPOUND, COMPOUND_FAULTS, list_supported_compound_faults
+from splitbrain.harness.faults.crash import CRASH, MINORITY_VARIANT, possible_crash_kinds
+from splitbrain.harness.faults.version_change import VERSION
+
+# A planned fault stores its variant, such as the `leader` of `kill:leader`, in the parameter with this name.
+VARIANT_PARAMETER = "card"
+# In a cluster of one node, all of these targets mean the same node.
+# The planner uses only the first of them that the fault type supports.
+SINGLE_NODE_TARGETS = ("one", "all", "leader", "majority", "minority")
+
+
+def uses_search_history(plan: Plan) -> bool:
+    """Returns whether runs of this plan read and extend the search history (what earlier runs have tried)."""
+    if plan.cluster == "sim" or plan.scheduled_faults:
+        return False
+    return CHAOS in plan.faults or any(FAULT_TYPES[fault_type_of(name)].exclusive for name in plan.faults)
+
+
+def excluded_fault_types(plan: Plan, unavailable_types: Collection[str] = ()) -> set[str]:
+    """Returns the fault types that `--faults chaos` must not use.
+
+    A type can be ruled out by the user, the adapter, the size of the cluster, or this machine.
+    """
+    excluded = {*unavailable_types, *(name[1:] for name in plan.faults if name.startswith("-"))}
+    if not plan.other_build:
+        excluded.add(VERSION.name)
+    excluded.update(fault_type for fault_type in SCHEDULABLE_TYPES if not fault_fits_cluster(fault_type, plan.nodes))
+    return excluded
+
+
+def allowed_fault_kinds(plan: Plan, unavailable_types: Collection[str] = ()) -> dict[str, list[str]]:
+    """Maps each allowed fault type, such as `kill`, to its allowed kinds, such as `kill:leader`.
+
+    A kind that is listed twice is tried twice as often.
+    """
+    if CHAOS not in plan.faults:
+        return _group_named_kinds_by_type(plan)
+    excluded = excluded_fault_types(plan, unavailable_types)
+    kinds_by_type = {
+        fault_type: _list_distinct_kinds(fault_type, plan.nodes)
+        for fault_type in SCHEDULABLE_TYPES
+        if fault_type not in excluded
+    }
+    kinds_by_type[CRASH.name] = possible_crash_kinds(excluded)
+    kinds_by_type[COMPOUND.name] = list_supported_compound_faults(
+        excluded, node_count=plan.nodes, has_leader=plan.has_leader
+    )
+    for kind in enabled_opt_in_faults(plan, unavailable_types):
+        kinds_by_type.setdefault(fault_type_of(kind), []).append(kind)
+    return {fault_type: kinds for fault_type, kinds in kinds_by_type.items() if kinds}
+
+
+def enabled_opt_in_faults(plan: Plan, unavailable_types: Collection[str] = ()) -> list[str]:
+    """Returns the faults that are off by default, and that the user has enabled by naming them in `--faults`."""
+    excluded = excluded_fault_types(plan, unavailable_types)
+    return [name for name in plan.faults if name in OPT_IN_VARIANTS and fault_type_of(name) not in excluded]
+
+
+def unused_opt_in_faults(plan: Plan, unavailable_types: Collection[str] = ()) -> list[str]:
+    """Returns the faults that are off by default, and that the user could add to `--faults chaos` to test more."""
+    if CHAOS not in plan.faults:
+        return []
+    excluded = excluded_fault_types(plan, unavailable_types)
+    kinds = []
+    for kind in OPT_IN_VARIANTS:
+        fault_type, _, variant = kind.partition(":")
+        if kind in plan.faults or fault_type in excluded:
+            continue
+        if (fault_type, variant) == (CRASH.name, MINORITY_VARIANT):
+            # `crash:minority` would test nothing new, because it is milder than the crashes that run by default.
+            continue
+        if fault_type == COMPOUND.name:
+            compound = COMPOUND_FAULTS[variant]
+            if not compound.is_possible(excluded, node_count=plan.nodes, has_leader=plan.has_leader):
+                continue
+        kinds.append(kind)
+    return kinds
+
+
+def equivalent_fault_names(kind: str, node_count: int) -> list[str]:
+    """Returns all names that mean the same fault in a cluster of this size. The planner uses the first of them.
+
+    For example, `kill:one` and `kill:all` are the same fault in a cluster of one node.
+    """
+    target = next((target for target in SINGLE_NODE_TARGETS if kind.endswith((f":{target}", f"-{target}"))), None)
+    if node_count > 1 or target is None:
+        return [kind]
+    names = [kind.removesuffix(target) + other_target for other_target in SINGLE_NODE_TARGETS]
+    return [name for name in names if name == kind or name in _list_default_kinds(fault_type_of(kind))]
+
+
+def fault_kind_name(fault: Fault) -> str:
+    """Returns a fault's name such as `kill:leader`, or only its type such as `kill` if the variant is unknown."""
+    if fault.parameters.get("phase") == NodePhase.FIRST_START:
+        # A crash during a node's first start is an addition to the planned faults.
+        # It gets the bare type name, so that it does not count as a try of a planned kind such as `crash:kill`.
+        return fault.family
+    for variant in (fault.parameters.get(VARIANT_PARAMETER), fault.kind, *fault.targets[:1]):
+        if variant in all_variants_of(fault.family):
+            return f"{fault.family}:{variant}"
+    return fault.family
+
+
+def _list_default_kinds(fault_type: str) -> list[str]:
+    return [f"{fault_type}:{variant}" for variant in default_variants_of(fault_type)]
+
+
+def _list_distinct_kinds(fault_type: str, node_count: int) -> list[str]:
+    """Returns the default kinds of a fault type, such as `kill:leader`, that suit a cluster of this size.
+
+    If several names mean the same fault in this cluster, only the first is returned.
+    """
+    possible = [kind for kind in _list_default_kinds(fault_type) if fault_fits_cluster(kind, node_count)]
+    return [kind for kind in possible if kind == equivalent_fault_names(kind, node_count)[0]]
+
+
+def _group_named_kinds_by_type(plan: Plan) -> dict[str, list[str]]:
+    """Groups the names in `--faults` by their fault type, for example `kill:leader` under `kill`.
+
+    A bare type name such as `kill` is expanded to all default kinds of that type.
+    """
+    kinds_by_type: dict[str, list[str]] = {}
+    for name in plan.faults:
+        fault_type = fault_type_of(name)
+        kinds = _list_distinct_kinds(fault_type, plan.nodes) if name == fault_type else [name]
+        kinds_by_type.setdefault(fault_type, []).extend(kinds)
+    return kinds_by_type

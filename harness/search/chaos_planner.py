@@ -1,0 +1,241 @@
+"""Generates the fault schedule of `--faults chaos` on real nodes. Prefers faults that earlier runs have tried least.
+
+The schedule is a sequence of time slots, called episodes. An episode holds either one scripted fault or a mixture. A
+scripted fault, such as `crash` or `compound`, has several steps and never overlaps another fault. A mixture is a group
+of up to three ordinary faults that overlap, such as a partition, a kill and a clock skew.
+
+Each scripted fault type gets a fixed share of the time, summed over all runs, and so do the mixtures.
+
+The schedule depends only on the plan, its seed and the search history, which records what earlier runs have tried.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from random import Random
+
+import msgspec
+
+from splitbrain.harness.cluster import Fault
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.disk.crash_coverage import NodePhase
+from splitbrain.harness.faults.catalog import FAULT_TYPES, NODE_KILLING_TYPES, fault_type_of, schedule_policy_for
+from splitbrain.harness.faults.crash import CRASH
+from splitbrain.harness.faults.fault_type import shuffled_copy, without_parameters
+from splitbrain.harness.faults.pause import PAUSE
+from splitbrain.harness.faults.schedule import postpone_faults
+from splitbrain.harness.search.allowed_faults import (
+    VARIANT_PARAMETER,
+    allowed_fault_kinds,
+    enabled_opt_in_faults,
+    excluded_fault_types,
+)
+from splitbrain.harness.search.search_history import SearchHistory
+from splitbrain.harness.util.units import SECOND
+
+MIXTURE = "mixture"
+TIME_SHARES = {"compound": 0.40, "crash": 0.35, MIXTURE: 0.20, "maintenance": 0.05}
+# There are only a dozen compound faults, but about a hundred file system calls at which a node can be crashed.
+# After this much time under load, summed over all runs, the compound faults only repeat themselves.
+# Crash faults then get most of the time, until a crash has been tried at each of those calls.
+FAVOR_CRASH_POINTS_AFTER_SECONDS = 120.0
+SHARES_WITH_UNTRIED_POINTS = {"compound": 0.27, "crash": 0.60, MIXTURE: 0.10, "maintenance": 0.03}
+# A fault type that the user has excluded for some runs falls behind its share of the testing time.
+# Once the type is allowed again, it may use at most this share of each run to catch up.
+MAX_CATCH_UP_SHARE = 0.3
+
+# Most faults expose a bug only if leadership or data moves while they are active.
+# Each group of overlapping faults therefore includes one of these fault types, which cause a failover.
+FAILOVER_FAULT_TYPES = ("partition", "kill", "power", "pause")
+# A run corrupts the data of at most one node, because a second damaged node could cost the cluster its majority.
+ONCE_PER_RUN_FAULT_TYPES = frozenset({"rot"})
+FAULTS_PER_MIXTURE = 3
+# A fault that cannot take effect, such as a disk stall on a store that never syncs, wastes seconds waiting.
+# If a fault type has never taken effect, its attempts are multiplied by this factor, so it is chosen rarely.
+NO_EFFECT_WEIGHT = 10
+# Faults that the user has explicitly enabled start after this share of the run, when the store holds some data.
+OPT_IN_KINDS_AFTER_SHARE = 0.2
+
+# The first fault waits this long, so that the nodes have some data.
+WARM_UP_SECONDS = 0.5
+GAP_AFTER_MIXTURE_SECONDS = 0.3
+# A scripted fault, such as `crash`, is assumed to take this long until its real duration has been measured.
+ASSUMED_SCRIPT_SECONDS = 4.0
+# Scripted faults may finish sooner than estimated, so faults are planned for this multiple of the run's length.
+# Planned faults for which no time is left never start.
+OVERBOOKING_FACTOR = 1.5
+
+
+def plan_chaos_schedule(
+    plan: Plan, search_history: SearchHistory, unavailable_types: Collection[str] = ()
+) -> tuple[Fault, ...]:
+    """Returns the fault schedule of a run, without the fault types that are unavailable on this cluster."""
+    planner = _EpisodePlanner(plan, search_history, allowed_fault_kinds(plan, unavailable_types))
+    faults = planner.plan_all_episodes(enabled_opt_in_faults(plan, unavailable_types))
+    if PAUSE.name in excluded_fault_types(plan, unavailable_types):
+        # A crash fault may pause the leader so that the crashed node gets elected.
+        # That step is removed if pauses are excluded.
+        faults = [without_parameters(fault, "promote") if fault.family == CRASH.name else fault for fault in faults]
+    return tuple(sorted(faults, key=lambda fault: (fault.at, fault.id)))
+
+
+def _episode_type_of(fault_type: str) -> str:
+    return fault_type if FAULT_TYPES[fault_type].exclusive else MIXTURE
+
+
+def _select_time_shares(search_history: SearchHistory) -> Mapping[str, float]:
+    # Crashes during a node's first start are ignored here, because each run tries one before its load begins.
+    phases = [
+        record for phase, record in search_history.crash_points.phases.items() if phase is not NodePhase.FIRST_START
+    ]
+    has_untried_points = any(record.has_untried_points for record in phases)
+    if has_untried_points and search_history.totals.seconds >= FAVOR_CRASH_POINTS_AFTER_SECONDS:
+        return SHARES_WITH_UNTRIED_POINTS
+    return TIME_SHARES
+
+
+def _compute_weighted_time_used(
+    search_history: SearchHistory, fault_types: Iterable[str], max_lag_seconds: float
+) -> dict[str, float]:
+    """Returns how much of its time budget each group of faults has used. The group with the lowest value goes next.
+
+    The groups are the keys of `TIME_SHARES`. A value is the seconds used in all runs, divided by the group's share. For
+    example, 70 s of `crash` faults at a share of 0.35 give 200. No group lags by more than `max_lag_seconds`.
+    """
+    shares = _select_time_shares(search_history)
+    weighted_seconds: dict[str, float] = defaultdict(float)
+    for fault_type in fault_types:
+        episode_type = _episode_type_of(fault_type)
+        overlap = FAULTS_PER_MIXTURE if episode_type == MIXTURE else 1
+        weighted_seconds[episode_type] += (
+            search_history.stats_of_fault_type(fault_type).seconds / overlap / shares[episode_type]
+        )
+    highest = max(weighted_seconds.values(), default=0.0)
+    return {
+        episode_type: max(seconds, highest - max_lag_seconds / shares[episode_type])
+        for episode_type, seconds in weighted_seconds.items()
+    }
+
+
+class _EpisodePlanner:
+    """Builds a fault schedule one time slot (episode) at a time, and fills each slot with the least tried faults.
+
+    A planned fault counts as tried at once, so that the next slot gets a different fault.
+    """
+
+    def __init__(self, plan: Plan, search_history: SearchHistory, kinds_by_type: Mapping[str, Sequence[str]]) -> None:
+        self._plan, self._search_history, self._kinds_by_type = plan, search_history, kinds_by_type
+        self._rng = Random(f"{plan.seed}/nemesis/search")  # noqa: S311 - not used for security
+        self._attempts_by_kind = search_history.attempts_by_kind()
+        self._planned_count_by_type: Counter[str] = Counter()
+        self._weighted_time_used = _compute_weighted_time_used(
+            search_history, kinds_by_type, MAX_CATCH_UP_SHARE * plan.seconds
+        )
+
+    def plan_all_episodes(self, opt_in_kinds: Sequence[str]) -> list[Fault]:
+        """Returns the faults of the whole run, including the `opt_in_kinds` that the user has explicitly enabled."""
+        pending_opt_in_kinds = list(opt_in_kinds)
+        faults: list[Fault] = []
+        start_ns = round(WARM_UP_SECONDS * SECOND)
+        planned_seconds = 0.0
+        while self._weighted_time_used and planned_seconds < OVERBOOKING_FACTOR * self._plan.seconds:
+            if pending_opt_in_kinds and planned_seconds >= OPT_IN_KINDS_AFTER_SHARE * self._plan.seconds:
+                episode_type, episode = MIXTURE, [self._plan_fault_of_kind(pending_opt_in_kinds.pop(0), start_ns)]
+            else:
+                episode_type, episode = self._plan_least_used_episode(start_ns)
+            end_ns = max((fault.until for fault in episode if isinstance(fault.until, int)), default=start_ns)
+            if end_ns > self._plan.faults_end_ns:
+                return faults or self._truncate_episode(episode)
+            faults += episode
+            if episode_type == MIXTURE:
+                end_ns += self._to_scaled_ns(GAP_AFTER_MIXTURE_SECONDS)
+                episode_seconds = (end_ns - start_ns) / SECOND
+            else:
+                episode_seconds = max((end_ns - start_ns) / SECOND, self._estimate_script_seconds(episode_type))
+            self._weighted_time_used[episode_type] += (
+                episode_seconds / _select_time_shares(self._search_history)[episode_type]
+            )
+            planned_seconds += episode_seconds
+            start_ns = end_ns + 1
+        return faults
+
+    def _plan_least_used_episode(self, start_ns: int) -> tuple[str, list[Fault]]:
+        """Plans the next time slot for the group of faults that is furthest behind its share of the testing time.
+
+        Returns the name of the group, which is a key of `TIME_SHARES`, and the planned faults.
+        """
+        episode_type = self._pick_lowest_scoring(self._weighted_time_used, self._weighted_time_used)
+        if episode_type == MIXTURE:
+            return episode_type, self._plan_overlapping_faults(start_ns)
+        return episode_type, [self._plan_least_tried_kind(episode_type, start_ns)]
+
+    def _plan_overlapping_faults(self, start_ns: int) -> list[Fault]:
+        """Plans a few overlapping faults of the least tried types, which start within a second of each other."""
+        candidates = [fault_type for fault_type in self._kinds_by_type if self._can_join_mixture(fault_type)]
+        faults: list[Fault] = []
+        while candidates and len(faults) < FAULTS_PER_MIXTURE:
+            # The first fault should cause a failover, and the other faults should be of different types.
+            wants_failover = not faults
+            preferred = [name for name in candidates if (name in FAILOVER_FAULT_TYPES) == wants_failover]
+            fault_type = self._pick_lowest_scoring(preferred or candidates, self._weighted_attempts_by_type())
+            delay_ns = self._to_scaled_ns(self._rng.uniform(0.0, 1.0))
+            faults.append(self._plan_least_tried_kind(fault_type, start_ns + delay_ns))
+            candidates.remove(fault_type)
+            if fault_type in NODE_KILLING_TYPES:
+                # At most one of the overlapping faults kills nodes, because a node that is down cannot be killed.
+                candidates = [name for name in candidates if name not in NODE_KILLING_TYPES]
+        first_start_ns = min((fault.at for fault in faults if isinstance(fault.at, int)), default=start_ns)
+        return list(postpone_faults(faults, start_ns - first_start_ns))
+
+    def _can_join_mixture(self, fault_type: str) -> bool:
+        is_used_up = fault_type in ONCE_PER_RUN_FAULT_TYPES and self._planned_count_by_type[fault_type] > 0
+        return not FAULT_TYPES[fault_type].exclusive and not is_used_up
+
+    def _plan_least_tried_kind(self, fault_type: str, start_ns: int) -> Fault:
+        weights = Counter(self._kinds_by_type[fault_type])
+        # A fault's score is its number of attempts divided by its weight, and the lowest score is chosen.
+        # Adding 0.5 keeps untried faults from all scoring 0, which would make even the rare ones run at the start.
+        scores = {kind: (self._attempts_by_kind[kind] + 0.5) / weight for kind, weight in weights.items()}
+        return self._plan_fault_of_kind(self._pick_lowest_scoring(weights, scores), start_ns)
+
+    def _plan_fault_of_kind(self, kind: str, start_ns: int) -> Fault:
+        fault_type, _, variant = kind.partition(":")
+        self._attempts_by_kind[kind] += 1
+        self._planned_count_by_type[fault_type] += 1
+        policy = schedule_policy_for(fault_type, ())
+        end_ns = start_ns + self._to_scaled_ns(self._rng.uniform(*policy.timing.duration_seconds))
+        order = shuffled_copy(self._rng, self._plan.node_ids)
+        number = self._planned_count_by_type[fault_type]
+        fault = policy.build_fault(fault_type, number, variant, order, self._rng, start_ns, end_ns)
+        return msgspec.structs.replace(fault, parameters={**fault.parameters, VARIANT_PARAMETER: variant})
+
+    def _weighted_attempts_by_type(self) -> Counter[str]:
+        attempts: Counter[str] = Counter()
+        for kind, count in self._attempts_by_kind.items():
+            attempts[fault_type_of(kind)] += count
+        for fault_type in attempts:
+            stats = self._search_history.stats_of_fault_type(fault_type)
+            if stats.attempts and not stats.tries:
+                attempts[fault_type] *= NO_EFFECT_WEIGHT
+        return attempts
+
+    def _pick_lowest_scoring(self, names: Iterable[str], scores: Mapping[str, float]) -> str:
+        """Returns the name with the lowest score. The seed breaks ties."""
+        return min(shuffled_copy(self._rng, list(names)), key=scores.__getitem__)
+
+    def _estimate_script_seconds(self, fault_type: str) -> float:
+        stats = self._search_history.stats_of_fault_type(fault_type)
+        if not stats.attempts:
+            return ASSUMED_SCRIPT_SECONDS * self._plan.time_scale
+        return stats.seconds / stats.attempts
+
+    def _truncate_episode(self, episode: Sequence[Fault]) -> list[Fault]:
+        """Shortens the first planned faults so that they fit into a very short run. Drops those that start too late."""
+        end_ns = self._plan.faults_end_ns
+        started = [fault for fault in episode if isinstance(fault.at, int) and fault.at < end_ns]
+        return [msgspec.structs.replace(fault, until=end_ns) for fault in started]
+
+    def _to_scaled_ns(self, seconds: float) -> int:
+        """Converts seconds to nanoseconds, multiplied by `time_scale`, which is above 1 for a slow store."""
+        return round(seconds * self._plan.time_scale * SECOND)

@@ -1,0 +1,131 @@
+"""Extracts from a finished run which faults and crashes it has tried, so that later runs can prefer other ones."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator, Sequence
+
+import msgspec
+
+from splitbrain.harness.analysis.analyze import RunAnalysis
+from splitbrain.harness.analysis.findings import Finding
+from splitbrain.harness.analysis.run_log import RunLog, last_crash_fault
+from splitbrain.harness.cluster import FINAL_PHASES, Fault
+from splitbrain.harness.disk.crash_coverage import CrashAttempt, NodePhase
+from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.faults.describe_crash import crashes_from_parameters
+from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.search.allowed_faults import fault_kind_name
+from splitbrain.harness.search.search_history import FailedCrashPoint, FaultAttempt, SearchRunRecord, SearchTotals
+from splitbrain.harness.util.units import SECOND
+
+
+def build_search_run_record(log: RunLog, analysis: RunAnalysis, fingerprint: str) -> SearchRunRecord:
+    """Returns the faults and crashes that one run has tried. `fingerprint` identifies the version of the store."""
+    # Without the final reads and checks, a run has not shown that the store survived its faults.
+    is_checked = log.completed or analysis.outcome == Outcome.VIOLATION
+    violations = [finding for finding in analysis.findings if finding.outcome == Outcome.VIOLATION]
+    culprit = _guess_culprit_fault(violations, log, analysis)
+    attempts = list(_list_fault_attempts(log, culprit, is_checked=is_checked))
+    last_response_ns = log.completions[-1][0] if log.completions else 0
+    totals = SearchTotals(
+        runs=1,
+        seconds=round(min(last_response_ns, log.plan.end_ns + log.extended_ns) / SECOND, 3),
+        faults=sum(attempt.took_effect for attempt in attempts),
+        elections=sum(at_ns > 0 for at_ns, _, _ in log.elections),
+        restarts=log.restarts,
+    )
+    failed_point = None
+    if culprit is not None and {"phase", "point"} <= culprit.parameters.keys():
+        failed_point = FailedCrashPoint(NodePhase(culprit.parameters["phase"]), culprit.parameters["point"])
+    if is_checked:
+        # Later runs avoid a crash that has led to a violation, because repeating that crash would ruin them too.
+        # An error in a node's log ruins no run and is often unrelated to the last crash, so it is ignored here.
+        disruptive = [finding for finding in violations if finding.check != Check.LOG]
+        crash_attempts = _mark_failed_crash_attempts(log.crash_visits, _guess_culprit_fault(disruptive, log, analysis))
+    else:
+        crash_attempts = _blame_last_crash_of_aborted_run(log)
+    return SearchRunRecord(totals, attempts, crash_attempts, failed_point, fingerprint)
+
+
+def _blame_last_crash_of_aborted_run(log: RunLog) -> list[CrashAttempt]:
+    """Marks the last crash of an aborted run as failed, and returns it as a list of at most one attempt.
+
+    If that crash has aborted the run, repeating it would abort every later run too.
+    """
+    if log.interrupted:
+        return []
+    crashes = [attempt for attempt in log.crash_visits if attempt.fired_at is not None]
+    return [msgspec.structs.replace(attempt, failed=True) for attempt in crashes[-1:]]
+
+
+def _mark_failed_crash_attempts(attempts: Sequence[CrashAttempt], culprit: Fault | None) -> list[CrashAttempt]:
+    """Returns the crash attempts, in which those of the fault that probably caused a violation are marked as failed.
+
+    That fault, the `culprit`, may have crashed a node at several file system calls, and any of these crashes may have
+    done the damage. So the latest attempt at each of the calls is marked.
+    """
+    crashes = crashes_from_parameters(culprit.parameters) if culprit else []
+    latest_indexes = {(attempt.phase, attempt.fired_at): index for index, attempt in enumerate(attempts)}
+    failed_indexes = {latest_indexes.get((crash.phase, crash.point)) for crash in crashes}
+    return [msgspec.structs.replace(attempt, failed=index in failed_indexes) for index, attempt in enumerate(attempts)]
+
+
+def _list_fault_attempts(log: RunLog, culprit: Fault | None, *, is_checked: bool) -> Iterator[FaultAttempt]:
+    """Yields a record for each fault that has started, which says how long it took and whether it took effect."""
+    culprit_start_ns = next((step.at for step in log.fault_steps if culprit and step.fault == culprit.id), math.inf)
+    for fault in log.schedule:
+        steps = [step for step in log.fault_steps if step.fault == fault.id]
+        time_ns_by_phase = {step.phase: step.at for step in steps}
+        start_ns = time_ns_by_phase.get(FaultPhase.REQUESTED)
+        if start_ns is None:
+            continue
+        if time_ns_by_phase.keys() & FINAL_PHASES:
+            duration_ns = max(time_ns_by_phase.values()) - start_ns
+        else:
+            duration_ns = max(step.at for step in log.fault_steps) - start_ns
+        if isinstance(fault.at, int) and isinstance(fault.until, int):
+            if start_ns >= culprit_start_ns:
+                # This fault ran against a store that was already broken, so only its planned duration is counted.
+                # The time spent waiting for the store would otherwise reduce this fault type's share of later runs.
+                duration_ns = 0
+            # A fault that finishes early still occupies its planned slot, because the next fault starts no sooner.
+            duration_ns = max(duration_ns, fault.until - fault.at)
+        # A scripted fault that was aborted never reached the state that it tests, so it does not count as tried.
+        was_aborted = any(step.evidence.get("completed") is False for step in steps)
+        took_effect = is_checked and FaultPhase.TOOK_EFFECT in time_ns_by_phase and not was_aborted
+        yield FaultAttempt(fault_kind_name(fault), round(duration_ns / SECOND, 3), took_effect, failed=fault is culprit)
+
+
+def _guess_culprit_fault(violations: Sequence[Finding], log: RunLog, analysis: RunAnalysis) -> Fault | None:
+    """Returns the last fault before the first violation, as a guess at the cause.
+
+    If a violation concerns one node, that node's last crash is preferred over later faults. Only `splitbrain shrink`
+    can show which faults were really needed.
+    """
+    if not violations:
+        return None
+    times_ns = [finding.at_ns for finding in violations if finding.at_ns is not None]
+    violation_ns = min([*times_ns, *_list_impossible_operation_times(log, analysis)], default=math.inf)
+    for finding in violations:
+        if finding.check == Check.HISTORY or not finding.node:
+            continue
+        if crash := last_crash_fault(log, finding.node, violation_ns):
+            return crash
+    effective_ids = {step.fault for step in log.fault_steps if step.phase == FaultPhase.TOOK_EFFECT}
+    started_ids = [
+        step.fault
+        for step in log.fault_steps
+        if step.phase == FaultPhase.REQUESTED and step.fault in effective_ids and step.at <= violation_ns
+    ]
+    if not started_ids:
+        return None
+    return next((fault for fault in log.schedule if fault.id == started_ids[-1]), None)
+
+
+def _list_impossible_operation_times(log: RunLog, analysis: RunAnalysis) -> Iterator[int]:
+    """Yields, for each invalid history, the invocation time of the first operation that the checker cannot explain."""
+    for verdict in analysis.verdicts.values():
+        index = (verdict.as_dict().get("first_impossible") or {}).get("invoke_index")
+        if index is not None:
+            yield from (event["t"] for event in log.history if event["i"] == index)

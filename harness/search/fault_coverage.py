@@ -1,0 +1,92 @@
+"""Summarizes which faults the runs against a store have tried so far, and which they have never tried."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection
+
+import msgspec
+
+from splitbrain.harness.config.plan import CHAOS, Plan
+from splitbrain.harness.faults.catalog import SCHEDULABLE_TYPES, fault_type_of
+from splitbrain.harness.search.allowed_faults import allowed_fault_kinds, equivalent_fault_names, unused_opt_in_faults
+from splitbrain.harness.search.search_history import (
+    FailedCrashPoint,
+    FaultKindStats,
+    SearchHistory,
+    SearchRunRecord,
+    SearchTotals,
+)
+
+
+class FaultKindSummary(msgspec.Struct, frozen=True):
+    """Says how often one kind of fault, such as `kill:leader`, has been tried against a store.
+
+    A fault counts as tried if it took effect. A fault that consists of several steps must also have run to its end.
+    """
+
+    # `kind` is the fault's name as it is written in `--faults`, for example "kill:leader".
+    kind: str
+    # `tries` counts how often the fault took effect in the latest run.
+    tries: int
+    # `total_tries` counts how often the fault took effect in all runs against this store.
+    total_tries: int
+    # `failures` counts how often this was the last fault before a violation.
+    failures: int
+
+    @property
+    def fault_type(self) -> str:
+        return fault_type_of(self.kind)
+
+
+class SearchCoverage(msgspec.Struct, frozen=True):
+    """Says which faults have been tried against a store, in the latest run and in all runs so far.
+
+    Crashes at individual file system calls are summarized separately, by `summarize_crash_points`.
+    """
+
+    this_run: SearchTotals
+    # `so_far` is the sum over all runs against this store, including the latest run.
+    so_far: SearchTotals
+    # This list has every kind of fault that the run could choose from.
+    kinds: list[FaultKindSummary]
+    # `--faults chaos` skipped these fault types, because the user, the adapter or the machine rules them out.
+    ruled_out: list[str] = []
+    failed_points: list[FailedCrashPoint] = []
+    # If the store or its adapter has changed during the search, these totals cover the runs since the last change.
+    since_change: SearchTotals | None = None
+    # These kinds of faults suit the store, but run only if the user names them.
+    on_request: list[str] = []
+
+
+def summarize_fault_coverage(
+    plan: Plan, search_history: SearchHistory, run: SearchRunRecord, unavailable_types: Collection[str]
+) -> SearchCoverage:
+    """Summarizes which faults have been tried so far. The search history must already include the latest `run`."""
+    kinds_by_type = allowed_fault_kinds(plan, unavailable_types)
+    tries_in_run = Counter(attempt.kind for attempt in run.attempts if attempt.took_effect)
+    summaries = []
+    for kind in dict.fromkeys(kind for kinds in kinds_by_type.values() for kind in kinds):
+        names = equivalent_fault_names(kind, plan.nodes)
+        all_stats = [search_history.kinds.get(name, FaultKindStats()) for name in names]
+        summary = FaultKindSummary(
+            kind,
+            tries=sum(tries_in_run[name] for name in names),
+            total_tries=sum(stats.tries for stats in all_stats),
+            failures=sum(stats.failures for stats in all_stats),
+        )
+        summaries.append(summary)
+    ruled_out = []
+    if CHAOS in plan.faults:
+        ruled_out = [fault_type for fault_type in SCHEDULABLE_TYPES if fault_type not in kinds_by_type]
+    since_change = search_history.since_change if search_history.since_change != search_history.totals else None
+    opt_in_kinds = unused_opt_in_faults(plan, unavailable_types)
+    return SearchCoverage(
+        run.totals,
+        search_history.totals,
+        summaries,
+        ruled_out,
+        search_history.failed_points,
+        since_change,
+        opt_in_kinds,
+    )

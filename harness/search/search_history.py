@@ -1,0 +1,129 @@
+"""Defines the search history, which counts how often each fault was tried in all runs against one store.
+
+Each run adds one `SearchRunRecord` to the history.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import Literal
+
+import msgspec
+
+from splitbrain.harness.disk.crash_coverage import CoverageRecord, CrashAttempt, NodePhase
+from splitbrain.harness.faults.catalog import fault_type_of
+
+
+class SearchTotals(msgspec.Struct, frozen=True):
+    """Counts the runs, seconds, faults, elections and restarts of one or more runs."""
+
+    runs: int = 0
+    # `seconds` counts only the time during which clients were sending operations.
+    seconds: float = 0.0
+    faults: int = 0  # Only faults that took effect count.
+    elections: int = 0
+    restarts: int = 0
+
+    def __add__(self, other: SearchTotals) -> SearchTotals:
+        return SearchTotals(
+            runs=self.runs + other.runs,
+            seconds=round(self.seconds + other.seconds, 3),
+            faults=self.faults + other.faults,
+            elections=self.elections + other.elections,
+            restarts=self.restarts + other.restarts,
+        )
+
+
+class FaultAttempt(msgspec.Struct, frozen=True):
+    """A fault that a run has started, whether or not it took effect."""
+
+    # `kind` is the fault's name as it is written in `--faults`, for example "kill:leader".
+    kind: str
+    # `seconds` is the time from the start of the fault until the cluster had recovered.
+    seconds: float
+    took_effect: bool
+    # `failed` is True if this was the last fault to take effect before a violation.
+    failed: bool = False
+
+
+class FailedCrashPoint(msgspec.Struct, frozen=True):
+    """A file system call at which a node was crashed, where that crash was the last fault before a violation."""
+
+    phase: NodePhase
+    point: str
+
+
+class SearchRunRecord(msgspec.Struct, frozen=True):
+    """The faults that one run has tried, and the file system calls at which it has crashed nodes."""
+
+    totals: SearchTotals
+    attempts: list[FaultAttempt]
+    crash_visits: list[CrashAttempt] = []
+    failed_point: FailedCrashPoint | None = None
+    # `fingerprint` identifies the adapter's code and the store's version, so that a change to either is noticed.
+    fingerprint: str = ""
+
+
+class FaultKindStats(msgspec.Struct, omit_defaults=True):
+    """Counts the attempts, failures and seconds of one kind of fault, such as `kill:leader`, over all runs."""
+
+    attempts: int = 0
+    # `tries` counts the attempts in which the fault took effect.
+    tries: int = 0
+    failures: int = 0
+    seconds: float = 0.0
+
+
+class SearchHistory(msgspec.Struct):
+    """The search history: the faults and crashes that all runs against one store have tried so far."""
+
+    version: Literal[1] = 1
+    totals: SearchTotals = SearchTotals()
+    # `fingerprint` identifies the version of the store and its adapter in the latest run.
+    # `since_change` is the sum over the runs since that version last changed.
+    fingerprint: str = ""
+    since_change: SearchTotals = SearchTotals()
+    kinds: dict[str, FaultKindStats] = {}
+    crash_points: CoverageRecord = msgspec.field(default_factory=CoverageRecord)
+    failed_points: list[FailedCrashPoint] = []
+
+    def add_run(self, run: SearchRunRecord) -> None:
+        if run.fingerprint != self.fingerprint:
+            self._reset_for_changed_store(run.fingerprint)
+        self.totals += run.totals
+        self.since_change += run.totals
+        for attempt in run.attempts:
+            stats = self.kinds.setdefault(attempt.kind, FaultKindStats())
+            stats.attempts += 1
+            stats.tries += attempt.took_effect
+            stats.failures += attempt.failed
+            stats.seconds = round(stats.seconds + attempt.seconds, 3)
+        for crash_attempt in run.crash_visits:
+            self.crash_points.add_attempt(crash_attempt)
+        if run.failed_point is not None and run.failed_point not in self.failed_points:
+            self.failed_points.append(run.failed_point)
+
+    def _reset_for_changed_store(self, fingerprint: str) -> None:
+        """Forgets which faults led to violations, because the store has changed and its bugs may be fixed.
+
+        The counts of tried faults are kept, so that the search continues where it stopped.
+        """
+        self.fingerprint = fingerprint
+        self.since_change = SearchTotals()
+        self.failed_points = []
+        self.crash_points.forget_failures()
+        for stats in self.kinds.values():
+            stats.failures = 0
+
+    def attempts_by_kind(self) -> Counter[str]:
+        return Counter({kind: stats.attempts for kind, stats in self.kinds.items()})
+
+    def stats_of_fault_type(self, fault_type: str) -> FaultKindStats:
+        """Returns the summed statistics of all variants of one fault type, for example of all `kill:...` faults."""
+        all_stats = [stats for kind, stats in self.kinds.items() if fault_type_of(kind) == fault_type]
+        return FaultKindStats(
+            attempts=sum(stats.attempts for stats in all_stats),
+            tries=sum(stats.tries for stats in all_stats),
+            failures=sum(stats.failures for stats in all_stats),
+            seconds=sum(stats.seconds for stats in all_stats),
+        )

@@ -1,0 +1,74 @@
+"""Loads and saves the search history, which records the faults that earlier runs have tried against a store.
+
+The history is a file in the results folder. With it, each run continues where the previous run stopped.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from pathlib import Path
+
+import msgspec
+
+from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.search.search_history import SearchHistory, SearchRunRecord
+from splitbrain.harness.util.files import JSON_DECODE_ERRORS, lock_folder, write_atomically
+
+# This name cannot collide with a campaign or a run in the results folder, because their names never start with a dot.
+MEMORY_FOLDER = ".search"
+# Each run saves the list of faults that it has tried under this file name, in the run's folder.
+RUN_RECORD_FILE = "search.json"
+MAX_NAME_LENGTH = 80
+
+
+def search_history_path(plan: Plan) -> Path:
+    """Returns the path of the file that records which faults earlier runs have tried against the plan's store.
+
+    Each combination of adapter, build, options and cluster has its own file.
+    """
+    store = f"{plan.target_name} {plan.nodes} nodes"
+    readable_name = re.sub(r"[^\w=-]+", "-", store, flags=re.ASCII)[:MAX_NAME_LENGTH]
+    identity = " ".join([str(Path(plan.system)), store, plan.cluster, *plan.at])
+    digest = hashlib.sha256(identity.encode(errors="replace")).hexdigest()[:8]
+    return Path(plan.out, MEMORY_FOLDER, f"{readable_name}-{digest}.json")
+
+
+def load_search_history(plan: Plan) -> SearchHistory:
+    """Returns the saved search history, or an empty one. Raises `ClusterError` if the file cannot be read."""
+    path = search_history_path(plan)
+    try:
+        return msgspec.json.decode(path.read_bytes(), type=SearchHistory)
+    except (FileNotFoundError, NotADirectoryError):
+        return SearchHistory()
+    except OSError as error:
+        raise ClusterError(f"{path} cannot be read: {error.strerror}") from error
+    except JSON_DECODE_ERRORS as error:
+        raise ClusterError(
+            f"{path} is damaged, or from a later release ({error}); delete it to restart the search"
+        ) from error
+
+
+def save_search_history(plan: Plan, search_history: SearchHistory) -> None:
+    path = search_history_path(plan)
+    path.parent.mkdir(parents=True, exist_ok=True)
+    write_atomically(path, msgspec.json.format(msgspec.json.encode(search_history)).decode())
+
+
+def add_run_to_search_history(plan: Plan, run: SearchRunRecord) -> SearchHistory:
+    """Adds one run to the saved search history, and returns the new history. Concurrent runs may call this safely."""
+    folder = search_history_path(plan).parent
+    folder.mkdir(parents=True, exist_ok=True)
+    with lock_folder(folder, wait=True):
+        search_history = load_search_history(plan)
+        search_history.add_run(run)
+        save_search_history(plan, search_history)
+    return search_history
+
+
+def add_remote_run_to_search_history(plan: Plan, run_folder: Path) -> None:
+    """Adds the faults that a run on another machine has tried to the local search history, if the run recorded them."""
+    path = run_folder / RUN_RECORD_FILE
+    if path.is_file():
+        add_run_to_search_history(plan, msgspec.json.decode(path.read_bytes(), type=SearchRunRecord))

@@ -1,0 +1,163 @@
+"""Tests that chaos on real nodes plans the least tried faults first."""
+
+import itertools
+from collections import Counter
+
+import pytest
+
+from splitbrain.harness.cluster import Fault
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.config.plan_validation import validate_plan
+from splitbrain.harness.disk.crash_coverage import CrashAttempt, NodePhase
+from splitbrain.harness.faults.catalog import FAULT_TYPES, NODE_KILLING_TYPES
+from splitbrain.harness.faults.compound.catalog import COMPOUND_FAULTS
+from splitbrain.harness.search.allowed_faults import allowed_fault_kinds, fault_kind_name
+from splitbrain.harness.search.chaos_planner import plan_chaos_schedule
+from splitbrain.harness.search.search_history import FaultAttempt, SearchHistory, SearchRunRecord, SearchTotals
+from splitbrain.harness.util.units import SECOND
+
+
+def make_chaos_plan(seed=1, *, excluded=(), **fields):
+    return Plan(**{"nodes": 3, **fields}, faults=("chaos", *(f"-{fault_type}" for fault_type in excluded)), seed=seed)
+
+
+def record_faults_as_tried(memory, faults, script_seconds=3.0):
+    """Records the faults as if they had all been run."""
+    attempts = []
+    for fault in faults:
+        seconds = script_seconds if FAULT_TYPES[fault.family].exclusive else (fault.until - fault.at) / SECOND
+        attempts.append(FaultAttempt(fault_kind_name(fault), seconds, took_effect=True))
+    memory.add_run(SearchRunRecord(SearchTotals(runs=1), attempts))
+
+
+def simulate_search(runs, **fields):
+    memory = SearchHistory()
+    for seed in range(runs):
+        record_faults_as_tried(memory, plan_chaos_schedule(make_chaos_plan(seed, **fields), memory))
+    return memory
+
+
+def do_faults_overlap(one, other):
+    return one.at <= other.until and other.at <= one.until
+
+
+def test_fault_type_that_never_took_effect_is_tried_less_often():
+    memory = SearchHistory()
+    memory.add_run(SearchRunRecord(SearchTotals(runs=1), [FaultAttempt("stall", 12.0, took_effect=False)]))
+    faults = plan_chaos_schedule(make_chaos_plan(nodes=1, excluded=("crash",), seconds=20.0), memory)
+    counts = Counter(fault.family for fault in faults)
+    assert (counts["stall"], counts["slow"] > 1) == (0, True)
+
+
+def test_schedule_depends_only_on_seed_and_memory():
+    memory = simulate_search(2)
+    assert plan_chaos_schedule(make_chaos_plan(7), memory) == plan_chaos_schedule(make_chaos_plan(7), memory)
+    assert plan_chaos_schedule(make_chaos_plan(7), memory) != plan_chaos_schedule(make_chaos_plan(8), memory)
+    assert plan_chaos_schedule(make_chaos_plan(7), memory) != plan_chaos_schedule(make_chaos_plan(7), SearchHistory())
+
+
+def test_kinds_of_a_fault_type_take_turns_across_runs():
+    attempts = simulate_search(7).attempts_by_kind()
+    for fault_type, kinds in allowed_fault_kinds(make_chaos_plan()).items():
+        rounds = [attempts[kind] / weight for kind, weight in Counter(kinds).items()]
+        assert max(rounds) - min(rounds) <= 1, fault_type
+        assert max(rounds) > 0, fault_type
+
+
+def test_long_search_tries_every_kind():
+    attempts = simulate_search(60).attempts_by_kind()
+    assert [
+        kind for kinds in allowed_fault_kinds(make_chaos_plan()).values() for kind in kinds if not attempts[kind]
+    ] == []
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_faults_fit_into_the_run_and_overlap_only_if_compatible(seed):
+    plan = make_chaos_plan(seed, seconds=120, time_scale=1 + seed % 3)
+    faults = plan_chaos_schedule(plan, SearchHistory())
+    assert len({fault.id for fault in faults}) == len(faults)
+    assert all(0 < fault.at < fault.until <= plan.faults_end_ns for fault in faults)
+    assert sum(fault.family == "rot" for fault in faults) <= 1
+    overlapping = [(a.family, b.family) for a, b in itertools.combinations(faults, 2) if do_faults_overlap(a, b)]
+    assert overlapping
+    for fault_types in overlapping:
+        assert not any(FAULT_TYPES[fault_type].exclusive for fault_type in fault_types)
+        assert not set(fault_types) <= NODE_KILLING_TYPES
+
+
+def test_shortest_run_of_slow_store_has_a_fault():
+    for seed in range(20):
+        plan = make_chaos_plan(seed, seconds=10, time_scale=20)
+        faults = plan_chaos_schedule(plan, SearchHistory())
+        assert faults
+        assert all(fault.at < fault.until <= plan.faults_end_ns for fault in faults)
+
+
+def test_excluded_fault_types_are_not_used_inside_other_faults():
+    faults = plan_chaos_schedule(
+        make_chaos_plan(excluded=("power",), seconds=600), SearchHistory(), unavailable_types=("pause",)
+    )
+    assert not {"power", "pause"} & {fault.family for fault in faults}
+    compound_faults = [COMPOUND_FAULTS[fault.kind] for fault in faults if fault.family == "compound"]
+    assert compound_faults
+    assert all(compound.is_possible({"power", "pause"}, node_count=3, has_leader=True) for compound in compound_faults)
+    crashes = [fault for fault in faults if fault.family == "crash"]
+    assert crashes
+    assert "power" not in {fault.kind for fault in crashes}
+    assert not any(fault.parameters.get("promote") for fault in crashes)
+
+
+def test_single_node_gets_no_network_faults():
+    faults = plan_chaos_schedule(make_chaos_plan(nodes=1, seconds=600), SearchHistory())
+    fault_types = {fault.family for fault in faults}
+    assert {"crash", "kill", "power"} <= fault_types
+    assert not {"partition", "delay", "packets", "members"} & fault_types
+
+
+def test_long_excluded_fault_type_does_not_take_all_the_time():
+    memory = simulate_search(50, excluded=("crash",))
+    faults = plan_chaos_schedule(make_chaos_plan(), memory)
+    assert {fault.family for fault in faults if fault.at < 20 * SECOND} > {"crash"}
+
+
+def test_opt_in_kind_runs_only_if_named_and_then_in_every_run():
+    assert "power:unsynced-names" not in simulate_search(60).kinds
+    for seed in range(10):
+        plan = validate_plan(Plan(nodes=3, faults=("chaos", "power:unsynced-names"), seed=seed))
+        assert "power:unsynced-names" in map(fault_kind_name, plan_chaos_schedule(plan, SearchHistory()))
+
+
+def test_scripts_that_end_at_once_do_not_fill_the_schedule():
+    memory = simulate_search(8)
+    for kind, stats in memory.kinds.items():
+        if kind.startswith("maintenance"):
+            stats.attempts *= 300  # With 300 times the attempts, each one appears to have taken 10 ms.
+    fault_types = Counter(fault.family for fault in plan_chaos_schedule(make_chaos_plan(2, seconds=120), memory))
+    assert 0 < fault_types["maintenance"] < fault_types["crash"] + fault_types["compound"]
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_first_crashes_are_of_the_frequent_kinds(seed):
+    faults = plan_chaos_schedule(make_chaos_plan(seed, seconds=120), SearchHistory())
+    assert [fault.kind for fault in faults if fault.family == "crash"][:4] == ["kill", "power", "kill", "kill"]
+
+
+def test_crash_in_first_start_does_not_count_as_attempt_of_crash_kill():
+    memory = SearchHistory()
+    record_faults_as_tried(memory, [Fault("crash-0", "crash", "kill", ("one",), {"phase": "first-start"}, 0, 1)])
+    assert not memory.attempts_by_kind()["crash:kill"]
+
+
+def test_untried_crash_points_get_more_time_later_in_the_search():
+    def count_crashes(seconds_so_far, fired_at):
+        memory = SearchHistory()
+        memory.add_run(
+            SearchRunRecord(
+                SearchTotals(1, seconds_so_far),
+                [],
+                [CrashAttempt(NodePhase.RESTART, "kill after", fired_at, ("sync a",))],
+            )
+        )
+        return sum(fault.family == "crash" for fault in plan_chaos_schedule(make_chaos_plan(seconds=120), memory))
+
+    assert count_crashes(60, None) == count_crashes(600, "sync a") < count_crashes(600, None)
