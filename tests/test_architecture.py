@@ -57,17 +57,17 @@ ALLOWED_IMPORTS: dict[str, dict[str, set[str]]] = {
         },
         "checker": {
             "",
-            "command",
-            "tail",
+            "file_check",
+            "follow_growing_file",
             "formats.convert",
-            "formats.files",
-            "formats.folders",
+            "formats.history_loader",
+            "formats.history_folders",
             "formats.porcupine",
             "user_models",
             "verdict",
-            "printable",
+            "terminal_escaping",
         },
-        "workloads": {"arrivals", "catalog", "generator", "mix", "scripted", "turns", "workload"},
+        "workloads": {"arrivals", "catalog", "generator", "mix", "scripted", "alternating_load", "workload"},
     },
 }
 
@@ -77,7 +77,7 @@ STANDALONE_PACKAGES = {"raftnode", "checker"}
 BUILTIN_STORE_USERS = (
     "harness.adapters.builtin.",
     "harness.sim.",
-    "harness.config.sim_",
+    "harness.config.random_sim_",
     "harness.driver.scenario",
     "harness.demos.",
     "harness.commands.node",
