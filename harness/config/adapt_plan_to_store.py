@@ -118,7 +118,7 @@ def _choose_default_workloads(supported: Sequence[str], consistency_model: str) 
     """Returns one workload for each data type that the adapter supports, and one workload that deletes keys."""
     groups = list(DEFAULT_WORKLOAD_GROUPS)
     # Session guarantees can be checked only if each read identifies the update that it saw.
-    # All deletes look the same, so workloads with deletes are used only for the other consistency models.
+    # A read of a deleted key does not show which delete it saw, so session guarantees are tested without deletes.
     delete_workload = WORKLOADS[WORKLOADS_WITH_DELETES[0]]
     if consistency_for_workload(consistency_model, delete_workload) in {LINEARIZABLE, STALE_READS}:
         groups.append(WORKLOADS_WITH_DELETES)

@@ -33,7 +33,7 @@ def require_file_descriptors(plan: Plan) -> None:
 def _estimate_needed_descriptors(plan: Plan) -> int:
     """Returns the number of descriptors that the most demanding process of the run needs on this machine."""
     if plan.cluster != "local":
-        # Containers and external nodes have their own limits, so only the process that runs the clients counts.
+        # Nodes in containers or on other machines have their own descriptor limits, so only the clients are counted.
         return RESERVED_FDS_PER_PROCESS + 8 * plan.nodes + plan.concurrency + plan.concurrency // plan.nodes
     # The TCP proxy needs four descriptors for each directed pair of nodes, and two sockets for each client.
     proxy_fds = RESERVED_FDS_PER_PROCESS + 4 * plan.nodes * (plan.nodes - 1) + 2 * plan.concurrency

@@ -42,7 +42,7 @@ FOLDER_NAME_PATTERN = re.compile(r"[^/.\x00-\x1f\ud800-\udfff][^/\x00-\x1f\ud800
 
 COMPARISON_SIDES = ("a", "b")
 # When two builds are benchmarked against each other, the load switches between them after this many milliseconds.
-# The turns are short, because the speed of a busy machine changes within 100 ms.
+# The load switches between the builds this often, because a busy machine's speed changes within 100 ms.
 COMPARISON_TURNS_MS = (20, 50, 100)
 COMPARISON_BASELINE_SHARE = 0.6
 MAX_COMPARISON_BASELINE_SECONDS = 9.0
@@ -167,7 +167,7 @@ class Plan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     @property
     def varies_settings(self) -> bool:
-        """Returns whether the seed randomly chooses some of the store's settings.
+        """Returns whether this run gives the store randomly chosen settings, which depend on the seed.
 
         That is the case for `--faults chaos` on real nodes, unless the schedule comes from a file.
         """

@@ -95,7 +95,7 @@ def _validate_workload(plan: Plan, workload: Workload) -> None:
 
 
 def _validate_workload_model(workload: Workload) -> None:
-    """Checks that the workload has a model, and that this model knows each of its operations."""
+    """Checks that the workload has a model for the checker, and that the model supports the workload's operations."""
     try:
         model = workload.judge()
     except ModelError as error:
@@ -130,7 +130,7 @@ def _validate_named_faults(plan: Plan) -> None:
             require_known_name(f"kind of {fault_type} fault", kind, all_variants_of(fault_type))
             continue
         require_known_name("fault", name, (*suggestions, *FAULT_NAMES_BY_KIND), suggestions)
-        # The command line has already expanded every unambiguous short name, so several fault types share this one.
+        # A name that is not a fault type is ambiguous here, because unique short names were expanded earlier.
         if name not in SCHEDULABLE_TYPES:
             choices = " or ".join(FAULT_NAMES_BY_KIND[name])
             raise UsageError(f"several fault types have the kind {name!r}; choose {choices}")

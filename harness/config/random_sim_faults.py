@@ -21,7 +21,7 @@ FaultSpec = tuple[str, str | None, tuple[str, ...], dict[str, Any]]
 FaultSampler = Callable[[Random, NodeIds], FaultSpec]
 
 # A sequence of faults injects a fault after every n-th event of one kind, for example after every third vote.
-# This table maps each kind of event to the largest such n. Frequent events get a larger n.
+# Maps each event to the most occurrences between two faults. With 12, a fault comes at least every 12th event.
 TRIGGER_EVENT_STRIDES = {
     "leader-elected": 1,
     "vote-granted": 2,
@@ -44,7 +44,7 @@ FAULTS_PER_SERIES = 10
 FAULT_FREE_END_NS = SECOND
 TRIGGER_DELAYS_NS = (0, 200 * MICROSECOND, MILLISECOND, 5 * MILLISECOND, 40 * MILLISECOND, 300 * MILLISECOND)
 FAULT_DURATIONS_NS = tuple(ms * MILLISECOND for ms in (5, 20, 100, 400, 1_000, 2_000))
-# A second fault may follow this long after the first is healed, and so hit a node during or just after its restart.
+# Some faults are followed by a second fault after one of these delays, to hit a node around the time of its restart.
 # A simulated node needs 20 ms to start.
 FOLLOW_UP_DELAYS_NS = tuple(ms * MILLISECOND for ms in (10, 25, 40, 70, 150))
 BACK_TO_BACK_PROBABILITY = 0.25
@@ -189,7 +189,7 @@ def draw_faults_forcing_snapshot_install(rng: Random, node_ids: NodeIds) -> list
 
 
 def draw_background_packet_faults(rng: Random, node_ids: NodeIds, run_seconds: float) -> list[Fault]:
-    """Draws at most one fault that loses, duplicates and delays packets on all links until shortly before the end."""
+    """Returns either no fault, or one fault that makes the whole network unreliable for almost the whole run."""
     severity = rng.random()
     rates = {
         "loss": rng.choice((0.0, 0.01, 0.1)) * severity,
@@ -212,8 +212,8 @@ def draw_timed_faults(
     while at_ns < end_ns:
         until_ns = min(end_ns, at_ns + rng.choice((100, 500, 1_500, 3_000)) * rng.uniform(0.5, 1.5) * MILLISECOND)
         fault_type = rng.choice(fault_types)
-        # Bit rot takes a node out for the rest of the run.
-        # It is therefore limited to one node, in a cluster that keeps its majority without that node.
+        # A node with a corrupted disk (`rot`) stays down for the rest of the run.
+        # So only one disk is corrupted, and only if the other nodes still form a majority.
         if fault_type == "rot" and (len(node_ids) < 3 or any(fault.family == "rot" for fault in faults)):
             fault_type = "power"
         sampler = partial(_sample_fault_of_type, fault_type)

@@ -2,8 +2,8 @@
 
 The seed first selects one of the following strategies, which then generates the rest.
 
-- **storm** makes short runs with few operations. One to three series of faults each follow a protocol event, such as an
-  election, a vote or an append. This strategy finds the most bugs. It finds the bug of the paper's figure 8 in a third
+- **storm** makes short runs with few operations. It injects faults right after Raft events, for example after every
+  election or every third vote. This strategy finds the most bugs. It finds the bug of the paper's figure 8 in a third
   of a second, whereas 550 runs of the other strategies did not find it.
 - **swarm** gives each seed a random subset of the fault types, 1 to 9 nodes, and its own timeouts, batch sizes and
   windows. Features can suppress each other, so leaving some out finds more bugs (Groce et al., "Swarm testing", 2012).
@@ -55,23 +55,24 @@ from splitbrain.harness.util.units import MILLISECOND
 TRANSFER_EVENT = "transfer-begun"
 SNAPSHOT_EVENTS = ("snapshot-begun", "snapshot-taken", "snapshot-installed")
 
-# Only these strategies also get membership changes, snapshot faults, small apply batches and per-node Raft settings.
+# Runs of these strategies may get optional features, such as membership changes or per-node Raft settings.
 STRATEGIES_WITH_EXTRAS = ("storm", "swarm")
 MEMBERSHIP_CHANGE_PROBABILITY = 0.25
 SMALL_APPLY_BATCH_PROBABILITY = 0.25
 MIXED_LIMITS_PROBABILITY = 0.5
 PAIR_WORKLOAD_PROBABILITY = 0.2
 STORM_TRANSFER_PROBABILITY = 0.3
-# These two probabilities apply to runs in which logs are compacted.
+# The next two probabilities apply only to runs in which nodes take snapshots and compact their logs.
 OUTAGE_UNTIL_SNAPSHOT_PROBABILITY = 0.3
 FAULT_AFTER_SNAPSHOT_PROBABILITY = 0.3
-# The next two probabilities apply to runs in which the nodes have different Raft settings.
+# The next two probabilities apply only to runs in which each node has its own Raft settings.
 LIMITS_CHANGE_AT_RESTART_PROBABILITY = 0.4
 QUORUM_LOSS_PROBABILITY = 0.4
-# In a run with leases, each host gets a different clock rate for the whole run with this probability.
+# In a run with lease reads, this is the probability that a node's clock runs too fast or too slow throughout.
 CLOCK_RATE_FAULT_PROBABILITY = 0.5
-# Maps each clock drift that leases tolerate to the clock rates that faults may set, both in parts per million.
-# Any two of these rates differ by less than the tolerated drift, even with the hosts' own drift added.
+# Lease reads tolerate a bounded clock drift. This table lists, for each bound, the clock speeds that faults may set.
+# Both are in parts per million. A clock with the value 50_000 runs 5 % fast.
+# Two skewed clocks never drift apart faster than the bound, even with the hosts' natural drift added.
 CLOCK_RATES_BY_LEASE_DRIFT = {110_000: (-50_000, 50_000), 600_000: (-500_000, -500_000, -50_000, 50_000)}
 
 ChaosOverrides = Mapping[str, Any]
@@ -105,7 +106,7 @@ def generate_random_sim_run(seed: int, strategy: str = "", overrides: ChaosOverr
     strategy = strategy or rng.choices(list(STRATEGY_WEIGHTS), list(STRATEGY_WEIGHTS.values()))[0]
     chaos = _STRATEGY_FUNCTIONS[strategy](rng, overrides)
     has_extras = strategy in STRATEGIES_WITH_EXTRAS
-    # Each optional feature below has its own random generator, so adding one does not change the rest of the run.
+    # Each optional feature has its own random generator, so a new feature does not change what old seeds generate.
     if has_extras:
         members_rng = _create_rng(seed, "members")
         if chaos.nodes > 1 and members_rng.random() < MEMBERSHIP_CHANGE_PROBABILITY:
@@ -153,7 +154,7 @@ def _draw_storm_run(rng: Random, overrides: ChaosOverrides) -> ChaosConfig:
     events = [event for event in TRIGGER_EVENT_STRIDES if event not in {"configured", *SNAPSHOT_EVENTS}]
     if rng.random() < STORM_TRANSFER_PROBABILITY and node_count > 1:
         faults += draw_timed_faults(rng, node_ids, seconds, ("transfer",), rng.uniform(0.5, 3.0))
-        # The transfer event is listed three more times, so that it triggers about a quarter of the fault sequences.
+        # Listing the event three more times makes leadership transfers trigger about a quarter of the fault sequences.
         events += [TRANSFER_EVENT] * 3
     else:
         events.remove(TRANSFER_EVENT)
@@ -229,7 +230,7 @@ _STRATEGY_FUNCTIONS: dict[str, Callable[[Random, ChaosOverrides], ChaosConfig]] 
 }
 
 
-# --- Extras that are added to a drawn run ---
+# --- Optional features of a random run ---
 
 
 def _add_membership_changes(rng: Random, chaos: ChaosConfig) -> ChaosConfig:

@@ -45,7 +45,7 @@ CALL_KINDS = ("rename", "create", "unlink", "truncate", "allocate", "sync", WRIT
 
 # Crashes are tried in order of their cost, lowest first.
 # This table holds the base cost of each way to crash a node, with one column for each system call in `CALL_KINDS`.
-# A rename or an unlink completes the update of one file, and a create begins the update of the next.
+# Renames, unlinks and creates are promising places for a crash, because they lie between the updates of two files.
 # A crash at a sync matters only if it is a power cut, because a killed process loses no written data.
 METHOD_COSTS = {
     method: dict(zip(CALL_KINDS, costs, strict=True))
@@ -58,47 +58,47 @@ METHOD_COSTS = {
         "error in": (1, 1, 2, 2, 1, 0, 0),
     }.items()
 }
-# A system call is tried later (costs more) if it also occurs in a state that is easier to reach, such as serving.
+# Crashes with a low cost are tried first. This cost is added if the call also occurs in a more common node state.
 INHERITED_POINT_COST = 2
-# A system call is tried later (costs more) if its file is removed right after creation, as in a permission test.
+# This cost postpones crashes at calls on temporary files, which the store removes right after it creates them.
 SCRATCH_FILE_COST = 3
-# A system call is tried later (costs more) if a node has already been killed at that call in another way.
+# This cost postpones a crash if a similar one was tried, such as a kill before the same call instead of after it.
 OTHER_METHOD_TRIED_COST = 5
-# Each earlier crash of the same kind at the same system call adds this cost, so that untried crashes come first.
+# Each repetition of a crash adds this cost. The cheapest crash is tried first, so untried crashes are preferred.
 REPEAT_COST = 12
-# Each violation that followed a crash at a system call adds this cost, so that a known bug is rarely repeated.
+# This cost postpones a crash for each violation that it has led to, so that runs rarely repeat a known bug.
 VIOLATION_COST = 4 * REPEAT_COST
-# One bug usually also shows at the adjacent system calls, and at the same call in other states of the node.
-# A violation therefore adds this cost to those crashes, so that they are tried later.
+# If a crash has exposed a bug, similar crashes probably expose the same bug, so this cost postpones them.
+# Similar crashes are those at the previous or next system call, and those at the same call in another node state.
 RELATED_VIOLATION_COST = REPEAT_COST
-# A system call is tried later (costs this much more) for each time that it was awaited but did not occur.
-# The count restarts whenever the call is seen again.
+# This cost postpones a crash each time that a fault waited for its system call and the node never made that call.
+# The cost of these failed waits is dropped as soon as a node makes the system call again.
 MISS_COST = 6
-# On a serving node, a known system call of at most this cost is tried before time is spent on discovering new calls.
+# On a serving node, crashes that cost at most this much are tried before the search looks for unknown system calls.
 PROMISING_COST = 2
-# To discover new system calls, some attempts let most calls pass, and crash the node only at the cheapest ones.
-# This table raises that cost limit for maintenance, which is repeated after a crash and so shows all calls anyway.
+# To discover unknown system calls, some attempts skip all crashes whose cost exceeds a limit.
+# Maintenance has a higher limit, because it runs again after a crash, and so reveals all its system calls anyway.
 EXPLORATION_COST_LIMITS = {NodePhase.MAINTENANCE: 1}
-# On a serving node, one in this many crash attempts lets most system calls pass, in order to discover rare ones.
+# One in this many attempts to crash a serving node skips the common system calls, in order to reach rare ones.
 ATTEMPTS_PER_EXPLORATION = 4
 # A system call is typical of a phase, such as restarting, if at least this fraction of the attempts there saw it.
 TYPICAL_POINT_FRACTION = 1 / 4
 
 # The phase in which a node is crashed, such as restarting or catching up, is selected by weighted round robin.
-# A phase with a higher weight is selected less often. Code that runs rarely has the most bugs, so it gets low weights.
-# `restart` rarely needs to be selected, because most faults crash the node again while it restarts.
-# `quorum` is selected more often than `catch-up`, because it yields one crash per fault instead of several.
+# A phase with a higher weight is selected less often. Rarely executed code has the most bugs, so its weight is low.
+# The phase `restart` is selected rarely, because most crash faults also crash the node during its restart.
+# The phase `quorum` is selected more often than `catch-up`, because it allows only one crash per fault.
 PHASE_WEIGHTS = {NodePhase.CATCH_UP: 0.7, NodePhase.QUORUM: 0.45, NodePhase.FOLLOWER: 3.0, NodePhase.RESTART: 3.0}
 DEFAULT_PHASE_WEIGHT = 1.5
-# Bringing a node into these states takes long, so they are mostly used for kills and power cuts.
-# Stalls, I/O errors and crashes at plain writes select them less often, by the following factor.
+# It takes long to make a node lag or to set up a bare quorum, so these phases are mostly used for kills and power cuts.
 SLOW_PHASES = frozenset({NodePhase.CATCH_UP, NodePhase.QUORUM})
+# Stalls, I/O errors and crashes at writes select the phases in `SLOW_PHASES` this many times less often.
 SLOW_PHASE_WEIGHT_FACTOR = 8
 # A phase, such as restarting, is selected this many times less often once all its system calls have been tried.
 EXHAUSTED_PHASE_WEIGHT_FACTOR = 2
-# A phase is selected this many times less often if every crash in it would probably repeat a known violation.
+# A phase, such as restarting, is selected this many times less often if all its crashes would repeat known bugs.
 FAILING_PHASE_WEIGHT_FACTOR = 8
-# In the round robin over phases, an attempt that failed to crash the node counts as this many turns.
+# If an attempt fails to crash the node, its phase counts as selected this many times, so other phases go next.
 SELECTIONS_PER_ATTEMPT_WITHOUT_CRASH = 3
 
 
@@ -123,7 +123,7 @@ class CrashAttempt(msgspec.Struct, frozen=True, omit_defaults=True):
     seen: tuple[str, ...]
     # `missed` lists the file system calls that the attempt waited for, but that the node did not make.
     missed: tuple[str, ...] = ()
-    # `late` is True if none of the chosen calls came in time, so that the node was crashed at a later call.
+    # `late` is True if the node made none of the chosen system calls in time, and was crashed at a later call.
     late: bool = False
     # `follow_up` is True if the attempt was made while the node was recovering from another crash.
     follow_up: bool = False
@@ -132,11 +132,14 @@ class CrashAttempt(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class PointRecord(msgspec.Struct, omit_defaults=True):
-    """Counts how often one file system call was seen, missed and crashed at, in one phase such as restarting."""
+    """Counts how often nodes made one file system call, and how often they were crashed at it.
+
+    Each phase of a node, such as restarting, has separate counts.
+    """
 
     # `tries` maps each way to crash the node, such as "kill before", to the number of such crashes at this call.
     tries: dict[str, int] = {}
-    # `miss_count` counts the attempts that have waited in vain for this call since it was last seen.
+    # `miss_count` is the number of crash attempts that waited in vain for this call since a node last made it.
     miss_count: int = msgspec.field(default=0, name="misses")
     seen_count: int = msgspec.field(default=0, name="passes")
     previous_point: str | None = msgspec.field(default=None, name="follows")
@@ -148,10 +151,10 @@ class PhaseRecord(msgspec.Struct):
     """Holds the crash statistics of all file system calls that nodes make in one phase, such as restarting."""
 
     attempt_count: int = msgspec.field(default=0, name="visits")
-    # `exploration_count` counts the attempts in which a node went through the whole phase and so showed all its calls.
+    # `exploration_count` counts how often a node finished this phase without a crash, which reveals all its calls.
     exploration_count: int = msgspec.field(default=0, name="empty_visits")
-    # `selection_counts` says how often each kind of fault, such as "kill" or "power", has selected this phase.
-    # Crashes at plain writes are counted separately, under "write".
+    # `selection_counts` says how often each kind of crash, such as "kill" or "power", was attempted in this phase.
+    # All crashes at write(2) and similar calls are counted under the key "write", whatever their kind.
     selection_counts: dict[str, int] = msgspec.field(default_factory=dict, name="turns")
     points: dict[str, PointRecord] = {}
 
@@ -182,7 +185,7 @@ class PhaseRecord(msgspec.Struct):
         }
 
     def count_selection(self, attempt: CrashAttempt) -> None:
-        """Counts that a fault has selected this phase, so that the next such fault is more likely to select another."""
+        """Counts one crash attempt in this phase, so that later faults of the same kind prefer other phases."""
         fault_kind = fault_kind_of_crash_method(attempt.method)
         if any(syscall_of_crash_point(point) == WRITE_CALL for point in attempt.seen):
             fault_kind = WRITE_CALL
@@ -243,11 +246,11 @@ class CrashChoice(msgspec.Struct, frozen=True):
 
     phase: NodePhase
     # `methods` maps a call, such as `sync wal/*.wal`, to the way to crash the node there, such as "kill before".
-    # A key without a path, such as "sync", applies to all such calls that have not been seen before.
+    # A key of `methods` without a path, such as "sync", covers every sync on a path that was not seen before.
     methods: dict[str, str]
     # `avoid` holds the known file system calls at which the node must not be crashed this time.
     avoid: frozenset[str] = frozenset()
-    # `wanted` holds the chosen file system calls that the node is expected to make.
+    # `wanted` lists the system calls at which the crash is expected. If no crash happens, they count as missed.
     wanted: tuple[str, ...] = ()
 
     def method_at(self, point: str) -> str | None:
@@ -258,7 +261,7 @@ class CrashChoice(msgspec.Struct, frozen=True):
 
 
 def choose_crash_at_next_syscall(phase: NodePhase, methods: Sequence[str]) -> CrashChoice:
-    """Returns a choice that crashes a node at its very next file system call, in the way that suits that call best."""
+    """Returns a plan to crash a node at its very next file system call, whichever call that is."""
     return CrashChoice(phase, {call: _find_cheapest_method(call, None, methods).method for call in CALL_KINDS})
 
 
@@ -273,7 +276,7 @@ class CrashCoverage:
     def __init__(self) -> None:
         self.attempts: list[CrashAttempt] = []
         self._record = CoverageRecord()
-        # A run may never make some system calls that earlier runs saw, because those may have had other settings.
+        # Earlier runs may have used other store settings, so some of their system calls may never occur in this run.
         self._unreachable_points: dict[NodePhase, set[str]] = defaultdict(set)
         self._lock = threading.Lock()
 
@@ -297,10 +300,11 @@ class CrashCoverage:
     def choose_next_crash(
         self, phases: Sequence[NodePhase], methods: Sequence[str], *, writes: bool = False
     ) -> CrashChoice:
-        """Chooses in which phase, such as restarting, and at which file system calls a node is crashed next.
+        """Chooses the next crash: a phase of the node, such as restarting, and the file system calls to crash it at.
 
         The phase is selected by weighted round robin, and the first phase wins a tie. Within the phase, the calls with
-        the lowest cost are chosen. With `writes`, only plain writes are considered; otherwise only the other calls are.
+        the lowest cost are chosen. If `writes` is True, only write(2) and similar calls are considered. If it is False,
+        only the other calls are.
         """
         call_kinds = [call for call in CALL_KINDS if (call == WRITE_CALL) == writes]
         fault_kind = WRITE_CALL if writes else fault_kind_of_crash_method(methods[0])
@@ -318,7 +322,7 @@ class CrashCoverage:
             extra_costs[point] += INHERITED_POINT_COST
         for point in self._phase_record(phase).scratch_file_points.intersection(candidates):
             extra_costs[point] += SCRATCH_FILE_COST
-        # A name without a path, such as "sync", stands for all such calls that have not been seen yet.
+        # The entries of `call_kinds`, such as "sync", stand for calls on paths that have not been seen yet.
         cheapest = {
             point: _find_cheapest_method(point, known_points.get(point), methods, extra_costs[point])
             for point in (*candidates, *call_kinds)
@@ -337,7 +341,7 @@ class CrashCoverage:
         return CrashChoice(phase, chosen_methods, frozenset(candidates) - chosen_methods.keys(), wanted_points)
 
     def _weighted_selection_count(self, phase: NodePhase, fault_kind: str) -> float:
-        """Returns how often a kind of fault has crashed nodes in this phase, multiplied by the weight of the phase.
+        """Returns a score for a phase, such as restarting. The next crash happens in the phase with the lowest score.
 
         The phase with the lowest value is selected next.
 
@@ -374,7 +378,7 @@ class CrashCoverage:
         return self._record.phases.get(phase) or PhaseRecord()
 
     def _find_inherited_points(self, phase: NodePhase) -> set[str]:
-        """Returns the file system calls of this phase that a node also makes in a phase that is easier to reach.
+        """Returns the file system calls that are not specific to this phase, because they also occur in a simpler one.
 
         For example, a node restarts before it catches up, so the calls of a restart also appear in the catch-up phase.
         Likewise, a node serves after a start and during maintenance.
@@ -386,7 +390,7 @@ class CrashCoverage:
         typical_points = {point for serving in SERVING_PHASES for point in self._phase_record(serving).typical_points}
         if phase == NodePhase.CATCH_UP:
             # A node that catches up stores the missed updates with the same calls that it makes while it serves.
-            # Those calls are therefore part of the catch-up itself.
+            # So the calls of a serving node count as specific to the catch-up, even if a restart makes them too.
             typical_points = self._phase_record(NodePhase.RESTART).typical_points - typical_points
         known_points = self._phase_record(phase).points
         specific_points = known_points.keys() - typical_points
@@ -416,7 +420,7 @@ def _find_cheapest_method(
 
 
 class PointSummary(msgspec.Struct, frozen=True):
-    """Says how often nodes were crashed at one file system call in one phase, for results and reports."""
+    """Summarizes the crashes at one file system call, such as `sync wal/*.wal`, for results and reports."""
 
     phase: NodePhase
     point: str

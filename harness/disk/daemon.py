@@ -37,7 +37,7 @@ FSYNC_SYSCALLS = frozenset({"fsync", "fdatasync"})
 
 
 class InterceptedSync(NamedTuple):
-    """Holds a blocked system call together with the data that it will make durable."""
+    """An intercepted sync call that has not run yet, together with the data that it will make durable."""
 
     listener: SeccompListener
     call: SystemCall
@@ -52,7 +52,7 @@ class NodeDisk:
         self._loop = loop
         self._data_folder = data_folder
         self._durable_state = DurableState(data_folder)
-        # After such an error, the durable state is incomplete, so a power cut could discard data that was synced.
+        # This error is set if recording a sync has failed. A power cut could then wrongly discard synced data.
         self._tracking_error: str | None = None
         self._sync_faults: list[SyncFault] = []
         self._delayed_syncs: dict[Timer, InterceptedSync] = {}
@@ -62,7 +62,7 @@ class NodeDisk:
         self._trap = CrashTrap(data_folder, self._handle_untrapped_call)
 
     def attach_launcher(self, launcher_socket: socket.socket, pending_trap: dict[str, Any] | None) -> None:
-        """Waits for the seccomp listener of a node that is about to start, which the node's launcher process sends.
+        """Starts to intercept the calls of a node, as soon as the node's launcher has sent its seccomp listener.
 
         `pending_trap` is a breakpoint on the node's file system calls that was requested before this daemon started.
         """
@@ -82,7 +82,7 @@ class NodeDisk:
             listener = SeccompListener(listener_fds[0])
             self._loop.set_reader(listener.fd, partial(self._handle_next_syscall, listener))
         else:
-            # An empty message means that the node was killed before its launcher replied, which is not an error.
+            # An empty reply is not an error. It means that the node was killed while it was starting.
             self.seccomp_error = error_message.decode() or None
 
     def _handle_next_syscall(self, listener: SeccompListener) -> None:
@@ -170,7 +170,10 @@ class NodeDisk:
         self._record_and_continue_sync(self._delayed_syncs.pop(timer))
 
     def _record_and_continue_sync(self, sync: InterceptedSync) -> None:
-        """Records the synced data first, because the node may acknowledge that data as soon as the call returns."""
+        """Records which data a sync makes durable, and then lets the sync continue.
+
+        The order matters, because the node may acknowledge that data as soon as the call returns.
+        """
         effects_on_new_files = []
         for effect in sync.effects:
             if sync.listener.is_call_pending(sync.call) and not self._try_record_effect(effect) and effect.may_create:
@@ -179,12 +182,15 @@ class NodeDisk:
         sync.listener.continue_call(sync.call)
         for effect in effects_on_new_files:
             # If the file never appears, the node has probably renamed it already.
-            # Every new file is then treated as if it had been opened with O_DSYNC.
+            # The renamed file cannot be identified, so all new files are treated as opened with O_DSYNC.
             if not self._record_effect_after_creation(effect):
                 self._durable_state.assume_sync_writes_for_new_files(continued_at)
 
     def _record_effect_after_creation(self, effect: SyncEffect) -> bool:
-        """Waits for an open() with O_DSYNC to create its file. Returns False if the file does not appear in time."""
+        """Waits until open(O_DSYNC) has created its file, and records that all writes to that file are durable.
+
+        Returns False if the file does not appear in time.
+        """
         deadline = time.monotonic() + FILE_CREATION_TIMEOUT_SECONDS
         while not self._try_record_effect(effect):
             if time.monotonic() >= deadline:
@@ -202,7 +208,7 @@ class NodeDisk:
             else:
                 self._durable_state.record_sync(effect.path)
         except (FileNotFoundError, ProcessLookupError):
-            # For a plain sync, the node was killed or has removed the file, so there is nothing to record.
+            # The node was killed or the file is missing. A plain fsync then has no data to record.
             return not effect.is_sync_write
         except OSError as error:
             self._tracking_error = f"the synced data could not be copied: {error}"

@@ -49,7 +49,7 @@ class DurableNames:
     def __init__(self, root: Path) -> None:
         self._root = root
         self._entries: dict[EntryKey, DirectoryEntry] = {}
-        # Directories stay open, or the file system would give the inode number of a removed one to a new one.
+        # Keeping each directory open prevents the file system from reusing its inode number after its removal.
         self._directory_fds: dict[Inode, int] = {}
 
     @property
@@ -74,7 +74,7 @@ class DurableNames:
                 self._entries[key] = new
             if (old and old.inode) != (new and new.inode):
                 for entry in filter(None, (old, new)):
-                    # If the change is a rename, the file's other name must become durable together with this one.
+                    # A rename is atomic, so the old and the new name of a file become durable together.
                     pending += keys_by_inode[entry.inode]
         self._update_open_directories(tree)
 
@@ -98,7 +98,7 @@ class DurableNames:
             os.close(self._directory_fds.popitem()[1])
 
     def _update_open_directories(self, tree: FileTree) -> None:
-        """Opens all new directories, and closes each removed directory that no durable entry leads to."""
+        """Opens each new directory, and closes each removed directory that a power cut cannot bring back."""
         existing = {entry.inode: path for path, entry in tree.items() if entry.is_directory}
         for inode in existing.keys() - self._directory_fds.keys():
             with suppress(FileNotFoundError):  # The store may have removed the directory since it was listed.

@@ -26,9 +26,9 @@ from splitbrain.harness.disk.sparse_files import (
 MAX_COPY_TIME_FRACTION = 0.01
 # Even a small file is copied at most once in this interval, on average.
 MIN_COPY_INTERVAL_SECONDS = 0.25
-# The rate limit on copies allows a burst of this many seconds, so a rarely synced file is copied at every sync.
+# Copying files is rate-limited. Bursts of this many seconds are allowed, so a rare sync is always copied at once.
 COPY_BURST_SECONDS = 2.0
-# Once a copy was skipped, the next copy waits until the syncs pause for this long, or it would be stale at once.
+# A file that is synced very often is copied once its syncs pause this long. An earlier copy would be stale at once.
 MIN_SYNC_PAUSE_SECONDS = 0.1
 CHANGE_SURVIVAL_PROBABILITY = 0.5
 
@@ -53,7 +53,7 @@ class DurableFile:
 
         If the file is synced very often, the copy is postponed unless `copy_now` is true.
         """
-        # The flag is set first, so that a copy that fails is repeated before the next power cut.
+        # The copy is marked as pending first. If copying fails, it is then retried before the next power cut.
         self.has_deferred_sync = True
         if copy_now or not self.try_defer_sync():
             self.update_copy()
@@ -91,7 +91,7 @@ class DurableFile:
             if current_size > synced_size:
                 lost_blocks += self._copy_surviving_appends(copy_fd, synced_size, current_size, rng)
             elif current_size < synced_size:
-                # A truncation counts as one changed block. A synchronous write also makes the file's size durable.
+                # A lost truncation counts as one lost block. A synchronous write makes the truncation durable too.
                 if self.sync_written_blocks or _does_change_survive(rng):
                     os.ftruncate(copy_fd, current_size)
                 else:

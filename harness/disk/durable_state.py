@@ -62,7 +62,7 @@ class DurableState:
         self._data_folder = data_folder
         # The copies must be on the same file system as the data, so that a power cut can rename them into place.
         self._copies_folder = data_folder.with_name("synced")
-        # `_journaled_names` holds the paths that a journaling file system such as ext4 would have made durable.
+        # `_journaled_names` holds the paths that would survive a power cut on a journaling file system such as ext4.
         self._journaled_names: dict[Path, os.stat_result] = {}
         self._symlink_targets: dict[Path, Path] = {}
         # A modification time of 0 means that the directory may have changed since it was listed.
@@ -112,7 +112,7 @@ class DurableState:
         return True
 
     def record_deferred_names(self) -> None:
-        """Records the current file names as durable, if an earlier fsync skipped that step to save time.
+        """Marks all current file names as durable, if an earlier fsync postponed that work to save time.
 
         A name that has changed between that fsync and this call therefore counts as durable too.
         """
@@ -148,9 +148,9 @@ class DurableState:
             self._sync_count += 1
 
     def record_sync_write(self, path: str | Path, start_offset: int = 0, end_offset: int = 0) -> None:
-        """Records a synchronous write to a range of a file. Without a range, all future writes are synchronous.
+        """Records a synchronous write, which makes a byte range of the file durable. Raises `FileNotFoundError`.
 
-        Raises `FileNotFoundError`.
+        If no range is given, all future writes to the file are treated as synchronous.
         """
         status = Path(path).stat()
         if not stat.S_ISREG(status.st_mode):
@@ -190,7 +190,7 @@ class DurableState:
         self._drop_removed_files()
 
     def _update_journaled_names(self) -> None:
-        """Treats the current names as durable under the rules of a journaling file system, and tracks new files."""
+        """Marks all current file names as durable, as a journal commit in ext4 would, and starts to track new files."""
         if self._are_directories_unchanged():
             self._has_deferred_names = False
             return
@@ -233,7 +233,7 @@ class DurableState:
             listed_at_ns = time.time_ns()
             names = dict(_walk_folder(self._data_folder))
             # A directory listing can miss a file that is being renamed at that moment.
-            # A known file therefore counts as removed only once two listings in a row have the same names.
+            # So if a known file is missing, the folder is listed again until two listings in a row agree.
             listed_inodes = {inode_from_stat_result(status) for status in names.values()}
             if expected_inodes <= listed_inodes or names.keys() == previous_names.keys():
                 return listed_at_ns, names
@@ -246,7 +246,7 @@ class DurableState:
         }
 
     def _drop_removed_files(self) -> None:
-        """Removes the copies of the files that no power cut can bring back."""
+        """Deletes the saved copy of each file whose removal is durable, since a power cut cannot restore that file."""
         named_inodes = {inode_from_stat_result(status) for status in self._journaled_names.values()}
         for inode in self._files.keys() - named_inodes - self._strict_names.durable_inodes:
             self._files.pop(inode).close()
@@ -290,7 +290,7 @@ class DurableState:
         The result is either the whole tree as of the last sync or the whole current tree, because a journal keeps
         creations, renames and removals in order.
         """
-        # A synchronous write may have committed the journal, and with it all current names.
+        # On ext4, a synchronous write may commit the journal, which makes all current file names durable.
         has_sync_writes = any(
             file.are_all_writes_synchronous or file.sync_written_blocks for file in self._files.values()
         )

@@ -19,10 +19,10 @@ MAX_CACHED_POINTS = 1024
 
 
 class SyscallSignature(NamedTuple):
-    """Gives the kind of a system call, and the indexes of the arguments that identify its file."""
+    """Says what a system call does, such as "rename", and which of its arguments identify the file."""
 
     kind: str
-    # The descriptor is the file itself, or the directory that the path starts from. None means the working directory.
+    # The argument at `fd_index` is the file, or the base directory of its path. None means the working directory.
     fd_index: int | None
     path_index: int | None
 
@@ -140,7 +140,7 @@ def _read_absolute_path(
 
 
 def _call_kind_of_open(listener: SeccompListener, call: SystemCall, *, exists: bool) -> str | None:
-    """Returns "create" or "truncate" if opening a file has that effect, and otherwise None."""
+    """Returns "create" if the open() call creates its file, "truncate" if it empties the file, and otherwise None."""
     flags = read_open_flags(listener, call)
     if exists and flags & os.O_TRUNC:
         return "truncate"

@@ -42,12 +42,12 @@ class TrapMode(enum.StrEnum):
 class TrapSpec(msgspec.Struct, frozen=True):
     """Describes a breakpoint (trap) on file system calls: at which calls it stops the node, and in which way."""
 
-    # `mode` is the default for all calls that `modes` does not list. If it is None, those calls proceed normally.
+    # `mode` says how to stop the node at a call that has no entry in `modes`. With None, such calls run normally.
     mode: TrapMode | None
     avoid: frozenset[str] = frozenset()
     only: str | None = None
     # `pattern` restricts the trap to the calls that match a glob, such as `sync wal/*.wal`.
-    # Users' tests select calls in this way; see `crash_point_matches_glob`.
+    # User-written tests choose where to crash a node with such a glob; see `crash_point_matches_glob`.
     pattern: str | None = None
     # Each key of `modes` is a call with a path, such as `sync wal/*.wal`, or a call on any path, such as "sync".
     modes: dict[str, TrapMode] = {}
@@ -64,7 +64,7 @@ class TrapSpec(msgspec.Struct, frozen=True):
 
 
 def crash_point_matches_glob(point: str, pattern: str) -> bool:
-    """Returns whether a file system call matches a pattern: the same call, on a path whose end matches the glob.
+    """Returns whether a file system call matches a pattern, which consists of a call name and a path glob.
 
     For example, the pattern `sync wal/*.wal` matches the point `sync member/wal/*-*.wal`.
     """
@@ -81,7 +81,7 @@ class TrapState(msgspec.Struct, frozen=True):
     fired_at: str | None
     # `seen` lists the distinct file system calls that the node has made, in order.
     seen: tuple[str, ...]
-    # `repeats` counts the calls since the node last made a call that was not yet in `seen`.
+    # `repeats` counts how many calls in a row, up to now, were repetitions of calls in `seen`.
     repeats: int = 0
     # `has_stopped` becomes True once the chosen call has completed and the process is stopped (`TrapMode.AFTER`).
     has_stopped: bool = False
@@ -139,13 +139,13 @@ class Disks(Protocol):
         ...
 
     def end_startup(self, node: str) -> None:
-        """Declares that the node has started, so that it may now also be stopped at the `TrapSpec.startup` calls."""
+        """Marks the node's startup as finished. The trap then stops ignoring the calls in `TrapSpec.startup`."""
         ...
 
     def trap_state(self, node: str) -> TrapState: ...
 
     def close_trap(self, node: str) -> str | None:
-        """Keeps the trap from stopping any further call, and returns the call at which it stopped the node, if any."""
+        """Disables the breakpoint (trap), and returns the system call at which it has stopped the node, or None."""
         ...
 
     def release_trap(self, node: str) -> None:

@@ -46,7 +46,7 @@ class SyncEffect(msgspec.Struct, frozen=True):
     # `path` leads to the file through /proc. It is None if the call syncs all files.
     path: str | None = None
     is_sync_write: bool = False
-    # A synchronous write covers this range of bytes. If the end is 0, all future writes to the file count as synced.
+    # These offsets delimit a synchronous write. An end of 0 means that all future writes to the file are synchronous.
     start_offset: int = 0
     end_offset: int = 0
     may_create: bool = False  # The call is an open() with O_CREAT, so the file may not exist yet.

@@ -15,7 +15,7 @@ PATH_MAX = 4096
 
 
 def proc_link_of_fd(call: SystemCall, fd: int) -> str:
-    """Returns the link in /proc to a file descriptor of the caller, or to its working directory for AT_FDCWD."""
+    """Returns `/proc/TID/fd/FD` for the thread that made the call, or `/proc/TID/cwd` if `fd` is AT_FDCWD."""
     fd &= INT_MASK
     if fd == AT_FDCWD:
         return f"/proc/{call.thread_id}/cwd"

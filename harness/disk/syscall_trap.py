@@ -24,7 +24,7 @@ class CrashTrap:
     """
 
     def __init__(self, data_folder: Path, pass_call: Callable[[SeccompListener, SystemCall], None]) -> None:
-        """Creates a trap that is not armed. `pass_call` handles each call that the trap neither blocks nor fails."""
+        """Creates an inactive breakpoint. `pass_call` is called for each system call that may proceed normally."""
         self._namer = CrashPointNamer(data_folder)
         self._pass_call = pass_call
         self._spec: TrapSpec | None = None
@@ -33,7 +33,7 @@ class CrashTrap:
         self._seen_points: dict[str, None] = {}  # This dict serves as an ordered set.
         self._calls_since_new_point = 0
         self._fired_at: str | None = None
-        # Each start of the node has its own seccomp listener, so the listener identifies the process that was stopped.
+        # This seccomp listener identifies the stopped process, because each start of the node gets a new listener.
         self._fired_listener: SeccompListener | None = None
         self._stopping_thread_id: int | None = None
         self._blocked_calls: list[tuple[SeccompListener, SystemCall]] = []
@@ -52,7 +52,7 @@ class CrashTrap:
         return TrapState(self._fired_at, tuple(self._seen_points), self._calls_since_new_point, has_stopped)
 
     def prevent_firing(self) -> str | None:
-        """Keeps the trap from stopping any further call, and returns the call at which it stopped the node, if any."""
+        """Disables the breakpoint, and returns the system call at which it has stopped the node, or None."""
         self._can_fire = False
         return self._fired_at
 

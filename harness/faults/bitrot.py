@@ -160,15 +160,16 @@ def _run_real_bit_rot(lifecycle: FaultLifecycle, ctx: FaultContext, targets: Fau
 def _mark_files_durable(ctx: FaultContext, node: str) -> None:
     """Makes a change to a node's files durable, so that a later power cut does not undo it."""
     if ctx.optional_disks is not None:
-        # A `HostError` means that syncs cannot be tracked on this machine, in which case there are no power cuts.
+        # If syncs cannot be tracked on this machine, there are no power cuts, so the error can be ignored.
         with contextlib.suppress(HostError):
             ctx.disks.start_tracking_syncs(node)
 
 
 def _inject_simulated_bit_rot(ctx: SimulatedFaultContext, active: SimulatedFault) -> None:
-    """Cuts the node's power, and flips a bit at a position where the node cannot mistake it for a torn last write.
+    """Cuts the node's power, and flips one bit in its stored data.
 
-    No bit flips if the log has fewer than two records, or if another fault has already killed the node.
+    The bit is chosen so that the node cannot mistake the damage for a torn last write. No bit flips if the log has
+    fewer than two records, or if another fault has already killed the node.
     """
     for node in active.nodes:
         host = ctx.hosts[node]
@@ -200,7 +201,7 @@ BIT_ROT = FaultType(
     real=RealImplementation(_run_real_bit_rot, can_target=lambda node: not node.is_down),
     simulated=SimulatedImplementation(_inject_simulated_bit_rot, _heal_simulated_bit_rot),
     schedule_policy=SchedulePolicy(
-        # The gap between two of these faults is one day, so that a run damages only one node.
+        # The gap is longer than any run (one day), so that each run corrupts only one node.
         FaultTimeRanges(
             duration_seconds=(2.0, 3.0),
             gap_seconds=(86_400, 86_400),

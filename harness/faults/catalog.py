@@ -134,7 +134,7 @@ def schedule_policy_for(fault_type: str, fault_names: Iterable[str]) -> Schedule
     assert policy is not None, f"{fault_type} faults cannot be scheduled"
     requested = [name.partition(":")[2] for name in fault_names if fault_type_of(name) == fault_type]
     if not requested or "" in requested:
-        # A bare type name such as `kill` selects all default variants. Explicitly enabled variants are scheduled first.
+        # A plain type name such as `kill` selects all default variants. Opt-in variants that the user named go first.
         opted_in = tuple(variant for variant in policy.opt_in_variants if variant in requested)
         return msgspec.structs.replace(
             policy, variants=(*opted_in, *policy.variants), opening_variants=(*opted_in, *policy.opening_variants)
@@ -148,8 +148,8 @@ def schedule_policy_for(fault_type: str, fault_names: Iterable[str]) -> Schedule
 def any_needs_sync_tracking(fault_types: Collection[str]) -> bool:
     """Returns whether any of the fault types needs the nodes' fsync calls to be intercepted from their first start."""
     if COMPOUND.name in fault_types:
-        # Only some compound faults need fsync to be intercepted.
-        # The type does not set `needs_sync_tracking`, so that the other compound faults can run without interception.
+        # Some compound faults need fsync to be intercepted, so interception is requested for the whole type.
+        # Setting `needs_sync_tracking` instead would disable all compound faults where interception is impossible.
         return True
     implementations = [FAULT_TYPES[name].real for name in fault_types]
     return any(real and real.needs_sync_tracking for real in implementations)

@@ -47,7 +47,7 @@ STROBE = "strobe"
 # A strobing clock alternates between running fast and standing still, and each state lasts this long.
 STROBE_PERIOD_NS = 100 * MILLISECOND
 CLOCK_TARGETS = ("leader", "one", "minority")
-# A clock whose rate is changed by this many parts per million does not advance at all.
+# Slowing a clock down by one million parts per million stops it.
 FROZEN_RATE_PPM = -1_000_000
 DAY_SECONDS = 86_400
 # A process's clock functions cannot be patched while one of its threads is inside them, so the patch is retried.
@@ -59,7 +59,7 @@ Result = TypeVar("Result")
 
 
 def apply_to_node_clocks(node: ClusterNode, operation: Callable[[ProcessClocks], Result]) -> dict[int, Result]:
-    """Calls `operation` on the clocks of each of the node's processes, while the node is suspended.
+    """Suspends the node, and calls `operation` with the clocks of each of its processes.
 
     Returns the results by process id, or an empty mapping if the node is not serving. Raises `HostError`.
     """
@@ -94,7 +94,7 @@ class _RealClockSkew:
         self.node_by_skewed_pid: dict[int, ClusterNode] = {}
         self._lifecycle = lifecycle
         self._nodes = nodes
-        # The direction is 1 while the skew is applied as configured. Only a strobing clock alternates it with -1.
+        # A strobing clock alternates between 1 (running fast) and -1 (frozen). For all other skews, this stays 1.
         self._direction = 1
 
     def skew_new_processes(self) -> bool:
@@ -206,7 +206,7 @@ def _reverse_simulated_strobe(ctx: SimulatedFaultContext, active: SimulatedFault
 
 
 def _heal_simulated_clock_skew(ctx: SimulatedFaultContext, active: SimulatedFault) -> Evidence:
-    """Removes the skew. The evidence is how far the clock has drifted on each node that ran during the fault."""
+    """Removes the skew, and returns how far each node's clock has drifted, as evidence that the fault worked."""
     active.is_healed = True
     rate_ppm = active.saved_state.get(STROBE, active.fault.parameters.get("rate_ppm"))
     drift_ns_by_node = {}

@@ -27,7 +27,10 @@ from splitbrain.harness.util.errors import HostError
 
 
 def _reset_unsupported_reason(ctx: FaultContext) -> str | None:
-    """Resets the connections of one link, which raises `HostError` if the kernel cannot do that."""
+    """Returns why connections cannot be reset here, or None if they can.
+
+    Tests that by resetting the connections of one link, which raises `HostError` if the kernel lacks support.
+    """
     if reason := network_unsupported_reason(ctx):
         return reason
     network = ctx.partitions.network
@@ -38,7 +41,7 @@ def _reset_unsupported_reason(ctx: FaultContext) -> str | None:
 
 
 def _run_real_reset(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> None:
-    """Resets the connections once. The evidence is the number of connections that the kernel has closed."""
+    """Resets the connections once, and reports how many connections the kernel has closed."""
     network, pairs = require_lossy_network(ctx), ctx.partitions.edges_to_address_pairs(targets.edges)
 
     def try_to_reset_connections() -> Evidence | None:
@@ -56,7 +59,7 @@ def _run_real_reset(lifecycle: FaultLifecycle, ctx: FaultContext, targets: Fault
         return {"listening": serving}
 
     def probe_other_nodes_if_targets_down() -> Evidence | None:
-        """Confirms the recovery by probing the other nodes, if all target nodes are down for an unrelated reason."""
+        """Checks that the other nodes accept connections, if all target nodes are down and cannot be checked."""
         if any(ctx.nodes[name].is_serving for name in targets.nodes):
             return None
         return probe_nodes_listening(ctx.nodes)

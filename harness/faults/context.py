@@ -38,12 +38,12 @@ class FaultContext(msgspec.Struct, frozen=True):
     get_program: Callable[[str, str], NodeProgram]
     # This function returns how many updates the store has acknowledged to clients so far.
     acknowledged_updates: Callable[[], int] = lambda: 0
-    # This function returns False once the clients have stopped sending updates.
+    # `is_under_load` returns whether the clients are still sending updates.
     is_under_load: Callable[[], bool] = lambda: True
     crash_coverage: CrashCoverage = msgspec.field(default_factory=CrashCoverage)
-    # This list holds the duration of each leader failover that compound faults have observed so far.
+    # This list holds how long each leader failover took, as measured by the multi-step (compound) faults.
     failover_seconds: list[float] = msgspec.field(default_factory=list)
-    # Threads that wait on `waiters` are woken whenever an update is acknowledged or a node starts to serve.
+    # `waiters` wakes up waiting threads whenever an update is acknowledged or a node starts to serve.
     waiters: Waiters = msgspec.field(default_factory=Waiters)
 
     @property
@@ -54,7 +54,7 @@ class FaultContext(msgspec.Struct, frozen=True):
 
     @property
     def disks(self) -> Disks:
-        """Returns the disks. Disk faults can rely on them, because they never start unless fsync is intercepted."""
+        """Returns the interface to the nodes' disks. It must exist, since disk faults start only if it does."""
         assert self.optional_disks is not None
         return self.optional_disks
 
@@ -62,7 +62,7 @@ class FaultContext(msgspec.Struct, frozen=True):
         """Returns whether the node's port accepts connections. The kernel accepts them even for a stopped process."""
         address = self.nodes[node].address
         if partitions := self.optional_partitions:
-            # The probe uses the address of the node's own clients, which no fault separates from the node.
+            # The probe connects from the address of this node's clients, because faults never block that path.
             return partitions.network.can_connect(partitions.client_addresses[node], address, self.port) is True
         if ":" not in address:
             address = f"{address}:{self.port}"

@@ -53,7 +53,7 @@ from splitbrain.harness.faults.power_cut import (
 )
 from splitbrain.harness.faults.prepare_node_for_crash import CrashScript, list_node_states_to_crash_in
 
-# Maps each kind of crash to the fault types that it relies on. Excluding one of those types excludes the crash too.
+# Maps each kind of crash to the fault types that it needs. If the user excludes `power`, power crashes are off too.
 REQUIRED_TYPES_BY_KIND = {"kill": {"kill"}, "power": {"power"}, "stall": {"stall"}, "error": {"disk", "power"}}
 # A variant that is listed several times is scheduled that many times as often.
 WEIGHTED_CRASH_VARIANTS = ("kill",) * 9 + ("power",) * 4 + ("error", "stall")
@@ -62,7 +62,7 @@ MINORITY_VARIANT = "minority"
 NO_CRASH_POINT = "the node made no file system call in its data folder that was due to be tried"
 
 MAX_CRASHES_PER_FAULT = 4
-# For each kind of crash, this share of the faults crashes the node at a plain write instead of another call.
+# This fraction of the crashes happens at a write(2) or similar call, instead of at a sync, a rename and so on.
 WRITE_POINT_SHARE_BY_KIND = {"kill": 0.1, "error": 0.5}
 
 
@@ -90,10 +90,10 @@ def _run_real_crash(lifecycle: FaultLifecycle, ctx: FaultContext, targets: Fault
     series = CrashSeries(lifecycle, ctx, script)
     victim = script.victim
     lifecycle.resolved["nodes"] = [victim.name]
-    # The phase is recorded for replays now, because preparing it may break the node even before the crash.
+    # The phase is saved for replays early, because the restarts that set up the crash may already break the node.
     lifecycle.resolved["parameters"] = {"phase": choice.phase.value}
     if "point" not in fault.parameters:
-        # `crashes` stays 0 unless the node crashes, which keeps a replay from choosing a crash of its own.
+        # If the node never crashes, `crashes` remains 0, so that a replay does not crash the node either.
         lifecycle.resolved["parameters"]["crashes"] = 0
     has_side_effects = choice.phase in {*RESTART_PHASES, NodePhase.MAINTENANCE} or _uses_write_points(fault)
 
@@ -106,7 +106,7 @@ def _run_real_crash(lifecycle: FaultLifecycle, ctx: FaultContext, targets: Fault
         elif has_side_effects:
             _report_effect_without_crash(lifecycle, script)
         if _uses_write_points(fault) and (not series.crashes or fault.kind == "stall"):
-            # The seccomp filter slows down every write, and only a restart can remove it from a process.
+            # Intercepting writes slows the node down, and only a restart can remove the seccomp filter that does it.
             ctx.disks.intercept_writes(victim.name, enabled=False)
             script.restart_victim()
     if series.crashes or has_side_effects:
@@ -117,7 +117,7 @@ def _run_real_crash(lifecycle: FaultLifecycle, ctx: FaultContext, targets: Fault
 
 def _disarm_traps_and_start_nodes(lifecycle: FaultLifecycle, ctx: FaultContext, script: CrashScript) -> None:
     victim, disks = script.victim, ctx.disks
-    # The exit stack runs these callbacks in reverse order, and runs all of them even if one fails.
+    # `ExitStack` runs the cleanup steps from last to first, and runs all of them even if one raises.
     with ExitStack() as cleanup:
         cleanup.callback(victim.forbid_exit, lifecycle.fault.id)
         cleanup.callback(script.start_all_killed_nodes)
@@ -127,7 +127,7 @@ def _disarm_traps_and_start_nodes(lifecycle: FaultLifecycle, ctx: FaultContext, 
 
 
 def _report_effect_without_crash(lifecycle: FaultLifecycle, script: CrashScript) -> None:
-    """Reports a fault that never crashed its node, but has restarted that node or run maintenance on it.
+    """Reports that the planned crash did not happen, although the node was restarted or ran maintenance.
 
     The fault counts as having taken effect, because a replay has to repeat these actions too.
     """
@@ -163,7 +163,7 @@ def _choose_phase_and_points(lifecycle: FaultLifecycle, ctx: FaultContext) -> Cr
     if "phase" in parameters:
         phases = [phase for phase in phases if phase == parameters["phase"]]
     elif _uses_write_points(fault) and len(ctx.nodes) > 1:
-        # Intercepting writes requires a restart of the node, after which a leader would no longer lead.
+        # The leader is not crashed at a write. Intercepting writes needs a restart, which would end its leadership.
         phases = [phase for phase in phases if phase is not NodePhase.LEADER]
     if not phases:
         return None
@@ -180,7 +180,7 @@ def _uses_write_points(fault: Fault) -> bool:
 
 
 def _prepare_victim(lifecycle: FaultLifecycle, ctx: FaultContext, script: CrashScript) -> None:
-    """Prepares the node that is to crash: kills or restarts it, if the planned crash requires a new process."""
+    """Kills or restarts the node that is to crash, if the planned crash needs a fresh process."""
     uses_write_points = _uses_write_points(lifecycle.fault)
     ctx.disks.intercept_writes(script.victim.name, enabled=uses_write_points)
     if script.phase in RESTART_PHASES:
@@ -193,9 +193,9 @@ def _prepare_victim(lifecycle: FaultLifecycle, ctx: FaultContext, script: CrashS
 
 
 def _expose_damage_on_victim(lifecycle: FaultLifecycle, script: CrashScript, series: CrashSeries) -> None:
-    """Makes the crashed node use its files again, by maintenance, another restart, or making it the leader.
+    """Tries to reveal file damage after a crash: reruns maintenance, restarts the node, or makes it the leader.
 
-    Some damage to the files shows only then, for example at the next start.
+    Some damage stays hidden until the node reads those files again.
     """
     parameters, in_maintenance = lifecycle.fault.parameters, script.phase is NodePhase.MAINTENANCE
     script.start_all_killed_nodes()
@@ -212,7 +212,7 @@ def _sample_crash_variant(variant: str, rng: Random, _number: int) -> SampledFau
     parameters = {
         "survives": sample_seed_for_surviving_writes(rng),
         "promote": rng.random() < 0.5,
-        "effects": rng.randint(1, 4),  # Only the simulator reads the parameter `effects`.
+        "effects": rng.randint(1, 4),  # A simulated node dies at its n-th next action, such as a send.
         "crashes": rng.randint(1, MAX_CRASHES_PER_FAULT),
         "restart_again": rng.random() < 0.5,
         "writes": rng.random() < WRITE_POINT_SHARE_BY_KIND.get(kind, 0.0),

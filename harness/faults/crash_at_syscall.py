@@ -37,28 +37,28 @@ CRASH_METHODS = {
 
 TRAP_MECHANISM = "a trap on the node's file system calls"
 
-# Before a kill, the node's disk is blocked for this long while its network still works.
-# This gives a buggy node the time to acknowledge updates that are not on its disk.
+# Before a node is killed, its disk is frozen for this long while its network still works.
+# During the disk freeze, a buggy node may acknowledge updates that are not on its disk.
 DISK_FREEZE_SECONDS = 0.3
 # A node that is to be killed after a system call gets at most this long to finish the call.
 SYSCALL_TIMEOUT_SECONDS = 2.0
 STALL_DURATION_SECONDS = 2.0
-# After a system call has failed, a node that ignores the error gets this long to act on its wrong assumption.
+# After an injected I/O error, the node keeps running for this long, so that ignoring the error can do harm.
 ERROR_REACTION_SECONDS = 0.5
 # If the node makes none of the chosen file system calls, the fault waits this long to crash it at any other call.
 ANY_POINT_TIMEOUT_SECONDS = 1.0
 # Maintenance may continue in the background after it was requested, so its system calls are watched this much longer.
 BACKGROUND_MAINTENANCE_SECONDS = 0.5
 
-# Whether a restarted node has caught up is guessed from its file system calls: they become either steady or quiet.
+# A restarted node is assumed to have caught up once it stops making new kinds of file system calls.
 # The calls are steady once this many polls have seen only repeats of earlier calls, such as appends to the log.
-# Polls are counted instead of calls, because a starting node makes its calls in bursts.
+# The limit counts polls and not system calls, because a starting node makes many calls in short bursts.
 STEADY_STATE_POLL_COUNT = 15
-# A leader may wait before it sends a snapshot, so a lagging node must make no new kind of call for this long.
+# A lagging node is watched for at least this long, because its leader may wait before it sends a snapshot.
 MIN_STEADY_SECONDS_BY_PHASE = {NodePhase.CATCH_UP: 1.0}
 # A restarted node also counts as caught up if it makes no new kind of file system call for this long.
 QUIET_PERIOD_SECONDS = 2.0
-# The wait for a node's first file system call is longer, because some stores listen long before they touch a file.
+# A starting node gets this long for its first file system call. Some stores listen long before they touch a file.
 FIRST_POINT_TIMEOUT_SECONDS = 5.0
 
 
@@ -72,12 +72,12 @@ def build_syscall_trap_for_crash(choice: CrashChoice, kind: str, startup: frozen
 
 
 def _observe_without_crashing(phase: NodePhase) -> CrashChoice:
-    """Returns a crash choice that selects no system call, so that the node's calls are only recorded."""
+    """Returns an empty crash plan, under which the node's system calls are recorded but the node is not crashed."""
     return CrashChoice(phase, {})
 
 
 class CrashSeries:
-    """Crashes one node at file system calls, one or more times, and records each attempt so that later ones differ.
+    """Crashes one node at a file system call, and possibly again during its recovery. Records each attempt.
 
     The node is the victim that `CrashScript` has selected. A fault is called pinned if its parameters already name the
     call, as they do in a replay.
@@ -112,7 +112,7 @@ class CrashSeries:
         missed_points = choice.wanted if point is None else ()
         is_late = point is None and self._script.is_worth_continuing()
         if is_late:
-            # No chosen call came, but preparing the node was expensive, so it is crashed at a later call instead.
+            # The node made none of the chosen calls. Setting it up took long, so it is crashed at a later call.
             if not self._is_pinned:
                 choice = choose_crash_at_next_syscall(phase, self._methods)
             point = self._await_late_crash_point(choice)
@@ -140,7 +140,7 @@ class CrashSeries:
             choice = self._choose_next_recovery_crash(phase)
             point, passed_points = self._run_phase_under_trap(choice, swap_majority=phase is NodePhase.QUORUM)
             method = choice.method_at(point) if point else None
-            # Absent calls count as missed only in a plain restart, since an earlier start may have finished a catch-up.
+            # Only a plain restart must make the expected calls. A catch-up may have finished before the last crash.
             missed_points = choice.wanted if point is None and phase is NodePhase.RESTART else ()
             attempt = CrashAttempt(
                 phase, method or self._methods[0], point, passed_points, missed_points, follow_up=True
@@ -157,7 +157,7 @@ class CrashSeries:
         self._ctx.crash_coverage.add_attempt(attempt)
 
     def _await_late_crash_point(self, choice: CrashChoice) -> str | None:
-        """Waits for a chosen file system call after the node has finished its restart or other planned work.
+        """Gives the node more time to make one of the chosen system calls, after its restart or maintenance is over.
 
         Returns the call at which the node was stopped, or None if no such call came in time.
         """
@@ -167,9 +167,9 @@ class CrashSeries:
         return self._disks.close_trap(self._victim.name)
 
     def _choose_next_recovery_crash(self, phase: NodePhase) -> CrashChoice:
-        """Returns the file system calls at which the node is to be crashed during its next start."""
+        """Chooses at which file system calls the node is crashed again while it recovers from the previous crash."""
         crash_count = len(self.crashes)
-        # In the phase `quorum`, another start next to the old leader would repair the damage that is being tested for.
+        # The phase `quorum` has no second crash: the old leader would get to repair the damage before it is seen.
         if phase is NodePhase.QUORUM or self._kind == "error" or not self._script.is_worth_continuing():
             return _observe_without_crashing(phase)
         if self._is_pinned:
@@ -204,7 +204,7 @@ class CrashSeries:
         return self._disks.close_trap(node), self._disks.trap_state(node).seen
 
     def _list_startup_points(self, phase: NodePhase) -> frozenset[str]:
-        """Returns the file system calls at which the node must not be crashed until it accepts connections.
+        """Returns the file system calls of a normal startup, which must not trigger a crash meant for the catch-up.
 
         For example, a node may rewrite its log when it starts, and again when it installs a snapshot. A crash during
         the catch-up is meant for the second rewrite, but would otherwise always happen at the first.
@@ -258,7 +258,7 @@ class CrashSeries:
         return self._disks.trap_state(self._victim.name).fired_at is not None
 
     def _withdraw_error_excuse(self) -> None:
-        """Stops tolerating an exit or logged errors of the node, because the planned I/O error was never injected."""
+        """Treats exits and logged errors of the node as failures again, if the planned I/O error never happened."""
         if self._kind != "error":
             return
         victim = self._victim
@@ -292,7 +292,7 @@ class CrashSeries:
         elif victim.is_serving:
             script.sleep(DISK_FREEZE_SECONDS, scaled=False)
         script.kill_nodes([victim])
-        # The injected I/O error allowed the old process to exit, but an exit during the recovery is unexpected.
+        # The node was allowed to exit because of the injected I/O error. From now on, an exit is a failure again.
         victim.forbid_exit(self._lifecycle.fault.id)
         self._disks.intercept_writes(victim.name, enabled=False)
 
@@ -301,6 +301,6 @@ class CrashSeries:
         victim = self._victim
         lost = victim.call_while_down(partial(self._disks.cut_power, victim.name, self._parameters.get("survives", 0)))
         if self._kind == "power":
-            # Each power cut has to be prepared separately, and another one may follow during the recovery.
+            # Exact sync tracking is turned on again, because another power cut may follow during the recovery.
             self._disks.prepare_power_cut(victim.name)
         return lost

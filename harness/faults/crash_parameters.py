@@ -9,10 +9,10 @@ from splitbrain.harness.cluster import ClusterError, Fault
 from splitbrain.harness.disk.crash_coverage import CALL_KINDS, KILLING_FAULT_KINDS, NodePhase, syscall_of_crash_point
 from splitbrain.harness.faults.crash_at_syscall import CRASH_METHODS
 
-# These three parameters together say exactly where a node crashes.
+# A crash is fully specified by what the node is doing, how it is crashed, and at which system call.
 LOCATION_PARAMETERS = ("phase", "method", "point")
 BOOLEAN_PARAMETERS = ("late", "listening", "promote", "restart_again", "spares_majority", "writes")
-# The parameter `again` lists further crashes during the node's recovery, which must be in one of these phases.
+# A recovering node can be crashed again (the parameter `again`) only while it restarts or catches up.
 RECOVERY_PHASES = (NodePhase.RESTART, NodePhase.CATCH_UP)
 
 
@@ -57,7 +57,7 @@ def _validate_further_crashes(fault: Fault) -> Iterator[InvalidCrashParameter]:
 
 
 def _why_no_crash_can_follow(fault: Fault) -> str | None:
-    """Returns why the node cannot be crashed again during its recovery from this fault, or None if it can."""
+    """Returns why this fault cannot include a second crash during the node's recovery, or None if it can."""
     phase = fault.parameters.get("phase")
     if fault.kind not in KILLING_FAULT_KINDS:
         return f"because no crash follows one of the kind {fault.kind}"

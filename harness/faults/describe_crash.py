@@ -18,7 +18,7 @@ class Crash(msgspec.Struct, frozen=True, omit_defaults=True):
     point: str
     # `late` is True if the crash came only after the node had finished its restart or other planned work.
     late: bool = False
-    # `listening` is True if the crash had to wait until the node accepted connections.
+    # `listening` is True if the node may be crashed only after it has started to accept connections.
     listening: bool = False
     # For a crash during maintenance, this field names the maintenance action that was running.
     action: str | None = None

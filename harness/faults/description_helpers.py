@@ -24,7 +24,10 @@ def format_as_ms(duration_ns: int) -> str:
 
 
 def describe_crash_within_raft_step(fault: Fault) -> str:
-    """Returns a clause that says how far into a Raft step a simulated node crashes, or "" if it crashes at once."""
+    """Returns a clause that says after how many more actions, such as sends, a simulated node crashes.
+
+    Returns "" if the node crashes at once.
+    """
     effects = fault.parameters.get("effects", 0)
     if not effects:
         return ""

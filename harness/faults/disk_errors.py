@@ -46,7 +46,7 @@ def _run_real_disk_error(lifecycle: FaultLifecycle, ctx: FaultContext, targets: 
     """Fails all syncs of the target nodes until the fault is healed. The count of failed syncs is the evidence."""
     disks, sync_fault = ctx.disks, SyncFault(error=ERRNO_BY_KIND[lifecycle.fault.kind])
     nodes = [ctx.nodes[name] for name in targets.nodes]
-    # This mapping has an entry for each node whose syncs have been made to fail.
+    # Maps each node whose disk is now failing to its count of failed syncs from before this fault.
     failed_syncs_before: dict[str, int] = {}
 
     def make_syncs_fail() -> bool:

@@ -42,9 +42,9 @@ FAILPOINT_DESCRIPTIONS = {
     "after-snapshot": "after a snapshot, before its log is shortened",
 }
 FAILPOINT_METHODS = frozenset({"arm_failpoint", "fired_failpoints", "transfer_leadership", "take_snapshot"})
-# A node writes many times a second, so a failpoint on writes fires at a random write among the next this many.
+# A failpoint on writes fires at the n-th next write, where n is random and at most this number.
 MAX_WRITES_BEFORE_FIRING = 40
-# Votes and snapshots are rare, so the fault requests an election or a snapshot each time it has polled this often.
+# Votes and snapshots are rare. So once per this many polls, the fault triggers an election or a snapshot itself.
 POLLS_PER_REQUEST = 20
 
 
@@ -61,7 +61,7 @@ def _run_real_failpoint(lifecycle: FaultLifecycle, ctx: FaultContext, targets: F
     node, admin, failpoint = ctx.nodes[targets.nodes[0]], ctx.admin, lifecycle.fault.kind
     action, nth = lifecycle.fault.parameters["act"], lifecycle.fault.parameters["nth"]
     poll_numbers = itertools.count()
-    # An earlier fault may already have stalled the same process at this failpoint.
+    # The failpoint may have fired during an earlier fault, so only firings beyond this count are new.
     firings_before = 0
     has_stalled = False
 
@@ -85,7 +85,7 @@ def _run_real_failpoint(lifecycle: FaultLifecycle, ctx: FaultContext, targets: F
         return {"sprung": failpoint} if has_stalled else None
 
     def disarm_failpoint() -> None:
-        # A failpoint that has not fired can be disarmed only by a restart. A stall that has fired needs no restart.
+        # Only a restart can remove a failpoint that has not fired. If it has stalled the node, it is already used up.
         if not has_stalled:
             with node.kill_then_restart():
                 node.forbid_exit(lifecycle.fault.id)
@@ -101,7 +101,7 @@ def _run_real_failpoint(lifecycle: FaultLifecycle, ctx: FaultContext, targets: F
 
 
 def _provoke_rare_failpoint(ctx: FaultContext, node: str, failpoint: str) -> None:
-    """Requests the election or the snapshot without which the node would not reach the failpoint."""
+    """Triggers an election or a snapshot, so that the node reaches a failpoint in that code."""
     if failpoint == BEFORE_VOTE and (leader := ctx.admin.find_leader()):
         ctx.admin.transfer_leadership(leader[0], "")
     elif failpoint in SNAPSHOT_FAILPOINTS:

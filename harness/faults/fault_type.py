@@ -81,7 +81,7 @@ class SchedulePolicy(msgspec.Struct, frozen=True):
     leader_variant: str = "leader"
     # These variants appear only in long runs, after the schedule has used each entry of `variants` once.
     long_run_variants: tuple[str, ...] = ()
-    # Some correct stores do not survive these variants, so they are used only if the user names them.
+    # Opt-in variants run only if the user names them, because some correct stores do not survive them.
     opt_in_variants: tuple[str, ...] = ()
 
     def build_fault(
@@ -106,7 +106,10 @@ class NumberParameter(msgspec.Struct, frozen=True):
 
 
 class ChoiceParameter(msgspec.Struct, frozen=True):
-    """A required parameter with a fixed set of values. If `kind` is set, only faults of that kind require it."""
+    """A required fault parameter that must have one of `allowed_values`.
+
+    If `kind` is set, only faults of that subtype require the parameter.
+    """
 
     name: str
     allowed_values: tuple[str, ...]
@@ -121,7 +124,7 @@ class RealImplementation(msgspec.Struct, frozen=True):
     """
 
     # `run` injects the fault, heals it, and waits for the recovery.
-    # It may raise infrastructure errors and `FaultAbandonedError`.
+    # `run` may raise infrastructure errors, or `FaultAbandonedError` if the cluster shuts down.
     run: Callable[[FaultLifecycle, FaultContext, FaultTargets], None]
     # `unsupported_reason` tests whether the fault can be injected into this cluster. It returns why not, or None.
     unsupported_reason: Callable[[FaultContext], str | None] = lambda _ctx: None
@@ -134,7 +137,7 @@ class RealImplementation(msgspec.Struct, frozen=True):
     # The store's adapter must implement these methods for local and Docker clusters.
     adapter_methods: frozenset[str] = frozenset()
     # For clusters that the user runs on other machines, the adapter must implement these methods.
-    # None means that the fault cannot be injected into such clusters.
+    # If `external_methods` is None, the fault is not available on clusters that the user runs.
     external_methods: frozenset[str] | None = None
 
 
@@ -161,7 +164,7 @@ class FaultType(msgspec.Struct, frozen=True, kw_only=True):
     schedule_policy: SchedulePolicy | None = None
     # `sample_for_chaos` generates one random fault for `--faults chaos` in the simulator, given all node ids.
     # The caller adds the parameter `order`, a shuffled list of the nodes, if the result lacks it.
-    # If the function is None, the simulator never picks this fault type at random.
+    # If `sample_for_chaos` is None, the simulator never picks this fault type at random.
     sample_for_chaos: Callable[[Random, tuple[str, ...]], SampledFault] | None = None
     # `select_edges` returns the network links that a fault affects. It is None if the fault leaves the network alone.
     select_edges: EdgeSelector | None = None
@@ -176,8 +179,8 @@ class FaultType(msgspec.Struct, frozen=True, kw_only=True):
     # If `sequential` is set, the cluster must recover from one fault of this type before the next one starts.
     sequential: bool = False
     # If `exclusive` is set, a fault of this type never overlaps any other fault on real nodes.
-    # Such a fault is a script that takes nodes down and waits for the others to react.
-    # It ends when the script is done, and not at its planned time.
+    # An exclusive fault runs several steps: it takes nodes down and waits for the other nodes to react.
+    # An exclusive fault ends after its last step, and not at its planned time.
     exclusive: bool = False
     # `to_real_fault` translates a simulated fault, so that a failure from the simulator can be tried on real nodes.
     to_real_fault: RealFaultTranslator = lambda fault: (fault, None)

@@ -75,7 +75,7 @@ def kill_and_restart_nodes(
             [name for name, status in statuses.items() if status is not None and name not in survivors]
         )
         were_down = sorted(node.name for node in nodes if node.name not in killed_pids)
-        # A node that exits just before the signal has crashed unexpectedly, unless another fault allowed it to exit.
+        # A node whose exit status is not SIGKILL has crashed by itself, unless another fault explains the exit.
         crashed = {name for name, status in statuses.items() if status not in {SIGKILL_EXIT_STATUS, None}} - excused
         if not were_down and not survivors and not crashed and None not in statuses.values():
             descriptions = {name: _describe_exit_status(status) for name, status in statuses.items()}
@@ -95,12 +95,13 @@ def kill_and_restart_nodes(
 def _kill_once_running(
     lifecycle: FaultLifecycle, nodes: Sequence[ClusterNode], killed_pids: dict[str, int]
 ) -> set[str]:
-    """Kills the nodes that are running, waits for the others to start, and kills them too. Fills in `killed_pids`.
+    """Kills each node as soon as it is running, and records its process id in `killed_pids`.
 
     A node that another kill keeps down already has an exit status, which says nothing about this kill.
 
-    Returns the nodes that another fault allowed to exit at the moment of their kill. They have to be recorded now,
-    because that fault may end at any time. Raises `TargetsDownError` if no node could be killed.
+    Returns the nodes that might have exited anyway, because another fault, such as a disk error, was active on them.
+    They have to be recorded now, because that fault may end at any time. Raises `TargetsDownError` if no node could be
+    killed.
     """
     excused: set[str] = set()
 
@@ -130,9 +131,9 @@ def _describe_exit_status(status: int | None) -> str:
 
 
 def _await_new_processes(lifecycle: FaultLifecycle, killed: Sequence[ClusterNode], old_pids: dict[str, int]) -> None:
-    """Reports that the kill was healed, and waits until a new process of each killed node has accepted connections."""
+    """Reports the end of the fault, and waits until each killed node has restarted and accepted a connection."""
     new_pids = {node.name: node.pid for node in killed}
-    # Each node's recovery is remembered, because the next kill may take it down again before the others are up.
+    # A node that has served once counts as recovered, because the next fault may kill it again at any time.
     serving_pids: dict[str, int] = {}
 
     def probe_all_restarted() -> Evidence | None:
@@ -150,9 +151,9 @@ def _await_new_processes(lifecycle: FaultLifecycle, killed: Sequence[ClusterNode
 
 
 def kill_nodes_and_report_step(lifecycle: FaultLifecycle, nodes: Sequence[ClusterNode]) -> list[ClusterNode]:
-    """Kills nodes as one step of a scripted fault, and returns those that the script has to restart."""
+    """Kills the nodes, and reports that as one step of a longer fault. Returns the nodes that need a restart."""
     # A node that has exited unexpectedly is restarted by the cluster's supervisor, and not by the script.
-    # If a fault allowed the exit, the script has to restart the node.
+    # A node that has exited because of an injected fault, such as a disk error, must be restarted by the caller.
     killed = [node for node in nodes if node.kill_if_running() or node.may_exit]
     for node in killed:
         node.mark_down()
@@ -167,15 +168,17 @@ def await_exit_of_killed_nodes(ctx: FaultContext, killed: Sequence[ClusterNode])
             ctx.on_unexpected_exit(node)
 
 
-def inject_simulated_kill(ctx: SimulatedFaultContext, active: SimulatedFault) -> None:
+def inject_simulated_kill(ctx: SimulatedFaultContext, active_fault: SimulatedFault) -> None:
     """Kills the target nodes, `stagger_ns` apart. If the fault's type is `power`, they also lose unsynced data."""
-    stagger_ns = active.fault.parameters.get("stagger_ns", 0)
-    for index, node in enumerate(active.nodes):
-        ctx.down_reasons.setdefault(node, []).append(active.fault.id)
+    stagger_ns = active_fault.fault.parameters.get("stagger_ns", 0)
+    for index, node in enumerate(active_fault.nodes):
+        ctx.down_reasons.setdefault(node, []).append(active_fault.fault.id)
         if index and stagger_ns:
-            ctx.scheduler.call_at(ctx.scheduler.now_ns + index * stagger_ns, _kill_unless_healed, ctx, (active, node))
+            ctx.scheduler.call_at(
+                ctx.scheduler.now_ns + index * stagger_ns, _kill_unless_healed, ctx, (active_fault, node)
+            )
         else:
-            _kill_now_or_mid_step(ctx, active, node)
+            _kill_now_or_mid_step(ctx, active_fault, node)
 
 
 def _kill_unless_healed(ctx: SimulatedFaultContext, fault_and_node: tuple[SimulatedFault, str]) -> None:
@@ -184,23 +187,23 @@ def _kill_unless_healed(ctx: SimulatedFaultContext, fault_and_node: tuple[Simula
         _kill_now_or_mid_step(ctx, active, node)
 
 
-def _kill_now_or_mid_step(ctx: SimulatedFaultContext, active: SimulatedFault, node: str) -> None:
+def _kill_now_or_mid_step(ctx: SimulatedFaultContext, active_fault: SimulatedFault, node: str) -> None:
     """Kills a simulated node, either at once or in the middle of one of its next Raft steps.
 
     A step has effects, such as sending a message or writing to disk. The parameter `effects` says at which of the
     following effects the node dies.
     """
     host = ctx.hosts[node]
-    effects = active.fault.parameters.get("effects", 0)
+    effects = active_fault.fault.parameters.get("effects", 0)
     if host.up and effects:
-        # If another fault is already counting down to a crash of this node, the earlier crash wins.
+        # If another fault has already scheduled a crash of this node, only the earlier of the two crashes happens.
         if host.effects_until_crash < 0 or effects <= host.effects_until_crash:
             host.effects_until_crash = effects - 1
-            ctx.pending_crashes[node] = active
+            ctx.pending_crashes[node] = active_fault
     elif host.up:
-        _kill_and_record_node(ctx, active, node)
+        _kill_and_record_node(ctx, active_fault, node)
     elif ctx.starting_since_ns.pop(node, None) is not None:
-        kill_starting_node(ctx, node, power_cut=active.fault.family == "power")
+        kill_starting_node(ctx, node, power_cut=active_fault.fault.family == "power")
 
 
 def kill_node_within_raft_step(ctx: SimulatedFaultContext, node: str) -> None:
@@ -208,24 +211,24 @@ def kill_node_within_raft_step(ctx: SimulatedFaultContext, node: str) -> None:
     _kill_and_record_node(ctx, ctx.pending_crashes.pop(node), node)
 
 
-def _kill_and_record_node(ctx: SimulatedFaultContext, active: SimulatedFault, node: str) -> None:
-    active.saved_state[node] = ctx.hosts[node].start_count
-    kill_node(ctx, node, power_cut=active.fault.family == "power")
+def _kill_and_record_node(ctx: SimulatedFaultContext, active_fault: SimulatedFault, node: str) -> None:
+    active_fault.saved_state[node] = ctx.hosts[node].start_count
+    kill_node(ctx, node, power_cut=active_fault.fault.family == "power")
 
 
-def heal_simulated_kill(ctx: SimulatedFaultContext, active: SimulatedFault) -> Evidence:
+def heal_simulated_kill(ctx: SimulatedFaultContext, active_fault: SimulatedFault) -> Evidence:
     """Cancels the fault's pending crashes, and restarts the target nodes that no other fault keeps down."""
-    for node in active.nodes:
+    for node in active_fault.nodes:
         down_reasons = ctx.down_reasons[node]
-        if active.fault.id in down_reasons:
-            down_reasons.remove(active.fault.id)
+        if active_fault.fault.id in down_reasons:
+            down_reasons.remove(active_fault.fault.id)
         host = ctx.hosts[node]
-        if ctx.pending_crashes.get(node) is active:
+        if ctx.pending_crashes.get(node) is active_fault:
             del ctx.pending_crashes[node]
             host.effects_until_crash = -1
         if not host.up and not down_reasons:
             launch_node(ctx, node)
-    return {"killed": list(active.saved_state)}
+    return {"killed": list(active_fault.saved_state)}
 
 
 def _sample_kill_variant(target: str, rng: Random, _number: int) -> SampledFault:

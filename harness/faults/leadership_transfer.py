@@ -42,7 +42,7 @@ def _transfer_unsupported_reason(ctx: FaultContext) -> str | None:
 
 
 def _run_real_transfer(lifecycle: FaultLifecycle, ctx: FaultContext, _targets: FaultTargets) -> None:
-    """Transfers the leadership once. The evidence is that another node leads, in a later term if there are terms."""
+    """Transfers the leadership once, and confirms that another node has become the leader."""
     admin = ctx.admin
     # This variable remembers which leader has accepted the request for a transfer.
     old_leader: LeaderAndTerm | None = None
@@ -72,7 +72,7 @@ def _run_real_transfer(lifecycle: FaultLifecycle, ctx: FaultContext, _targets: F
 
 def _is_successor(leader: LeaderAndTerm, old_leader: LeaderAndTerm) -> bool:
     (node, term), (old_node, old_term) = leader, old_leader
-    # The adapter of a store without terms returns True from `is_leader`, which counts as term 1.
+    # A store that has no terms reports term 1 for every leader.
     store_has_no_terms = term == old_term == 1
     return node != old_node and (store_has_no_terms or term > old_term)
 

@@ -21,7 +21,7 @@ POLL_INTERVAL_SECONDS = 0.05
 # A restarted node needs about a second to recover, but up to ten seconds on a busy machine.
 RECOVERY_TIMEOUT_SECONDS = 18.0
 # A fault that has had no effect by its planned end stays active for up to this much longer.
-# The extra time is needed when other faults have kept its target nodes down.
+# A fault may need this extra time if other faults have kept its target nodes down.
 EFFECT_GRACE_SECONDS = 10.0
 
 ALL_TARGETS_DOWN = "all of its nodes were down until its end"
@@ -85,7 +85,7 @@ class FaultLifecycle:
     def wait_for_heal_request(self, timeout_seconds: float | None = None) -> bool:
         """Waits until the fault is asked to heal or the timeout expires, and returns whether it was asked."""
         if timeout_seconds == 0:
-            # A wait with a zero timeout is skipped: it happens hundreds of times a second, and `Event.wait(0)` is slow.
+            # `Event.wait(0)` is slow, and this check runs hundreds of times a second, so `is_set` is used instead.
             is_requested = self._heal_requested.is_set()
         else:
             is_requested = self._heal_requested.wait(timeout_seconds)
@@ -201,7 +201,7 @@ class FaultLifecycle:
         fallback_probe: EvidenceProbe = lambda: None,
         **heal_evidence: Any,
     ) -> None:
-        """Reports that the fault was healed, and polls `probe` for evidence that the cluster has recovered.
+        """Reports that the fault has ended, and polls `probe` until it shows that the cluster has recovered.
 
         When the timeout expires, `fallback_probe` may accept weaker evidence. If it does not, the heal is reported as
         unconfirmed, with the details that `describe_timeout` returns.

@@ -81,7 +81,7 @@ def _select_maintenance_actions(fault: Fault, declared: tuple[str, ...]) -> list
 
 
 def _await_next_update(lifecycle: FaultLifecycle, ctx: FaultContext) -> None:
-    """Waits briefly for another update, so that the next action runs on a working cluster that has new data."""
+    """Waits briefly until the store acknowledges another update, so that the next maintenance action has new data."""
     updates_before = ctx.acknowledged_updates()
     grace_seconds = UPDATE_TIMEOUT_SECONDS * lifecycle.time_scale
     lifecycle.poll_until(lambda: ctx.acknowledged_updates() > updates_before, grace_seconds)

@@ -57,7 +57,7 @@ MEMBERSHIP_METHODS = frozenset({"cluster_members", "change_members"})
 MEMBERSHIP_CONTRACT = (
     "after change_members, cluster_members must return the new members as settled, with a higher index"
 )
-# Every configuration has a higher index than this, so passing it accepts old configurations as well as new ones.
+# Real configuration indexes are all above -1, so a wait for an index above this value accepts any configuration.
 ANY_CONFIGURATION_INDEX = -1
 
 

@@ -60,7 +60,7 @@ class _DelayProber:
             self._update_lowest_latencies(self._lowest_before_ms)
 
     def probe_links_delayed(self) -> Evidence | None:
-        """Returns evidence that the delay is in effect, if every probe takes at least as long as the delay.
+        """Probes the links, and returns their latencies if all of them are at least the injected delay.
 
         A link that was already slow, for example because of another fault, counts too. The probes after the delay is
         removed then show that the link is not permanently slow.
@@ -85,7 +85,7 @@ class _DelayProber:
         return {"still_slow": self._list_unconfirmed_pairs()}
 
     def accept_if_only_down_endpoints_remain(self) -> Evidence | None:
-        """Accepts the delay as removed if every link is fast again, except for links to nodes that are down."""
+        """Confirms that the delay is gone if all links between running nodes are fast again. Otherwise returns None."""
         unconfirmed = self._list_unconfirmed_pairs()
         if not self._lowest_after_ms or any(pair in self._lowest_after_ms for pair in unconfirmed):
             return None

@@ -48,8 +48,8 @@ def _memory_fault_unsupported_reason(ctx: FaultContext) -> str | None:
 
 def restart_if_exited(node: ClusterNode, fault_id: str) -> None:
     # Testing for the exit and marking the node as down must be one atomic step.
-    # If another fault restarted the node in between, this fault would start a second process for the same node.
-    # The store would then be blamed for the failure of that process.
+    # Otherwise another fault could restart the node in between, and this fault would start a duplicate process.
+    # The duplicate process would fail, and that failure would be reported as a bug in the store.
     node.claim_unexpected_exit()
     node.forbid_exit(fault_id)
     node.start()

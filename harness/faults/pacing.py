@@ -14,17 +14,17 @@ from __future__ import annotations
 from splitbrain.harness.util.units import SECOND
 
 MIN_AVAILABLE_TIME_SHARE = 1 / 3
-# New faults wait while throughput is below this share of the fault-free rate, which is twice what a pass requires.
+# New faults wait while throughput is below this fraction of the fault-free throughput. A run needs half that to pass.
 MIN_THROUGHPUT_SHARE = 0.2
-# The cluster may be unavailable for this long at first without delaying any fault, so the first faults can overlap.
+# During this initial period, an unavailable cluster delays no fault, so the first faults can overlap.
 INITIAL_GRACE_NS = 4 * SECOND
 # Fault schedules assume that the cluster is unavailable for about this long after a fault.
 EXPECTED_OUTAGE_NS = 2 * SECOND
-# A slow store must get far enough ahead of the minimum throughput to make up for this many more outages.
-# One outage would not be enough, because overlapping faults can cause several elections in a row.
+# A slow store must serve enough extra updates to still meet the minimum throughput after this many more outages.
+# The reserve covers several outages, because overlapping faults can cause several elections in a row.
 RESERVE_OUTAGE_COUNT = 3
-# A gap between two updates counts as an outage only if it exceeds `MIN_OUTAGE_NS` and this many usual gaps.
-# The comparison with the usual gap matters at low request rates.
+# A pause between updates is an outage if it is this many times longer than usual, and exceeds `MIN_OUTAGE_NS`.
+# A fixed limit alone would not do, because long pauses between updates are normal at low request rates.
 OUTAGE_GAP_FACTOR = 5
 MIN_OUTAGE_NS = SECOND // 4
 
@@ -55,13 +55,13 @@ class FaultPacer:
     def needs_recovery(self, now_ns: int, faults_start_ns: int, faults_end_ns: int, time_scale: float) -> bool:
         """Returns whether the cluster must serve for a while before the next fault starts."""
         if not self._baseline_updates:
-            # Availability is measured by updates, so it is unknown for a workload that has none.
+            # Without updates in the workload, availability cannot be measured, so faults are never delayed.
             return False
         grace_ns = INITIAL_GRACE_NS * time_scale
         elapsed_ns = now_ns - faults_start_ns - grace_ns
         if self._available_ns < MIN_AVAILABLE_TIME_SHARE * elapsed_ns:
             return True
-        # A store with long outages must serve extra updates in advance, as the run may end soon after the next outage.
+        # A slow store needs a reserve of extra updates, because the run may end soon after its next outage.
         reserve_ns = RESERVE_OUTAGE_COUNT * max(0.0, self._longest_outage_ns - EXPECTED_OUTAGE_NS * time_scale)
         horizon_ns = min(elapsed_ns + reserve_ns, faults_end_ns - faults_start_ns - grace_ns)
         fault_free_updates = self._baseline_updates * horizon_ns / faults_start_ns

@@ -63,7 +63,7 @@ TOLERATED_LOSS_SHARE = 0.02
 
 TOTAL_LOSS = {"loss": 1.0}
 SUPPORT_CHECK_PROBE_COUNT = 10
-# Every run waits this long for probes when it tests whether packets can be dropped.
+# Before it drops packets, a run tests that dropping works. The test waits this long for its probes.
 # The timeout can be short, because a probe that is not dropped arrives within a millisecond.
 SUPPORT_CHECK_TIMEOUT_SECONDS = 0.05
 
@@ -72,14 +72,14 @@ MEAN_MESSAGE_BYTES = 300
 
 
 def require_lossy_network(ctx: FaultContext) -> LossyNetwork:
-    """Returns the network, which must be one that can act on single packets and connections."""
+    """Returns the cluster's network, and asserts that it supports packet-level faults such as loss."""
     network = ctx.partitions.network
     assert isinstance(network, LossyNetwork)
     return network
 
 
 def _impairment_unsupported_reason(ctx: FaultContext) -> str | None:
-    """Drops all packets of one link for a moment, and returns why that does not work, or None if it does."""
+    """Tests packet loss on one link. Returns why packets cannot be dropped here, or None if they can."""
     if reason := network_unsupported_reason(ctx):
         return reason
     network = ctx.partitions.network
@@ -103,7 +103,7 @@ def add_impairment_or_roll_back(network: Network, pairs: Sequence[AddressPair], 
     try:
         network.add_impairment(pairs, impairment)
     except HostError:
-        # The impairment is removed because it may be in place even if the request to the network daemon timed out.
+        # A request that timed out may still have been applied, so the impairment is removed to be safe.
         with suppress(HostError):
             network.remove_impairment(pairs, impairment)
         raise
@@ -155,7 +155,7 @@ class ProbeCounts(msgspec.Struct):
         return queueing_seconds > 0 and self.slowest_ms >= queueing_seconds * 1000 / 2
 
     def is_within_noise(self) -> bool:
-        """Returns whether the probes fared no worse than they may on a healthy link of a busy machine."""
+        """Returns whether the links look healthy: few probes were lost, and none was duplicated or reordered."""
         return self.lost <= self.probes * TOLERATED_LOSS_SHARE and not self.doubled and not self.overtaken
 
 
@@ -225,39 +225,39 @@ def _bandwidth_delay_ns(fault: Fault) -> int:
     return round(MEAN_MESSAGE_BYTES / bytes_per_second * 1000 * MILLISECOND)
 
 
-def _count_affected_messages(active: SimulatedFault) -> int:
+def _count_affected_messages(active_fault: SimulatedFault) -> int:
     """Returns how many messages on the fault's links have been affected by this kind of impairment so far."""
     # Delays and bandwidth limits affect every message, so all messages are counted.
-    # All messages are counted for duplication too, because a simulated stream silently discards duplicates, like TCP.
-    if active.fault.family == "delay" or active.fault.kind in {"bandwidth", "duplicate"}:
-        return sum(link.impaired_path_count for link in active.links)
-    return sum(link.disturbed_count for link in active.links)
+    # Duplicates cannot be counted, since a simulated stream discards them like TCP. All messages count instead.
+    if active_fault.fault.family == "delay" or active_fault.fault.kind in {"bandwidth", "duplicate"}:
+        return sum(link.impaired_path_count for link in active_fault.links)
+    return sum(link.disturbed_count for link in active_fault.links)
 
 
-def inject_simulated_impairment(_ctx: SimulatedFaultContext, active: SimulatedFault) -> None:
-    active.saved_state["affected_before"] = _count_affected_messages(active)
-    for link in active.links:
-        _adjust_link_impairment(link, active.fault, 1)
+def inject_simulated_impairment(_ctx: SimulatedFaultContext, active_fault: SimulatedFault) -> None:
+    active_fault.saved_state["affected_before"] = _count_affected_messages(active_fault)
+    for link in active_fault.links:
+        _adjust_link_impairment(link, active_fault.fault, 1)
 
 
-def heal_simulated_impairment(_ctx: SimulatedFaultContext, active: SimulatedFault) -> Evidence:
-    for link in active.links:
-        _adjust_link_impairment(link, active.fault, -1)
-    if not impairment_from_fault(active.fault):
+def heal_simulated_impairment(_ctx: SimulatedFaultContext, active_fault: SimulatedFault) -> Evidence:
+    for link in active_fault.links:
+        _adjust_link_impairment(link, active_fault.fault, -1)
+    if not impairment_from_fault(active_fault.fault):
         return {"messages": 0}
-    return {"messages": _count_affected_messages(active) - active.saved_state["affected_before"]}
+    return {"messages": _count_affected_messages(active_fault) - active_fault.saved_state["affected_before"]}
 
 
 def _sample_impairment_variant(kind: str, rng: Random, number: int) -> SampledFault:
     target = "leader" if number == 1 else rng.choice(("leader", "one", "all"))
-    # Parameters are drawn for every impairment, although only one is used. Fewer draws would change old seeds' runs.
+    # Parameters are drawn for all kinds, although one is used. Fewer draws would change what existing seeds generate.
     parameters_by_kind: dict[str, dict[str, float]] = {
         "loss": {"loss": rng.uniform(0.05, 0.3)},
         "burst-loss": {"loss": rng.uniform(0.05, 0.2), "burst": rng.randint(3, 10)},
         "duplicate": {"double": rng.uniform(0.1, 0.5)},
         "reorder": {"late": rng.uniform(0.05, 0.3)},
         "corrupt": {"corrupt": rng.uniform(0.02, 0.1)},
-        # A burst of probes needs twice as much bandwidth as the higher limit allows, so probes always detect the limit.
+        # Even the higher limit is only half of what a burst of probes needs, so the probes always detect the limit.
         "bandwidth": {"rate": rng.choice((30_000, 60_000))},
     }
     parameters = {name: round(value, 3) for name, value in parameters_by_kind[kind].items()}

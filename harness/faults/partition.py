@@ -91,8 +91,8 @@ def _select_blocked_edges(fault: Fault, leader: str, order: Sequence[str], previ
     half = len(order) // 2
     match fault.kind:
         case "halves" | "majority-minority":
-            # The first `half` nodes form the minority. The fault's target, if it has one, is moved into the minority.
-            # Without a target, the leader is moved into the majority.
+            # The first `half` nodes form the minority. If the fault has a target node, that node is placed among them.
+            # If the fault has no target node, the leader is placed in the majority.
             if targets := resolve_targets(fault, leader, order):
                 order = _swap_node_to_index(order, targets[0], 0)
             else:
@@ -169,7 +169,7 @@ def partition_unsupported_reason(ctx: FaultContext) -> str | None:
 
 
 def select_initially_reachable_pairs(partitions: PartitionTracker, pairs: Sequence[AddressPair]) -> list[AddressPair]:
-    """Returns the address pairs that could reach each other before the first fault. Only these can confirm a fault."""
+    """Keeps only the address pairs that were connected before any fault, since probes prove nothing on the others."""
     return [pair for pair in pairs if pair in partitions.probeable_pairs]
 
 
@@ -255,12 +255,12 @@ def _probe_links_blocked(
 def _await_links_restored(
     lifecycle: FaultLifecycle, partitions: PartitionTracker, probed_pairs: Sequence[AddressPair], **heal_evidence: Any
 ) -> None:
-    """Reports the heal, and waits until a probe has crossed every pair that no other fault blocks.
+    """Reports the end of the partition, and waits until probes pass again on all links that no other fault blocks.
 
-    A pair cannot be probed while one of its endpoints is down. After the timeout, such pairs are left out and listed.
+    A link cannot be probed while one of its endpoints is down. After the timeout, such links are left out and listed.
     """
     restored: set[AddressPair] = set()
-    # This list holds the address pairs whose last probe was lost although both endpoints were up.
+    # `still_blocked` holds the links on which the last probe was lost, although both ends were running.
     still_blocked: list[AddressPair] = []
 
     def list_unconfirmed_pairs() -> list[AddressPair]:
@@ -287,17 +287,19 @@ def _await_links_restored(
     )
 
 
-def inject_simulated_partition(ctx: SimulatedFaultContext, active: SimulatedFault) -> None:
+def inject_simulated_partition(ctx: SimulatedFaultContext, active_fault: SimulatedFault) -> None:
     """Blocks the fault's links.
 
     With the parameter `hold`, messages are kept and delivered at the heal. Otherwise they wait or are lost, depending
     on whether a link models a stream or datagrams.
     """
-    active.saved_state["lost_before"] = sum(link.lost_count for link in active.links)
-    for link in active.links:
-        _adjust_link_blocking(link, active.fault, 1)
-    if period_ms := active.fault.parameters.get("period_ms"):
-        ctx.scheduler.call_at(ctx.scheduler.now_ns + period_ms * MILLISECOND, _flap_simulated_partition, ctx, active)
+    active_fault.saved_state["lost_before"] = sum(link.lost_count for link in active_fault.links)
+    for link in active_fault.links:
+        _adjust_link_blocking(link, active_fault.fault, 1)
+    if period_ms := active_fault.fault.parameters.get("period_ms"):
+        ctx.scheduler.call_at(
+            ctx.scheduler.now_ns + period_ms * MILLISECOND, _flap_simulated_partition, ctx, active_fault
+        )
 
 
 def _adjust_link_blocking(link: SimulatedLink, fault: Fault, delta: int) -> None:
@@ -308,25 +310,25 @@ def _adjust_link_blocking(link: SimulatedLink, fault: Fault, delta: int) -> None
         link.adjust_impairments(partitions=delta)
 
 
-def _flap_simulated_partition(ctx: SimulatedFaultContext, active: SimulatedFault) -> None:
+def _flap_simulated_partition(ctx: SimulatedFaultContext, active_fault: SimulatedFault) -> None:
     """Switches a flapping partition on or off, and schedules the next switch."""
-    if active.is_healed:
+    if active_fault.is_healed:
         return
-    active.is_suspended = not active.is_suspended
-    for link in active.links:
-        _adjust_link_blocking(link, active.fault, -1 if active.is_suspended else 1)
+    active_fault.is_suspended = not active_fault.is_suspended
+    for link in active_fault.links:
+        _adjust_link_blocking(link, active_fault.fault, -1 if active_fault.is_suspended else 1)
         link.release_held_messages()
-    period_ns = active.fault.parameters["period_ms"] * MILLISECOND
-    ctx.scheduler.call_at(ctx.scheduler.now_ns + period_ns, _flap_simulated_partition, ctx, active)
+    period_ns = active_fault.fault.parameters["period_ms"] * MILLISECOND
+    ctx.scheduler.call_at(ctx.scheduler.now_ns + period_ns, _flap_simulated_partition, ctx, active_fault)
 
 
-def heal_simulated_partition(_ctx: SimulatedFaultContext, active: SimulatedFault) -> Evidence:
-    """Unblocks the fault's links. The evidence is the number of messages that they have stopped."""
-    blocked_count = sum(link.lost_count for link in active.links) - active.saved_state["lost_before"]
-    active.is_healed = True
-    for link in active.links:
-        if not active.is_suspended:
-            _adjust_link_blocking(link, active.fault, -1)
+def heal_simulated_partition(_ctx: SimulatedFaultContext, active_fault: SimulatedFault) -> Evidence:
+    """Unblocks the fault's links, and returns how many messages the partition has blocked."""
+    blocked_count = sum(link.lost_count for link in active_fault.links) - active_fault.saved_state["lost_before"]
+    active_fault.is_healed = True
+    for link in active_fault.links:
+        if not active_fault.is_suspended:
+            _adjust_link_blocking(link, active_fault.fault, -1)
         link.release_held_messages()
     return {"messages": blocked_count}
 
@@ -356,7 +358,10 @@ def _sample_partition_for_chaos(rng: Random, node_ids: tuple[str, ...]) -> Sampl
 
 
 def _translate_partition_for_real_nodes(fault: Fault) -> tuple[Fault | None, str | None]:
-    """Drops the simulator's option to hold messages back. On real nodes, TCP retransmits them after the partition."""
+    """Removes the simulator-only parameter `hold` from a partition, so that it can run on real nodes.
+
+    `hold` delivers blocked messages after the partition. On real nodes, TCP retransmits them anyway.
+    """
     if fault.parameters.get("hold"):
         return without_parameters(fault, "hold"), "what the cut held back until its end is dropped"
     return fault, None
@@ -418,8 +423,8 @@ PARTITION = FaultType(
     simulated=SimulatedImplementation(inject_simulated_partition, heal_simulated_partition),
     schedule_policy=SchedulePolicy(
         FaultTimeRanges(duration_seconds=(2.2, 3.2), gap_seconds=(0.9, 1.5)),
-        # The leader is isolated twice in each pass through the variants. One isolation simply heals.
-        # After the other, `leaders-apart` keeps the old leader separated from only its successor.
+        # `isolate-leader` appears twice among the variants. One of the two isolations simply ends.
+        # The other isolation is followed by `leaders-apart`, which blocks only the link between the old and new leader.
         variants=(*COMMON_PARTITION_KINDS, "isolate-leader"),
         opening_variants=("halves", "isolate-leader", "leaders-apart", "isolate-one", "isolate-leader"),
         sample_variant=_sample_partition_variant,

@@ -76,7 +76,7 @@ def check_node_files_readable(ctx: FaultContext) -> None:
 
 
 def _run_real_power_cut(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> None:
-    """Cuts the power while the nodes are serving, because a store that syncs too late loses its latest updates."""
+    """Cuts the nodes' power while they serve clients, so that a store that syncs too late loses updates."""
 
     def drop_unsynced_writes(name: str) -> Evidence | None:
         survival_seed = lifecycle.fault.parameters.get("survives", 0)
@@ -117,7 +117,7 @@ def _sample_power_cut_for_chaos(rng: Random, node_ids: tuple[str, ...]) -> Sampl
 
 def _translate_power_cut_for_real_nodes(fault: Fault) -> tuple[Fault | None, str | None]:
     if isinstance(fault.at, Trigger):
-        # A fault that follows an event must start at once, which leaves no time to record what the node has synced.
+        # A power cut needs time to prepare, but a triggered fault must start at once, so it becomes a plain kill.
         kill = msgspec.structs.replace(without_parameters(fault, "effects"), family="kill", kind="kill")
         return kill, "power failure becomes kill -9: unsynced data survives it"
     if fault.parameters.get("effects"):

@@ -27,12 +27,12 @@ POLL_INTERVAL_SECONDS = 0.02
 FEW_UPDATES = 5
 # Once the crashed node has become the leader, it acknowledges this many updates, so that clients see its state.
 UPDATES_AS_LEADER = 25
-# A store with a low snapshot threshold takes a snapshot within this many updates.
+# This many updates are enough to trigger a snapshot, if the store's snapshot threshold is set low.
 MANY_UPDATES = 150
 MANY_UPDATES_TIMEOUT_SECONDS = 4.0
 # Before a crash is injected, a node that is restarting after an unexpected exit gets this long to come back.
 HEALTH_TIMEOUT_SECONDS = 2.0
-# A node counts as healthy only this long after its last exit, since a crash-looping node may listen briefly.
+# A node counts as healthy once it has not exited for this long, since a crash-looping node may listen briefly.
 MIN_STABLE_SECONDS = 3.0
 # A script waits at most this long for a node to start or for an election to finish.
 STEP_TIMEOUT_SECONDS = 10.0
@@ -60,17 +60,17 @@ class CrashScript:
     """
 
     def __init__(self, lifecycle: FaultLifecycle, ctx: FaultContext, phase: NodePhase, preferred: str) -> None:
-        """Selects the node to crash. That is `preferred`, unless the phase requires a leader or a follower instead."""
+        """Selects the node to crash: `preferred`, unless the crash is meant for a node in another role."""
         self.phase = phase
         self._lifecycle, self._ctx = lifecycle, ctx
         self._ever_killed: dict[str, ClusterNode] = {}
         self._awaiting_start: set[str] = set()
-        # This flag is set once the cluster has failed to acknowledge updates in time.
+        # This flag becomes True when a wait for acknowledged updates times out.
         self._has_cluster_stalled = False
         leader = lifecycle.resolved["leader"]
         names = list(dict.fromkeys([preferred, *lifecycle.fault.parameters["order"]]))
-        # The first node of the sorted list is crashed, so the leader comes first if the crash is meant for the leader.
-        # Otherwise the leader comes last, so that it is neither crashed nor among the nodes that are kept down.
+        # The first node in `names` is crashed. The leader is sorted first if the crash is meant for the leader.
+        # For any other crash, the leader is sorted last, so that it keeps running.
         names.sort(key=lambda name: (name == leader) != (phase is NodePhase.LEADER))
         self.victim, *self._others = (ctx.nodes[name] for name in names)
         self._minority_size = len(self._others) // 2
@@ -81,7 +81,10 @@ class CrashScript:
         return list({self.victim.name: self.victim, **self._ever_killed}.values())
 
     def await_healthy_cluster(self) -> bool:
-        """Returns whether all nodes are up, and the cluster still acknowledges updates if it ever has."""
+        """Waits until all nodes are up and the cluster acknowledges an update. Returns False after a timeout.
+
+        The update is not required if the cluster has never acknowledged one.
+        """
         nodes = self._ctx.nodes.values()
         timeout_seconds = HEALTH_TIMEOUT_SECONDS + MIN_STABLE_SECONDS
         if not self.wait_until(lambda: all(map(self._is_node_stable, nodes)), timeout_seconds):
@@ -160,7 +163,7 @@ class CrashScript:
         self.await_updates(UPDATES_AS_LEADER)
 
     def is_worth_continuing(self) -> bool:
-        """Returns False if the target node has exited unexpectedly, the cluster has stalled, or the load is over."""
+        """Returns False if the node to crash has exited by itself, updates have stalled, or the load has ended."""
         has_exited = self.victim.is_down and self.victim.name not in self._awaiting_start
         return not has_exited and not self._has_cluster_stalled and self._ctx.is_under_load()
 
@@ -188,7 +191,7 @@ class CrashScript:
         return has_served
 
     def await_many_updates(self, unless: Callable[[], bool] = lambda: False) -> None:
-        """Waits for as many updates as a store with a low threshold needs to take a snapshot."""
+        """Waits until the cluster has acknowledged enough updates to trigger a snapshot at a low snapshot threshold."""
         self._await_acknowledgements(MANY_UPDATES, MANY_UPDATES_TIMEOUT_SECONDS, unless)
 
     def _await_acknowledgements(self, count: int, timeout_seconds: float, unless: Callable[[], bool]) -> bool:

@@ -32,7 +32,7 @@ from splitbrain.harness.util.units import SECOND
 
 
 class KillDuringPartition(msgspec.Struct, frozen=True):
-    """Says how a kill is timed relative to a partition, because only some combinations of the two expose bugs."""
+    """Says during which partitions a kill should happen, and when. Only some of these combinations expose bugs."""
 
     partition_kinds: tuple[str, ...]
     # The delay from the start of the partition to the kill is drawn from this (minimum, maximum) range.
@@ -49,17 +49,17 @@ PARTITION_RULE_BY_KILL_VARIANT = {
     "majority": KILL_DURING_ISOLATION,
     "followers": KillDuringPartition(("leaders-apart",), (1.3, 1.6), -0.3),
 }
-# A kill is postponed until a suitable partition by at most this share of the time in which faults are injected.
+# A kill may be delayed to coincide with a partition, but by at most this fraction of the time available for faults.
 MAX_KILL_WAIT_SHARE = 0.25
 
 FIRST_FAULT_JITTER_SECONDS = (0.0, 0.5)
 # Every schedule starts with the same few faults, so a short run would never include any others.
-# If faults are injected for less than these durations, the seed therefore picks the last (or only) fault of a type.
+# In runs with less fault time than these limits, the seed picks the variant of each type's last (or only) fault.
 VARY_LAST_FAULT_BELOW_NS = 9 * SECOND
 VARY_ONLY_FAULT_BELOW_NS = 12 * SECOND
 # Node-killing faults of different types are at least this far apart, so that the cluster can elect a leader.
 GAP_BETWEEN_OUTAGES_NS = SECOND
-# These two partitions follow each other without a gap, so that the deposed leader never hears from its successor.
+# The second of these partitions starts as the first ends, so that the old leader never hears from the new one.
 BACK_TO_BACK_VARIANTS = ["isolate-leader", "leaders-apart"]
 
 
@@ -91,7 +91,7 @@ def generate_schedule(
         unscaled = generate_schedule(seed, fault_names, node_ids, 0, round((end_ns - start_ns) / time_scale))
         return _map_fault_times(unscaled, lambda time_ns: start_ns + round(time_ns * time_scale))
     settings = _ScheduleSettings(seed, fault_names, tuple(node_ids), start_ns, end_ns)
-    # The catalog lists partitions first, because kills are timed relative to partitions that are already generated.
+    # Partitions are generated first (in catalog order), because kills are timed to happen during partitions.
     fault_types = sorted(dict.fromkeys(map(fault_type_of, fault_names)), key=SCHEDULABLE_TYPES.index)
     faults: list[Fault] = []
     for fault_type in fault_types:
@@ -101,7 +101,7 @@ def generate_schedule(
         faults.extend(_generate_timeline(settings, fault_type, _select_partitions(faults), outages))
     killing_types = [fault_type for fault_type in fault_types if fault_type in NODE_KILLING_TYPES]
     if not set(killing_types) <= {fault.family for fault in faults}:
-        # One type of node-killing fault has left no time for another, so all of them are generated again, alternately.
+        # One fault type that kills nodes has used up all the time, so these types are regenerated, taking turns.
         faults = [fault for fault in faults if fault.family not in NODE_KILLING_TYPES]
         faults += _generate_outages_round_robin(settings, killing_types, _select_partitions(faults))
     return tuple(sorted(faults, key=lambda fault: (_start_time_ns(fault), fault.id)))
@@ -134,7 +134,7 @@ def postpone_faults(faults: Sequence[Fault], delay_ns: int) -> tuple[Fault, ...]
 def update_fault_parameters(
     faults: Sequence[Fault], fault_id: str, chosen_parameters: Mapping[str, Any]
 ) -> tuple[Fault, ...]:
-    """Returns the schedule with the parameters that one fault chose while it ran, so that a replay repeats them."""
+    """Returns the schedule with `chosen_parameters` added to one fault, so that a replay makes the same choices."""
     return tuple(
         msgspec.structs.replace(fault, parameters={**fault.parameters, **chosen_parameters})
         if fault.id == fault_id
@@ -170,7 +170,7 @@ def _select_partitions(faults: Sequence[Fault]) -> list[Fault]:
 def _generate_outages_round_robin(
     settings: _ScheduleSettings, killing_types: Sequence[str], partitions: Sequence[Fault]
 ) -> list[Fault]:
-    """Generates one fault of each node-killing type in turn. The seed decides which type goes first."""
+    """Generates the faults that kill nodes, and lets their types take turns. The seed decides which goes first."""
     # The generators of all fault types share this list, so that each avoids the kills that the others have planned.
     outages: list[Fault] = []
     first = (settings.seed - 1) % len(killing_types)
@@ -190,9 +190,10 @@ def _generate_outages_round_robin(
 def _generate_timeline(
     settings: _ScheduleSettings, fault_type: str, partitions: Sequence[Fault], outages: Sequence[Fault]
 ) -> Iterator[Fault]:
-    """Yields the faults of one type in order.
+    """Yields the faults of one type in order of time.
 
-    No fault overlaps one of the `outages`, which are sorted by start, because a node that is down cannot be killed.
+    `outages` lists the faults that kill nodes, sorted by start. No new fault overlaps one of them, because a node that
+    is down cannot be killed.
     """
     rng = Random(f"{settings.seed}/nemesis/{fault_type}")  # noqa: S311 - not used for security
     policy = schedule_policy_for(fault_type, settings.fault_names)
@@ -234,16 +235,16 @@ def _generate_timeline(
 def _last_variant_of_short_run(
     settings: _ScheduleSettings, policy: SchedulePolicy, number: int, planned_variant: str
 ) -> str | None:
-    """Picks the last fault variant of a short run by the seed, so that different seeds test different faults.
+    """Lets the seed pick the variant of the last fault in a short run, so that different seeds test more variants.
 
-    Returns None if the run is long enough not to need that.
+    Returns None for a long run, which includes enough variants anyway.
     """
     seed = settings.seed
     variants = list(dict.fromkeys((*policy.opening_variants, *policy.variants, *policy.long_run_variants)))
     if number > 1 and settings.period_ns < VARY_LAST_FAULT_BELOW_NS:
         return variants[(seed + number - 2) % len(variants)]
     if number == 1 and settings.period_ns < VARY_ONLY_FAULT_BELOW_NS:
-        # Two out of three seeds get a variant that finds many bugs. The remaining seeds cycle through all variants.
+        # Two of three seeds get a variant that finds many bugs. Every third seed cycles through all variants.
         candidates = (policy.leader_variant, planned_variant, variants[(seed // 3 + 1) % len(variants)])
         return candidates[seed % 3]
     return None
@@ -257,7 +258,7 @@ def _align_kill_with_partition(
     duration_ns: int,
     partitions: Sequence[Fault],
 ) -> tuple[int, int]:
-    """Returns a start time that puts the kill inside a suitable partition, and the earliest start of the next kill.
+    """Moves a kill into a suitable partition. Returns its start time, and the earliest start of the next kill.
 
     Returns `earliest_ns` and 0 if no partition suits a kill that starts by `latest_ns`.
     """
@@ -272,7 +273,7 @@ def _align_kill_with_partition(
 
 
 def _shuffle_variants(rng: Random, policy: SchedulePolicy, *, is_first_round: bool) -> list[str]:
-    """Returns the variants of a fault type in random order. In the first round, the `opening_variants` come first."""
+    """Returns the variants of a fault type in random order. At the start of a run, `opening_variants` come first."""
     if is_first_round:
         opening, variants = policy.opening_variants, list(policy.variants)
     else:

@@ -59,23 +59,25 @@ def _run_real_slow_fsync(lifecycle: FaultLifecycle, ctx: FaultContext, targets: 
     lifecycle.await_recovery(probe_no_sync_waiting, describe_waiting_syncs)
 
 
-def _inject_simulated_slow_fsync(ctx: SimulatedFaultContext, active: SimulatedFault) -> None:
-    for node in active.nodes:
+def _inject_simulated_slow_fsync(ctx: SimulatedFaultContext, active_fault: SimulatedFault) -> None:
+    for node in active_fault.nodes:
         disk = ctx.hosts[node].disk
-        active.saved_state[node] = disk.sync_count
-        disk.extra_latency_ns += active.fault.parameters["slow_ns"]
+        active_fault.saved_state[node] = disk.sync_count
+        disk.extra_latency_ns += active_fault.fault.parameters["slow_ns"]
 
 
-def _heal_simulated_slow_fsync(ctx: SimulatedFaultContext, active: SimulatedFault) -> Evidence:
-    delay_ns = active.fault.parameters["slow_ns"]
-    for node in active.nodes:
+def _heal_simulated_slow_fsync(ctx: SimulatedFaultContext, active_fault: SimulatedFault) -> Evidence:
+    delay_ns = active_fault.fault.parameters["slow_ns"]
+    for node in active_fault.nodes:
         ctx.hosts[node].disk.extra_latency_ns -= delay_ns
-    return {"syncs": count_syncs_during_fault(ctx, active) if delay_ns else 0}
+    return {"syncs": count_syncs_during_fault(ctx, active_fault) if delay_ns else 0}
 
 
-def count_syncs_during_fault(ctx: SimulatedFaultContext, active: SimulatedFault) -> int:
+def count_syncs_during_fault(ctx: SimulatedFaultContext, active_fault: SimulatedFault) -> int:
     """Returns how many syncs the simulated target nodes have started since the fault was injected."""
-    return sum(ctx.hosts[node].disk.sync_count - count_before for node, count_before in active.saved_state.items())
+    return sum(
+        ctx.hosts[node].disk.sync_count - count_before for node, count_before in active_fault.saved_state.items()
+    )
 
 
 def _sample_slow_fsync_variant(target: str, rng: Random, _number: int) -> SampledFault:

@@ -24,7 +24,7 @@ from splitbrain.harness.faults.lifecycle import Evidence, FaultLifecycle
 from splitbrain.harness.sim.env.admin_requests import latest_snapshot_index, request_snapshot
 from splitbrain.harness.sim.env.fault_context import SimulatedFault, SimulatedFaultContext
 
-# These settings apply only to the built-in store.
+# These settings keep the built-in store's log short, so that a lagging node needs a snapshot to catch up.
 SHORT_LOG_LIMITS = {"kept_entries": 100, "segment_bytes": 256 * 1024}
 SNAPSHOT_METHODS = frozenset({"take_snapshot", "position"})
 SNAPSHOT_CONTRACT = "after take_snapshot, position must show a newer snapshot that includes all that was applied before"
@@ -39,7 +39,7 @@ def _snapshot_unsupported_reason(ctx: FaultContext) -> str | None:
 
 
 def _has_new_snapshot(position: LogPosition, initial: LogPosition) -> bool:
-    """Returns whether a node has a newer snapshot, which includes everything that it had applied initially."""
+    """Returns whether the node has taken a snapshot since `initial`, which covers all entries applied by then."""
     return position["snapshot"] > initial["snapshot"] and position["snapshot"] >= initial["applied"]
 
 
@@ -59,8 +59,8 @@ def _run_real_snapshot(lifecycle: FaultLifecycle, ctx: FaultContext, targets: Fa
         pending = [node for node in sorted(positions) if node not in finished]
         for node in pending:
             ctx.admin.take_snapshot(node)
-        # A node that is partitioned or outside the cluster may have applied nothing since its last snapshot. It then
-        # cannot take a newer one, and the fault does not wait for it.
+        # A partitioned or removed node may have applied no entry since its last snapshot.
+        # A node without newly applied entries cannot take another snapshot, so the fault does not wait for it.
         idle = [node for node in pending if positions[node]["snapshot"] == positions[node]["applied"]]
         if not finished or len(finished) + len(idle) < len(targets.nodes):
             return None

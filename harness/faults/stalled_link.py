@@ -59,7 +59,7 @@ def _run_real_clog(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultT
         mechanism = "packets are held back until the fault is healed"
         unclog = partial(network.remove_impairment, pairs, HOLD_ALL_PACKETS)
     else:
-        # Without packet holding, a partition has the same effect: the TCP proxy buffers the data until it is healed.
+        # If packets cannot be held back, a partition is used. The TCP proxy buffers the data until the partition ends.
         partitions.install_partition(pairs)
         mechanism = network.mechanism
         unclog = partial(partitions.heal_partition, pairs)

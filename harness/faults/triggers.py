@@ -31,7 +31,7 @@ from splitbrain.harness.faults.targets import affected_nodes, resolve_event_depe
 from splitbrain.harness.util.units import MILLISECOND, NEVER_NS, SECOND
 
 CLIENT_EVENT_KINDS = frozenset({"op-invoked", "op-ok"})
-# A trigger on this event ends a fault a given time after that same fault was injected.
+# A fault whose end is triggered by this event lasts for a fixed time after its own injection.
 OWN_START_EVENT = FaultPhase.INSTALLED.value
 # A trigger can wait for another fault to reach one of these phases, as in `f3:healed`.
 TRIGGERING_FAULT_PHASES = frozenset({FaultPhase.INSTALLED.value, FaultPhase.HEALED.value})
@@ -39,7 +39,7 @@ NO_TIME_LEFT = "earlier faults and the recovery from them took longer than plann
 
 
 class TriggerEvent(msgspec.Struct, frozen=True):
-    """The event that fired a trigger."""
+    """Says when and on which node the event happened that started a fault, such as an election."""
 
     at: int
     # `node` is where the event happened. If the event is a fault's start or end, it is the first affected node.
@@ -84,7 +84,7 @@ class _PendingTrigger:
 
 @dataclass(slots=True)
 class _EventCounter:
-    """Counts the events of one kind, and holds the triggers that wait for them."""
+    """Counts the events of one kind, such as elections, so that a fault can start or end at the n-th of them."""
 
     count: int = 0
     # The entries of this heap are (awaited event count, sequence number, trigger).
@@ -95,7 +95,7 @@ class FaultScheduler:
     """Starts and ends the faults of one run. No trigger lets a fault start or last beyond `faults_end_ns`."""
 
     def __init__(self, schedule: Sequence[Fault], faults_end_ns: int) -> None:
-        # `pop_due_actions` returns nothing before this time, unless an event fires a trigger.
+        # `next_due_ns` is the earliest time at which a fault may need to start or end, unless an event comes first.
         self.next_due_ns = NEVER_NS
         self.active_faults: dict[str, Fault] = {}
         self._faults_end_ns = faults_end_ns
@@ -124,7 +124,7 @@ class FaultScheduler:
 
     @property
     def awaited_event_kinds(self) -> frozenset[str]:
-        """Returns the kinds of node events that triggers wait for, without the events of clients and faults."""
+        """Returns the kinds of node events, such as `leader-elected`, that start or end some fault."""
         return frozenset(kind for kind in self._counted_kinds - CLIENT_EVENT_KINDS if ":" not in kind)
 
     def record_event(self, kind: str, node: str, at_ns: int) -> None:
@@ -233,7 +233,7 @@ class FaultScheduler:
     def _fire_trigger(self, pending: _PendingTrigger, event: TriggerEvent) -> None:
         due_ns = event.at + pending.trigger.after
         if event.at > pending.deadline_ns or (due_ns >= self._faults_end_ns and not pending.is_end_trigger):
-            # The event came too late. The trigger is reported as missed when its deadline is processed.
+            # The event came too late for this fault. The miss is reported later, at the trigger's deadline.
             return
         pending.has_fired = True
         if pending.is_end_trigger:
@@ -256,7 +256,7 @@ class FaultScheduler:
         if bound_fault is None:
             return MissedFault(fault.id, f"{', '.join(fault.targets)} refers to a fault that has affected no node yet")
         delay_ns = 0 if trigger_event else self._sequencer.delay_ns_by_type[fault.family]
-        # A scripted fault ends when its script is done, so only its start has to come before `faults_end_ns`.
+        # A multi-step (exclusive) fault has no fixed end, so only its start has to come before `faults_end_ns`.
         last_planned_time = fault.at if FAULT_TYPES[fault.family].exclusive else fault.until
         if delay_ns and isinstance(last_planned_time, int) and last_planned_time + delay_ns > self._faults_end_ns:
             return MissedFault(fault.id, NO_TIME_LEFT)

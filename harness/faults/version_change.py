@@ -35,7 +35,7 @@ SIMULATED_SWITCH_INTERVAL_NS = 200 * MILLISECOND
 
 
 def _check_other_build_exists(ctx: FaultContext) -> None:
-    """Looks up the other build's program, which raises `ClusterError` if there is none."""
+    """Raises `ClusterError` if there is no second build of the store to switch the nodes to."""
     ctx.get_program(next(iter(ctx.nodes)), OTHER_BUILD)
 
 

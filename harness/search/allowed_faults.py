@@ -25,8 +25,8 @@ from splitbrain.harness.faults.version_change import VERSION
 
 # A planned fault stores its variant, such as the `leader` of `kill:leader`, in the parameter with this name.
 VARIANT_PARAMETER = "card"
-# In a cluster of one node, all of these targets mean the same node.
-# The planner uses only the first of them that the fault type supports.
+# In a cluster of one node, targets such as `leader` and `all` mean the same node.
+# To avoid duplicates such as `kill:one` and `kill:all`, only the first target that a fault type supports is used.
 SINGLE_NODE_TARGETS = ("one", "all", "leader", "majority", "minority")
 
 
@@ -88,7 +88,7 @@ def unused_opt_in_faults(plan: Plan, unavailable_types: Collection[str] = ()) ->
         if kind in plan.faults or fault_type in excluded:
             continue
         if (fault_type, variant) == (CRASH.name, MINORITY_VARIANT):
-            # `crash:minority` would test nothing new, because it is milder than the crashes that run by default.
+            # `crash:minority` is not suggested, because the default crash faults already test everything that it does.
             continue
         if fault_type == COMPOUND.name:
             compound = COMPOUND_FAULTS[variant]
@@ -113,8 +113,8 @@ def equivalent_fault_names(kind: str, node_count: int) -> list[str]:
 def fault_kind_name(fault: Fault) -> str:
     """Returns a fault's name such as `kill:leader`, or only its type such as `kill` if the variant is unknown."""
     if fault.parameters.get("phase") == NodePhase.FIRST_START:
-        # A crash during a node's first start is an addition to the planned faults.
-        # It gets the bare type name, so that it does not count as a try of a planned kind such as `crash:kill`.
+        # A crash during a node's very first start happens outside the fault schedule.
+        # Such a crash is named just `crash`, so that it does not count as an attempt of a variant like `crash:kill`.
         return fault.family
     for variant in (fault.parameters.get(VARIANT_PARAMETER), fault.kind, *fault.targets[:1]):
         if variant in all_variants_of(fault.family):

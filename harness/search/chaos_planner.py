@@ -37,22 +37,22 @@ from splitbrain.harness.util.units import SECOND
 MIXTURE = "mixture"
 TIME_SHARES = {"compound": 0.40, "crash": 0.35, MIXTURE: 0.20, "maintenance": 0.05}
 # There are only a dozen compound faults, but about a hundred file system calls at which a node can be crashed.
-# After this much time under load, summed over all runs, the compound faults only repeat themselves.
-# Crash faults then get most of the time, until a crash has been tried at each of those calls.
+# Once all runs together have lasted this long, further compound faults would only repeat earlier ones.
+# From then on, crash faults get most of the time, until a node has been crashed at every known file system call.
 FAVOR_CRASH_POINTS_AFTER_SECONDS = 120.0
 SHARES_WITH_UNTRIED_POINTS = {"compound": 0.27, "crash": 0.60, MIXTURE: 0.10, "maintenance": 0.03}
-# A fault type that the user has excluded for some runs falls behind its share of the testing time.
-# Once the type is allowed again, it may use at most this share of each run to catch up.
+# If the user excludes a fault type for some runs, that type gets less than its share of the total testing time.
+# When an excluded type is allowed again, it may use at most this fraction of each run to make up the lost time.
 MAX_CATCH_UP_SHARE = 0.3
 
 # Most faults expose a bug only if leadership or data moves while they are active.
-# Each group of overlapping faults therefore includes one of these fault types, which cause a failover.
+# Each group of overlapping faults includes one of these fault types, so that it causes a leader failover.
 FAILOVER_FAULT_TYPES = ("partition", "kill", "power", "pause")
 # A run corrupts the data of at most one node, because a second damaged node could cost the cluster its majority.
 ONCE_PER_RUN_FAULT_TYPES = frozenset({"rot"})
 FAULTS_PER_MIXTURE = 3
 # A fault that cannot take effect, such as a disk stall on a store that never syncs, wastes seconds waiting.
-# If a fault type has never taken effect, its attempts are multiplied by this factor, so it is chosen rarely.
+# A fault type that has never taken effect is chosen this many times less often.
 NO_EFFECT_WEIGHT = 10
 # Faults that the user has explicitly enabled start after this share of the run, when the store holds some data.
 OPT_IN_KINDS_AFTER_SHARE = 0.2
@@ -60,10 +60,10 @@ OPT_IN_KINDS_AFTER_SHARE = 0.2
 # The first fault waits this long, so that the nodes have some data.
 WARM_UP_SECONDS = 0.5
 GAP_AFTER_MIXTURE_SECONDS = 0.3
-# A scripted fault, such as `crash`, is assumed to take this long until its real duration has been measured.
+# A multi-step fault, such as `crash`, is assumed to take this long until a run has measured its duration.
 ASSUMED_SCRIPT_SECONDS = 4.0
 # Scripted faults may finish sooner than estimated, so faults are planned for this multiple of the run's length.
-# Planned faults for which no time is left never start.
+# If the run ends before all planned faults have started, the remaining faults are skipped.
 OVERBOOKING_FACTOR = 1.5
 
 
@@ -74,8 +74,8 @@ def plan_chaos_schedule(
     planner = _EpisodePlanner(plan, search_history, allowed_fault_kinds(plan, unavailable_types))
     faults = planner.plan_all_episodes(enabled_opt_in_faults(plan, unavailable_types))
     if PAUSE.name in excluded_fault_types(plan, unavailable_types):
-        # A crash fault may pause the leader so that the crashed node gets elected.
-        # That step is removed if pauses are excluded.
+        # A crash fault may pause the leader, so that the crashed node gets elected (the parameter `promote`).
+        # Pauses are ruled out in this run, so `promote` is removed from all crash faults.
         faults = [without_parameters(fault, "promote") if fault.family == CRASH.name else fault for fault in faults]
     return tuple(sorted(faults, key=lambda fault: (fault.at, fault.id)))
 
@@ -85,7 +85,7 @@ def _episode_type_of(fault_type: str) -> str:
 
 
 def _select_time_shares(search_history: SearchHistory) -> Mapping[str, float]:
-    # Crashes during a node's first start are ignored here, because each run tries one before its load begins.
+    # Untried crashes during a node's first start do not count, because every run tries one of those anyway.
     phases = [
         record for phase, record in search_history.crash_points.phases.items() if phase is not NodePhase.FIRST_START
     ]
@@ -98,7 +98,7 @@ def _select_time_shares(search_history: SearchHistory) -> Mapping[str, float]:
 def _compute_weighted_time_used(
     search_history: SearchHistory, fault_types: Iterable[str], max_lag_seconds: float
 ) -> dict[str, float]:
-    """Returns how much of its time budget each group of faults has used. The group with the lowest value goes next.
+    """Returns the time that each group of faults has used, relative to its share. The lowest group goes next.
 
     The groups are the keys of `TIME_SHARES`. A value is the seconds used in all runs, divided by the group's share. For
     example, 70 s of `crash` faults at a share of 0.35 give 200. No group lags by more than `max_lag_seconds`.
@@ -195,7 +195,7 @@ class _EpisodePlanner:
     def _plan_least_tried_kind(self, fault_type: str, start_ns: int) -> Fault:
         weights = Counter(self._kinds_by_type[fault_type])
         # A fault's score is its number of attempts divided by its weight, and the lowest score is chosen.
-        # Adding 0.5 keeps untried faults from all scoring 0, which would make even the rare ones run at the start.
+        # The 0.5 lets the weights also order untried faults, which would otherwise all have a score of 0.
         scores = {kind: (self._attempts_by_kind[kind] + 0.5) / weight for kind, weight in weights.items()}
         return self._plan_fault_of_kind(self._pick_lowest_scoring(weights, scores), start_ns)
 

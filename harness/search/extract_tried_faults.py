@@ -22,7 +22,7 @@ from splitbrain.harness.util.units import SECOND
 
 def build_search_run_record(log: RunLog, analysis: RunAnalysis, fingerprint: str) -> SearchRunRecord:
     """Returns the faults and crashes that one run has tried. `fingerprint` identifies the version of the store."""
-    # Without the final reads and checks, a run has not shown that the store survived its faults.
+    # A run counts as a test of its faults only if it got through the final checks, or found a violation.
     is_checked = log.completed or analysis.outcome == Outcome.VIOLATION
     violations = [finding for finding in analysis.findings if finding.outcome == Outcome.VIOLATION]
     culprit = _guess_culprit_fault(violations, log, analysis)
@@ -40,7 +40,7 @@ def build_search_run_record(log: RunLog, analysis: RunAnalysis, fingerprint: str
         failed_point = FailedCrashPoint(NodePhase(culprit.parameters["phase"]), culprit.parameters["point"])
     if is_checked:
         # Later runs avoid a crash that has led to a violation, because repeating that crash would ruin them too.
-        # An error in a node's log ruins no run and is often unrelated to the last crash, so it is ignored here.
+        # Errors in a node's log are not blamed on a crash: they do not disrupt a run, and often have other causes.
         disruptive = [finding for finding in violations if finding.check != Check.LOG]
         crash_attempts = _mark_failed_crash_attempts(log.crash_visits, _guess_culprit_fault(disruptive, log, analysis))
     else:
@@ -49,9 +49,9 @@ def build_search_run_record(log: RunLog, analysis: RunAnalysis, fingerprint: str
 
 
 def _blame_last_crash_of_aborted_run(log: RunLog) -> list[CrashAttempt]:
-    """Marks the last crash of an aborted run as failed, and returns it as a list of at most one attempt.
+    """Returns the last crash of an aborted run, marked as failed, in a list. The list is empty if there is none.
 
-    If that crash has aborted the run, repeating it would abort every later run too.
+    That crash may have caused the abort, so later runs should avoid it.
     """
     if log.interrupted:
         return []
@@ -60,7 +60,7 @@ def _blame_last_crash_of_aborted_run(log: RunLog) -> list[CrashAttempt]:
 
 
 def _mark_failed_crash_attempts(attempts: Sequence[CrashAttempt], culprit: Fault | None) -> list[CrashAttempt]:
-    """Returns the crash attempts, in which those of the fault that probably caused a violation are marked as failed.
+    """Returns the crash attempts, with `failed` set on the crashes that probably caused a violation.
 
     That fault, the `culprit`, may have crashed a node at several file system calls, and any of these crashes may have
     done the damage. So the latest attempt at each of the calls is marked.
@@ -86,8 +86,8 @@ def _list_fault_attempts(log: RunLog, culprit: Fault | None, *, is_checked: bool
             duration_ns = max(step.at for step in log.fault_steps) - start_ns
         if isinstance(fault.at, int) and isinstance(fault.until, int):
             if start_ns >= culprit_start_ns:
-                # This fault ran against a store that was already broken, so only its planned duration is counted.
-                # The time spent waiting for the store would otherwise reduce this fault type's share of later runs.
+                # The store was already broken when this fault ran, so the planned duration is counted instead.
+                # Counting the long wait for a broken store would give this fault type less time in later runs.
                 duration_ns = 0
             # A fault that finishes early still occupies its planned slot, because the next fault starts no sooner.
             duration_ns = max(duration_ns, fault.until - fault.at)

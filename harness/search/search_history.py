@@ -47,7 +47,7 @@ class FaultAttempt(msgspec.Struct, frozen=True):
 
 
 class FailedCrashPoint(msgspec.Struct, frozen=True):
-    """A file system call at which a node was crashed, where that crash was the last fault before a violation."""
+    """The file system call at which a node was crashed just before a violation was found."""
 
     phase: NodePhase
     point: str
@@ -80,7 +80,7 @@ class SearchHistory(msgspec.Struct):
     version: Literal[1] = 1
     totals: SearchTotals = SearchTotals()
     # `fingerprint` identifies the version of the store and its adapter in the latest run.
-    # `since_change` is the sum over the runs since that version last changed.
+    # `since_change` holds the totals of all runs since the store or its adapter last changed.
     fingerprint: str = ""
     since_change: SearchTotals = SearchTotals()
     kinds: dict[str, FaultKindStats] = {}

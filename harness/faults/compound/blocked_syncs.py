@@ -29,15 +29,15 @@ from splitbrain.harness.faults.compound.sync_blocker import (
     wait_until_started,
 )
 
-# A cut-off leader accepts updates that it cannot commit for this share of the time that a failover takes.
-# That is most of an election timeout.
+# An isolated leader gets this fraction of the failover time to append entries that it cannot commit.
+# This fraction of a failover amounts to a little less than an election timeout.
 TAIL_SHARE = 0.4
 
 ELECTION_FAULT_TYPES = frozenset({"partition", "kill", "pause", "power", "stall"})
 
 
 def _split_voters(script: Script, *candidates: str) -> tuple[list[str], list[str]]:
-    """Splits the nodes other than the candidates into two lists: the voters, and all remaining nodes.
+    """Returns two lists: the nodes that will vote for the candidates, and the nodes that take no part.
 
     The voters are one node short of a majority, so they form a majority only together with a candidate.
     """
@@ -58,8 +58,8 @@ async def request_votes_twice_in_one_term(script: Script) -> None:
     log_sync = await identify_log_fsync(script)
 
     # The voters are killed so that they fall behind, and can later vote for either candidate.
-    # Both candidates are then held just before they campaign for the same term.
-    # Without pre-vote, a candidate is blocked when it starts to campaign. With pre-vote, it waits for the voters.
+    # The two candidates are then stopped just before they request votes for the same term.
+    # Without pre-vote, a candidate's first sync is blocked. With pre-vote, it has to wait for the killed voters anyway.
     outage = script.kill(*voters)
     await script.wait_for_updates(2, script.failover_seconds)
     rival_outage = script.kill(rival)
@@ -74,7 +74,7 @@ async def request_votes_twice_in_one_term(script: Script) -> None:
     await wait_until_started(script, voters, campaigns)
 
     # Each blocked sync slows down the election, which has to finish before it times out.
-    # So on the candidate that is meant to win first, only the syncs of the log are blocked.
+    # To save time, only the log's syncs are blocked on the candidate that should win first (`favorite`).
     voter_blockers = [SyncBlocker(script, node, ANY_SYNC) for node in voters]
     favorite_blocker = SyncBlocker(script, favorite, log_sync)
     if (
@@ -84,7 +84,7 @@ async def request_votes_twice_in_one_term(script: Script) -> None:
         raise ScriptAbortedError
     term = script.controls.leader_term(favorite)
     outage = script.cut_power(*voters)
-    # The new leader is isolated, because voters that receive heartbeats from a leader ignore other candidates.
+    # The new leader is isolated, because nodes that receive its heartbeats would not vote for the second candidate.
     favorite_isolation = script.isolate(favorite)
     script.undo(*(blocker.active_injection for blocker in voter_blockers), rival_isolation, outage)
     await script.wait_until_serving(voters)
@@ -95,7 +95,7 @@ async def request_votes_twice_in_one_term(script: Script) -> None:
 
     await script.wait_for_updates()
     script.undo(favorite_isolation)
-    # The term now has two leaders. The one that was elected first needs some time to reconnect to the voters.
+    # If the store is buggy, the term now has two leaders. The first one needs time to reconnect to the voters.
     await script.sleep(STALL_SHARE * script.failover_seconds)
     script.undo_all()
     await script.wait_for_updates(UPDATES_TO_EXPOSE_LOSS)
@@ -108,8 +108,8 @@ async def reenact_raft_figure_8(script: Script) -> None:
     script.controls.prepare_power_cut(script.other_nodes(first))
     log_sync = await identify_log_fsync(script)
 
-    # (a) The first leader accepts updates that reach no other node.
-    # (b) The second leader is elected, and is killed before any other node has synced its first entry.
+    # Figure 8 (a) of the Raft paper: the first leader accepts updates that reach no other node.
+    # Figure 8 (b): a second leader is elected, and is killed before any other node has synced its first entry.
     isolation = script.isolate(first)
     # The followers need some time to sync the entries that were in flight when the leader was isolated.
     await script.sleep(STALL_SHARE * script.failover_seconds)
@@ -123,7 +123,7 @@ async def reenact_raft_figure_8(script: Script) -> None:
     outages = (script.kill(first), script.cut_power(*voters))
     script.undo(*(blocker.active_injection for blocker in blockers), isolation, *outages)
 
-    # (c) The first leader returns. While its own log is stalled, it can send only the entries of its old term.
+    # Figure 8 (c): the first leader is reelected. Its log syncs are blocked, so it can send only old-term entries.
     script.controls.prepare_power_cut(voters)  # Each power cut has to be prepared separately.
     await script.wait_until_serving([first, *voters])
     first_blocker, *voter_blockers = [SyncBlocker(script, node, log_sync) for node in (first, *voters)]
@@ -135,16 +135,16 @@ async def reenact_raft_figure_8(script: Script) -> None:
     for blocker in voter_blockers:
         blocker.advance_to_next_call()
     await wait_until_all_blocked(script, voter_blockers, STALL_SHARE * script.failover_seconds)
-    # A buggy leader now considers the old entries committed, and needs some time to apply them.
+    # A buggy leader now commits the entries of its old term by counting replicas, and needs time to apply them.
     await script.sleep(STALL_SHARE / 2 * script.failover_seconds)
 
-    # (d) The second leader returns, and overwrites the entries of the first leader's old term.
+    # Figure 8 (d): the second leader returns, and overwrites the entries of the first leader's old term.
     pause = script.pause(first)
     outage = script.cut_power(*voters)
     script.undo(*(blocker.active_injection for blocker in voter_blockers), outage, second_outage)
     await script.wait_until_serving([second, *voters])
     if await script.wait_for_leader(script.other_nodes(first)) != second:
-        # The old entries were rightly committed, because the voters also received an entry of the new term.
+        # The second leader lost, so the voters also got an entry of the new term, and the old entries are safe.
         return
     await script.wait_for_updates()
     script.undo(pause, *bystander_outages)
@@ -158,17 +158,17 @@ async def send_commit_index_before_log_repair(script: Script) -> None:
     # Only outgoing links are blocked, so the leader still appends the updates that followers forward to it.
     outgoing_block = script.block_outgoing(old_leader)
     await script.sleep(TAIL_SHARE * script.failover_seconds)
-    # The old leader is killed so that it neither receives its successor's first request nor starts an election.
+    # The old leader is killed, so that it cannot hear from the new leader or start an election yet.
     outage = script.kill(old_leader)
     leader = await script.wait_for_leader(script.other_nodes(old_leader))
-    # The new leader commits as few updates as possible, so that its commit index stays inside the old leader's log.
+    # The new leader commits very few updates, so that its commit index stays below the old leader's last log index.
     await script.wait_for_updates(1)
     blocker = SyncBlocker(script, leader, ANY_SYNC)
     script.undo(outgoing_block)
     await blocker.wait_until_blocked(script.failover_seconds)
-    # With a minority isolated, no other node can be elected, and every commit needs the old leader.
-    # If a buggy old leader commits its stale entries and rejects their replacement, the commit index cannot advance.
-    # The old leader then gets to serve reads before a snapshot replaces its wrong state.
+    # Once a minority is isolated, the new leader cannot be replaced, and cannot commit without the old leader.
+    # A buggy old leader commits its stale entries and refuses to overwrite them, which blocks all new commits.
+    # That gives clients time to read the old leader's wrong state before a snapshot repairs it.
     script.isolate(*script.largest_minority(leader, old_leader))
     script.undo(outage)
     await script.wait_until_serving([old_leader])
@@ -188,7 +188,7 @@ async def cut_leader_power_during_sync(script: Script) -> None:
     """Exposes leaders that count their own copy of an entry before it is durable."""
     leader = await script.wait_for_stable_leader()
     script.controls.prepare_power_cut([leader])
-    # The lagging nodes are killed instead of isolated, because an isolation would deliver the entries to them later.
+    # These nodes must miss some entries. They are killed, because isolating them would only delay the entries.
     lagging_nodes = script.largest_minority(leader)
     absence = script.kill(*lagging_nodes)
     outage = await cut_power_during_sync(script, [leader])
@@ -223,7 +223,7 @@ def fail_syncs(controls: RealControls, nodes: Sequence[str], error: int) -> Inje
         return sum(ctx.disks.sync_counts(node).failed for node in nodes)
 
     def restart_with_working_disks() -> None:
-        # The exit stack runs these callbacks in reverse order, and runs all of them even if one fails.
+        # `ExitStack` runs the cleanup steps from last to first, and runs all of them even if one raises.
         with ExitStack() as cleanup:
             cleanup.callback(controls.cut_power(failing).undo)
             for node in failing:

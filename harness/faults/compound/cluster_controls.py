@@ -40,19 +40,19 @@ class ClusterControls(Protocol):
     def is_serving(self, node: str) -> bool: ...
 
     def await_progress(self, condition: Callable[[], bool], timeout_seconds: float, /) -> bool:
-        """Returns whether a condition holds that depends only on acknowledged updates or on which nodes are serving.
+        """Waits for a condition, and returns whether it holds. In the simulator, only checks the condition.
 
-        On real nodes, this blocks until the condition holds or the timeout expires, which is cheaper and reacts faster
-        than polling.
+        The condition may depend only on acknowledged updates and on which nodes are serving. On real nodes, the wait
+        ends as soon as the condition holds or the timeout expires, which is cheaper and faster than polling.
         """
         ...
 
     def block_links(self, edges: Sequence[Edge]) -> Injection: ...
 
     def hold_messages(self, edges: Sequence[Edge], window_seconds: float | None) -> Injection:
-        """Holds messages back, and delivers them when the injection is undone.
+        """Holds back the messages on these links, and delivers them when the fault is undone.
 
-        Messages that are sent after the window are dropped, if the network can tell them apart.
+        Messages that are sent more than `window_seconds` from now are dropped instead, if the network supports that.
         """
         ...
 

@@ -26,9 +26,9 @@ class CompoundFault:
     needs_leader: bool = True
     # Many correct stores do not survive an opt-in fault, so it runs only if the user names it.
     opt_in: bool = False
-    # Reports print the caveat next to a violation. It says which correct stores need not survive this fault.
+    # `caveat` warns that some correct stores do not survive this fault. Reports print it next to a violation.
     caveat: str | None = None
-    # If `run` works only on real nodes, the simulator runs this similar script instead.
+    # The simulator runs `simulated_run` instead of `run`, if `run` needs features that only real nodes have.
     simulated_run: ScriptFunction | None = None
 
     def is_possible(self, excluded_types: Collection[str], *, node_count: int, has_leader: bool) -> bool:

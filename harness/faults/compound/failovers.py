@@ -6,7 +6,7 @@ from splitbrain.harness.faults.compound.definition import CompoundFault
 from splitbrain.harness.faults.compound.script import DELAY_STEP_SHARE, SLOW_LINK_SHARE, ActiveInjection, Script
 
 HANDOVER_ROUNDS = 3
-# A lagging follower gets this many chances to be elected, because with pre-vote it is luck which node campaigns first.
+# The script tries this many times to get a lagging follower elected, since any node may happen to campaign first.
 LAGGING_ROUNDS = 2
 # If a store loses this many updates, a later read almost certainly shows the loss.
 UPDATES_TO_EXPOSE_LOSS = 10
@@ -29,20 +29,20 @@ async def isolate_each_new_leader(script: Script) -> None:
 async def reelect_deposed_leader(script: Script) -> None:
     """Exposes votes for the longer instead of the newer log, and mistakes in the repair of a diverged log."""
     old_leader = await script.wait_for_stable_leader()
-    # While delayed responses still arrive, the leader goes on accepting updates, and so its uncommitted tail grows.
+    # Delayed responses keep the leader in office for a while, so it appends more entries that it cannot commit.
     delay = await script.delay_responses(old_leader, step_count=3)
     lost_requests = script.block_outgoing(old_leader)
     await script.sleep(2 * DELAY_STEP_SHARE * script.failover_seconds)
-    # The followers' last responses are dropped, so the old leader cannot confirm entries that its successor commits.
+    # The last responses to the old leader are dropped, so it never learns that its latest entries were replicated.
     lost_responses = script.block_incoming(old_leader)
     isolation = script.isolate(old_leader)
     script.undo(delay)
     await script.sleep(2 * DELAY_STEP_SHARE * script.failover_seconds)
     script.undo(lost_requests, lost_responses)
-    # On a slow link, the new leader needs several heartbeats to repair the old leader's log.
-    # Those heartbeats then reach the old leader while it still has wrong entries.
+    # The link to the old leader is slowed down, so that repairing its log takes several heartbeat intervals.
+    # The old leader therefore receives the new leader's heartbeats while its log still has conflicting entries.
     slow_link = script.delay_messages(script.edges_to(old_leader), SLOW_LINK_SHARE * script.failover_seconds)
-    # The new leader commits fewer entries than the old leader has left uncommitted, so the old log stays longer.
+    # The new leader commits only a few entries, so that the old leader's outdated log remains the longer one.
     await script.wait_for_updates(3)
     successor = await script.wait_for_leader(script.other_nodes(old_leader))
     script.isolate(successor)
@@ -76,8 +76,8 @@ async def deliver_stale_connection_after_failover(script: Script) -> None:
     follower, *other_followers = script.other_nodes(leader, *lagging_nodes)
     held_connection = script.hold_connection(leader, follower)
     await script.wait_for_updates()
-    # With the lagging nodes isolated, every commit needs the follower whose connection is held back.
-    # An acknowledged update therefore shows that the leader has reached that follower over another connection.
+    # Once the lagging nodes are isolated, the leader cannot commit without `follower`, whose connection is stalled.
+    # So if an update is still acknowledged, the leader must have reached `follower` over a second connection.
     lag = script.isolate(*lagging_nodes)
     await script.wait_for_updates(UPDATES_TO_EXPOSE_LOSS, timeout_seconds=1.5 * script.failover_seconds)
     script.pause(leader)

@@ -66,7 +66,7 @@ class RealControls:
         try:
             undo = self._impair_links(pairs, impairment)
         except HostError:
-            # The TCP proxy cannot hold single packets, but it buffers blocked data and delivers it after a partition.
+            # The TCP proxy cannot delay single packets. A partition works instead, since the proxy buffers the data.
             return self.block_links(edges)
         return Injection(
             "held messages", undo, lambda: self._verify_links_blocked(self.ctx.partitions.filter_unpartitioned(pairs))
@@ -74,7 +74,7 @@ class RealControls:
 
     def hold_connection(self, edge: Edge) -> Injection:
         undo = self._impair_links(self._edges_to_node_addresses([edge]), {"held_connection": 1.0})
-        # The fault cannot be verified, because a probe does not travel over the held connection.
+        # A probe cannot confirm this fault, because only one of the store's own connections is stalled.
         return Injection("held connection", undo, lambda: None)
 
     def delay_messages(self, edges: Sequence[Edge], seconds: float) -> Injection:
@@ -135,7 +135,7 @@ class RealControls:
         return self._make_clock_lag(node, CLOCK_REALTIME, jump_ns=-round(seconds * SECOND))
 
     def _edges_to_node_addresses(self, edges: Sequence[Edge]) -> list[AddressPair]:
-        """Returns the address pairs of the nodes themselves, without those of their clients."""
+        """Converts links between named nodes to (source, target) pairs of node addresses."""
         addresses = self.ctx.partitions.node_addresses
         return [(addresses[source], addresses[target]) for source, target in edges]
 
@@ -153,7 +153,7 @@ class RealControls:
         return not any(reachable.values())
 
     def _kill_and_await_exit(self, names: Sequence[str]) -> list[ClusterNode]:
-        """Kills the nodes, and returns those that the script has to restart."""
+        """Kills the nodes and waits until they have exited. Returns the nodes that this fault must restart later."""
         killed = kill_nodes_and_report_step(self.lifecycle, [self.ctx.nodes[name] for name in names])
         self.has_killed_nodes |= bool(killed)
         await_exit_of_killed_nodes(self.ctx, killed)
@@ -184,7 +184,7 @@ class RealControls:
 
 
 def require_real_controls(script: Script) -> RealControls:
-    """Returns the controls that only real nodes have, such as blocking their syncs.
+    """Returns the script's interface to real nodes, which can also block syncs. Fails for simulated nodes.
 
     A compound fault that calls this function must define a `simulated_run` for the simulator.
     """
@@ -193,7 +193,7 @@ def require_real_controls(script: Script) -> RealControls:
 
 
 def track_syncs_if_possible(ctx: FaultContext) -> None:
-    """Prepares for power cuts. If syncs cannot be tracked, the compound faults that do not need them still work."""
+    """Starts to track which data the nodes sync, which power cuts require. Does nothing if that is impossible."""
     if ctx.optional_disks is not None:
         with suppress(HostError):
             mark_all_data_durable(ctx)
@@ -220,7 +220,7 @@ def run_real_compound_fault(compound: CompoundFault, lifecycle: FaultLifecycle, 
         reason = "the cluster did not reach the state that the compound fault needs"
         lifecycle.report_phase(FaultPhase.NOT_REACHED, reason=reason, steps=script.steps)
         return
-    # A script that has killed nodes counts as having taken effect, even if it never reached the state that it tests.
+    # An aborted script is still reported if it has killed nodes, because those kills have affected the cluster.
     phase = FaultPhase.TOOK_EFFECT if all(script.verified.values()) else FaultPhase.NO_EFFECT
     lifecycle.report_phase(phase, effective=script.verified, completed=ran_to_end and bool(script.verified))
     await_serving(lifecycle, list(ctx.nodes.values()), steps=script.steps)

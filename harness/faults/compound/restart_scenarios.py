@@ -26,14 +26,14 @@ async def cut_power_of_followers(script: Script, *, during_sync: bool = False) -
         await script.wait_for_updates(1)
         outage = script.cut_power(*followers)
     isolation = script.isolate(old_leader)
-    # On slow links the next leader takes a while to learn what is committed.
+    # The links are slowed down, so that the next leader needs a while to learn which entries are committed.
     slow_links = script.slow_down_links()
     script.undo(outage)
     await script.wait_until_serving(followers)
     successor = await script.wait_for_leader(followers)
     await script.wait_for_updates(UPDATES_TO_EXPOSE_LOSS)
     script.undo(slow_links)
-    # The old leader competes with nodes that have newer entries, but that may have forgotten their term.
+    # The old leader rejoins the election. The other nodes have newer entries, but a bug may have lost their term.
     script.isolate(successor)
     script.undo(isolation)
     await script.wait_for_successor(successor)
@@ -50,7 +50,7 @@ async def kill_node_again_after_catch_up(script: Script) -> None:
     await script.wait_for_updates(MISSED_UPDATES, timeout_seconds=MAX_ABSENCE_FAILOVERS * script.failover_seconds)
     script.undo(slow_links, absence)
     await script.wait_until_serving([node])
-    # With a minority isolated, every commit needs the restarted node, so a commit proves that the node has caught up.
+    # With a minority isolated, a commit needs the restarted node. The next commit thus proves that it has caught up.
     script.isolate(*script.largest_minority(leader, node))
     await script.wait_for_updates()
     script.undo(script.kill(node))

@@ -21,7 +21,7 @@ from splitbrain.harness.faults.targets import edges_touching
 from splitbrain.harness.util.text import join_with_and
 
 POLL_SECONDS = 0.002
-# A script blocks for at most this long at a time, so that the code which runs it notices when the run ends.
+# A long wait is split into steps of at most this length, so that the script stops promptly when the run ends.
 LONGEST_BLOCK_SECONDS = 0.1
 # The leader is polled less often than other conditions, because each poll is a request to the store.
 LEADER_POLL_SECONDS = 0.02
@@ -35,7 +35,7 @@ START_TIMEOUT_SECONDS = 10.0
 # A failover is assumed to take this long until the run has observed one.
 ASSUMED_FAILOVER_SECONDS = 0.8
 
-# These delays are shares of the store's failover time, which is usually two or three election timeouts.
+# These delays are fractions of the time that a leader failover takes, usually two or three election timeouts.
 SLOW_LINK_SHARE = 0.04
 DELAY_STEP_SHARE = 0.12
 
@@ -54,7 +54,7 @@ class ActiveInjection:
 
     injection: Injection
     undo_step: str
-    # The script does not ask these nodes whether they lead, because the fault keeps them paused or down.
+    # These nodes are paused or down during the fault, so the script skips them when it looks for the leader.
     silenced_nodes: Sequence[str]
     isolated_nodes: Sequence[str] = ()
 
@@ -78,7 +78,7 @@ class Script:
         self.rng = Random(fault.parameters.get("seed", 0))  # noqa: S311 - not used for security
         self.nodes = [node for node in dict.fromkeys([*fault.parameters["order"], *node_ids]) if node in node_ids]
         self.steps: list[str] = []
-        # Maps each way of injecting a fault, such as "held sync", to whether a check has confirmed its effect.
+        # Each key is a mechanism, such as "held messages". Its value is True once a check has seen it work.
         self.verified: dict[str, bool] = {}
         self._active_injections: list[ActiveInjection] = []
         # `_claims` holds each (node, term) pair for which the node has reported that it is the leader.
@@ -114,7 +114,7 @@ class Script:
         return [node for node in self.nodes if node not in excluded]
 
     def largest_minority(self, *excluded: str) -> list[str]:
-        """Returns the largest set of nodes that is still a minority, chosen from those that are not excluded.
+        """Returns as many nodes as can fail without breaking the quorum, for example 2 of 5. Skips `excluded`.
 
         While these nodes are away, a majority needs every remaining node.
         """
@@ -178,7 +178,7 @@ class Script:
         claimants = [
             node for node in responsive_nodes if terms[node] and (node, terms[node]) not in self._obsolete_claims
         ]
-        # A store without terms always reports term 1, so an old leadership cannot be told from a new one there.
+        # Term 1 is not recorded, because a store that has no terms reports term 1 for every leader.
         self._claims.update((node, terms[node]) for node in claimants if terms[node] > 1)
         return max(claimants, key=terms.__getitem__, default=None)
 
@@ -233,7 +233,7 @@ class Script:
         return active
 
     def undo(self, *injections: ActiveInjection) -> None:
-        """Verifies and undoes those of the given faults that are still active."""
+        """Undoes the given faults, after checking that they took effect. Skips faults that were already undone."""
         for active in injections:
             if active not in self._active_injections:
                 continue
@@ -253,7 +253,7 @@ class Script:
     def _verify_injection(self, injection: Injection) -> None:
         """Checks whether a fault has taken effect.
 
-        Probes take time, so a way of injecting faults is not checked again once it has worked.
+        Checks take time, so the check is skipped if the same mechanism has already worked in this script.
         """
         if not self.verified.get(injection.mechanism) and (is_effective := injection.verify()) is not None:
             self.verified[injection.mechanism] = is_effective
@@ -300,7 +300,10 @@ class Script:
         return self.track_injection(injection, f"delayed {messages} by {duration}", f"ended the delay of {messages}")
 
     def slow_down_links(self) -> ActiveInjection:
-        """Adds about a heartbeat interval to every round trip between nodes. More would cause many split votes."""
+        """Delays each round trip between nodes by about one heartbeat interval.
+
+        A longer delay would cause many split votes.
+        """
         seconds = SLOW_LINK_SHARE * self.failover_seconds
         injection = self.controls.delay_messages(list(combinations(self.nodes, 2)), seconds)
         return self.track_injection(

@@ -51,7 +51,7 @@ class SimulatedControls:
         return host.core.term if is_leader(host) else 0
 
     def acknowledged_updates(self) -> int:
-        """Counts committed entries, which the leader acknowledges at once."""
+        """Returns the highest commit index so far, which stands in for the number of acknowledged updates."""
         commit_indexes = [host.core.commit for host in self._ctx.hosts.values() if host.up]
         self._highest_commit_index = max([self._highest_commit_index, *commit_indexes])
         return self._highest_commit_index
@@ -72,7 +72,7 @@ class SimulatedControls:
         return self._inject_simple_fault(CLOG, edges=edges, hold=True)
 
     def hold_connection(self, edge: Edge) -> Injection:
-        """Holds back the whole link, since simulated nodes have one connection in each direction."""
+        """Holds back all messages on the link, because a simulated link has only one connection."""
         return self.hold_messages([edge], None)
 
     def delay_messages(self, edges: Sequence[Edge], seconds: float) -> Injection:
@@ -106,36 +106,38 @@ class SimulatedControls:
         )
         active = SimulatedFault(fault, tuple(nodes), [ctx.network.peers[source][target] for source, target in edges])
         fault_type.simulated.inject(ctx, active)
-        # A simulated fault reports whether it took effect only when it is healed, so verifying the fault also heals it.
-        # The undo follows directly after the verification, and the cache keeps it from healing the fault a second time.
+        # In the simulator, only `heal` tells whether a fault took effect, so both checking and undoing must call it.
+        # The result of `heal` is cached, so that the fault is healed only once. The undo directly follows the check.
         heal_once = cache(lambda: fault_type.simulated.heal(ctx, active))
         return Injection(fault_type.name, heal_once, lambda: any(heal_once().values()) or None)
 
 
-def start_simulated_compound_fault(compound: CompoundFault, ctx: SimulatedFaultContext, active: SimulatedFault) -> None:
-    script = Script(active.fault, SimulatedControls(ctx, active.fault), ctx.network.node_ids)
+def start_simulated_compound_fault(
+    compound: CompoundFault, ctx: SimulatedFaultContext, active_fault: SimulatedFault
+) -> None:
+    script = Script(active_fault.fault, SimulatedControls(ctx, active_fault.fault), ctx.network.node_ids)
     run_script = compound.simulated_run or compound.run
-    active.saved_state.update(script=script, coroutine=run_script(script))
-    _resume_script(ctx, active)
+    active_fault.saved_state.update(script=script, coroutine=run_script(script))
+    _resume_script(ctx, active_fault)
 
 
-def _resume_script(ctx: SimulatedFaultContext, active: SimulatedFault) -> None:
+def _resume_script(ctx: SimulatedFaultContext, active_fault: SimulatedFault) -> None:
     """Runs the script up to its next sleep, and schedules its resumption."""
-    if active.is_healed:
+    if active_fault.is_healed:
         return
-    coroutine: Coroutine[float, None, None] = active.saved_state["coroutine"]
+    coroutine: Coroutine[float, None, None] = active_fault.saved_state["coroutine"]
     try:
         sleep_seconds = coroutine.send(None)
     except (StopIteration, ScriptAbortedError):
-        active.saved_state["script"].undo_all()
+        active_fault.saved_state["script"].undo_all()
     else:
-        ctx.scheduler.call_at(ctx.scheduler.now_ns + round(sleep_seconds * SECOND), _resume_script, ctx, active)
+        ctx.scheduler.call_at(ctx.scheduler.now_ns + round(sleep_seconds * SECOND), _resume_script, ctx, active_fault)
 
 
-def end_simulated_compound_fault(_ctx: SimulatedFaultContext, active: SimulatedFault) -> Evidence:
+def end_simulated_compound_fault(_ctx: SimulatedFaultContext, active_fault: SimulatedFault) -> Evidence:
     """Stops the script and undoes its remaining faults. If they took effect, returns the script's steps as evidence."""
-    active.is_healed = True
-    active.saved_state["coroutine"].close()
-    script: Script = active.saved_state["script"]
+    active_fault.is_healed = True
+    active_fault.saved_state["coroutine"].close()
+    script: Script = active_fault.saved_state["script"]
     script.undo_all()
     return {"steps": script.steps} if script.took_effect else {}

@@ -8,10 +8,10 @@ from splitbrain.harness.faults.compound.script import FEW_UPDATES, ActiveInjecti
 # The new leader commits this many updates, which changes most keys and so makes the old leader's data stale.
 OVERWRITING_UPDATES = 15
 ROLLBACK_SECONDS = 60.0
-# The delay of responses to the leader grows in this many steps, until it is longer than a failover.
+# Responses to the leader are delayed more and more, in this many steps, until the delay exceeds the failover time.
 DELAY_STEP_COUNT = 14
 
-# The following durations are shares of the store's failover time, which is usually two or three election timeouts.
+# These durations are fractions of the time that a leader failover takes, usually two or three election timeouts.
 HELD_RESPONSES_SHARE = 0.1
 # Clients get this long to receive stale reads from the old leader.
 READING_SHARE = 0.3

@@ -28,21 +28,21 @@ RECORD_ONLY = TrapSpec(None)
 
 LOG_SYNC_SAMPLE_COUNT = 3
 UPDATES_PER_SAMPLE = 2
-# Each check for a blocked node is a request to the disk daemon, which must also handle the node's system calls.
+# Polling faster would slow the node down, because the disk daemon handles both the polls and the node's system calls.
 TRAP_POLL_SECONDS = 0.005
 
 # A node counts as idle if it makes no file system call for this share of the time that a failover takes.
-# That is longer than the gaps between the calls of a starting node, and shorter than an election timeout.
+# The idle time must exceed the pauses between a starting node's calls, and be shorter than an election timeout.
 IDLE_SHARE = 1 / 5
-# Scripts stall a disk for this share of a failover: for several heartbeats, but less than an election timeout.
+# A disk is stalled for this fraction of the failover time: several heartbeats, but less than an election timeout.
 STALL_SHARE = 1 / 4
 
 
 class SyncBlocker:
-    """Blocks a node at its next file system call that matches a filter (`trap`). All later calls then block too."""
+    """Freezes a node's disk: blocks the next file system call that matches `trap`, and all calls after it."""
 
     def __init__(self, script: Script, node: str, trap: TrapSpec) -> None:
-        """Starts to watch the node's calls. This replaces any earlier filter atomically, so no call slips through."""
+        """Starts to watch the node's system calls. Replaces any earlier trap atomically, so that no call is missed."""
         self.node = node
         self.blocked_point: str | None = None
         self._script, self._trap = script, trap
@@ -74,7 +74,7 @@ class SyncBlocker:
 
 
 class CampaignBlocker(SyncBlocker):
-    """Lets a node get through its start, and blocks it when it is about to persist its vote for itself.
+    """Blocks a restarted node when it starts an election, just before it persists its vote for itself.
 
     The node then requests votes as soon as it is released, without waiting for an election timeout.
     """
@@ -85,9 +85,9 @@ class CampaignBlocker(SyncBlocker):
         self._is_campaigning = False
 
     def is_node_blocked(self) -> bool:
-        """Returns whether the node is blocked at the start of its campaign, and releases any other call.
+        """Returns whether the node is blocked at the start of an election. Lets any earlier system call continue.
 
-        Callers must poll this method often, because the node's start makes progress only through these releases.
+        Callers must poll this method often, because each system call of the starting node waits for the next poll.
         """
         if not self._is_campaigning and super().is_node_blocked():
             idle_seconds = self._script.elapsed_seconds - self._last_call_seconds
@@ -135,7 +135,7 @@ async def wait_until_all_blocked(script: Script, blockers: Sequence[SyncBlocker]
     """Waits until every blocker has blocked its node, and returns whether that happened in time."""
 
     def are_all_nodes_blocked() -> bool:
-        # `all()` would stop at the first False, but a `CampaignBlocker` lets its node proceed only when it is polled.
+        # Every blocker must be polled, or its node makes no progress. `all()` would stop at the first False.
         return sum(blocker.is_node_blocked() for blocker in blockers) == len(blockers)
 
     if not await script.wait_until(are_all_nodes_blocked, timeout_seconds, TRAP_POLL_SECONDS):
@@ -177,7 +177,7 @@ async def release_syncs_one_by_one_until_elected(script: Script, blockers: Seque
     deadline = script.elapsed_seconds + timeout_seconds
     while script.elapsed_seconds < deadline:
         release_queue += [blocker for blocker in blockers if blocker not in release_queue and blocker.is_node_blocked()]
-        # The sleep gives the messages that a node has sent before its sync the time to arrive.
+        # A node may have sent messages just before its sync was blocked. The sleep lets those messages arrive.
         await script.sleep(TRAP_POLL_SECONDS if release_queue else LEADER_POLL_SECONDS / 2)
         if leader := script.current_leader(list(blocker_by_node)):
             script.record_step(f"{leader} leads")
