@@ -161,9 +161,9 @@ def kill_nodes_and_report_step(lifecycle: FaultLifecycle, nodes: Sequence[Cluste
     return killed
 
 
-def await_exit_of_killed_nodes(ctx: FaultContext, killed: Sequence[ClusterNode]) -> None:
+def await_exit_of_killed_nodes(ctx: FaultContext, killed_nodes: Sequence[ClusterNode]) -> None:
     """Waits until the nodes have exited, and reports those that crashed just before the signal."""
-    for node in killed:
+    for node in killed_nodes:
         if node.await_exit() not in {SIGKILL_EXIT_STATUS, None} and not node.may_exit:
             ctx.on_unexpected_exit(node)
 

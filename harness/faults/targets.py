@@ -85,10 +85,10 @@ def resolve_event_dependent_targets(
     return msgspec.structs.replace(fault, targets=bound_targets)
 
 
-def affected_nodes(resolved: Mapping[str, Any]) -> tuple[str, ...]:
+def affected_nodes(resolved_targets: Mapping[str, Any]) -> tuple[str, ...]:
     """Returns the nodes that a fault affected. For a fault on links, these are the nodes with the most such links."""
-    if nodes := resolved.get("nodes"):
+    if nodes := resolved_targets.get("nodes"):
         return tuple(nodes)
-    edge_counts = Counter(node for edge in resolved.get("edges", ()) for node in edge)
+    edge_counts = Counter(node for edge in resolved_targets.get("edges", ()) for node in edge)
     highest_count = max(edge_counts.values(), default=0)
     return tuple(sorted(node for node, count in edge_counts.items() if count == highest_count))
