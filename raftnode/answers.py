@@ -1,10 +1,9 @@
 """Converts the outcome of a request into an HTTP response: a status, a JSON body and headers.
 
-Every error has the field `definite`, which is true only if the operation certainly did not happen and never will. The
-correctness of a client's history depends on that field.
+Every error has the field `definite`. It is true only if the operation did not take effect and never will. Clients rely
+on it to record a correct history.
 
-The class `Answers` holds the functions that a deliberately buggy build of the node can replace. `HONEST` is the
-instance with the correct functions.
+A planted bug replaces one function of the class `Answers`. `HONEST` holds the correct functions.
 """
 
 from __future__ import annotations
@@ -107,8 +106,7 @@ ERRORS = {
         409,
         "this Idempotency-Key was used for another request: give each new request a higher number",
     ),
-    # The errors "unknown-session" and "sequence-passed" leave the outcome of a request unknown.
-    # An earlier attempt of the same request may have been applied.
+    # After "unknown-session" or "sequence-passed", the outcome is unknown: an earlier attempt may have been applied.
     "unknown-session": (
         409,
         "the session does not exist or has expired; if this is a repeated request, it may have been applied before",
@@ -192,7 +190,7 @@ _RESULT_FIELD_BY_OPERATION = {Get: "value", Delete: "existed", Append: "length"}
 def _build_operation_results(
     operations: Sequence[Operation], outcomes: Sequence[tuple[Any, Value]]
 ) -> tuple[bodies.Result, ...]:
-    """Builds the result of each operation in a batch or transaction from its code and value."""
+    """Converts the (code, value) pairs of a batch or transaction into one HTTP API result per operation."""
     results = []
     for operation, (code, value) in zip(operations, outcomes, strict=True):
         fields = {}
@@ -232,7 +230,7 @@ def timeout_response(request: Asked) -> HttpAnswer:
 
 @dataclass(frozen=True, slots=True)
 class Answers:
-    """The functions that build the response to an applied request and to a request that timed out."""
+    """The functions that build HTTP responses to completed and timed-out requests. A planted bug replaces one."""
 
     applied: Callable[[Asked, Answer], HttpAnswer] = build_applied_command_response
     timed_out: Callable[[Asked], HttpAnswer] = timeout_response

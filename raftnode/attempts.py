@@ -72,11 +72,15 @@ class Got(msgspec.Struct, frozen=True):
     def is_final(self, method: str) -> bool:
         """Checks whether the client should stop retrying after this result.
 
-        The client stops after a result from the state machine, after an internal error, and if the request was invalid.
+        The client stops in four cases:
 
-        It also stops if a node claims that a timed-out write certainly failed. Only a buggy node claims that, because
-        the write could still be committed. A retry could end without a response, which would hide the false claim from
-        the checker.
+        - The state machine returned a result.
+        - The node reported an internal error.
+        - The request was invalid.
+        - A node claimed that a timed-out write certainly failed.
+
+        The last claim is always a bug, because the write could still be committed. A retry could hide it from the
+        checker.
         """
         if self.status == 504:
             return self.error == "not-caught-up" or (self.definite and method != "GET")
@@ -143,7 +147,7 @@ class Asker:
         self.clock = clock
 
     def heard(self, request: HttpRequest, got: Got) -> Plan[None]:
-        """Is called after each HTTP attempt. A subclass may override this method and make further requests in it."""
+        """A hook that runs after each HTTP attempt. A subclass may override it to send further requests."""
         yield from ()
 
     def attempts(self, request: HttpRequest, first_node: str, timeout_ns: int, deadline_ns: int) -> Plan[list[Got]]:

@@ -254,7 +254,8 @@ class Refusal(Traced, frozen=True):
     actual: Any = msgspec.UNSET  # A "cas-mismatch" error includes the key's current value.
     # If an operation of a batch or transaction fails, this is its position, counted from 0.
     position: int | msgspec.UnsetType = msgspec.UNSET
-    index: int | msgspec.UnsetType = msgspec.UNSET  # the failed write's log index, or a read's applied index
+    # The log index of the failed write. For a read, the last index that the node had applied.
+    index: int | msgspec.UnsetType = msgspec.UNSET
 
 
 class Result(msgspec.Struct, frozen=True):
@@ -334,12 +335,12 @@ class Status(msgspec.Struct, frozen=True):
     commit: int
     applied: int
     last: int  # the index of the last entry in the node's log
-    persisted: int  # the number of writes to stable storage that this process has completed
+    persisted: int  # the number of disk writes that the node has completed since it started
     members: tuple[str, ...]
     build: str
     pid: int
     leader_since_ms: int | None
-    # The time since a majority or the leader's own disk last responded, whichever was longer ago.
+    # The longer of two times: since a majority last replied to the leader, and since its disk last responded.
     last_quorum_ms: int | None
     snapshot: int  # the last log index in the node's newest durable snapshot, or 0 without a snapshot
     first: int  # the first index in the node's log; a snapshot covers the earlier entries

@@ -1,7 +1,11 @@
 """Defines the decorators that declare planted bugs: deliberate mistakes in the node, which the tests must detect.
 
-A planted bug is a buggy function with up to four decorators. From top to bottom they give the rule that it breaks, how
-it is caught, similar public bugs, and the correct function that it replaces.
+A planted bug is a buggy function with up to four decorators, in this order:
+
+- `breaks` names the Raft rule that the bug violates.
+- `caught_by` says which test finds the bug.
+- `similar_public_bugs` lists such bugs in real systems.
+- `planted` names the correct function that the buggy one replaces.
 """
 
 from __future__ import annotations
@@ -28,10 +32,10 @@ class Bug:
     """A buggy build of the node, and its description."""
 
     name: str
-    number: int  # The number in the project's catalogue of public bugs, or 0 if the bug is not listed there.
+    number: int  # The bug's number in this project's list of bugs from real systems, or 0 if it is not listed.
     build: Build
-    bare: bool  # True if a run on real processes with default options finds the bug.
-    needs_scenario: bool  # True if no workload triggers the bug, so that only its scripted test shows it.
+    bare: bool  # True if a test of real processes finds the bug without any special options.
+    needs_scenario: bool  # True if random runs never trigger the bug, so that it needs a hand-written scenario.
     breaks: str = ""  # The violated rule, with its section in the paper or the thesis.
     caught_by: str = ""  # The workload and faults that expose the bug, or the simulator invariant that detects it.
     source: str = "no known public bug"  # Public bugs of the same kind.
@@ -55,7 +59,7 @@ def planted(
     bare: bool = False,
     needs_scenario: bool = False,
 ) -> Callable[[Callable[P, R]], Bug]:
-    """Turns the decorated function into a `Bug`: a variant of the node that calls it instead of `correct`.
+    """Declares a deliberate bug: a variant of the node that calls the decorated function instead of `correct`.
 
     The bug is named after the function. `correct` must be one of the replaceable functions in `CORRECT_RECORDS`.
     `limits` can set timeouts and sizes that make the bug easier to trigger.
@@ -93,7 +97,7 @@ def similar_public_bugs(source: str) -> Callable[[Bug], Bug]:
 
 
 SECOND = 1_000_000_000
-# An isolated leader takes this long to step down, which gives a buggy leader time to do harm.
+# With these settings, an isolated leader keeps its role for 8 seconds, which gives a bug time to show.
 SLOW_STEP_DOWN = Limits(check_quorum=8 * SECOND)
-# A follower receives missing entries one at a time, so it lags behind for longer.
+# With these settings, the leader sends one entry at a time, so that followers lag behind for longer.
 SLOW_REPLICATION = Limits(entries_per_message=1, window=1)

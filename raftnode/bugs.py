@@ -1,8 +1,7 @@
 """Defines the planted bugs in the Raft protocol, and collects all planted bugs in `BUGS`.
 
-Each bug is one realistic mistake: a buggy function that replaces a correct function with the same signature. A bug may
-come with limits that make it easier to trigger, such as a long delay before an isolated leader steps down. The correct
-node is also correct under those limits.
+A planted bug is a deliberate, realistic mistake that the tests must find. It is a buggy function that replaces a
+correct one. Some bugs also change timeouts or sizes to trigger more often. Those settings alone break nothing.
 
 The rest of the node knows nothing about bugs, and the correct build is `raftnode.build.CURRENT`. Bugs in the state
 machine, client handling, snapshots and storage are in `store_bugs.py`.
@@ -23,12 +22,12 @@ from .storage import DURABLE
 
 __all__ = ["BUGS", "Bug"]
 
-# These limits give elections as in the Raft paper (9.3: 150-300 ms), without the additions of Ongaro's thesis.
-# An isolated node keeps raising its term, and requests votes as soon as it is reconnected.
+# Elections as in the Raft paper (9.3), with timeouts of 150-300 ms and no pre-vote or leader stickiness.
+# Without pre-votes, an isolated node keeps raising its term and disrupts the cluster when it reconnects.
 PLAIN_ELECTIONS = Limits(pre_vote=False, sticky=False, election_min=SECOND * 3 // 20, election_max=SECOND * 3 // 10)
-# Leases with short election timeouts, where one node's clock may run at half the speed of another's.
+# Settings that enable lease reads and allow one node's clock to run at half the speed of another's.
 LEASES_WITH_HIGH_DRIFT = Limits(lease_drift=600_000, election_min=SECOND * 3 // 20, election_max=SECOND * 4 // 20)
-# Leases with short election timeouts, and clocks that all run at nearly the same speed.
+# Settings that enable lease reads and assume that all clocks run at nearly the same speed.
 LEASES_WITH_LOW_DRIFT = Limits(lease_drift=110_000, election_min=SECOND * 3 // 20, election_max=SECOND * 4 // 20)
 
 # --- elections --------------------------------------------------------------------------------------------------------
@@ -166,7 +165,7 @@ def vote_before_durable(message_kind: str, last_write_number: int, has_unwritten
 @similar_public_bugs("a bug in an early version of the built-in Raft store")
 @planted(0, RAFT.required_persist)
 def term_before_durable(message_kind: str, last_write_number: int, has_unwritten_changes: bool) -> int:
-    """Sends a rejection without waiting for the disk, although it may reveal a new term that is not durable yet."""
+    """Rejects a peer's request in a new term before that term is written to disk."""
     if message_kind == REFUSAL:
         return 0
     return required_persist(message_kind, last_write_number, has_unwritten_changes)
@@ -245,7 +244,7 @@ def commit_past_match(leader_commit: int, _verified_index: int, last_index: int)
 @similar_public_bugs("microsoft/CCF#6016")
 @planted(18, RAFT.acknowledged_index)
 def ack_past_check(_prev_index: int, _entries: int, last_index: int) -> int:
-    """Acknowledges the whole log, including entries that the message did not cover."""
+    """Acknowledges the follower's whole log, even entries that were never compared with the leader's."""
     return last_index
 
 
@@ -449,7 +448,7 @@ def wiped_node_votes(_recorded_id: int, _reported_id: int) -> bool:
 @similar_public_bugs("a former bug of the built-in Raft store")
 @planted(0, RAFT.may_follow_leader)
 def follows_wiped_leader(_recorded_id: int, _reported_id: int, _local_cluster_id: int, _leader_cluster_id: int) -> bool:
-    """Follows a leader that has lost its disk, because the node checks only voters for a lost disk, and not leaders."""
+    """Follows a leader that has lost its disk and restarted under its old id."""
     return True
 
 

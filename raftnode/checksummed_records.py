@@ -19,7 +19,7 @@ from dataclasses import dataclass
 
 from crc32c import crc32c
 
-# The harness recognizes the loss of durable data by the text before the semicolon, so that text must not change.
+# The harness searches a node's output for the first clause of this message, so do not change that clause.
 DATA_LOSS_ADVICE = (
     "what this node has promised is lost; bring it back under another id, with an empty directory and --join"
 )
@@ -47,7 +47,7 @@ class DamagedError(StorageError):
 
 
 class ForeignError(StorageError):
-    """The directory belongs to another node or cluster, has another format, or is in use by a running process."""
+    """The data directory belongs to another node or cluster, has an unknown format, or is locked by a process."""
 
 
 def encode_record(previous_checksum: int, payload: bytes, salt: int = 0) -> tuple[bytes, int]:
@@ -100,9 +100,9 @@ def find_valid_record(
 ) -> int | None:
     """Returns the offset of the first valid record at or after `start`, or None if there is none.
 
-    The length field of a bad record cannot be trusted, so the next record could start at any byte. Computing a checksum
-    at every byte of a large write would take minutes. A regular expression therefore selects the offsets at which the
-    most significant byte of the length fits the remaining data, and the payload starts with `payload_pattern`.
+    A corrupt length field hides where the next record starts, so any offset is a candidate. Computing a checksum at
+    every offset would take minutes. A regular expression therefore filters the offsets first: the length must be
+    plausible, and the payload must start with `payload_pattern`.
     """
     max_high_byte = min((len(data) - start) >> 24, 255)
     high_bytes = re.escape(bytes(range(max_high_byte + 1)))

@@ -240,7 +240,7 @@ class AsyncClient:
             result: T = stop.value
             return result
         finally:
-            plan.close()  # If the task is cancelled, closing the generator releases its session.
+            plan.close()  # If the task was cancelled, this returns the client session to the pool.
 
     async def _send(self, instruction: Try) -> Got:
         timeout_seconds = instruction.time / 1e9
@@ -287,7 +287,7 @@ def _decode_response(instruction: Try, response: httpx.Response) -> Got:
 
 
 def _classify_transport_error(instruction: Try, error: httpx.TransportError) -> Got:
-    """Describes a request that got no response. The request was certainly not sent only if connecting failed."""
+    """Converts an httpx exception into a failed attempt. Only a failure to connect proves that nothing was sent."""
     if isinstance(error, httpx.ConnectError | httpx.ConnectTimeout | httpx.PoolTimeout):
         message = str(error) or type(error).__name__
         return Got(instruction.node, error="unreachable", sent=False, body={"message": message})

@@ -27,7 +27,7 @@ class ClientAddresses(KnownNodes):
         self._unreachable_node: str | None = None  # the node to which the client most recently failed to connect
 
     def record_attempt(self, result: Got) -> None:
-        """Updates the addresses after a request: records an unreachable node, and the target URL of a redirect."""
+        """Learns from the result of a request: notes whether the node was unreachable, and where a redirect pointed."""
         if not result.sent:
             self._unreachable_node = result.node
         elif result.node == self._unreachable_node:
@@ -52,9 +52,9 @@ class ClientAddresses(KnownNodes):
         return index.isdecimal() and int(index) > self._configuration_index
 
     def update_members(self, members: Members) -> None:
-        """Adopts a new configuration, and stops sending requests to the nodes that have left it.
+        """Updates the client's node addresses from the cluster's member list, and drops nodes that were removed.
 
-        An endpoint that was never a member stays in use, because it may be a load balancer.
+        An address that never belonged to a member is kept, because it may be a load balancer.
         """
         member_urls = {member.id: member.client.rstrip("/") for member in members.members}
         for node, url in member_urls.items():

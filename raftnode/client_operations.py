@@ -163,7 +163,10 @@ class Operations(Asker):
         return (yield from self._write(BatchDone, "POST", "/batch", BatchBody(tuple(operations)))).results
 
     def scan(self, prefix: str = "", *, after: str = "", limit: int = 100, stale: bool = False) -> Plan[Page]:
-        """Returns a page of the items with this prefix after the key `after`. A page is linearizable unless `stale`."""
+        """Returns up to `limit` key-value pairs whose keys start with `prefix`, in key order.
+
+        To get the next page, pass the last key as `after`. The read is linearizable unless `stale` is true.
+        """
         query = {"prefix": prefix, "after": after, "limit": str(limit), **_consistency_query(stale=stale)}
         return self._request(Page, "GET", "/kv", query=query, is_harmless=True)
 
@@ -182,8 +185,8 @@ class Operations(Asker):
             # An earlier attempt, whose response was lost, may have made the change.
             if error.code == "nothing-changes":
                 return
-            # An earlier attempt whose response was lost may have removed the members that are now reported as unknown.
-            # A membership change is atomic, so the current members show whether it was applied.
+            # An "unknown-member" error can mean that an earlier attempt removed the member but lost its response.
+            # Membership changes are atomic, so the current member list shows whether this change was applied.
             may_have_applied = error.code == "unknown-member" and not error.definite
             if not may_have_applied or not (yield from self._has_change_applied(body)):
                 raise
@@ -205,16 +208,16 @@ class Operations(Asker):
         return self._request_node(Readiness, node, "/ready")
 
     def log(self, node: str, *, first: int = 0, limit: int = 100) -> Plan[LogPage]:
-        """Returns a page of one node's log from index `first` on, or the end of the log if `first` is 0."""
+        """Returns up to `limit` entries of a node's log, starting at index `first`. With 0, returns the last ones."""
         query = {"limit": limit}
         if first:
             query = {"from": first, **query}
         return self._request_node(LogPage, node, f"/log?{urlencode(query)}")
 
     def heard(self, request: HttpRequest, response: Got) -> Plan[None]:
-        """Reports an attempt to `on_attempt`, and refreshes the node addresses if the membership has changed.
+        """Runs after each HTTP attempt. Calls `on_attempt`, and fetches the member list if it has changed.
 
-        A failed refresh does not affect the operation.
+        A failure to fetch the member list does not affect the operation.
         """
         self.addresses.record_attempt(response)
         if self._on_attempt is not None:
@@ -238,7 +241,7 @@ class Operations(Asker):
         return _decode_body(body_type, response)
 
     def _write(self, body_type: type[T], method: str, path: str, body: Any = None) -> Plan[T]:
-        """Sends a write within a session, so that retries are safe. An expired session is replaced once."""
+        """Sends a write with a session id, so that retries are safe. If the session expired, opens a new one once."""
         for _ in range(2):
             if self._idle_sessions:
                 session = self._idle_sessions.pop()
@@ -249,10 +252,9 @@ class Operations(Asker):
             try:
                 result = yield from self._request(body_type, method, path, body, key=key)
             except _SessionLostError:
-                continue  # The session expired before this sequence number was used, so nothing was applied.
+                continue  # The session had expired and the write was not applied, so retry with a new session.
             except BaseException:
-                # The session can be reused even if this request is still in flight.
-                # If this request arrives after the next one, the cluster rejects its old sequence number.
+                # Reuse the session. If the abandoned write arrives after a later one, the cluster rejects it.
                 self._idle_sessions.append(session)
                 raise
             self._idle_sessions.append(session)
@@ -278,7 +280,8 @@ class Operations(Asker):
     ) -> Plan[T]:
         """Sends an operation, with retries, until a node gives a final response or the deadline passes.
 
-        `key` is the idempotency key. `is_harmless` means that an attempt with an unknown outcome can be disregarded.
+        `key` is the idempotency key. Set `is_harmless` if it does not matter whether a failed attempt took effect, as
+        for a read.
         """
         parameters = dict(query or {})
         if self._on_attempt is not None and path != "/sessions":
@@ -315,7 +318,7 @@ class Operations(Asker):
         raise KvError(code, message, definite=definite)
 
     def _has_change_applied(self, body: ChangeBody) -> Plan[bool]:
-        """Checks whether the last contacted node has applied a membership change. False if it does not respond."""
+        """Checks whether a node's member list reflects the requested change. Returns False if it does not reply."""
         try:
             current = yield from self.members(self.nodes.leader)
         except KvError:
@@ -333,7 +336,7 @@ def _consistency_query(*, stale: bool) -> dict[str, str]:
 
 def _key_path(key: str) -> str:
     if key in {".", ".."}:
-        # HTTP clients remove these path segments (RFC 3986, 5.2.4) unless they are percent-encoded.
+        # HTTP clients would strip "." and ".." from the URL path (RFC 3986, 5.2.4), so percent-encode the dots.
         return "/kv/" + key.replace(".", "%2E")
     return "/kv/" + quote(key, safe="")
 

@@ -46,9 +46,10 @@ def recorded_incarnations(configuration: Configuration) -> dict[str, int]:
 def cluster_settings(known: Mapping[str, int], configurations: Iterable[IndexedConfiguration]) -> dict[str, int]:
     """Returns the cluster-wide settings: the cluster id and the session limit.
 
-    Each value comes from the last configuration that records it, or else from `known`. The fallback is needed because a
-    leader that runs an old release (9a751d1) drops the settings when it changes the voters. The next leader that
-    remembers the settings records the same values again.
+    The newest configuration that has a value wins. If none has it, the value in `known` is used.
+
+    That fallback supports rolling upgrades. A leader of an old release (9a751d1) drops the settings when it changes the
+    voters, and the next upgraded leader writes them back.
     """
     sources = [known, *(recorded_incarnations(configuration) for _, configuration in configurations)]
     settings = {}
@@ -103,7 +104,7 @@ def _merge_member(existing: Member | None, update: Member) -> Member:
 
 
 def add_learners(configuration: Configuration, target: Configuration) -> Configuration:
-    """Adds the new voters of `target` as learners, so that they catch up before they vote (thesis 4.2.1)."""
+    """Returns the configuration with the joining nodes as learners, which catch up before voting (thesis 4.2.1)."""
     new_ids = [node_id for node_id in target.voters if node_id not in everyone(configuration)]
     members = _collect_members((target, configuration), (*everyone(configuration), *new_ids))
     return Configuration(configuration.voters, (), (*configuration.learners, *new_ids), members)
@@ -123,7 +124,10 @@ def build_final_configuration(configuration: Configuration) -> Configuration:
 
 
 def add_incarnations(configuration: Configuration, reported: dict[str, int]) -> Configuration:
-    """Returns the configuration with any data directory ids and cluster-wide settings from `reported` that it lacks."""
+    """Returns a copy of the configuration with its missing data directory ids filled in from `reported`.
+
+    Cluster-wide settings are stored like those ids, and are filled in too.
+    """
     members = {member.id: member for member in configuration.members}
     for node_id, incarnation in reported.items():
         member = members.get(node_id, Member(node_id))
@@ -133,7 +137,7 @@ def add_incarnations(configuration: Configuration, reported: dict[str, int]) -> 
 
 
 def _collect_members(sources: Iterable[Configuration], node_ids: Iterable[str]) -> tuple[Member, ...]:
-    """Returns the `Member` records by id. If several configurations have the same id, the first one wins.
+    """Looks up the `Member` record of each node id. The first configuration in `sources` that has the node wins.
 
     Cluster-wide settings are included, because they are stored as `Member` records too (see `SETTINGS`).
     """

@@ -137,7 +137,7 @@ def _restore_snapshot(core: Core, loaded: Loaded) -> None:
     core.snapshot = loaded.snapshot
     core.newest_snapshot_index = last.index
     if not core.rules.should_keep_log_after_snapshot(core.log.term_at(last.index), last.term):
-        # The node crashed after it had stored a snapshot from a leader, but before it had discarded its old log.
+        # The log is outdated: the node crashed between storing a leader's snapshot and discarding its log.
         replace_log_with_snapshot(core, last)
         core.configurations = [loaded.snapshot.configured]
     core.state = core.machine.restore_state(State(), loaded.data, loaded.sessions)
@@ -150,8 +150,7 @@ def step(core: Core, event: Event, now: int) -> list[Effect]:
     if not core.started:
         _start_node(core, now)
     if core.role == LEADER and now >= core.quorum_check_at:
-        # Check the quorum before serving any request.
-        # A leader that was paused for a long time may have been replaced.
+        # Check the quorum before serving requests, because the leader may have been paused and replaced.
         elections.check_quorum(core, now)
     _dispatch_event(core, event, now)
 
@@ -282,10 +281,10 @@ def _dispatch_requests(core: Core, requests: tuple[Request, ...], now: int) -> N
 
 
 def _accept_peer(core: Core, peer: str, incarnation: int) -> bool:
-    """Checks whether to handle a peer's message. A peer that has lost its disk and reused its id is ignored.
+    """Checks whether to handle a peer's message or to ignore it.
 
-    Such a peer reports another data directory id than the cluster configuration records. A message that claims to come
-    from this node itself is never accepted.
+    A peer is ignored if it has lost its disk and restarted under its old id. Its data directory id then differs from
+    the one in the cluster configuration. A message that names this node as its sender is ignored too.
     """
     if peer == core.id:
         return False
@@ -304,8 +303,7 @@ def _accept_leader(core: Core, message: AppendEntries | InstallSnapshot | Timeou
         settings = core.known
         reason = _LOST_DISK
     else:
-        # An unknown leader is rejected only if its cluster id differs from the one that this node has committed.
-        # An uncommitted cluster id proves nothing, because another leader may have replaced it.
+        # Compare the leader's cluster id with the committed one only. An uncommitted id may still be overwritten.
         settings = recorded_incarnations(core.configurations[0][1])
         reason = _FOREIGN_CLUSTER
     if core.rules.may_follow_leader(known_incarnation, message.incarnation, settings.get(ORIGIN, 0), message.origin):
@@ -394,7 +392,7 @@ def _on_append_reply(core: Core, message: AppendReply, now: int) -> None:
         replication.on_append_reply(core, now, message)
         if core.unacked_rounds:
             reads.renew_lease(core, now)
-        # A leadership transfer that is past its deadline is about to be aborted, so it must not send TimeoutNow.
+        # Do not send TimeoutNow after the transfer's deadline, because the transfer is about to be aborted.
         if core.handover is not None and now < core.handover.deadline:
             leader_transfers.on_append_reply(core, core.handover, message.follower)
 
@@ -425,9 +423,8 @@ def _on_timeout_now(core: Core, message: TimeoutNow, now: int) -> None:
         elections.on_timeout_now(core, now, message)
 
 
-# A node handles a message even if the sender is not in its configuration (thesis 4.1).
-# A leader or a candidate may have joined the cluster in a log entry that this node lacks.
-# The configuration only decides whose votes and acknowledgements count.
+# Messages from unknown nodes are handled too, because this node's member list may be outdated (thesis 4.1).
+# The cluster configuration only decides whose votes and acknowledgements count.
 _MESSAGE_HANDLERS: dict[type[Message], Callable[[Core, Any, int], None]] = {
     AppendEntries: _on_append_entries,
     AppendReply: _on_append_reply,

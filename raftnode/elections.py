@@ -40,8 +40,7 @@ def become_follower(core: Core, now: int, term: int, leader: str, reason: str) -
     if is_new_term or vote != core.vote:
         set_hard_state(core, max(term, core.term), vote)
     if is_new_term:
-        # Draw a new election timeout in each term.
-        # Otherwise a node would keep a long timeout for as long as other nodes start their elections first.
+        # Pick a new random timeout in each term, or a node with a long timeout would never get to be a candidate.
         randomize_election_timeout(core)
     core.role = FOLLOWER
     if previous_role != FOLLOWER:
@@ -57,7 +56,7 @@ def become_follower(core: Core, now: int, term: int, leader: str, reason: str) -
 
 
 def _set_leader(core: Core, leader: str) -> None:
-    """Records the current leader ("" for none), and fails the reads that were waiting for the previous one."""
+    """Records the current leader ("" for none). If the leader changed, fails the reads forwarded to the old one."""
     if core.leader != leader:
         core.leader = leader
         reads.on_leader_lost(core)
@@ -72,7 +71,7 @@ def on_leader_disconnected(core: Core, now: int) -> None:
     limits = core.limits
     if limits.hint and limits.pre_vote and not limits.lease_drift and core.role == FOLLOWER:
         _set_leader(core, "")
-        # Scale the random election timeout to a short delay, between one and three times the limit named `hint`.
+        # Start the pre-vote after a random delay of one to three times `limits.hint`.
         span_ns = limits.election_max - limits.election_min + 1
         early_at = now + limits.hint + 2 * limits.hint * (core.election_timeout_ns - limits.election_min) // span_ns
         core.election_at = max(min(core.election_at, early_at), core.bound_until)
@@ -87,8 +86,7 @@ def on_election_timeout(core: Core, now: int) -> None:
         return
     core.round += 1
     if not core.rules.may_campaign(core.id, core.configurations, core.commit):
-        # This node is not allowed to become leader, but it still requests pre-votes.
-        # The replies show whether a log entry that this node lacks has removed it from the cluster.
+        # A non-voter cannot be elected. It requests pre-votes only to learn whether it was removed from the cluster.
         _request_votes(core, core.term + 1, pre=True)
     elif core.limits.pre_vote:
         _become_pre_candidate(core, now)
@@ -147,8 +145,7 @@ def count_own_vote_if_durable(core: Core, now: int) -> None:
 def on_request_vote(core: Core, now: int, message: RequestVote) -> None:
     """Grants or denies a vote or a pre-vote."""
     if not core.voters:
-        # This node is waiting to be added to a cluster, perhaps after losing its disk.
-        # A new voter must catch up before it votes (thesis 4.2.1).
+        # A node that has not joined a cluster yet denies all votes. It may have lost its disk (thesis 4.2.1).
         _send_vote_reply(core, message, granted=False)
         return
     if not message.transfer and _must_withhold_vote(core, now, pre=message.pre):
@@ -194,7 +191,7 @@ def _must_withhold_vote(core: Core, now: int, *, pre: bool) -> bool:
     heard_at = core.heard_at
     if core.role == LEADER:
         heard_at, _ = last_quorum_and_disk_contact(core, now)
-    # With leases, a leader may still hold a lease even if this voter no longer knows who the leader is.
+    # If leases are enabled, a leader may hold one even if this node no longer knows who the leader is.
     may_have_leader = core.leader != "" or core.limits.lease_drift > 0
     if not core.limits.sticky or not may_have_leader:
         return False
@@ -220,7 +217,7 @@ def on_vote_reply(core: Core, now: int, message: VoteReply) -> None:
     if message.excluded >= max(core.configured_at, core.removed_at + 1):
         core.removed_at = message.excluded
         operator_problems.report_removal_from_cluster(core, message.excluded)
-    # A granted pre-vote carries a future term that no node has reached, so it is no reason to step down.
+    # A granted pre-vote only echoes the term that the candidate proposed, so its higher term is ignored.
     is_granted_pre_vote = message.pre and message.granted
     if core.rules.reply_forces_step_down(message.term, core.term) and not is_granted_pre_vote:
         become_follower(core, now, message.term, "", "a voter has a higher term")
@@ -281,10 +278,9 @@ def check_quorum(core: Core, now: int) -> None:
 
 
 def last_quorum_and_disk_contact(core: Core, now: int) -> tuple[int, str]:
-    """Returns the last time at which the leader had heard from both a quorum and its own disk.
+    """Returns when the leader last heard from a quorum or from its own disk, whichever was longer ago.
 
-    The time is in nanoseconds and never decreases. The second result is a message that says which of the two has been
-    silent for longer.
+    The time is in nanoseconds and never decreases. The second result is a message that names the silent one.
     """
     contacts = {peer: progress.contact_at for peer, progress in core.progress.items()}
     contacts[core.id] = now

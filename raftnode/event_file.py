@@ -1,10 +1,8 @@
 """Writes a node's protocol events to a file or pipe, one per line, without ever blocking on the reader.
 
-Bytes that cannot be written immediately are retried with the next lines. If too many bytes are pending, new lines are
-dropped and counted.
+Bytes that do not fit into the pipe are buffered. If the buffer fills up, new lines are dropped and counted.
 
-The reader must be able to detect every gap, even if the node is killed before it can report one. Two marker lines make
-that possible:
+The reader must notice dropped lines even if the node is killed. Two marker lines make that possible:
 
 - `events-late` means that lines may be missing from here on. The node writes it while the pipe still has room.
 - `events-whole` means that the reader has caught up. Its `lost` field is the number of lines that were dropped.
@@ -33,11 +31,10 @@ _CLOCK_SAMPLES = 20
 
 
 def _measure_clock_offset_ns() -> int:
-    """Measures how far `_CLOCK` is ahead of the monotonic clock.
+    """Measures the offset between `_CLOCK` and the monotonic clock.
 
-    On a busy machine, the process can be preempted for a millisecond between two clock readings. That error would shift
-    all of its timestamps, so that votes and replicated entries would seem to come after their effects. To avoid this,
-    the function takes several samples and uses the fastest one.
+    The process can be preempted between reading the two clocks. That would shift all event timestamps, and events of
+    different nodes would appear out of order. So the function takes several samples and uses the fastest.
     """
     samples = []
     for _ in range(_CLOCK_SAMPLES):
@@ -53,7 +50,7 @@ _CLOCK_OFFSET_NS = _measure_clock_offset_ns()
 
 
 def _host_monotonic_ns() -> int:
-    """Returns the host's monotonic time. It is derived from `_CLOCK`, which injected clock skew does not affect."""
+    """Returns the machine's true monotonic time, even if a test has skewed the clock of this process."""
     return time.clock_gettime_ns(_CLOCK) - _CLOCK_OFFSET_NS
 
 
@@ -65,15 +62,14 @@ class EventFile:
         self.lost = 0  # the number of dropped lines
         self._log = EventLog(node)
         self._file: int | None = None
-        self._pipe: int | None = None  # the same descriptor as `_file`, if that is a pipe
+        self._pipe: int | None = None  # the output's file descriptor if it is a pipe, otherwise None
         self._max_unread_bytes = sys.maxsize
-        self._first_event_ns = 0  # the time of the first event in `_log`, or 0 if there is none
+        self._first_event_ns = 0  # the time of the oldest buffered event, or 0 if none is buffered
         self._pending = bytearray()  # bytes that the file has not accepted yet
-        self._is_late = False  # whether the reader must assume that lines are missing
+        self._is_late = False  # True after the node has warned the reader that event lines may be dropped
         if not path:
             return
-        # Open the path even if it is standard output.
-        # Setting O_NONBLOCK on the inherited descriptor would affect the other processes that share it.
+        # Reopen even /dev/stdout. Setting O_NONBLOCK on the inherited descriptor would affect other processes.
         self._file = os.open(path, _OPEN_FLAGS, 0o644)
         if stat.S_ISFIFO(os.fstat(self._file).st_mode):
             self._pipe = self._file
@@ -125,10 +121,10 @@ class EventFile:
 
 
 def _get_max_unread_bytes(pipe: int) -> int:
-    """Returns how many unread bytes the pipe may hold before the node warns its reader that lines may be dropped.
+    """Returns the number of unread bytes in the pipe at which the node warns that events may be dropped.
 
-    The limit is a quarter of the pipe's capacity, because small writes leave the pipe's pages partly empty, and there
-    must still be room for the `events-late` line.
+    The warning line itself must still fit. Small writes waste space in a pipe's pages, so the limit is only a quarter
+    of the capacity.
     """
     if sys.platform == "linux":
         return fcntl.fcntl(pipe, fcntl.F_GETPIPE_SZ) // 4

@@ -19,7 +19,7 @@ from .answers import HttpAnswer, error_response, success_response
 from .bodies import PointBody, Points
 
 ENVIRONMENT_VARIABLE = "RAFTNODE_POINTS"
-CRASH_DELAY_SECONDS = 0.01  # lets the other threads run briefly between the failpoint and the crash
+CRASH_DELAY_SECONDS = 0.01  # a crashing failpoint waits this long first, so that other threads can make progress
 STALL_SECONDS = 0.5
 
 
@@ -48,7 +48,7 @@ class Failpoints:
             return success_response(Points(tuple(self._armed), tuple(self._fired)))
 
     def hit(self, point: str) -> None:
-        """Reports that execution has reached `point`. If the failpoint fires, stalls, raises OSError or crashes."""
+        """Triggers the failpoint `point` if it is armed and due. It then sleeps, raises OSError or crashes the node."""
         if not self._armed:
             return
         failpoint = self._count_failpoint_hit(point)
@@ -63,7 +63,7 @@ class Failpoints:
             os.kill(os.getpid(), signal.SIGKILL)
 
     def _count_failpoint_hit(self, point: str) -> PointBody | None:
-        """Decrements the remaining hits of an armed failpoint. Returns the failpoint if this hit triggers it."""
+        """Counts one pass through `point`. A failpoint fires on its nth pass; returns it then, and None otherwise."""
         with self._lock:
             failpoint = self._armed.pop(point, None)
             if failpoint is None:

@@ -24,7 +24,7 @@ from .answers import Asked, HttpAnswer, error_response
 from .bodies import BODY_LIMIT
 from .http_api import HEADER_LIMIT, Call, LocalRequest, read_call
 
-# The time limit for a client to finish sending a request after its first byte, and for it to read a response.
+# A client has this long to finish sending a request, and this long to read a response.
 SLOW_CLIENT_TIMEOUT_SECONDS = 10.0
 IDLE_TIMEOUT_SECONDS = 75.0
 LINGER_SECONDS = 2.0  # after the last response on a connection, further input is read and discarded for this long
@@ -33,8 +33,7 @@ MAX_PIPELINED_REQUESTS = 32  # reading pauses while a connection has more reques
 MAX_BUFFERED_BYTES = 256 * 1024 * 1024
 MAX_CONTENT_LENGTH_DIGITS = 18
 BACKLOG = 1024
-# The number of connections that one iteration of the event loop can accept (see `listen_for_clients`).
-# A higher number costs more failed accept calls whenever a single client connects.
+# The most connections accepted per event loop iteration. A higher value wastes accept calls when few connect.
 ACCEPTS_PER_ITERATION = 4
 
 _STATUS_LINES = {
@@ -89,16 +88,16 @@ def encode_response(response: HttpAnswer, common_headers: bytes, *, keep_alive: 
 
 
 class RequestReader:
-    """Parses a byte stream into requests with httptools, and enforces the size limits.
+    """Parses a byte stream into HTTP requests with httptools, and enforces the size limits.
 
-    Complete requests are appended to `queue`, each with a flag that is true if the connection stays open afterwards.
-    Invalid or oversized input appends an error response instead. That sets `is_finished`, and later input is ignored.
+    Each complete request is appended to `queue` as (request, keep-alive flag). For invalid or oversized input, an error
+    response is appended instead. The reader then sets `is_finished` and ignores further input.
     """
 
     def __init__(self) -> None:
         self._parser = httptools.HttpRequestParser(self)
         self.queue: deque[tuple[Call | HttpAnswer, bool]] = deque()
-        self.buffered_bytes = 0  # the size of the complete and partial bodies held here
+        self.buffered_bytes = 0  # the total size of the request bodies that this reader has buffered
         self.is_finished = False
         self.expects_continue = False  # the client waits for "100 Continue" before it sends the body
         self.on_message_begin()  # initializes the per-request state
@@ -112,8 +111,7 @@ class RequestReader:
         self._fields_span_feed = self._in_fields
         self._parse(data)
         if self._in_fields and self._fields_span_feed:
-            # All of `data` belongs to unfinished headers or trailers, and must count towards their size limit.
-            # The parser makes no callback for a single header that never ends, so the bytes are counted here.
+            # Count unfinished headers towards the size limit here, because the parser reports only complete ones.
             self._fed_header_bytes += len(data)
             self._check_header_size()
 
@@ -175,19 +173,18 @@ class RequestReader:
         self._body_parts.clear()
         self._reject(413, "too-large", f"a body can have at most {BODY_LIMIT} bytes")
 
-    # The httptools parser calls the following methods in this order.
-    # After a request is rejected, the parser keeps calling them until it has consumed its current input.
+    # The httptools parser calls the following methods in this order, even for a request that was already rejected.
 
     def on_message_begin(self) -> None:
         self.in_request = self._in_headers = self._in_fields = True
-        # True if the unfinished headers or trailers started in an earlier call of `feed`.
+        # True if the current headers or trailers began in an earlier read from the socket.
         self._fields_span_feed = False
         self._target = b""
         self._fields: list[tuple[bytes, bytes]] = []
         self._body_parts: list[bytes] = []
         self._body_bytes = 0
-        self._parsed_header_bytes = 0  # the size of the target and the headers that were passed to callbacks
-        # The total size of the received chunks that contained nothing but unfinished headers.
+        self._parsed_header_bytes = 0  # the total size of the URL and the headers parsed so far
+        # The total size of the socket reads that ended without finishing the headers or trailers they continued.
         self._fed_header_bytes = 0
 
     def on_url(self, part: bytes) -> None:
@@ -200,7 +197,7 @@ class RequestReader:
         self._parsed_header_bytes += len(name) + len(value)
         if self._parsed_header_bytes > HEADER_LIMIT:
             self._check_header_size()
-        if self._in_headers:  # trailers must not change the meaning of a request (RFC 9110, 6.5.1)
+        if self._in_headers:  # ignore HTTP trailers, which must not be treated as headers (RFC 9110, 6.5.1)
             self._fields.append((name, value))
 
     def on_headers_complete(self) -> None:
@@ -221,7 +218,7 @@ class RequestReader:
         )
 
     def on_chunk_header(self) -> None:
-        self._in_fields = True  # If this is the last chunk, trailers follow. Otherwise `on_body` resets the flag.
+        self._in_fields = True  # Assume that this is the last chunk and that trailers follow, until body data arrives.
 
     def on_body(self, part: bytes) -> None:
         self._in_fields = self._fields_span_feed = False
@@ -238,7 +235,7 @@ class RequestReader:
         if self.is_finished:
             return
         if self._parser.should_upgrade() and method != "CONNECT":
-            return  # `_ignore_upgrade` will parse this request again
+            return  # The request asks for a protocol upgrade. It is parsed again without its Upgrade header.
         target = self._target
         if not target.startswith(b"/"):
             target = b"/" + _SCHEME_AND_AUTHORITY.sub(b"", target).removeprefix(b"/")
@@ -255,7 +252,7 @@ class NodeHandlers:
     """The interface through which client connections reach their node."""
 
     submit_request: Callable[[Asked, ClientConnection], int]  # returns a nonzero token that identifies the request
-    cancel_request: Callable[[int], None]  # takes the token of a request whose client has disconnected
+    cancel_request: Callable[[int], None]  # takes the id of a request whose client has disconnected
     serve_local_request: Callable[[LocalRequest], HttpAnswer]
     auth_token: bytes  # the token that clients must send; empty if there is none
     record_response_metrics: Callable[
@@ -277,9 +274,9 @@ class ConnectionTable:
         return len(self._open)
 
     def add(self, connection: ClientConnection) -> None:
-        """Adds a connection, and closes one if the table is full.
+        """Registers a new connection. If there are too many, closes the oldest one that awaits no response.
 
-        The oldest connection without a pending request is closed. If there is none, the new connection is closed.
+        If all connections await a response, the new one is closed instead.
         """
         self._open[connection] = None
         if len(self._open) > self.max_connections:
@@ -322,17 +319,17 @@ class ClientConnection(asyncio.Protocol):
         self._table = table
         self._loop = loop
         self._reader = RequestReader()
-        self.buffered_bytes = 0  # the size of this connection's request bodies, as last reported to the table
+        self.buffered_bytes = 0  # this connection's share of `ConnectionTable.buffered_bytes`
         self._transport: asyncio.Transport | None = None  # None before the connection is made and after it is lost
-        self._pending_token = 0  # the token of the pending request, or 0 if there is none
+        self._pending_token = 0  # the id of the request that awaits a response, or 0 if there is none
         self._pending_request: Asked | None = None
         self._keep_alive = True  # whether the connection stays open after the current response
         self._with_body = True  # false while responding to a HEAD request (RFC 9110, 9.3.2)
         self._received_eof = False
         self._is_draining = False  # the write side is closed, and further input is discarded
         self._is_write_blocked = False
-        self._is_read_paused = False  # too much is queued, so reading stops until some requests are handled
-        # The time at which the connection started to wait for a request, the rest of a request, or a slow reader.
+        self._is_read_paused = False  # True while the socket is not read, because too much input is queued
+        # The start of the current wait for the client. The idle and slow-client timeouts count from this time.
         self._waiting_since = loop.time()
 
     # --- Called by the event loop -------------------------------------------------------------------------------------
@@ -364,7 +361,7 @@ class ClientConnection(asyncio.Protocol):
 
     def eof_received(self) -> bool:
         self._received_eof = True
-        # Returning True keeps the write side open for the remaining responses.
+        # Return True to keep the socket open if responses still have to be sent.
         return bool(self._pending_token or self._reader.queue)
 
     def pause_writing(self) -> None:
@@ -401,7 +398,7 @@ class ClientConnection(asyncio.Protocol):
         if self._is_write_blocked:
             return waited_seconds > SLOW_CLIENT_TIMEOUT_SECONDS
         if self._pending_token:
-            return False  # The node enforces its own timeout on a pending request.
+            return False  # The client is waiting for the node, and the node times out such requests itself.
         if self._reader.in_request:
             return waited_seconds > SLOW_CLIENT_TIMEOUT_SECONDS
         return waited_seconds > IDLE_TIMEOUT_SECONDS
@@ -434,7 +431,10 @@ class ClientConnection(asyncio.Protocol):
             self._write_response("refused", result)
 
     def _process_requests(self) -> None:
-        """Handles queued requests until one has to wait. Then sends "100 Continue", closes, or resumes reading."""
+        """Handles the queued requests in order, until one must wait for the Raft core or the socket is full.
+
+        Afterwards, sends "100 Continue", closes the connection or resumes reading, as needed.
+        """
         queue = self._reader.queue
         while queue and not self._pending_token and not self._is_write_blocked and self._transport is not None:
             call_or_error, self._keep_alive = self._reader.pop_request()
@@ -457,7 +457,7 @@ class ClientConnection(asyncio.Protocol):
             self._transport.resume_reading()
 
     def _write_response(self, route: str, response: HttpAnswer) -> None:
-        """Writes a response and records its latency, counted from the request's arrival or the previous response."""
+        """Writes a response and records its latency. A pipelined request is timed from the previous response."""
         now = self._loop.time()
         self._handlers.record_response_metrics(route, response.status, now - self._waiting_since)
         self._waiting_since = now
@@ -468,8 +468,7 @@ class ClientConnection(asyncio.Protocol):
             encode_response(response, headers, keep_alive=self._keep_alive, with_body=self._with_body)
         )
         if not self._keep_alive:
-            # Closing a socket with unread input resets the connection, which could discard the response.
-            # So close only the write side, and keep reading.
+            # Close only the write side. Closing with unread input sends a TCP reset, which can discard the response.
             self._is_draining = True
             self._reader.queue.clear()
             if not self._transport.can_write_eof():  # TLS does not support half-closed connections

@@ -48,7 +48,7 @@ def _start_transfer(core: Core, token: int, target: str, now: int) -> None:
             core, token, NotTransferred(f"there is no {target or 'other node'} to take over", definite=True)
         )
         return
-    # A healthy target needs less than an election timeout. After that, the leader resumes service (thesis 3.10).
+    # Abort the transfer after one election timeout, so that the leader can accept writes again (thesis 3.10).
     core.handover = LeadershipTransfer(target, core.term, now + core.limits.election_max, [token])
     emit_protocol_event(core, "transfer-begun", term=core.term, target=target)
     _maybe_send_timeout_now(core, core.handover)

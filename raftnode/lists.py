@@ -23,7 +23,7 @@ _encode = msgspec.json.Encoder().encode
 
 
 class Grown:
-    """An immutable list. A msgspec encoder with `enc_hook=list` writes it like a plain list."""
+    """An immutable list with cheap appends. To serialize it with msgspec, pass `enc_hook=list`."""
 
     __slots__ = ("_appended_bytes", "_full_chunks", "_head", "_length", "_tail")
 
@@ -38,7 +38,7 @@ class Grown:
 
     @classmethod
     def from_list(cls, elements: list[Any]) -> Grown:
-        """Splits a list into chunks. This takes linear time, so the Raft core must not call it."""
+        """Builds a chunked list from a plain one. This takes linear time, so do not call it on the event loop."""
         full_chunks = [elements[start : start + CHUNK_LENGTH] for start in range(0, len(elements), CHUNK_LENGTH)]
         size = sum(len(_encode(chunk)) - 1 for chunk in full_chunks)
         tail = []
@@ -64,7 +64,7 @@ class Grown:
 
     @property
     def chunks(self) -> Iterator[list[Any]]:
-        """Returns the list's elements as consecutive chunks. No chunk is larger than a single request could make it."""
+        """Returns the elements in consecutive chunks of bounded size."""
         return iter((self._head, *self._full_chunks, self._tail))
 
     def __iter__(self) -> Iterator[Any]:

@@ -28,11 +28,10 @@ class Log:
 
     def __init__(self, entries: Sequence[Entry] = (), base: Base = NO_LOG) -> None:
         self._entries: list[Entry] = []
-        # The running digest and the cumulative encoded size of the log, for each index from the last compacted one on.
+        # For each index from `base` on: the hash of the log up to that index, and its total size in bytes.
         self._digests: list[bytes] = []
         self._sizes = array("Q", (0,))
-        # The first index of each term in the log, and that term, in ascending order.
-        # A leader and a follower use them to skip whole terms when they search for the last entry that they share.
+        # The first index of each term, and that term. Log backtracking uses them to skip a whole term at a time.
         self._run_starts: list[int] = []
         self._run_terms: list[int] = []
         self.base = self.last_index = self.last_term = 0  # Callers may read these fields but must not change them.
@@ -97,9 +96,9 @@ class Log:
         return tuple(self._entries[start:end])
 
     def last_within(self, index: int, last: int, max_bytes: int) -> int:
-        """Returns the last index of a batch that starts after `index` and fits into `max_bytes`, at most `last`.
+        """Returns the highest index up to which the entries after `index` fit into `max_bytes`.
 
-        The batch includes its first entry even if that entry alone is too large.
+        The result is at most `last`. At least one entry is included, even if it is too large.
         """
         sizes = self._sizes
         start = index - self.base
@@ -114,7 +113,7 @@ class Log:
         return self._sizes[-1] - self._sizes[max(min(index, self.last_index) - self.base, 0)]
 
     def earliest_base_within(self, max_bytes: int) -> int:
-        """Returns the lowest index up to which compacting the log leaves at most `max_bytes` of entries."""
+        """Returns the index up to which the log must be compacted to shrink it to at most `max_bytes`."""
         return self.base + bisect_left(self._sizes, self._sizes[-1] - max_bytes)
 
     def digest_at(self, index: int) -> str:

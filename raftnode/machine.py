@@ -100,21 +100,22 @@ def json_equal(left: Value, right: Value) -> bool:
 
 
 def get_session_without_touching(sessions: dict[str, Session], name: str) -> Session | None:
-    """Looks up a client session without updating its position in the least-recently-used order.
+    """Looks up a client session without marking it as recently used.
 
-    The leader uses this for a request that is not in the log yet. The other replicas never see that lookup, so it must
-    not affect which session expires next (thesis 6.3).
+    Only the leader does this lookup. If the lookup changed the eviction order, the replicas would evict different
+    sessions (thesis 6.3).
     """
     return sessions.get(name)
 
 
 def cached_answer(session: Session, sequence: int, proposed: bool) -> Answer | None:  # noqa: FBT001 - see `Machine`
-    """Detects a retried request. Returns its cached result, an error if it is outdated, or None if it is new.
+    """Deduplicates a client's request by its sequence number (thesis 6.3).
 
-    A client has one request open at a time, so only the result of the session's last request is cached (thesis 6.3).
+    Returns None for a new request, and the cached result for a retry of the session's last request. An older request
+    gets an error, because only the last result is cached.
 
-    `proposed` means that the request is about to enter the log. It then always counts as new, because an earlier entry
-    that is not applied yet may be a copy of it. The check happens when the entry is applied.
+    `proposed` is true if the request is not in the log yet. The result is then None, because a duplicate may be in the
+    log but not applied. The request is checked when it is applied.
     """
     if proposed or sequence > session.sequence:
         return None
@@ -170,9 +171,9 @@ def _execute_txn(data: SortedStore, txn: Txn, index: int) -> Answer:
 
 
 def _execute_in_order(data: SortedStore, operations: Sequence[Operation], index: int, *, atomic: bool) -> Answer:
-    """Executes operations in order, and rolls all of them back on an error.
+    """Executes the operations of a batch or transaction in order.
 
-    Results that are too large are always an error. A type error counts only if `atomic` is true.
+    All of them are rolled back if their results are too large. If `atomic` is true, a type error rolls them back too.
     """
     undo_log: list[tuple[str, bool, Value]] = []
     results: list[Value] = []
@@ -253,12 +254,12 @@ def session_limit(entry_limit: int, local_limit: int) -> int:
 
 
 def recreate_expired_session() -> Session | None:
-    """Refuses to recreate an expired session, because its request may have been applied long ago (thesis 6.3)."""
+    """Returns None: an expired session is never recreated, or a retry could be applied twice (thesis 6.3)."""
     return None
 
 
 class SavedSessions(Mapping[str, SavedSession]):
-    """Presents the session table in snapshot format. Sessions are converted only when the snapshot is written."""
+    """A copy of the client sessions for a snapshot. Each is converted to the snapshot format only when it is read."""
 
     def __init__(self, sessions: dict[str, Session]) -> None:
         self._sessions = dict.copy(sessions)
@@ -287,9 +288,9 @@ def restore_state(_current: State, data: dict[str, Value], sessions: dict[str, S
 
 
 def _to_sorted_store(data: dict[str, Value]) -> SortedStore:
-    """Converts the data to a `SortedStore` unless it is one.
+    """Returns the data as a `SortedStore`.
 
-    The code that reads a large snapshot has already sorted its keys, so that sorting does not block the Raft core.
+    Data from a large snapshot already is one. Its keys were sorted during decoding, to avoid blocking the event loop.
     """
     if isinstance(data, SortedStore):
         return data
@@ -335,7 +336,7 @@ def apply(machine: Machine, state: State, entry: Entry, index: int, local_limit:
     if type(command) is Register:
         entry_limit = 0
         if identity is not None:
-            entry_limit = identity.sequence  # `membership.add_session_limit_to_request` stores the limit in this field.
+            entry_limit = identity.sequence  # A request that opens a session carries the session limit in this field.
         return _open_session(state, index, machine.session_limit(entry_limit, local_limit))
     if identity is None:
         answer = machine.execute_command(state.data, command, index)
@@ -380,7 +381,7 @@ def _expire_sessions(state: State, max_sessions: int) -> None:
 
 
 def _count_response_bytes(data: SortedStore, value: Value) -> int:
-    """Adds the size of a result to the store's running total, and returns that size."""
+    """Returns the JSON size of `value`, and adds it to the store's count of bytes returned to clients."""
     size = json_size(value)
     data.response_bytes += size
     return size
@@ -389,8 +390,7 @@ def _count_response_bytes(data: SortedStore, value: Value) -> int:
 def json_size(value: Value) -> int:
     """Returns the size of a value's JSON encoding in bytes, or 0 for null, booleans and numbers.
 
-    A list that clients have appended to (`Grown`) tracks its own size. Any other value is no larger than one request,
-    so it is simply encoded.
+    A list that was appended to can be huge, so it tracks its own size. Other values are small enough to encode.
     """
     if value is None or type(value) in {bool, int, float}:
         return 0

@@ -97,10 +97,10 @@ def on_step_down(core: Core) -> None:
 
 
 def add_session_limit_to_request(core: Core, request: Request) -> Request:
-    """Adds the cluster's session limit to a request that opens a session, so that all replicas expire the same ones.
+    """Adds the maximum number of sessions to a request that opens one, so that all replicas enforce the same limit.
 
-    The limit is stored in the request's sequence number. Such a request has no other use for that field, and nodes of
-    an old release (9a751d1) can still decode it.
+    The limit goes into the unused sequence number field, so that nodes of an old release (9a751d1) can still decode the
+    request.
     """
     if not core.incarnation:
         return request
@@ -116,11 +116,11 @@ def advance_membership_change(core: Core, now: int) -> None:
     if core.configured_at > core.commit:
         return
     if core.handover is not None:
-        return  # Nothing enters the log during a leadership transfer (thesis 3.10). The next leader continues.
+        return  # The log must not grow during a leadership transfer (thesis 3.10), so leave this to the next leader.
     if core.changing is not None and not core.changing.entered_joint:
         _advance_catch_up(core, core.changing, now)
     elif core.commit < core.first_of_term:
-        return  # A new leader does not know yet how much of its log is committed.
+        return  # Wait until this leader has committed an entry of its term, and so knows the commit index.
     elif core.configuration.old:
         # The joint configuration C_old,new is committed, so C_new can follow (thesis 4.3).
         _append_configuration(core, config.build_final_configuration(core.configuration))
@@ -132,9 +132,9 @@ def advance_membership_change(core: Core, now: int) -> None:
 
 
 def _advance_catch_up(core: Core, change: MembershipChange, now: int) -> None:
-    """Tracks how the new voters catch up, and appends the joint configuration once all have (thesis 4.2.1).
+    """Appends the joint configuration once all joining voters have caught up with the log (thesis 4.2.1).
 
-    A voter has caught up when a round of replication to it took less than an election timeout.
+    A node has caught up if it fetched all the entries that it lacked in less than an election timeout.
     """
     for voter, catch_up in change.new_voters.items():
         progress = core.progress.get(voter)
@@ -173,9 +173,9 @@ def _enter_joint(core: Core, change: MembershipChange) -> None:
 
 
 def _record_incarnations(core: Core) -> None:
-    """Appends a configuration that records each voter's data directory id, so that no node can impersonate a voter.
+    """Writes the id of each voter's data directory to the log, so that a voter with a wiped disk can be recognized.
 
-    The first such entry also fixes the cluster's settings, which come from the options of the first leader.
+    The first such entry also stores the cluster-wide settings, taken from the first leader's options.
     """
     reported = {peer: progress.incarnation for peer, progress in core.progress.items() if progress.incarnation}
     if core.incarnation:
@@ -187,7 +187,7 @@ def _record_incarnations(core: Core) -> None:
     recorded = config.recorded_incarnations(core.configuration)
     names = (*core.configuration.voters, *config.SETTINGS)
     unrecorded = {name: reported[name] for name in names if name in reported and name not in recorded}
-    core.has_unrecorded_ids = False  # The flag is set again when another follower reports its data directory id.
+    core.has_unrecorded_ids = False  # This becomes True again when another follower reports its data directory id.
     if unrecorded:
         _append_configuration(core, config.add_incarnations(core.configuration, unrecorded))
 
@@ -197,7 +197,7 @@ def _append_configuration(core: Core, configuration: Configuration) -> None:
 
 
 def _reply_when_applied(core: Core, token: int) -> None:
-    """Arranges for the waiting client, if any, to get its reply when the entry that was just appended is applied."""
+    """Registers the client request `token`, unless it is 0, to get a reply when the last log entry is applied."""
     if token:
         index = core.log.last_index
         core.waiters.setdefault(index, []).append((token, core.term))
@@ -205,11 +205,10 @@ def _reply_when_applied(core: Core, token: int) -> None:
 
 
 def drop_superseded_configurations(core: Core) -> None:
-    """Drops the configurations that a committed and applied configuration has superseded."""
+    """Forgets old cluster configurations once a newer one is committed and applied."""
     configurations = core.configurations
-    # A configuration must be both applied and committed before the older ones are dropped.
-    # It must be applied because a snapshot records the configuration at the applied index.
-    # Both are checked because a node with a planted bug may apply entries that are not committed.
+    # Keep a configuration until its successor is applied, because a snapshot needs the one at the applied index.
+    # Check the commit index too, because a node with a planted bug may apply uncommitted entries.
     bound = min(core.applied, core.commit)
     while len(configurations) > 1 and configurations[1][0] <= bound:
         del configurations[0]

@@ -107,7 +107,7 @@ class Member(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """One node in a cluster configuration: its id, its addresses and the id of its data directory."""
 
     id: str
-    peer: str = ""  # The HOST:PORT for peer connections, or "" if the peers know it from their options.
+    peer: str = ""  # The node's HOST:PORT for Raft traffic, or "" to use the address from the command line.
     client: str = ""  # The URL to which clients are redirected.
     incarnation: Count = 0  # Identifies the node's data directory, or 0 if it is not known yet.
 
@@ -151,9 +151,9 @@ DIGEST_BYTES = 8
 
 @final
 class Base(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """Identifies the entry just before a range of log entries, such as the last entry that a snapshot replaces.
+    """The index and term of the entry that precedes a range of log entries, and a hash of the log up to that entry.
 
-    The fields are the entry's index, its term, and the log's digest up to it.
+    For example, the last entry of a snapshot is the base of the remaining log.
     """
 
     index: Count
@@ -169,14 +169,15 @@ class Snapshot(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """The metadata of a snapshot (figure 13)."""
 
     last: Base  # The last log entry that the snapshot includes.
-    configured: tuple[Count, Configuration]  # The configuration at `last`, with its index (thesis 4.1).
+    # The cluster configuration as of the snapshot's last entry, with the log index of that configuration (thesis 4.1).
+    configured: tuple[Count, Configuration]
     frames: Count  # The number of parts in which the snapshot's content is stored and sent.
     size: Count  # The total size of the parts in bytes.
     id: str  # The hexadecimal digest of the metadata and the content.
 
 
 # --- peer messages (figure 2) -----------------------------------------------------------------------------------------
-# The field `round` matches a reply to its request, which ReadIndex needs (thesis 6.4).
+# A reply repeats the `round` number of its request, so that replies to earlier requests can be recognized.
 # In every message but ReadIndexReply, the second field names the sender; `wire.py` relies on that.
 
 
@@ -188,8 +189,8 @@ class RequestVote(msgspec.Struct, frozen=True, gc=False, tag="vote", array_like=
     last_term: Count
     pre: bool  # A pre-vote changes no state on either side (thesis 9.6).
     round: Count  # The number of the candidate's election attempt. Votes from other attempts do not count.
-    transfer: bool = False  # Part of a leadership transfer, so voters do not withhold their votes (thesis 4.2.3).
-    # The id of the candidate's data directory. A node that returns with an empty disk counts as a different node.
+    transfer: bool = False  # True in a leadership transfer: vote even if the old leader is alive (thesis 4.2.3).
+    # The id of the candidate's data directory. It lets voters detect a candidate that has lost its disk.
     incarnation: Count = 0
 
 
@@ -201,7 +202,8 @@ class VoteReply(msgspec.Struct, frozen=True, gc=False, tag="voted", array_like=T
     pre: bool
     round: Count
     incarnation: Count = 0  # Identifies the voter's data directory.
-    excluded: Count = 0  # If the candidate was removed, the index of a committed configuration without it; otherwise 0.
+    # If not 0, tells the candidate that it was removed: the configuration committed at this index omits it.
+    excluded: Count = 0
 
 
 @final
@@ -212,12 +214,13 @@ class AppendEntries(msgspec.Struct, frozen=True, gc=False, tag="append", array_l
     prev_term: Count
     entries: tuple[Entry, ...]
     commit: Count
-    # The number of the leader's heartbeat round, which the follower repeats in its reply.
-    # A message with round 0 only announces a commit index, and gets a reply only if the follower rejects it.
+    # The heartbeat's sequence number, which the reply repeats.
+    # With round 0, the message only announces the commit index, and the follower replies only to reject it.
     round: Count
     incarnation: Count = 0  # The id of the leader's data directory. Nodes of an old release (9a751d1) send 0.
     origin: Count = 0  # Identifies the leader's cluster (see `configuration.py`), or 0 if it is not recorded yet.
-    lost: Count = 0  # If not 0, the follower had acknowledged the log up to this index but has lost some of it.
+    # If not 0, tells the follower that it has lost entries: it had acknowledged the log up to this index.
+    lost: Count = 0
 
 
 @final
@@ -225,15 +228,14 @@ class AppendReply(msgspec.Struct, frozen=True, gc=False, tag="appended", array_l
     term: Count
     follower: str
     success: bool
-    match: Count  # On success, prev_index + len(entries). On rejection, the rejected prev_index.
-    # On rejection, the first index of the conflicting term, or the index after the follower's last entry.
-    # The value is 0 if the follower rejected the message because its term was stale.
+    match: Count  # On success, the index of the last entry received. On rejection, the request's `prev_index`.
+    # On rejection, the index from which the leader should retry: the start of the conflicting term or the log's end.
+    # `hint_index` is 0 if the leader's term was stale.
     hint_index: Count
     hint_term: Count  # On rejection, the conflicting term, or 0 if the log was too short.
     round: Count
     incarnation: Count = 0  # Identifies the follower's data directory.
-    # The follower promises not to vote for this many nanoseconds after it received the AppendEntries.
-    # The leader's lease relies on that promise.
+    # The follower promises not to vote for this many nanoseconds. The leader's lease relies on that promise.
     patience: Count = 0
 
 
@@ -250,7 +252,8 @@ class ReadIndex(msgspec.Struct, frozen=True, gc=False, tag="read", array_like=Tr
 class ReadIndexReply(msgspec.Struct, frozen=True, gc=False, tag="readable", array_like=True):
     term: Count
     ticket: Count
-    index: Annotated[int, msgspec.Meta(ge=-1)]  # The read index, or -1 if the request is rejected and may be retried.
+    # The log index that the read must wait for, or -1 if the leader rejected the request.
+    index: Annotated[int, msgspec.Meta(ge=-1)]
 
 
 @final
@@ -259,7 +262,7 @@ class TimeoutNow(msgspec.Struct, frozen=True, gc=False, tag="timeout-now", array
 
     term: Count
     leader: str
-    incarnation: Count = 0  # `incarnation` and `origin` identify the leader's data directory and its cluster.
+    incarnation: Count = 0  # The id of the leader's data directory.
     origin: Count = 0
 
 
@@ -271,10 +274,10 @@ class InstallSnapshot(msgspec.Struct, frozen=True, gc=False, tag="install", arra
     leader: str
     snapshot: Snapshot
     # The number of the snapshot part in this message, counted from 0.
-    # A message whose number is past the last part has no data, and asks the follower which part it expects next.
+    # An offset past the last part is a query without data: it asks which part the follower needs next.
     offset: Count
     data: bytes  # The server fills in the bytes of the part, because the Raft core has no access to the disk.
-    incarnation: Count = 0  # `incarnation` and `origin` identify the leader's data directory and its cluster.
+    incarnation: Count = 0  # The id of the leader's data directory.
     origin: Count = 0
 
 
@@ -284,7 +287,7 @@ class InstallReply(msgspec.Struct, frozen=True, gc=False, tag="installed", array
     follower: str
     id: str  # The snapshot's id.
     offset: Count  # The number of the snapshot part that the follower expects next, so that a transfer can resume.
-    done: bool  # All entries that the snapshot includes are durable on the follower.
+    done: bool  # True once the follower has stored everything that the snapshot covers on its disk.
     match: Count  # If `done` is true, this is the snapshot's last included index.
     incarnation: Count = 0  # Identifies the follower's data directory.
 
@@ -424,7 +427,7 @@ class NotTransferred(msgspec.Struct, frozen=True, gc=False):
 
 @final
 class Unchanged(msgspec.Struct, frozen=True, gc=False):
-    """A membership change was rejected or aborted. Unless `definite` is true, the next leader may still complete it.
+    """The result of a failed membership change. If `definite` is false, the next leader may still complete it.
 
     `code` is "term-not-committed" (the leader has not committed an entry of its term yet), "change-under-way",
     "transfer-under-way", "not-caught-up" or "leader-changed". For an invalid change it is "no-voters",
@@ -443,7 +446,7 @@ Outcome = Answer | NotLeader | Busy | Overwritten | Unconfirmed | Transferred | 
 
 @final
 class Arrived(msgspec.Struct, frozen=True, gc=False):
-    """Holds the messages and requests from one iteration of the event loop, in order (batching: thesis 10.2.1)."""
+    """A batch of peer messages and client requests that arrived in one event loop iteration (thesis 10.2.1)."""
 
     messages: tuple[Message, ...] = ()
     requests: tuple[Request, ...] = ()
@@ -463,9 +466,9 @@ class Persisted(msgspec.Struct, frozen=True, gc=False):
 
 @final
 class ConnectionLost(msgspec.Struct, frozen=True, gc=False):
-    """Tells the Raft core that the connection to a peer broke, so messages since the peer's last reply may be lost.
+    """Tells the Raft core that the connection to a peer broke, so recent messages to it may be lost.
 
-    A leader then sends that peer one message at a time until the peer accepts one (thesis 10.2.1).
+    A leader then stops pipelining to that peer until the peer accepts an AppendEntries (thesis 10.2.1).
     """
 
     peer: str
@@ -526,17 +529,17 @@ class HardState(msgspec.Struct, frozen=True, gc=False, array_like=True):
 class Persist(msgspec.Struct, frozen=True, gc=False):
     """Instructs the server to write the term, the vote and new log entries to disk, atomically and durably.
 
-    - `number` counts these writes, from 1 after each start of the node.
+    - `number` identifies the write. The first write after a start is number 1.
     - `entries` replace the log from index `first` on. Without entries, the log is only truncated.
-    - If `first` is 0, the log does not change.
-    - `anew` means that a durable snapshot replaces the whole log before `first`.
+    - If `first` is 0, only the term and the vote are written.
+    - `anew` is true if a snapshot has replaced the whole log before `first`.
     """
 
     number: int
     hard_state: HardState
     first: int = 0
     entries: tuple[Entry, ...] = ()
-    before: Base = NO_LOG  # The log entry at index `first - 1`. It is unused if `first` is 0.
+    before: Base = NO_LOG  # The index, term and digest of the entry before `first`. Unused if `first` is 0.
     anew: bool = False
     compacted: int = 0  # A durable snapshot includes the entries up to this index, so they may be deleted.
 
@@ -610,27 +613,26 @@ class Limits(msgspec.Struct, frozen=True, gc=False, forbid_unknown_fields=True):
     pre_vote: bool = True  # Run a pre-vote before each election (thesis 9.6).
     sticky: bool = True  # Withhold votes while a leader is alive (thesis 4.2.3).
     # The maximum clock drift between nodes, in parts per million. A nonzero value enables lease reads (thesis 6.4.1).
-    # If clocks drift more, or stop while a machine is suspended, a deposed leader can serve stale reads.
+    # Leases allow stale reads if clocks drift more than `lease_drift`, or stop while a machine is suspended.
     lease_drift: int = 0
-    # The shortest delay before a follower starts a pre-vote when its connection to the leader breaks.
-    # The actual delay is random, and up to three times as long. The value 0 disables these early pre-votes.
+    # If its connection to the leader breaks, a follower starts a pre-vote after 1 to 3 times this delay (0: disabled).
     hint: int = 0
     entries_per_message: int = 256
-    # The maximum size of the entries in one AppendEntries, which is well below the size limit of a message.
-    # A single entry is sent even if it is larger.
+    # The maximum total size of the entries in one AppendEntries. A single larger entry is still sent.
     bytes_per_message: int = 1024 * 1024
     window: int = 64  # The maximum number of unacknowledged AppendEntries messages to a follower whose log matches.
-    uncommitted_bytes: int = 16 * 1024 * 1024  # With more uncommitted bytes, the leader rejects writes as `Busy`.
-    # The leader stops waiting for a node that is catching up after this long without a reply.
+    # The leader rejects new writes while its uncommitted entries exceed this size.
+    uncommitted_bytes: int = 16 * 1024 * 1024
+    # The leader gives up on bringing a node up to date if the node does not reply for this long.
     catch_up: int = 5_000_000_000
-    sessions: int = 100_000  # With more sessions, every replica evicts the least recently used one.
+    sessions: int = 100_000  # The maximum number of client sessions. The least recently used one is evicted first.
     # A snapshot is taken after this many applied entries. With 0, snapshots are taken only on request.
     snapshot_entries: int = 100_000
     snapshot_bytes: int = 64 * 1024 * 1024  # A snapshot is also taken after this many bytes of applied entries.
     kept_entries: int = 10_000  # Compaction keeps this many entries, so that a slow follower needs no snapshot.
     # Compaction keeps at most this many bytes of entries, even if that is fewer than `kept_entries`.
     kept_bytes: int = 16 * 1024 * 1024
-    # The maximum number of entries applied per event, so that a leader replaying its log misses no heartbeat.
+    # The most entries applied in one step. The limit keeps a long replay of the log from delaying heartbeats.
     apply_entries: int = 10_000
     # The maximum size of the entries applied per event. At least one entry is applied, however large it is.
     apply_bytes: int = 2 * 1024 * 1024

@@ -33,7 +33,7 @@ class MetricSample:
 def build_samples_per_label_value(
     name: str, description: str, label: str, values: Mapping[str, float]
 ) -> list[MetricSample]:
-    """Returns one sample for each key of `values`, with that key as the value of `label`."""
+    """Builds one Prometheus sample per item of `values`. For example, {"a": 3} gives `name{label="a"} 3`."""
     return [MetricSample(name, description, value, ((label, key),)) for key, value in values.items()]
 
 
@@ -72,8 +72,7 @@ class Metrics:
     # This holds one latency histogram for each route.
     request_seconds: defaultdict[str, Histogram] = field(default_factory=lambda: defaultdict(Histogram))
     events: Counter[str] = field(default_factory=Counter)  # protocol events, by kind
-    # The number of dropped peer messages by reason.
-    # The reason is a `FrameError.reason`, "not-connected", "buffer-full" or "no-address".
+    # The number of dropped peer messages by reason: "not-connected", "buffer-full", "no-address" or a frame error.
     frames_dropped: Counter[str] = field(default_factory=Counter)
     frames_sent: int = 0
     frames_received: int = 0

@@ -10,17 +10,17 @@ from typing import Any
 from .replica import Core, emit_protocol_event
 
 
-def report_lost_entries(core: Core, peer: str, last: int, acknowledged: int) -> None:
+def report_lost_entries(core: Core, peer: str, last_index: int, acknowledged_index: int) -> None:
     """Reports that `peer` lacks entries that it acknowledged as durable. Both that node and its leader call this."""
     subject = peer
     if peer == core.id:
         subject = "this node"
     advice = (
-        f"{subject} has lost log entries that it had confirmed as durable ({last + 1} to {acknowledged}). "
+        f"{subject} has lost log entries that it had confirmed as durable ({last_index + 1} to {acknowledged_index}). "
         f"It gets them again, but its disk cannot be trusted: remove it (splitbrain kv leave {peer}), "
         f"replace the disk, and add it with an empty directory (splitbrain kv join {peer})"
     )
-    _report_problem(core, peer, "entries-lost", advice, first=last + 1, last=acknowledged)
+    _report_problem(core, peer, "entries-lost", advice, first=last_index + 1, last=acknowledged_index)
 
 
 def report_removal_from_cluster(core: Core, index: int) -> None:

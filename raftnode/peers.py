@@ -96,7 +96,7 @@ class _OutboundPeerConnection(asyncio.Protocol):
     def __init__(self, context: PeerContext, peer_id: str) -> None:
         loop = asyncio.get_running_loop()
         self.transport: asyncio.Transport | None = None
-        # The future's result is True if the handshake succeeded.
+        # Resolves to True if the handshake with the peer succeeds, and to False if it fails.
         self.handshake: asyncio.Future[bool] = loop.create_future()
         self.closed: asyncio.Future[None] = loop.create_future()
         self._context = context
@@ -273,7 +273,7 @@ class InboundPeerConnection(asyncio.Protocol):
                     self._context.metrics.frames_received += 1
                     self._context.on_message(message)
         except FrameError as error:
-            # Discard any partial frame, so that `connection_lost` does not count this error again as "truncated".
+            # Discard any partial frame, or closing the connection would report a second error for it.
             self._reader = FrameReader()
             _report_frame_error(self._context, error)
             self.abort()
@@ -307,11 +307,13 @@ class InboundPeerConnection(asyncio.Protocol):
 
 
 class Peers:
-    """A node's inbound and outbound peer connections.
+    """Manages a node's TCP connections to and from the other nodes.
 
-    A peer is dialled at its address in the cluster configuration, or else at the one on the command line. A node that
-    appears in neither may still be a member that this node's log does not include yet. Replies to such a node go to the
-    host that it connected from, at the port in its Hello.
+    A peer's address is taken from the first of these sources that has it:
+
+    1. The cluster configuration.
+    2. The command line.
+    3. The peer's own inbound connection, for a new member that this node's log does not include yet.
     """
 
     def __init__(self, context: PeerContext, static_addresses: Mapping[str, Address]) -> None:

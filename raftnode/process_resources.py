@@ -12,8 +12,7 @@ from .metrics import MetricSample
 START_TIME_SECONDS = time.time()
 MAX_CONNECTIONS = 4096
 MIN_CONNECTIONS = 16
-# The number of file descriptors that client connections may not use.
-# They are for the log, for peers, for unidentified connections to the peer port, and a safety margin.
+# File descriptors that clients may not use up. They are kept for log files and peer connections, with a margin.
 RESERVED_FILES = 400
 
 

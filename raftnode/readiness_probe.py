@@ -11,12 +11,12 @@ from .messages import Read
 
 PROBE_INTERVAL_SECONDS = 1.0  # the delay before the next probe after a successful read
 RETRY_INTERVAL_SECONDS = 0.1  # the delay before the next probe after a failed read
-# Clients cannot write the empty key, so a confirmed read of it always returns 404.
+# The probe reads the empty key. Clients cannot write that key, so a successful probe always gets a 404.
 PROBE_REQUEST = Asked("pulse", Read(""), None, "")
 
 
 class ReadinessProbe:
-    """Periodically submits a linearizable read to its own node, through the same interface as a client connection."""
+    """Tests whether this node can serve clients, by periodically sending it a linearizable read."""
 
     def __init__(self, submit_request: Callable[[Asked, ReadinessProbe], int]) -> None:
         self._submit_request = submit_request

@@ -100,7 +100,7 @@ def on_read_index_reply(core: Core, message: ReadIndexReply) -> None:
 
 
 def _start_heartbeat_round(core: Core) -> None:
-    """Starts a new heartbeat round if the current one was already sent. Only later heartbeats confirm a read."""
+    """Schedules new heartbeats, because only heartbeats sent after a read arrived can confirm leadership for it."""
     if any(progress.round_sent == core.round for progress in core.progress.values()):
         core.round += 1
     core.needs_broadcast = True
@@ -112,7 +112,7 @@ def _has_lease(core: Core, now: int) -> bool:
 
 
 def renew_lease(core: Core, now: int) -> None:
-    """Extends the leader's lease for each heartbeat round after which a quorum promised not to vote (thesis 6.4.1)."""
+    """Extends the leader's lease when a quorum has acknowledged heartbeats and promised not to vote (thesis 6.4.1)."""
     rules = core.rules
     leader_period_ns = core.limits.election_min
     while core.unacked_rounds:
@@ -163,9 +163,9 @@ def serve_reads(core: Core) -> None:
 
 
 def _release_read_if_confirmed(core: Core, read: UnconfirmedRead, acked_rounds: dict[str, int]) -> bool:
-    """Marks a read as confirmed if a quorum has acknowledged heartbeats sent after it arrived. Returns True if so.
+    """Lets a read proceed if a quorum has confirmed this node's leadership since the read arrived.
 
-    A confirmed read only waits for its index to be applied, either here or on the follower that requested it.
+    Returns True if so. A local read then waits for its index to be applied. A follower's read gets a ReadIndexReply.
     """
     if not core.rules.is_read_confirmed(core.rules.quorum, core.voter_sets, acked_rounds, read.round):
         return False

@@ -73,33 +73,32 @@ class FollowerProgress:
 
     match: int = 0  # Invariant: the follower has stored the leader's log durably up to this index.
     next: int = 1  # The index of the next entry to send. Invariant: next > match.
-    # True while the leader sends one message at a time, until the follower accepts one (thesis 10.2.1).
+    # True while the leader searches for the point where the logs match, one message at a time (thesis 10.2.1).
     probing: bool = True
-    # True if the leader, while it sends one message at a time, awaits a reply. Only that reply changes `next`.
+    # True while `probing` if the leader awaits the reply to its one message. Only that reply may change `next`.
     probe_sent: bool = False
-    in_flight: deque[int] = field(default_factory=deque)  # The last index of each unacknowledged message.
+    in_flight: deque[int] = field(default_factory=deque)  # The last log index of each unacknowledged AppendEntries.
     commit_sent: int = 0
     round_sent: int = 0
     round_acked: int = 0  # The latest heartbeat round that the follower has acknowledged in this term.
-    no_vote_period_ns: int = 0  # How long the follower promised not to vote, in its latest heartbeat acknowledgement.
+    no_vote_period_ns: int = 0  # How long the follower has promised not to vote. The leader's lease depends on it.
     contact_at: int = 0  # The time of the follower's last reply, in nanoseconds.
     incarnation: int = 0  # The id of the follower's data directory, or 0 if it has not reported one.
 
     # The snapshot that is being sent, because the entries that the follower needs have been compacted.
     snapshot: Snapshot | None = None
-    offset: int = 0  # The snapshot part that the follower expects next, or `snapshot.frames` if that is unknown.
-    # The next snapshot part to send. The parts in `range(offset, next_part)` are in flight.
-    # The value `snapshot.frames + 1` means that the leader has asked the follower which part it expects.
+    offset: int = 0  # The number of the snapshot part that the follower needs next, or the part count if unknown.
+    # The number of the next snapshot part to send. The parts from `offset` up to this one are in flight.
+    # `next_part` is the part count plus 1 while the leader waits to hear which part the follower needs.
     next_part: int = 0
-    # Once the follower acknowledges this heartbeat round, all snapshot parts sent before it have arrived or are lost.
+    # If the follower acknowledges this heartbeat round, the snapshot parts that it still lacks must be resent.
     part_round: int = 0
-    retain_log_from: int = 0  # If not 0, the entries after this index are not compacted until the follower has them.
+    # If not 0, compaction keeps the entries after this index, because the follower needs them.
+    retain_log_from: int = 0
 
-    # If the follower has rejected an entry that it acknowledged earlier, the leader checks again for data loss.
-    # This is the heartbeat round of that second check, or 0 if none is pending.
+    # The heartbeat round in which the leader rechecks a follower that seems to have lost entries, or 0.
     recheck_round: int = 0
-    # If the follower has lost acknowledged entries, this is the last index that it had acknowledged.
-    # The value returns to 0 once the follower has those entries again.
+    # While the follower lacks entries that it once acknowledged, the last index that it acknowledged; otherwise 0.
     lost_index: int = 0
 
 
@@ -127,7 +126,8 @@ class LeadershipTransfer:
     term: int  # The term of the leader that started the transfer.
     deadline: int  # The time at which the transfer is aborted, in nanoseconds.
     tokens: list[int] = field(default_factory=list)  # The ids of the client requests that wait for the transfer.
-    deferred: list[tuple[Request, Command]] = field(default_factory=list)  # Commands that arrived in the meantime.
+    # Client writes that wait until the transfer ends.
+    deferred: list[tuple[Request, Command]] = field(default_factory=list)
     deferred_bytes: int = 0
 
 
@@ -154,7 +154,7 @@ class MembershipChange:
 
 @dataclass(slots=True)
 class IncomingSnapshot:
-    """A snapshot that is being received from a leader. Invariant: `digest` covers exactly the `parts` so far."""
+    """The parts of a snapshot received from the leader so far, and a running hash of exactly those parts."""
 
     snapshot: Snapshot
     digest: blake2b
@@ -163,34 +163,32 @@ class IncomingSnapshot:
 
 @dataclass(slots=True)
 class Core:
-    """The Raft state of one node. Times are nanoseconds on the driver's clock.
+    """The Raft state of one node. All times are in nanoseconds.
 
-    The simulator also runs earlier revisions of this package and inspects their cores, so the fields that `harness/`
-    reads must keep their names.
+    Do not rename the fields that `harness/` reads: the simulator reads the same fields in older releases of the node.
     """
 
     id: str
     limits: Limits
     rules: Rules
     machine: Machine
-    # This maps (term, attempt) to an election timeout. It is the core's only source of randomness.
+    # Returns a random election timeout for a (term, attempt). The core has no other source of randomness.
     draw_timeout: Callable[[int, int], int]
     incarnation: int = 0  # Identifies this node's data directory, or 0 if the node reports none.
     no_vote_period_ns: int = 0  # How long this node promises not to vote after hearing from a leader, or 0.
 
-    # The cluster configurations: the oldest one that is still needed, followed by the later ones in the log.
-    # `activate_configuration` derives the other membership fields from this list.
+    # The cluster configurations that are still needed, oldest first. The membership fields below derive from them.
     configurations: list[IndexedConfiguration] = field(default_factory=lambda: [(0, Configuration())])
     configuration: Configuration = field(default_factory=Configuration)  # The active configuration.
     configured_at: int = 0  # The log index of the active configuration.
     voter_sets: VoterSets = ()  # A quorum needs a majority of each of these sets.
     voters: tuple[str, ...] = ()  # The union of `voter_sets`.
     peers: tuple[str, ...] = ()  # All other nodes in the last committed configuration and in later ones.
-    # The data directory id of each node, and the cluster-wide settings.
+    # Maps each node id to the id of its data directory. Also holds the cluster id and the session limit.
     known: dict[str, int] = field(default_factory=dict)
-    # True if the configuration may lack a voter's data directory id or a cluster-wide setting.
+    # True if the leader must check for data directory ids or cluster settings that are not in the log yet.
     has_unrecorded_ids: bool = False
-    # The unexpected data directory id that each ignored peer sent. It is kept so that the peer is logged only once.
+    # Maps each ignored peer to the data directory id that it sent, so that the warning is logged only once.
     ignored_peers: dict[str, int] = field(default_factory=dict)
 
     # Persistent state (figure 2), which `Persist` effects write to disk.
@@ -204,24 +202,22 @@ class Core:
     commit: int = 0  # Invariant: never decreases.
     applied: int = 0  # Invariant: never decreases, and never exceeds `commit`.
     state: State = field(default_factory=State)  # The result of applying the entries 1..applied.
-    # True if entries or reads are still waiting to be processed, so `step` must be called again at once.
+    # True if entries remain to be applied or reads to be served, so `step` must be called again at once.
     behind: bool = False
     started: bool = False
-    # The time at which the server must send the next timer event (`Ticked`).
-    # The value is 0 before the first event, and while entries or reads are waiting to be processed.
+    # The time at which the server must call `step` again, even without input. 0 means immediately.
     deadline: int = 0
     election_attempt: int = 0  # The number of election timeouts drawn since this node started.
     election_timeout_ns: int = 0
     election_at: int = 0
     heard_at: int = -NEVER  # When this node last heard from a leader of this term.
-    # The longest time for which this node may have promised not to vote before it restarted.
+    # How long the node must refuse to vote after it starts, because a leader may still hold a lease.
     startup_no_vote_period_ns: int = 0
     bound_until: int = -NEVER  # After a restart, the node neither votes nor campaigns until this time.
-    round: int = 0  # The candidate's election attempt, or the leader's heartbeat round. Never decreases.
+    round: int = 0  # Numbers a candidate's election attempts and a leader's heartbeats. It never decreases.
     votes: dict[str, int] = field(default_factory=dict)  # How often each voter granted its vote in this election.
 
-    # Disk writes (`Persist` effects) are numbered from 1.
-    # `issued` is the last write requested, and `persisted` is the last durable one, so persisted <= issued.
+    # Disk writes are numbered from 1. `issued` is the last one requested, and `persisted` the last one completed.
     issued: int = 0
     persisted: int = 0
     dirty: bool = False  # True if handling the current event has changed persistent state, so a disk write must follow.
@@ -229,13 +225,12 @@ class Core:
     # The disk writes that are not durable yet, as (write number, last log index, time of the request).
     unsynced: deque[tuple[int, int, int]] = field(default_factory=deque)
     durable: int = 0  # The local log is durable up to this index. Invariant: durable <= log.last_index.
-    # The number of the disk write that holds a new term or vote.
-    # The value is reset to 0 once the event log has reported that write as durable.
+    # The number of the disk write with a new term or vote that has yet to be reported in the event log, or 0.
     hard_state_persist: int = 0
-    durable_event_at: int = 0  # When the next periodic "durable" event must be logged.
-    candidacy_persist: int = 0  # The number of the disk write that holds this node's vote for itself in this term.
+    durable_event_at: int = 0  # When the node must next report its durable state in the event log.
+    candidacy_persist: int = 0  # The number of the disk write that stores this node's vote for itself.
     log_was_reset: bool = False  # The current step has discarded the whole log in favor of a snapshot.
-    compacted_to: int = 0  # The next disk write may delete the log entries up to this index.
+    compacted_to: int = 0  # The log files may drop the entries up to this index, because a snapshot covers them.
 
     # Snapshots.
     snapshot: Snapshot | None = None  # The newest durable snapshot.
@@ -251,15 +246,15 @@ class Core:
     first_of_term: int = 0  # The index of this term's no-op entry.
     heartbeat_at: int = 0
     leader_since: int = 0
-    quorum_contact_at: int = 0  # The last time that both a quorum and the local disk responded, as of the last check.
-    quorum_check_at: int = 0  # When `check_quorum` must run again. The leader cannot time out earlier.
+    quorum_contact_at: int = 0  # The last time at which the leader had heard from both a quorum and its own disk.
+    quorum_check_at: int = 0  # The earliest time at which the leader might have to step down for lack of a quorum.
     match_changed: bool = False  # A match index has changed since `advance_commit_index` last ran.
     needs_broadcast: bool = False  # True if the leader may have something new to send to its followers.
     read_waits: list[UnconfirmedRead] = field(default_factory=list)
     # The heartbeat rounds that no quorum has acknowledged yet, as (round, time sent). Used only for leases.
     unacked_rounds: deque[tuple[int, int]] = field(default_factory=deque)
     lease_end: int = -NEVER  # Until this time, the leader may serve reads without contacting a quorum.
-    told_to_stand: bool = False  # This leader has sent TimeoutNow in this term, which voids all of its leases.
+    told_to_stand: bool = False  # True once this leader has sent TimeoutNow. Its lease is then no longer valid.
     # The leadership transfer in progress. It stays set after the leader steps down, until the next leader is known.
     handover: LeadershipTransfer | None = None
     changing: MembershipChange | None = None
@@ -276,12 +271,12 @@ class Core:
     ready_reads: list[tuple[int, int, Query]] = field(default_factory=list)
 
     # Problems that need an operator; see `operator_problems.py`.
-    problems: dict[str, str] = field(default_factory=dict)  # Maps a node id to a description of its problem.
-    removed_at: int = 0  # The index of the entry that removed this node while it was unreachable, or 0.
+    problems: dict[str, str] = field(default_factory=dict)  # Maps a node id to a message for the operator.
+    removed_at: int = 0  # If a peer reported that this node was removed, the log index of the removal; otherwise 0.
 
     # The output (messages, replies and event lines) that handling the current event has produced so far.
     effects: list[Effect] = field(default_factory=list)
-    appended_from: int = 0  # The first index that the current step has appended, or 0.
+    appended_from: int = 0  # The first log index appended while handling the current event, or 0.
     last_logged_commit: int = 0  # The commit index in the last "committed" event that was logged.
 
 
@@ -375,7 +370,7 @@ def replace_log_with_snapshot(core: Core, last: Base) -> None:
 
 
 def _truncate_unsynced(core: Core, first: int) -> None:
-    """Prevents pending disk writes from marking indexes from `first` on as durable after a truncation."""
+    """Adjusts pending disk writes after a log truncation, so that they do not mark the removed indexes as durable."""
     clamp = core.rules.durable_index_after_truncation
     core.unsynced = deque((number, clamp(last, first), issued_at) for number, last, issued_at in core.unsynced)
 
@@ -405,11 +400,11 @@ def activate_configuration(core: Core) -> None:
 
 def _switch_configuration(core: Core, configuration: Configuration) -> None:
     core.configuration = configuration
-    core.lease_end = -NEVER  # End the lease, because new voters have not promised to withhold their votes.
+    core.lease_end = -NEVER  # End the lease, because new voters might elect another leader at any time.
     if core.removed_at and core.configured_at > core.removed_at:
         core.removed_at = 0
         core.problems.pop(core.id, None)
-    # Drop the problems of former members. A removed node keeps reporting its own removal until it is added again.
+    # Drop the operator warnings about nodes that have left the cluster, but keep any warning about this node.
     members = {core.id, *everyone(configuration)}
     core.problems = {node_id: problem for node_id, problem in core.problems.items() if node_id in members}
     core.voter_sets = core.rules.voter_sets(configuration)
@@ -448,9 +443,9 @@ def emit_configuration_event(core: Core) -> None:
 
 
 def append_step_persist_and_events(core: Core, now: int) -> None:
-    """Finishes handling an event: puts the disk write first in the output, and the log events last.
+    """Completes the effects of one step: adds the disk write at the front, and the event log lines at the end.
 
-    The log events report which entries were appended and committed.
+    Those lines report which entries were appended and committed.
     """
     log = core.log
     effects = core.effects

@@ -82,10 +82,9 @@ def propose_command(core: Core, request: Request, command: Command) -> None:
 
 
 def _find_cached_answer(core: Core, identity: Identity | None) -> Answer | None:
-    """Looks for the cached result of a retried request before the request is appended to the log.
+    """Returns None on a correct node, which detects retried requests only when it applies them.
 
-    A correct node always returns None here, because it detects retries when it applies entries. The lookup exists so
-    that planted bugs can get this wrong.
+    This hook lets a planted bug look up a retry's cached result too early, before the request is in the log.
     """
     if identity is None:
         return None
@@ -194,7 +193,7 @@ def _acknowledge_entries(core: Core, message: AppendEntries, match: int) -> None
                 core.effects.pop()
                 match = max(match, previous.match)
                 round_ = max(round_, previous.round)
-    # The reply carries the message's term, so that it counts for the leader whose entries were accepted.
+    # Reply with the term of the request, so that the acknowledgement counts only for the leader that sent it.
     response = AppendReply(message.term, core.id, True, match, 0, 0, round_, core.incarnation, core.no_vote_period_ns)
     persist = core.rules.required_persist(ACKNOWLEDGEMENT, core.issued, core.dirty)
     core.effects.append(Send(message.leader, response, persist))
@@ -230,7 +229,7 @@ def on_append_reply(core: Core, now: int, message: AppendReply) -> None:
         progress.round_acked = message.round
         progress.no_vote_period_ns = message.patience
         if progress.snapshot is not None and message.round >= progress.part_round:
-            # Snapshot parts that have not arrived by now are lost, so send them again.
+            # The follower has replied to a later heartbeat, so resend the snapshot parts that it still lacks.
             progress.next_part = progress.offset
             core.needs_broadcast = True
     if not message.success:
@@ -244,12 +243,11 @@ def on_append_reply(core: Core, now: int, message: AppendReply) -> None:
     if message.match >= progress.lost_index:
         progress.lost_index = 0
     if message.match > progress.match:
-        # Only a buggy follower acknowledges more entries than the leader has.
-        # The follower's match index must still stay within the leader's log.
+        # Cap the match index, because a buggy follower may acknowledge more entries than the leader has.
         progress.match = match = min(message.match, core.log.last_index)
         progress.next = max(progress.next, match + 1)
         if progress.next > core.log.base:
-            progress.snapshot = None  # The follower no longer needs a snapshot.
+            progress.snapshot = None  # Stop sending the snapshot, because the log has all that the follower needs.
         while progress.in_flight and progress.in_flight[0] <= match:
             progress.in_flight.popleft()
         if match > core.commit:  # Further copies of committed entries cannot advance the commit index.
@@ -259,7 +257,7 @@ def on_append_reply(core: Core, now: int, message: AppendReply) -> None:
 
 
 def _on_new_incarnation(core: Core, progress: FollowerProgress, message: AppendReply) -> FollowerProgress:
-    """Records the data directory id in a follower's reply. If a learner has a new disk, resets its progress."""
+    """Records a follower's data directory id. If the id has changed, the disk is new, so its progress is reset."""
     if progress.incarnation:
         progress = core.progress[message.follower] = FollowerProgress(next=progress.next)
     progress.incarnation = message.incarnation
@@ -271,15 +269,15 @@ def _on_rejection(core: Core, progress: FollowerProgress, message: AppendReply) 
     """Moves the follower's next index back, unless the rejection is stale."""
     rejected = message.match
     if not message.hint_index:
-        return  # The follower rejected the message's term, and did not look at its log.
+        return  # The rejection was caused by a stale term, not by a log mismatch.
     if rejected and rejected == progress.match:
         _check_for_lost_entries(core, progress, message)
         return
     is_for_earlier_probe = progress.probing and rejected != progress.next - 1
     if rejected <= progress.match or is_for_earlier_probe:
         return
-    # If the leader has entries of the conflicting term before the rejected index, continue after the last of them.
-    # Otherwise continue at the follower's first entry of that term.
+    # Retry after the leader's last entry of the conflicting term, if that entry precedes the rejected index.
+    # If there is no such entry, retry from the index that the follower suggested.
     hint = message.hint_index
     if message.hint_term:
         last_shared = core.log.last_of_term(message.hint_term)
@@ -289,10 +287,9 @@ def _on_rejection(core: Core, progress: FollowerProgress, message: AppendReply) 
 
 
 def _check_for_lost_entries(core: Core, progress: FollowerProgress, message: AppendReply) -> None:
-    """Handles a follower that rejects the last entry that it has acknowledged.
+    """Checks whether a follower has lost data, after it rejected an entry that it had acknowledged before.
 
-    The rejection may just be a delayed message, so the leader asks again in a new round. If the follower rejects the
-    entry in that round too, it has lost data.
+    The rejection may just be an old, delayed message, so the leader asks again. A second rejection proves the loss.
     """
     if not progress.recheck_round:
         core.round += 1
@@ -325,7 +322,7 @@ def on_connection_lost(core: Core, peer: str) -> None:
 
 
 def advance_durable_index(core: Core) -> None:
-    """Advances the durable log index over the completed disk writes. Truncated entries are already excluded."""
+    """Raises `core.durable` to the last log index that the completed disk writes have stored."""
     while core.unsynced and core.unsynced[0][0] <= core.persisted:
         _, last, _ = core.unsynced.popleft()
         if last > core.durable:
@@ -350,7 +347,7 @@ def apply_entries(core: Core) -> None:
     last = core.log.last_index
     target = core.rules.last_index_to_apply(core.commit, last)
     if target > last:
-        target = last  # This node may not have received all committed entries yet.
+        target = last  # Never apply entries beyond the end of the local log.
     if core.applied >= target:
         core.behind = False
         return
@@ -397,8 +394,7 @@ def replicate_to_followers(core: Core, now: int) -> None:
     for peer, progress in core.progress.items():
         has_more = True
         if progress.next <= core.log.base:
-            # Heartbeats continue during a snapshot transfer.
-            # The follower rejects them because its log is too short, but a rejection still counts as a reply.
+            # Keep sending heartbeats during a snapshot transfer. Even a rejection shows that the follower is alive.
             snapshots.send_snapshot_parts(core, peer, progress, now)
             has_more = heartbeat_due or progress.round_sent < core.round
         while has_more:
@@ -423,7 +419,7 @@ def replicate_to_followers(core: Core, now: int) -> None:
                 break
             if progress.lost_index:
                 message = msgspec.structs.replace(message, lost=progress.lost_index)
-            # The entries need not be on the leader's disk yet, but the message's term must be.
+            # Wait only until the leader's term is durable. The entries may be sent before the leader has stored them.
             core.effects.append(Send(peer, message, core.candidacy_persist))
             progress.commit_sent = core.commit
             if message.round:
@@ -431,9 +427,9 @@ def replicate_to_followers(core: Core, now: int) -> None:
 
 
 def _record_round_time(core: Core, now: int, *, is_heartbeat: bool) -> None:
-    """Records when the current heartbeat round is first sent, because a lease based on that round starts then."""
+    """Records when a round of heartbeats is first sent. If a quorum acknowledges it, the lease starts at that time."""
     if is_heartbeat:
-        core.round += 1  # With leases, every heartbeat starts a new round.
+        core.round += 1  # Number each heartbeat separately, so that each one can extend the lease.
     if not core.unacked_rounds or core.unacked_rounds[-1][0] != core.round:
         if len(core.unacked_rounds) == MAX_UNACKED_ROUNDS:
             core.unacked_rounds.popleft()

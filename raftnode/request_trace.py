@@ -48,10 +48,10 @@ class RequestTrace:
     steps: list[Step] = field(default_factory=list)
     index: int = 0  # The index of a write's log entry, or 0 if it has none yet.
     term: int = 0  # The term of the write's log entry.
-    round: int = 0  # For a read on the leader, the heartbeat round that must confirm it; otherwise 0.
+    round: int = 0  # The heartbeat round that a read on the leader waits for, or 0.
     ticket: int = 0  # For a read on a follower, the id of its ReadIndex request; otherwise 0.
     leader: str = ""  # The leader to which the follower sent its ReadIndex request.
-    # The ordered set of steps that `add_once` has added, as (kind of step, receiver or node).
+    # The (step name, node) pairs that are already in the trace, so that none is added twice.
     recorded: dict[tuple[str, str], None] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
@@ -98,7 +98,7 @@ def _find_outcome(trace: RequestTrace, effects: Sequence[Effect]) -> Outcome | N
 
 
 def _find_sent_appends(effects: Sequence[Effect]) -> list[tuple[str, AppendEntries]]:
-    """Returns the receiver and the message of each AppendEntries in the output of the Raft core."""
+    """Returns (receiver, message) for each AppendEntries that `effects` sends."""
     return [
         (effect.to, effect.message)
         for effect in effects

@@ -1,7 +1,7 @@
-"""Defines Raft's safety decisions as pure functions, and collects them in the `Rules` record.
+"""Defines Raft's safety rules as pure functions, such as when to grant a vote or to commit an entry.
 
-No other part of the core decides what is safe, so a planted bug only has to replace one field of `Rules`. Some
-functions ignore a parameter, because only a planted bug needs it. All times are in nanoseconds.
+The class `Rules` collects them, so that a planted (deliberate) bug can replace one. No other code decides what is safe.
+Parameters that start with an underscore are used only by planted bugs. Times are in nanoseconds.
 
 Section and figure numbers refer to "In Search of an Understandable Consensus Algorithm" (extended version), unless they
 name Ongaro's thesis.
@@ -27,11 +27,11 @@ MILLION = 1_000_000
 LEASE_MARGIN_DIVISOR = 20
 """A lease is shortened by one twentieth of the election timeout, because the driver reads its clock with a delay."""
 
-# The kinds of outgoing messages. `required_persist` receives the kind when it decides how long a message waits.
+# The kinds of outgoing messages. A planted bug can make one kind skip the wait for the disk.
 VOTE = "vote"
 ACKNOWLEDGEMENT = "acknowledgement"
 REFUSAL = "refusal"
-QUESTION = "question"  # A request that expects a reply: RequestVote or ReadIndex.
+QUESTION = "question"  # The message kind of RequestVote and ReadIndex.
 
 # --- quorums and membership -------------------------------------------------------------------------------------------
 
@@ -64,9 +64,9 @@ def active_configuration(configurations: Sequence[IndexedConfiguration], _commit
 def configurations_after_truncation(
     configurations: list[IndexedConfiguration], truncated_from: int
 ) -> list[IndexedConfiguration]:
-    """Drops the configurations whose entries were truncated, so that the previous one applies again (thesis 4.1).
+    """Undoes the membership changes whose log entries were truncated (thesis 4.1).
 
-    The first configuration always stays, because it has already been applied.
+    The oldest configuration is always kept, because it has already been applied.
     """
     later = [(index, configuration) for index, configuration in configurations[1:] if index < truncated_from]
     return configurations[:1] + later
@@ -121,15 +121,15 @@ def is_same_incarnation(recorded_id: int, reported_id: int) -> bool:
 
 
 def may_follow_leader(recorded_id: int, reported_id: int, local_cluster_id: int, leader_cluster_id: int) -> bool:
-    """Decides whether to follow a leader that may have lost its disk or may belong to another cluster.
+    """Checks whether to follow a leader, which might have lost its disk or belong to another cluster.
 
-    `recorded_id` is the leader's data directory id in this node's configuration, and `reported_id` is the one in its
-    message. The value 0 means that an id is unknown.
+    `reported_id` is the data directory id that the leader sent. `recorded_id` is the id that this node has on record
+    for it. 0 means unknown.
 
-    - A leader of an old release (9a751d1) reports no id, and is always followed.
-    - A leader with a new id has lost its disk, and so may the nodes that elected it (figure 2). It is followed only if
-      it certainly leads this very cluster. In that case it was added again by an entry that this node lacks.
-    - A leader without a recorded id is assumed to be a new member, unless it certainly leads another cluster.
+    - The ids match, or the leader runs an old release (9a751d1) and sent none: follow it.
+    - The ids differ: the leader has lost its disk, and its voters may have too (figure 2). Follow it only if both
+      cluster ids are known and equal. It was then added again by an entry that this node lacks.
+    - No id is on record: follow it as a new member, unless it certainly leads another cluster.
     """
     if reported_id in {0, recorded_id}:
         return True
@@ -164,9 +164,9 @@ def vote_after_term_change(vote: str, local_term: int, term: int) -> str:
 
 
 def hears_leader(leader_heard_at: int, now: int, min_election_timeout: int, _is_pre_vote: bool) -> bool:
-    """Checks whether a leader was heard within the minimum election timeout (thesis 4.2.3, 9.6).
+    """Checks whether this node has heard from a leader within the minimum election timeout.
 
-    Such a leader counts as alive, so the node withholds both votes and pre-votes.
+    If so, the node denies votes and pre-votes (thesis 4.2.3, 9.6).
     """
     return now - leader_heard_at < min_election_timeout
 
@@ -174,7 +174,7 @@ def hears_leader(leader_heard_at: int, now: int, min_election_timeout: int, _is_
 def same_attempt(reply_round: int, current_round: int) -> bool:
     """Checks that a vote belongs to the current election attempt.
 
-    An older vote does not count, because the voter may have heard from a leader since (thesis 9.6).
+    A vote from an earlier attempt is stale: the voter may have heard from a leader since then (thesis 9.6).
     """
     return reply_round == current_round
 
@@ -193,9 +193,9 @@ def may_remain_leader(last_contact: int, now: int, limit: int) -> bool:
 
 
 def last_contact(quorum_replied_at: int, disk_replied_at: int) -> int:
-    """Returns the last time at which the leader was able to commit (thesis 6.2; hashicorp/raft#503).
+    """Returns the earlier of two times: the last reply from a quorum, and the last reply from the leader's disk.
 
-    That requires responses from both a majority and the leader's own disk.
+    A leader needs both to commit entries (thesis 6.2; hashicorp/raft#503).
     """
     return min(quorum_replied_at, disk_replied_at)
 
@@ -224,9 +224,8 @@ def reply_forces_step_down(reply_term: int, local_term: int) -> bool:
 def required_persist(_message_kind: str, last_write_number: int, has_unwritten_changes: bool) -> int:
     """Returns the number of the disk write that must be durable before a message is sent (figure 2).
 
-    If handling the current event has changed persistent state, that is the upcoming write. Otherwise it is the last
-    write requested. Every kind of message waits: its term may be new, and it may repeat an acknowledgement whose
-    entries are still being written.
+    A message waits for all earlier state changes, including those that the current event has just made. This holds for
+    every kind of message, because any message may reveal a new term or acknowledge entries that are not durable yet.
     """
     if has_unwritten_changes:
         return last_write_number + 1
@@ -234,10 +233,9 @@ def required_persist(_message_kind: str, last_write_number: int, has_unwritten_c
 
 
 def durable_index_after_truncation(last: int, truncated_from: int) -> int:
-    """Returns the last log index that an earlier disk write still makes durable after the log was truncated.
+    """Returns how far a pending disk write makes the log durable, if the log was truncated in the meantime.
 
-    For example, a write of the entries up to 9 counts only up to 6 after a truncation from 7. It says nothing about the
-    entries that replace the truncated ones.
+    For example, a write covers the entries up to 9, and then entries 7 to 9 are truncated. The result is 6.
     """
     return min(last, truncated_from - 1)
 
@@ -251,9 +249,9 @@ def accepts_leader_term(leader_term: int, local_term: int) -> bool:
 
 
 def leader_has_committed_entry(local_term: int | None, leader_term: int) -> bool:
-    """Checks that the leader has an entry that this node has committed (figure 3, leader completeness).
+    """Checks that a committed entry has the same term in the leader's log (figure 3, leader completeness).
 
-    `local_term` is None if the entry has been compacted, so that it cannot be compared.
+    The check passes if `local_term` is None, which means that this node has compacted the entry.
     """
     return local_term in {None, leader_term}
 
@@ -286,7 +284,7 @@ def acknowledged_index(prev_index: int, entries: int, _last_index: int) -> int:
 
 def follower_commit(leader_commit: int, verified_index: int, last_index: int) -> int:
     """Limits a follower's commit index to the last *new* entry of the message (figure 2, AppendEntries, receiver 5)."""
-    # This runs for every AppendEntries, and comparisons are much faster than `min`.
+    # Compute the minimum by hand: this runs for every AppendEntries, and `min` is much slower.
     commit = leader_commit
     if verified_index < commit:
         commit = verified_index
@@ -357,7 +355,7 @@ def last_index_to_compact(durable_snapshot_index: int, _newest_snapshot_index: i
 
 
 def should_install_snapshot(last_included: int, commit: int) -> bool:
-    """Installs a snapshot only if it is ahead of the commit index. An older one would undo entries (figure 13, 5)."""
+    """Checks that a snapshot is ahead of the commit index. An older one would undo committed entries (figure 13)."""
     return last_included > commit
 
 
@@ -380,7 +378,7 @@ def snapshot_configuration(configurations: Sequence[IndexedConfiguration], last_
 
 
 def applied_index_after_restore(last_included: int) -> int:
-    """Returns the applied index after loading a snapshot: all included entries count as applied (figure 13, step 8)."""
+    """Returns the applied index after loading a snapshot, which is the snapshot's last index (figure 13, step 8)."""
     return last_included
 
 
@@ -388,7 +386,7 @@ def applied_index_after_restore(last_included: int) -> int:
 
 
 def admit(command: Command, _get_value: Callable[[str], Value]) -> Command | Answer:
-    """Returns the command to append to the log, unchanged. A command must not be evaluated until it is applied."""
+    """Returns a client's command unchanged. This hook lets a planted bug evaluate a command before it is logged."""
     return command
 
 
@@ -420,7 +418,7 @@ def read_index(commit_index: int, first_index_of_term: int) -> int:
 
 
 def lease_start(sent_at: int, _acknowledged_at: int) -> int:
-    """Starts a lease when its heartbeats were sent, because voters may have received them at once (thesis 6.4.1)."""
+    """Returns the start of a lease: the time when the heartbeats were sent, not acknowledged (thesis 6.4.1)."""
     return sent_at
 
 
@@ -435,25 +433,25 @@ def patience(min_election_timeout: int, withholds_votes: bool, max_clock_drift: 
 
 
 def voter_no_vote_period(reported: int, _leader_period: int) -> int:
-    """Returns how long a voter will refuse to vote, as reported by that voter.
+    """Returns how long a voter has promised not to vote after a heartbeat.
 
-    The leader cannot assume its own election timeout, because the voter's may be shorter (thesis 6.4.1).
+    The leader must use the voter's value, because the voter may have a shorter election timeout (thesis 6.4.1).
     """
     return reported
 
 
 def lease_end(start: int, no_vote_period: int, drift: int) -> int:
-    """Returns the time on the leader's clock before which no voter grants a vote (thesis 6.4.1).
+    """Returns the time at which the leader's lease expires. No other leader can be elected before then.
 
-    The leader's clock may run slower than a voter's by `drift` parts per million.
+    The lease is shortened by `drift` parts per million, in case the leader's clock runs slow (thesis 6.4.1).
     """
     return start + no_vote_period * (MILLION - drift) // MILLION - no_vote_period // LEASE_MARGIN_DIVISOR
 
 
 def may_read_by_lease(now: int, end: int, is_transferring: bool) -> bool:
-    """Allows a lease read until the lease ends, unless a leadership transfer has started.
+    """Checks that the leader's lease has not expired, and that no leadership transfer has started.
 
-    In a transfer, voters vote at once without waiting for the lease to end (thesis 6.4.1, 3.10).
+    A transfer voids the lease, because it elects a new leader immediately (thesis 6.4.1, 3.10).
     """
     return now < end and not is_transferring
 

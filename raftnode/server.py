@@ -101,12 +101,12 @@ EXIT_DISK = 5
 EXIT_ASSERTION = 70
 SLOW_DISK_NS = 1_000_000_000  # the disk counts as slow while a write has been running for this long
 HOUSEKEEPING_INTERVAL_SECONDS = 1.0
-# A stopping leader waits this long, so that the new leader can commit the entries of waiting clients.
+# On shutdown, the node waits at most this long for pending client requests to complete.
 DRAIN_TIMEOUT_SECONDS = 0.2
 DRAIN_POLL_SECONDS = 0.002
 DISK_STOP_TIMEOUT_SECONDS = 2.0  # A stopping node waits this long for the log thread to write its queue.
 DISK_ERROR_REPORT_SECONDS = 1.0  # after a disk failure, the node stays up this long only to report its status
-# This delay keeps a timer from firing early, because the event loop's clock has millisecond resolution.
+# Timers are set this much later, because the event loop rounds to milliseconds and could fire them early.
 TIMER_SLACK_SECONDS = 0.0005
 PEER_BACKLOG = 128
 
@@ -133,7 +133,7 @@ class Settings:
 
 
 def compute_election_timeout_ns(settings: Settings, build: Build, starts: int, term: int, attempt: int) -> int:
-    """Returns a pseudo-random election timeout in ns, determined by the seed, node, start count, term and attempt."""
+    """Returns a pseudo-random election timeout in nanoseconds. The same arguments always give the same timeout."""
     key = f"{settings.seed}/{settings.id}/{starts}/{term}/{attempt}"
     number = int.from_bytes(hashlib.blake2b(key.encode(), digest_size=8).digest(), "big")
     low, high = build.limits.election_min, build.limits.election_max
@@ -170,11 +170,11 @@ class RunningNode:
     snapshot_events: list[SnapshotEvent] = field(default_factory=list)
     durable: int = 0  # The number of the last disk write that the log thread has reported as durable.
 
-    # The following fields track work in progress. Each client request has a numeric id, called its token.
+    # Work in progress. A "token" is the numeric id of a client request.
     persists: list[Persist] = field(default_factory=list)  # the disk writes that the current batch has requested
-    # The number of the last durable disk write reported to the Raft core. Invariant: persisted <= durable.
+    # The number of the last completed disk write that the Raft core knows about. It never exceeds `durable`.
     persisted: int = 0
-    # The messages and replies that wait for a disk write, keyed by its number. Invariant: every key > persisted.
+    # Outgoing messages and replies, keyed by the number of the unfinished disk write that they wait for.
     deferred: dict[int, list[Send | Reply]] = field(default_factory=dict)
     # This maps the id of each request to the connection that waits for the response.
     waiting_clients: dict[int, ClientConnection | ReadinessProbe] = field(default_factory=dict)
@@ -275,8 +275,7 @@ def process_input_batch(node: RunningNode) -> None:
             step_core(node, event, now_ns)
         if now_ns >= node.core.deadline:
             step_core(node, Ticked(), now_ns)
-        # Write the event log before anything goes to the disk or to a peer.
-        # The event log then explains everything that the node has done, even if the node is killed.
+        # Write the event log before any disk write or message, so that it is complete even if the node is killed.
         node.events.write()
         for persist in node.persists:
             node.log_writer.put(persist)
@@ -313,7 +312,7 @@ def step_core(node: RunningNode, event: Event, now_ns: int) -> None:
 
 
 def take_queued_core_events(node: RunningNode) -> list[Event]:
-    """Converts the queued input into events.
+    """Empties the input queues, and returns their contents as events for the Raft core.
 
     Completed disk writes come first. Cancellations come last, because they can refer to requests in the same batch.
     """
@@ -390,7 +389,7 @@ def send_message_or_reply(node: RunningNode, effect: Send | Reply) -> None:
                 stop_node(node, EXIT_DISK, str(error))
                 return
             if message_with_data is None:
-                return  # a newer snapshot has replaced this one, and the core will soon be notified
+                return  # Drop the message, because a newer snapshot has replaced the one being sent.
             message = message_with_data
         node.peers.send(effect.to, message)
     else:
@@ -423,9 +422,9 @@ def attach_trace_to_response(node: RunningNode, token: int, response: HttpAnswer
 
 
 def set_wakeup_timer(node: RunningNode, now_ns: int) -> None:
-    """Sets the node's only timer to the core's deadline or the first request timeout, whichever is earlier.
+    """Schedules a wakeup for the next Raft timeout or client request timeout, whichever comes first.
 
-    A timer that is set too early is left alone. It causes one extra wakeup, which sets the timer again.
+    An earlier wakeup that is already scheduled is kept. It calls this function again.
     """
     deadline_ns = node.core.deadline
     if node.timeouts and node.timeouts[0][0] < deadline_ns:
@@ -743,7 +742,7 @@ async def run_node(
     node.log_writer.start()
     node.snapshot_writer.start()
     sync_peers_with_configuration(node)
-    # The objects created during startup are long-lived, so full collections do not need to scan them again.
+    # Exclude the long-lived objects from startup from garbage collection, to keep its pauses short.
     gc.freeze()
     gc.set_threshold(50_000, 20, 50)
     gc.enable()
@@ -771,7 +770,7 @@ def recover_and_run_node(settings: Settings, build: Build) -> int:
     except OSError as error:
         log_line(f"{settings.id}: --events: {error}")
         return EXIT_USAGE
-    # Reading the log creates many objects and no garbage, so collections would take most of the startup time.
+    # Disable the garbage collector while the log is read, or it would take most of the startup time.
     gc.disable()
     limits = build.limits
     try:

@@ -95,7 +95,7 @@ def _encode_pairs(kind: int, pairs: Mapping[str, Any], target_bytes: int) -> Ite
 
 
 def _append_list(value: Grown, part: bytearray) -> None:
-    """Encodes a long list one chunk at a time, because each call to the encoder holds the GIL until it returns."""
+    """Appends the encoding of a long list to `part`. It encodes small chunks, so that it never holds the GIL long."""
     part += _encode_list_header(len(value))
     for chunk in value.chunks:
         part += memoryview(_encoder.encode(chunk))[len(_encode_list_header(len(chunk))) :]
@@ -116,7 +116,7 @@ def _fill_in_header(kind: int, count: int, part: bytearray) -> bytearray:
 
 
 def _chunk_lists(pairs: dict[str, Any]) -> None:
-    """Converts the plain lists among the values to the chunked form that appends produce."""
+    """Replaces each plain list in `pairs` with a `Grown` list, which supports cheap appends."""
     for key, value in pairs.items():
         if type(value) is list:
             pairs[key] = Grown.from_list(value)
@@ -140,6 +140,6 @@ def decode_snapshot_parts(parts: Iterable[bytes | memoryview]) -> tuple[SortedSt
     return data, sessions
 
 
-def start_snapshot_digest(last: Base, configured: IndexedConfiguration) -> hashlib.blake2b:
+def start_snapshot_digest(last_entry: Base, configuration: IndexedConfiguration) -> hashlib.blake2b:
     """Starts the digest that identifies a snapshot. The caller then adds each part to it."""
-    return hashlib.blake2b(_encoder.encode((last, configured)), digest_size=DIGEST_BYTES)
+    return hashlib.blake2b(_encoder.encode((last_entry, configuration)), digest_size=DIGEST_BYTES)

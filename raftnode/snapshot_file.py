@@ -100,15 +100,19 @@ class SnapshotFiles:
     # --- Writing ------------------------------------------------------------------------------------------------------
 
     def save(self, effect: SaveSnapshot, part_bytes: int) -> Iterator[SnapshotReady | None]:
-        """Writes a snapshot of this node's state. Yields None after each step, then the result. An OSError is fatal."""
+        """Writes a snapshot of this node's state to disk.
+
+        This generator yields None between disk operations, and `SnapshotReady` at the end. An OSError is fatal.
+        """
         parts = encode_snapshot_parts(effect.data, effect.sessions, part_bytes)
         snapshot = yield from self._write(effect.last, effect.configured, parts)
         yield SnapshotReady(snapshot)
 
     def keep(self, effect: KeepSnapshot) -> Iterator[SnapshotReady | SnapshotSpoilt | None]:
-        """Stores a snapshot from the leader. Yields None after each step, then the result, like `save`.
+        """Writes a snapshot received from the leader to disk.
 
-        The result is `SnapshotSpoilt` if the snapshot is corrupt.
+        This generator yields None between disk operations. At the end it yields `SnapshotReady`, or `SnapshotSpoilt` if
+        the snapshot is corrupt.
         """
         try:
             data, sessions = decode_snapshot_parts(effect.frames)
@@ -172,10 +176,10 @@ class SnapshotFiles:
     # --- Reading ------------------------------------------------------------------------------------------------------
 
     def filled(self, message: InstallSnapshot) -> InstallSnapshot | None:
-        """Fills an InstallSnapshot message with its data from disk. Returns None if that snapshot has been replaced.
+        """Reads the snapshot part that an InstallSnapshot message names, and returns the message with that data.
 
-        A message whose offset is past the last part only polls the follower's progress, and is returned unchanged.
-        Raises DamagedError if the part is corrupt, or OSError.
+        Returns None if a newer snapshot has replaced this one. A message that only queries the follower's progress is
+        returned unchanged. Raises DamagedError if the part is corrupt, or OSError.
         """
         if message.offset >= message.snapshot.frames:
             return message
@@ -197,7 +201,7 @@ class SnapshotFiles:
             return None
         record = read_record(checksums_match, memoryview(data), 0)
         if record is None:
-            # Sending a corrupt part would make the follower reject the snapshot and request it again forever.
+            # Never send a corrupt part: the follower would reject the snapshot and request it again forever.
             raise DamagedError(_describe_damage(path, offset, "a part that a follower needs is not as it was written"))
         return bytes(record.payload)
 

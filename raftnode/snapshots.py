@@ -57,7 +57,7 @@ def maybe_take_snapshot(core: Core) -> None:
     new_bytes = core.log.bytes_after(core.newest_snapshot_index)
     is_due = core.rules.is_snapshot_due(new_entries, new_bytes, limits.snapshot_entries, limits.snapshot_bytes)
     if is_due and is_sending_snapshot(core):
-        # A new snapshot would replace the one that is being sent, and a slow follower might never receive a whole one.
+        # Postpone the next snapshot. It would restart the transfer, and a slow follower might never finish.
         is_due = core.rules.is_snapshot_due(new_entries, new_bytes, *_limits_during_transfer(core))
     if is_due or core.snapshot_requested:
         _take_snapshot(core)
@@ -70,7 +70,7 @@ def _take_snapshot(core: Core) -> None:
     emit_protocol_event(core, "snapshot-begun", index=last.index, term=last.term)
     sessions = core.machine.save_sessions(core.state.sessions)
     configured = core.rules.snapshot_configuration(core.configurations, last.index)
-    # Once a key has been deleted, `dict(data)` inserts the keys one by one, which is ten times slower than `dict.copy`.
+    # Use `dict.copy`, because `dict(data)` is ten times slower on a dict from which keys were deleted.
     core.effects.append(SaveSnapshot(last, configured, dict.copy(core.state.data), sessions))
 
 
@@ -87,7 +87,7 @@ def on_snapshot_ready(core: Core, event: SnapshotReady) -> None:
     if core.snapshot is None or last.index >= core.snapshot.last.index:
         core.snapshot = snapshot
         for progress in core.progress.values():
-            progress.snapshot = None  # The snapshot that was being sent is no longer on the disk.
+            progress.snapshot = None  # Restart any snapshot transfer, because the new snapshot replaces the old file.
         core.needs_broadcast = True
     emit_protocol_event(
         core, kind, index=last.index, term=last.term, digest=last.digest.hex(), size=snapshot.size, id=snapshot.id
@@ -102,11 +102,11 @@ def on_snapshot_ready(core: Core, event: SnapshotReady) -> None:
 
 
 def _compact_log(core: Core) -> None:
-    """Drops the entries that the durable snapshot includes, except for a tail that serves slow followers."""
+    """Discards the log entries that the snapshot on disk covers. Keeps the most recent ones for slow followers."""
     durable_index = 0
     if core.snapshot is not None:
         durable_index = core.snapshot.last.index
-    # A snapshot from the leader may include entries that this node has committed but still has to apply.
+    # Never compact past the applied index, even if a snapshot from the leader covers more.
     index = min(core.rules.last_index_to_compact(durable_index, core.newest_snapshot_index), core.applied)
     log = core.log
     limits = core.limits
@@ -122,8 +122,8 @@ def _compact_log(core: Core) -> None:
         return
     log.compact(base)
     while len(core.configurations) > 1 and core.configurations[1][0] <= base:
-        del core.configurations[0]  # This configuration is superseded, and no log truncation can reactivate it.
-    core.durable = max(core.durable, base)  # Entries in the snapshot are durable even if their log write is pending.
+        del core.configurations[0]  # A newer configuration is in the snapshot, so this one is never needed again.
+    core.durable = max(core.durable, base)  # The compacted entries are durable, because the snapshot holds them.
     core.compacted_to = base
     core.dirty = True
     core.needs_broadcast = True
@@ -131,10 +131,10 @@ def _compact_log(core: Core) -> None:
 
 
 def _release_retained_entries(core: Core, base: int) -> None:
-    """Stops holding back log compaction for followers that are receiving a snapshot, where that is possible.
+    """Lets compaction discard the entries that the leader was keeping for followers that receive a snapshot.
 
-    Entries are no longer kept for a follower that needs none up to `base`. If the log has grown too long, they are no
-    longer kept for any follower.
+    A follower's entries are released if it needs none up to index `base`. If the log has grown too long, the entries of
+    all followers are released.
     """
     max_entries, max_bytes = _limits_during_transfer(core)
     log = core.log
@@ -146,9 +146,9 @@ def _release_retained_entries(core: Core, base: int) -> None:
 
 
 def _limits_during_transfer(core: Core) -> tuple[int, int]:
-    """Returns how far the log may grow, in entries and bytes, while a snapshot is being sent to a follower.
+    """Returns the (entries, bytes) by which the log may grow while a follower is receiving a snapshot.
 
-    The log may always grow by at least the size of that snapshot.
+    The byte limit is at least the size of the snapshot.
     """
     limits = core.limits
     factor = TRANSFER_GRACE_FACTOR
@@ -182,7 +182,7 @@ def _start_receiving_snapshot(snapshot: Snapshot) -> IncomingSnapshot:
 
 
 def _verify_and_store_snapshot(core: Core, incoming: IncomingSnapshot) -> None:
-    """Asks the driver to store a completely received snapshot if its digest matches its id."""
+    """Verifies the hash of a fully received snapshot, and requests that it be written to disk if it is intact."""
     if core.rules.is_same_snapshot(incoming.digest.hexdigest(), incoming.snapshot.id):
         core.storing_snapshot_id = incoming.snapshot.id
         core.effects.append(KeepSnapshot(incoming.snapshot, tuple(incoming.parts)))
@@ -227,7 +227,7 @@ def _install_snapshot(core: Core, event: SnapshotReady) -> None:
 
 
 def _send_install_reply(core: Core, leader: str, snapshot: Snapshot, offset: int, *, done: bool) -> None:
-    """Tells the leader which snapshot part to send next or, with `done`, that the snapshot's entries are durable."""
+    """Replies to InstallSnapshot with the part that this node needs next, or with `done` if it needs no more."""
     match = 0
     if done:
         match = snapshot.last.index
@@ -242,7 +242,7 @@ def on_install_reply(core: Core, now: int, message: InstallReply) -> None:
     """Updates the progress of a snapshot transfer. The caller has checked that this node leads the reply's term."""
     progress = core.progress.get(message.follower)
     if progress is None or progress.incarnation != message.incarnation:
-        return  # The follower has left the cluster, or it has a new disk, which its next AppendReply will report.
+        return  # Ignore the reply: the follower has left the cluster, or its disk has been replaced.
     progress.contact_at = now
     snapshot = progress.snapshot
     if snapshot is None or not core.rules.is_same_snapshot(message.id, snapshot.id):
@@ -265,7 +265,7 @@ def on_install_reply(core: Core, now: int, message: InstallReply) -> None:
 
 
 def _finish_transfer(core: Core, progress: FollowerProgress, match: int) -> None:
-    """Resumes normal replication to a follower that has the entries up to `match`."""
+    """Ends a snapshot transfer, and resumes sending log entries to the follower after index `match`."""
     progress.snapshot = None
     progress.probing = progress.probe_sent = False
     if match > progress.match:
@@ -287,10 +287,9 @@ def is_sending_snapshot(core: Core) -> bool:
 
 
 def send_snapshot_parts(core: Core, peer: str, progress: FollowerProgress, now: int) -> None:
-    """Sends the next snapshot parts to a follower, as many as the window allows, including parts that were lost.
+    """Sends the next parts of the snapshot to a follower, up to the limit on unacknowledged parts.
 
-    A transfer starts with a query for the follower's offset, because another leader may have sent it some parts of the
-    same snapshot.
+    A transfer first asks the follower which part it needs, because an earlier leader may have sent it some already.
     """
     if progress.snapshot is None:
         if core.snapshot is None or now - progress.contact_at > core.limits.catch_up:
@@ -303,7 +302,7 @@ def send_snapshot_parts(core: Core, peer: str, progress: FollowerProgress, now: 
     if progress.offset < frames:
         end = min(progress.offset + core.limits.snapshot_window, frames)
     else:
-        # A message with the part number after the last one has no data, and asks the follower what it expects.
+        # Send a message without data, which asks the follower which part it needs next.
         end = frames + 1
     for part in range(progress.next_part, end):
         message = InstallSnapshot(core.term, core.id, progress.snapshot, part, b"", *get_incarnation_and_origin(core))

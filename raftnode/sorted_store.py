@@ -20,8 +20,7 @@ MAX_UNSORTED_KEYS = 4096
 """New keys are sorted into a run once there are this many. That takes a millisecond or two."""
 MAX_MERGED_RUN_KEYS = 16 * MAX_UNSORTED_KEYS
 """Runs of this length are not merged further, so that no write takes more than a few milliseconds."""
-# A removed key stays in the sorted index for a while, and scans skip it.
-# After every REMOVALS_PER_PURGE removals, the next KEYS_PER_PURGE keys of the index are checked and cleaned up.
+# A deleted key stays in the sorted index until a purge. A purge examines this many keys at a time.
 KEYS_PER_PURGE = 1024
 REMOVALS_PER_PURGE = 64
 
@@ -33,14 +32,13 @@ class SortedStore(dict[str, Value]):
 
     def __init__(self, items: Mapping[str, Value] | None = None) -> None:
         super().__init__()
-        self.response_bytes = 0  # the total size of all values returned to commands, as a measure of their cost
-        # The index consists of several sorted lists of keys, called runs.
-        # Invariant: every key of the dict and every tombstone is in exactly one run or in `_unsorted_keys`.
+        self.response_bytes = 0  # the total size of all values returned to clients; used to limit the work per step
+        # The key index is a set of sorted lists. Each live or deleted key is in one of them or in `_unsorted_keys`.
         self._runs: list[list[str]] = []
         self._unsorted_keys: list[str] = []
-        self._tombstones: dict[str, None] = {}  # removed keys that are still in the index
+        self._tombstones: dict[str, None] = {}  # deleted keys that have not been purged from the sorted index yet
         self._removals = 0
-        # The next purge of removed keys starts at this (number of a sorted list, position in it).
+        # Where the next purge of deleted keys resumes, as (index into `_runs`, position in that list).
         self._purge_cursor = (0, 0)
         if items:
             self.add_all(items)
@@ -77,7 +75,7 @@ class SortedStore(dict[str, Value]):
         return True
 
     def keys_from(self, start: str, *, behind: bool) -> Iterator[str]:
-        """Iterates over the keys >= `start` in code point order, or over the keys > `start` if `behind` is true."""
+        """Iterates over the keys in sorted order, beginning at `start`. If `behind` is true, skips `start` itself."""
         self._unsorted_keys.sort()
         find_position = bisect_left
         if behind:
@@ -89,7 +87,7 @@ class SortedStore(dict[str, Value]):
         return (key for key in merge(*tails) if key not in self._tombstones)
 
     def _add_run(self, run: list[str]) -> None:
-        """Adds a sorted list of keys to the index, and merges it with earlier lists that are not much longer."""
+        """Adds a sorted list of keys to the index. Lists of similar length are merged, as in an LSM tree."""
         runs = self._runs
         runs.append(run)
         max_bits = MAX_MERGED_RUN_KEYS.bit_length()

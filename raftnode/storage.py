@@ -52,15 +52,14 @@ __all__ = ["FORMAT", "DamagedError", "ForeignError", "StorageError", "is_snapsho
 MAGIC = b"RAFT-WAL"
 TEMPORARY_SUFFIX = ".new"  # marks a file that is still being written
 STARTS_FILE = "starts"  # holds the number of times that the node was started
-# This file exists only if leases are enabled. It holds the longest time for which the node has promised not to vote.
+# If leases are enabled, this file stores how long the node must refuse to vote after a restart.
 PATIENCE_FILE = "patience"
-# This file is created if a leader contradicts an entry that this node has committed.
-# The file holds the error message, and the node refuses to start while it exists.
+# This file is created if a leader contradicts a committed entry. The node refuses to start while it exists.
 OVERRULED_FILE = "overruled"
 NO_ENTRY = 1 << 62  # a sentinel that is greater than every log index
 # One disk write that the Raft core requested (`Persist`), in its stored form.
 _StoredPersist = tuple[int, int, str, int, tuple[Entry, ...], Base, bool]
-# Matches the start of an encoded batch: a MessagePack array whose first element is an array of seven fields.
+# This regex matches the start of a log record's payload: a MessagePack array of arrays with seven fields each.
 BATCH_START_PATTERN = rb"[\x91-\x9f]\x97|\xdc..\x97|\xdd....\x97"
 
 
@@ -80,7 +79,7 @@ class TornTail(msgspec.Struct, frozen=True):
     """An incomplete last record that recovery truncated. It was never synced, so it was never acknowledged."""
 
     offset: int  # the size of the file after the truncation, in bytes
-    lost: int  # the number of bytes removed
+    lost: int  # the number of bytes that recovery cut off the end of the log
 
 
 class Recovered(msgspec.Struct, frozen=True):
@@ -96,7 +95,7 @@ class Recovered(msgspec.Struct, frozen=True):
     base: Base = NO_LOG
     loaded: Loaded | None = None  # the snapshot, if there is one
     incarnation: int = 0  # the id that the directory was given when it was created, or 0 if it has none
-    patience: int = 0  # the longest time for which the node has ever promised to withhold its vote, in ns
+    patience: int = 0  # how long the node must refuse to vote after this restart, in nanoseconds
 
 
 class _SegmentHeader(msgspec.Struct, frozen=True):
@@ -106,10 +105,10 @@ class _SegmentHeader(msgspec.Struct, frozen=True):
     node: str
     cluster: str
     record: int = 0  # the record number of this header
-    term: int = 0  # `term` and `vote` are the node's current term and vote at the start of the segment
+    term: int = 0  # the node's term when this log segment was created
     vote: str = ""
     incarnation: int = 0  # the unique id of the data directory; a node that has lost its directory is a different node
-    salt: int = 0  # salts the checksums of all records except headers (`checksummed_records.py`)
+    salt: int = 0  # a per-directory value that is mixed into the checksums of the records after the header
 
 
 # --- Decisions that a planted bug can replace -------------------------------------------------------------------------
@@ -144,12 +143,15 @@ def is_torn_write(next_valid_offset: int | None) -> bool:
 
 
 def file_size_without_torn_tail(valid_size: int, _file_size: int) -> int:
-    """Returns the file size that removes a torn write. Recovery would never read records appended after one."""
+    """Returns the size to which recovery truncates a file to remove a torn write.
+
+    Records appended after a torn write could never be read back.
+    """
     return valid_size
 
 
 def replace_log_tail(entries: list[Entry], first: int, new_entries: tuple[Entry, ...]) -> None:
-    """Replaces all entries from position `first` (counted from 1) on, so that truncated entries cannot reappear."""
+    """Replaces the end of `entries` with `new_entries`, starting at position `first` (counted from 1)."""
     entries[first - 1 :] = new_entries
 
 
@@ -208,7 +210,7 @@ def encode_batch(batch: Sequence[Persist]) -> bytes:
 
 
 def encode_segment_header(previous_checksum: int, header: _SegmentHeader) -> tuple[bytes, int]:
-    """Returns the first bytes of a segment, and the checksum that the next record must chain to."""
+    """Encodes the header of a log segment. Returns its bytes and its checksum, which the next record includes."""
     record, checksum = encode_record(previous_checksum, _encoder.encode(header))
     return MAGIC + record, checksum
 
@@ -221,22 +223,22 @@ class Segment:
     """One file of the log."""
 
     first_record: int
-    lowest_index: int = NO_ENTRY  # the lowest log index that any record in the segment writes or truncates
+    lowest_index: int = NO_ENTRY  # the lowest log index that this segment writes or truncates
 
 
 @dataclass(slots=True)
 class _Replay:
     """The state built from the records read so far."""
 
-    header: _SegmentHeader  # the last header read; initially the header that a new directory would get
+    header: _SegmentHeader  # the header of the last segment read, or a fresh header if none was read yet
     hard_state: HardState = HardState(0, "")  # noqa: RUF009 - a frozen struct, not shared state
-    base: Base | None = None  # the entry before `entries[0]`; None until a record touches the log
+    base: Base | None = None  # the entry before `entries[0]`, or None if no log change has been read yet
     entries: list[Entry] = field(default_factory=list)
     record_count: int = 0  # the number of records so far, including those in deleted segments
     checksum: int = NO_RECORD  # the checksum of the last valid record
-    valid_size: int = 0  # the current file is valid up to this offset
+    valid_size: int = 0  # the number of valid bytes read from the current segment file
     segments: list[Segment] = field(default_factory=list)
-    # The file and offset of the first log entry, for the error message if earlier entries are missing.
+    # The error message to raise if the beginning of the log turns out to be missing.
     gap_message: str = ""
 
 
@@ -302,7 +304,7 @@ def _replay_batch(storage: Storage, replay: _Replay, payload: memoryview, path: 
 def _replay_segment(
     storage: Storage, replay: _Replay, data: memoryview, path: str, *, is_newest: bool
 ) -> TornTail | None:
-    """Replays a segment up to its first bad record. Raises StorageError unless that record is a torn write."""
+    """Reads one log segment during recovery. Returns its torn last write, if any; other damage raises StorageError."""
     _replay_header(storage, replay, data, path)
     for record in iterate_records(storage.is_intact, data, replay.valid_size, replay.checksum, replay.header.salt):
         _replay_batch(storage, replay, record.payload, path)
@@ -334,15 +336,15 @@ def _require_torn_tail(storage: Storage, replay: _Replay, data: memoryview, path
 def _replay_segments(
     files: Files, directory: str, storage: Storage, replay: _Replay, snapshot: Loaded | None
 ) -> tuple[TornTail | None, int]:
-    """Replays all segments into `replay`. In a new directory, creates the first segment.
+    """Reads all log segments into `replay` during recovery. In a new directory, creates the first segment.
 
-    Returns the torn tail, if any, and the size in bytes of the last segment read.
+    Returns the torn write at the end of the log (or None), and the size of the last segment in bytes.
     """
     names = [name for name in files.names(directory) if is_segment(name)]
     if not names:
         if snapshot is not None:
             raise DamagedError(f"{directory} has a snapshot and no log: {DATA_LOSS_ADVICE}")
-        if files.exists(f"{directory}/{STARTS_FILE}"):  # this file is only written after the first segment
+        if files.exists(f"{directory}/{STARTS_FILE}"):  # the node has run here before, so its log is missing
             raise DamagedError(f"{directory} was in use before and has no log: {DATA_LOSS_ADVICE}")
         names = [FIRST_SEGMENT_NAME]
         _write_atomically(files, directory, FIRST_SEGMENT_NAME, encode_segment_header(NO_RECORD, replay.header)[0])
@@ -357,7 +359,7 @@ def _replay_segments(
 
 
 def _find_log_base(replay: _Replay, snapshot: Loaded | None) -> Base:
-    """Returns the entry before the log's first one. Raises DamagedError if there is a gap after the snapshot."""
+    """Returns the position at which the recovered log starts. Raises DamagedError if earlier entries are missing."""
     if snapshot is None:
         last = NO_LOG
         source = "log"
@@ -406,7 +408,7 @@ class WriteAheadLog:
         compacted_index = max(persist.compacted for persist in batch)
         size_limit = self.segment_bytes
         if compacted_index:
-            # Only entire segments can be deleted. Ending this segment early lets the next snapshot delete it.
+            # Start the next segment early, because compaction can only delete whole segments.
             size_limit //= 8
         if self.newest_segment_bytes >= size_limit:
             self._start_segment()
@@ -448,14 +450,13 @@ class WriteAheadLog:
         self.segments.append(Segment(number))
 
     def _delete_segments_up_to(self, index: int) -> None:
-        """Deletes segments, oldest first, as long as the remaining ones hold all entries after `index`."""
+        """Deletes the oldest log segments that hold no needed entries. Entries after `index` are needed."""
         while len(self.segments) > 1:
             first_remaining = min(*(segment.lowest_index for segment in self.segments[1:]), self.last_index + 1)
             if first_remaining - 1 > index:
                 return
             self.files.remove(f"{self.directory}/{segment_name(self.segments[0].first_record)}")
-            # Sync each deletion separately, or a power failure could undo only the first of two deletions.
-            # The resulting gap between the segments would look like damage.
+            # Sync after each deletion, or a power failure could leave a gap between segments that looks like damage.
             self.files.sync_directory(self.directory)
             del self.segments[0]
 
@@ -481,10 +482,10 @@ def _write_atomically(files: Files, directory: str, name: str, content: bytes) -
 
 
 def _increment_start_count(files: Files, directory: str, *, is_log_empty: bool) -> int:
-    """Increments the node's start counter on disk, and returns the new value.
+    """Increments the count of the node's starts on disk, and returns the new value.
 
-    A number must never be reused, or a reply meant for an earlier process could be accepted by this one. So the file
-    may be missing only while the log is empty.
+    The count keeps a restarted node from accepting replies that were meant for its previous process. It must never
+    repeat, so a missing counter file is an error unless the log is empty.
     """
     path = f"{directory}/{STARTS_FILE}"
     starts = 1 + _read_number(files, path, "how often this node was started", may_be_missing=is_log_empty)
@@ -493,10 +494,9 @@ def _increment_start_count(files: Files, directory: str, *, is_log_empty: bool) 
 
 
 def _record_no_vote_period(files: Files, directory: str, patience_ns: int) -> int:
-    """Stores and returns the longest time for which the node has ever promised to withhold its vote.
+    """Stores how long this node promises not to vote after a heartbeat. Returns the longest value ever stored.
 
-    The previous process may have run with other options and exited only a moment ago. A leader that serves reads under
-    a lease still relies on the promise of that process.
+    The node may have just restarted with a shorter timeout. A leader's lease can still depend on the old promise.
     """
     path = f"{directory}/{PATIENCE_FILE}"
     stored_ns = _read_number(files, path, "for how long this node withholds its votes", may_be_missing=True)
@@ -506,15 +506,15 @@ def _record_no_vote_period(files: Files, directory: str, patience_ns: int) -> in
 
 
 def mark_committed_entry_conflict(files: Files, directory: str, reason: str) -> None:
-    """Writes a marker file that keeps the node from starting, after a leader has contradicted a committed entry.
+    """Writes a marker file that prevents restarts, after a leader has contradicted an entry committed on this node.
 
-    The commit index is not persistent, so a restarted node would let the leader overwrite those entries.
+    A restarted node would forget its commit index, and let the leader overwrite the committed entry.
     """
     _write_atomically(files, directory, OVERRULED_FILE, reason.encode())
 
 
 def _require_no_committed_entry_conflict(files: Files, directory: str) -> None:
-    """Raises DamagedError if a marker file says that a leader contradicted one of this node's committed entries."""
+    """Raises DamagedError if this node stopped earlier because a leader contradicted one of its committed entries."""
     path = f"{directory}/{OVERRULED_FILE}"
     if files.exists(path):
         reason = files.read(path).decode(errors="replace")
@@ -556,7 +556,7 @@ def _prepare_directory(files: Files, directory: str) -> None:
     except BlockingIOError as error:
         raise ForeignError(f"{directory} is in use by another running process") from error
     _require_no_committed_entry_conflict(files, directory)
-    # A killed process may have renamed a file without syncing the directory, and this process will rely on that name.
+    # Sync the directory, because the previous process may have been killed between a rename and its fsync.
     files.sync_directory(directory)
     for name in files.names(directory):
         if name.endswith(TEMPORARY_SUFFIX):
@@ -576,8 +576,8 @@ def open_log(
 ) -> tuple[WriteAheadLog, Recovered]:
     """Opens or creates a data directory, and returns its log and the recovered state.
 
-    `incarnation` and `salt` apply only to a new directory. `patience` is the time in nanoseconds for which this process
-    will promise to withhold its vote after hearing from a leader.
+    `incarnation` (the directory's id) and `salt` (for checksums) are stored if the directory is new. `patience` is how
+    many nanoseconds the node refuses to vote after hearing from a leader.
 
     Raises:
         ForeignError: The directory belongs to another node or is in use.
@@ -590,8 +590,8 @@ def open_log(
     replay = _Replay(_SegmentHeader(FORMAT, node, cluster, record=1, incarnation=incarnation, salt=salt))
     torn, size = _replay_segments(files, directory, storage, replay, loaded)
     if loaded is not None and loaded.snapshot.last.term > replay.hard_state.term:
-        # A separate thread writes snapshots, so a crash can keep a snapshot and lose the term that came with it.
-        # No message that depends on that term was sent, so adopting the term without a vote is safe.
+        # The node crashed after storing a snapshot but before storing its term, so take the term from the snapshot.
+        # Leaving the vote empty is safe, because a vote is sent only after its term is durable.
         replay.hard_state = HardState(loaded.snapshot.last.term, "")
     base = _find_log_base(replay, loaded)
     handle = files.open(f"{directory}/{segment_name(replay.segments[-1].first_record)}")

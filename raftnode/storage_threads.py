@@ -129,8 +129,7 @@ class SnapshotWriterThread(_StorageThread[SaveSnapshot | KeepSnapshot]):
 
     def _process_queue(self) -> None:
         while True:
-            # A snapshot task holds the entire store, so it is not assigned to a variable.
-            # Its memory is then freed while the thread waits for the next task.
+            # Keep the task out of a local variable, which would hold a copy of the store in memory until the next task.
             self._write_snapshot(self._queue.get())
 
     def _write_snapshot(self, effect: SaveSnapshot | KeepSnapshot) -> None:

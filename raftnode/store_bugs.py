@@ -79,7 +79,7 @@ def no_dedup(_session: Session, _sequence: int, _proposed: bool) -> Answer | Non
 @caught_by("exactly-once, append: a client repeats a request at a new leader that has not applied the first copy yet")
 @planted(38, KEY_VALUE.cached_answer)
 def dedup_at_propose(session: Session, sequence: int, proposed: bool) -> Answer | None:
-    """Detects retries when they are proposed, and not when they are applied, so two copies can enter the log."""
+    """Deduplicates requests before logging them instead of when applying them, so a quick retry is applied twice."""
     return cached_answer(session, sequence, not proposed)
 
 
@@ -88,10 +88,7 @@ def dedup_at_propose(session: Session, sequence: int, proposed: bool) -> Answer 
 @similar_public_bugs("atomix/atomix#982: there, each node expired sessions by its own clock; here, by counting uses")
 @planted(40, KEY_VALUE.get_session_without_touching, Limits(sessions=4))
 def session_expiry_by_own_use(sessions: dict[str, Session], name: str) -> Session | None:
-    """Marks a session as recently used when the leader looks it up, which the followers never see.
-
-    The replicas then expire different sessions.
-    """
+    """Marks a session as recently used on the leader only, so the replicas evict different sessions."""
     session = sessions.pop(name, None)
     if session is not None:
         sessions[name] = session
@@ -199,7 +196,7 @@ def step_down_says_no() -> Outcome | None:
 @caught_by("register: two compare-and-sets that expect the same value both succeed; no fault is needed")
 @planted(67, RAFT.admit, bare=True)
 def cas_before_log(command: Command, get_value: Callable[[str], Value]) -> Command | Answer:
-    """Evaluates a compare-and-set on the leader's current state, and logs only the write."""
+    """Evaluates a compare-and-set before logging it, and logs a plain write. Two concurrent ones can both succeed."""
     if not isinstance(command, Cas):
         return command
     actual = get_value(command.key)
@@ -232,8 +229,7 @@ def txn_in_two_entries(entry: Entry) -> tuple[Entry, ...]:
         return (entry,)
     first, rest = txn.then[:1], txn.then[1:]
     other_compares = tuple(compare for compare in txn.compares if compare.key != first[0].key)
-    # The client gets the response of the second entry, which needs one result for each operation of the request.
-    # So a read stands in for the first operation. Otherwise the node would crash before a client could see the bug.
+    # Pad the second entry with a read. The response needs one result per operation, or the node would crash.
     second = Txn(other_compares, (Get(first[0].key), *rest), txn.otherwise)
     return (Entry(entry.term, Txn(txn.compares, first)), Entry(entry.term, second, entry.identity))
 
@@ -381,7 +377,7 @@ def entries_before_term(batch: Sequence[Persist], stored_term_and_vote: HardStat
 @caught_by("promise-kept, form: a node removes many entries, and restarts")
 @planted(54, DURABLE.replace_entries)
 def truncation_in_memory_only(entries: list[Entry], first: int, new: tuple[Entry, ...]) -> None:
-    """Overwrites old entries with new ones during recovery, so truncated entries after them come back."""
+    """Ignores log truncations during recovery, so entries that were removed reappear after a restart."""
     entries[first - 1 : first - 1 + len(new)] = new
 
 
@@ -399,4 +395,4 @@ def fsync_retried(_error: OSError, sync: Callable[[], None]) -> None:
 @similar_public_bugs("a former bug of the built-in Raft store")
 @planted(0, DURABLE.after_recovery)
 def recovered_not_synced(_files: Files, _handle: int) -> None:
-    """Treats the recovered log as durable, although a killed process may have left it only in the page cache."""
+    """Skips the fsync after recovery, although a killed process may have left the log only in the page cache."""

@@ -63,11 +63,10 @@ def encode(message: Message | Hello | Welcome) -> bytes:
 
 
 def encode_frames(message: Message) -> Iterator[bytes]:
-    """Encodes a message as one frame, or as several if its entries do not fit into one.
+    """Encodes a message as one frame. An AppendEntries that is too large is split into several smaller ones.
 
-    An oversized AppendEntries is split into two consecutive ones, which is equivalent because a leader may send any
-    number of entries at a time (figure 2). A single entry always fits, because HTTP bodies are limited to far less than
-    a frame. A part of a snapshot also always fits, however large the stored values are (`snapshot_content.py`).
+    Splitting is safe, because a leader may send any number of entries at a time (figure 2). A single entry or snapshot
+    part always fits into a frame.
     """
     try:
         yield encode(message)
@@ -91,7 +90,7 @@ def decode_message(payload: bytes | memoryview, peer: str) -> Message:
         raise FrameError("malformed", f"a frame of {peer} is not a message: {error}") from error
     if type(message) is ReadIndexReply:
         return message
-    # In every other message, the second field is the sender's id.
+    # Every message except ReadIndexReply has the sender's id as its second field.
     sender = getattr(message, message.__struct_fields__[1])
     if sender != peer:
         raise FrameError("wrong-sender", f"a message of {sender!r} came over the connection of {peer}")
@@ -162,7 +161,7 @@ class FrameReader:
         self._bytes_needed = LENGTH_BYTES  # parsing can only make progress once this many bytes are available
 
     def feed(self, data: bytes) -> list[bytes]:
-        """Returns the payloads that `data` completes. Raises FrameError ("too-long") if a length exceeds the limit."""
+        """Adds received bytes, and returns the payload of each complete frame. Raises FrameError if it is too long."""
         stream: bytes | bytearray = data
         if self._partial_frame:
             self._partial_frame += data

@@ -28,9 +28,9 @@ MIN_OPS_PER_SECOND = 20.0
 
 
 class AlternatingLoad:
-    """Sends load in every other time slice, while a concurrent benchmark run uses the remaining slices.
+    """Generates load for one of two concurrent benchmark runs, which take turns so that only one is busy at a time.
 
-    When the alternation ends, this class switches to the regular load.
+    After the last turn, the run switches to its regular load.
 
     Args:
         closed_loop: The load during this run's turns.
@@ -63,7 +63,7 @@ class AlternatingLoad:
         self._latency_turn_ns = short
         self._turn_ns = short
         self._now_ns = 0
-        self._ok_count = 0  # successful operations since the latency phase ended
+        self._ok_count = 0  # the number of successful operations while throughput is being measured
 
     def next_invocation(self, now: int, free: Sequence[int]) -> Invocation | None:
         self._now_ns = now
@@ -78,7 +78,7 @@ class AlternatingLoad:
         return self._regular.next_invocation(now, free)
 
     def _sustainable_rate(self) -> float:
-        """Returns a rate, in operations per second, that the build can handle while the other run is active too."""
+        """Returns a rate in operations per second that is a safe fraction of the throughput measured so far."""
         active_seconds = (1 - LATENCY_PHASE_FRACTION) * self._turns_end_ns / 2 / SECOND
         return max(MIN_OPS_PER_SECOND, REGULAR_LOAD_FRACTION * self._ok_count / active_seconds)
 
@@ -86,16 +86,15 @@ class AlternatingLoad:
         """Returns the workers that may invoke an operation now, starting with the one that has been idle longest."""
         idle = [number for number in free if number in self._clients]
         if self._now_ns < self._latency_end_ns and len(idle) < len(self._clients):
-            return []  # An operation is still in flight.
+            return []  # Latency is measured with one operation at a time, and one is still in flight.
         if not self._owns_time_slice(self._now_ns // self._turn_ns):
             return []
         return idle
 
     def _owns_time_slice(self, turn: int) -> bool:
-        """Checks whether this run, and not the other run of the comparison, sends load in time slice number `turn`.
+        """Checks whether time slice number `turn` belongs to this benchmark run or to the other one.
 
-        Each run gets one turn of every pair. The order within a pair is random, so that a periodic disturbance cannot
-        favor one of the runs.
+        Each run gets one of every two slices. The order is random, so that periodic noise cannot favor either run.
         """
         rng = Random(f"{self._seed}/turns/{turn // 2}")  # noqa: S311 - not used for cryptography
         first_run_starts = rng.random() < 0.5

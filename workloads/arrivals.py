@@ -2,9 +2,8 @@
 
 Like the generators, this module reads no clock; the time is an argument.
 
-Each operation gets two random timeouts, one for the whole operation and one for a single attempt. With fixed timeouts,
-a partition would synchronize all the clients that it blocks. Whether any of them was still waiting at a deposed leader
-when the partition healed would then be a matter of luck.
+Each operation gets two random timeouts: one in total, and one per attempt. With fixed timeouts, all clients blocked by
+a partition would give up together. Often none would still be waiting at the old leader when the partition ends.
 
 On real nodes, some clients have special roles:
 
@@ -44,18 +43,16 @@ class Invocation(NamedTuple):
 
 
 class Load(Protocol):
-    """A source of operations for the main loop of a test run. It decides when each is invoked, and by which worker.
+    """A source of client operations for a test run. It decides when each operation starts, and on which worker.
 
-    Times are nanoseconds since the start of the run, and `free` holds the numbers of the idle workers.
-
-    Times are nanoseconds since the start of the run, and `free` holds the numbers of the idle workers.
+    Times are nanoseconds since the start of the run. `free` holds the numbers of the idle workers.
     """
 
     def next_invocation(self, now: int, free: Sequence[int]) -> Invocation | None:
         """Returns an operation that is due and that a free worker can invoke, or None if there is none."""
 
     def next_due_ns(self, free: Sequence[int]) -> int:
-        """Returns when to call `next_invocation` again, unless another worker becomes free before then."""
+        """Returns the time at which the next operation is due, given the workers that are idle now."""
 
     def observe(self, op: Op) -> None:
         """Receives a completed operation, so that later operations can depend on its result."""
@@ -87,8 +84,8 @@ class TimeoutSampler:
 class GeneratedLoad:
     """A `Load` that takes its operations from generators.
 
-    With a positive `rate` (operations per second), it is an open loop whose gaps between operations are uniformly
-    distributed. With a rate of 0, it is a closed loop: a worker gets an operation as soon as it is free.
+    A positive `rate` starts that many operations per second on average, at random intervals (open loop). With a rate of
+    0, each worker starts an operation as soon as it is idle (closed loop).
 
     `workers` is the total number of workers, busy or not. The workers in `readers` get only reads.
     """

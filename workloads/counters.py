@@ -16,15 +16,14 @@ from splitbrain.workloads.workload import Workload
 READ_PROBABILITY = 0.3
 ACTIVE_KEYS = 3
 USES_PER_KEY = 80
-MAX_AMOUNT = 5  # Amounts are small, because the checker has to work out which indeterminate additions a sum includes.
+MAX_AMOUNT = 5  # Small amounts make it cheaper for the checker to work out which timed-out additions took effect.
 
 
 class AmountGenerator(KeyedGenerator):
-    """Generates additions and reads. With `negative`, half of the amounts are negative.
+    """Generates additions to a counter and reads of it. If `negative` is true, half of the amounts are negative.
 
-    By default there is a single counter, whose key is the workload's name, so that stores without keys can be tested
-    too. With `several`, there are several counters that are retired regularly. This limits the number of indeterminate
-    additions that a linearizability check has to consider.
+    By default there is one counter, so that stores without keys can be tested too. If `several` is true, the generator
+    keeps moving on to new counters. That keeps each counter's history short enough to check for linearizability.
     """
 
     def __init__(self, seed: int, workload: str, *, negative: bool, several: bool = False) -> None:

@@ -24,7 +24,7 @@ class KeyedGenerator:
         self._uses = uses
         self._draw = Random(f"{seed}/workload/{workload}")  # noqa: S311 - not used for cryptography
         self._key_count = 0
-        # The first keys get different numbers of uses. Otherwise, they would all be retired at about the same time.
+        # Stagger how often the first keys are used, so that they are not all replaced at the same time.
         self._remaining_uses = {self._new_key(): uses * (index + 1) // active for index in range(active)}
         self._last_value = 0
 

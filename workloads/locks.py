@@ -17,7 +17,7 @@ ACTIVE_KEYS = 5
 USES_PER_KEY = 60
 RELEASE_PROBABILITY = 0.5  # the probability of releasing a lock that is or may be held
 REACQUIRE_PROBABILITY = 0.4  # the probability that the holder of a reentrant lock acquires it again
-# The holder that acquires each lock at the end of a run. Generated holders start at 1, so they never equal it.
+# The client id with which each lock is acquired at the end of a run. All other ids start at 1.
 FINAL_HOLDER = 0
 
 
@@ -46,7 +46,7 @@ class LockGenerator(KeyedGenerator):
         return Op(self._workload, "acquire", key, self._new_value())
 
     def observe(self, op: Op) -> None:
-        """Remembers to release each lock that may have been acquired. Otherwise, it could stay locked forever."""
+        """Tracks which locks may be held, so that the generator releases them later and none stays locked forever."""
         if op.f == "release" and op.type != "info":
             self._releases.pop(op.key, None)
         elif op.f == "acquire" and self._is_owned_by_process and op.type == "ok":

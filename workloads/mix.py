@@ -18,7 +18,7 @@ class WorkloadMix:
         self._rng = Random(f"{seed}/workload/mix")  # noqa: S311 - not used for cryptography
         self._workloads = {workload.name: workload for workload in workloads}
         self._generators: dict[str, Generator] = {workload.name: workload.make(seed) for workload in workloads}
-        # For each workload, the first operation on each of its keys.
+        # Maps a workload name and a key to the first operation on that key.
         self._first_ops: dict[str, dict[str, Op]] = {name: {} for name in self._generators}
 
     def next_op(self, now: int, free: int) -> Op | None:
@@ -32,7 +32,7 @@ class WorkloadMix:
         else:
             self._first_ops[name].setdefault(op.key, op)
         if op.workload != name:
-            # A user may have copied a workload and renamed it, but left the old name in its operations.
+            # Correct the workload name, which is wrong if a user copied a workload and renamed it.
             return replace(op, workload=name)
         return op
 

@@ -16,11 +16,11 @@ from splitbrain.workloads.workload import Workload
 ACTIVE_KEYS = 6  # Several queues are used, because concurrent removals from one queue contend with each other.
 USES_PER_KEY = 60
 PUT_PROBABILITY = 0.55
-FIRST_OFFSET = 0  # A poll with an explicit offset returns everything from that offset on.
+FIRST_OFFSET = 0  # A poll from this offset reads the whole log.
 
 
 class PileGenerator(KeyedGenerator):
-    """Generates insertions and removals. `puts` and `takes` name the two operations, such as "push" and "pop"."""
+    """Generates queue or stack operations. `puts` and `takes` are their names, such as "push" and "pop"."""
 
     def __init__(self, seed: int, workload: str, prefix: str, puts: str, takes: str) -> None:
         super().__init__(seed, workload, prefix, ACTIVE_KEYS, USES_PER_KEY)
@@ -53,8 +53,7 @@ KAFKA = replace(
     kinds=("send", "poll"),
     make=lambda seed: PileGenerator(seed, "kafka", "log", "send", "poll"),
     update="send",
-    # Messages may arrive late, as in Maelstrom.
-    # Every poll is still checked, because it continues from the offset that its client had reached.
+    # As in Maelstrom, a poll may miss recent messages. It must still continue from its client's last offset.
     eventual=True,
     final="poll",
     answers=frozenset({"send", "poll"}),

@@ -31,8 +31,8 @@ WRITE_PROBABILITY = 0.30  # The remaining operations are compare-and-sets.
 class RegisterGenerator(KeyedGenerator):
     """Generates reads, writes, deletes and compare-and-sets.
 
-    `writes` and `deletes` are the probabilities of plain writes and of deletes. The remaining updates are
-    compare-and-sets, or further writes if `cas` is false.
+    `writes` is the probability of a write, and `deletes` that of a delete. All other updates are compare-and-sets. If
+    `cas` is false, they are writes too.
     """
 
     def __init__(

@@ -29,7 +29,7 @@ class PlannedOp(msgspec.Struct, frozen=True):
     f: str
     key: str
     value: Any = None
-    # The timeouts for the whole operation and for one attempt. If either is 0, both are sampled.
+    # The timeouts for the whole operation and for one attempt. If either is 0, both are chosen at random.
     deadline_ms: int = 0
     attempt_ms: int = 0
 
@@ -37,7 +37,7 @@ class PlannedOp(msgspec.Struct, frozen=True):
 def planned_ops_from_events(events: Iterable[Mapping[str, Any]]) -> tuple[PlannedOp, ...]:
     """Extracts the operations of a recorded history, so that they can be replayed.
 
-    The reads at the end of the run are left out, because a replay generates them from the keys that it used.
+    The final reads of the run are left out, because the replay generates its own.
     """
     return tuple(
         PlannedOp(
@@ -55,7 +55,7 @@ def planned_ops_from_events(events: Iterable[Mapping[str, Any]]) -> tuple[Planne
 
 
 class ScriptedLoad:
-    """Supplies a fixed list of operations. Those of a busy worker wait, in order, until that worker is free."""
+    """Replays a fixed list of operations. If an operation's worker is busy, the operation waits for it."""
 
     def __init__(self, operations: Sequence[PlannedOp], timeouts: TimeoutSampler) -> None:
         # The operations in reverse order of time, so that `pop` returns the next one.
@@ -92,10 +92,10 @@ class ScriptedLoad:
         return self._upcoming[-1].at
 
     def _choose_invoking_process(self, planned: PlannedOp) -> int:
-        """Returns the process that has to invoke the operation.
+        """Returns the client process that must send the operation, if it matters.
 
-        This matters for locks that only their owner can release. The owner may differ from the one in the recording
-        if an earlier operation was removed or had a different outcome.
+        Some locks can be released only by their owner. The owner in a replay may differ from the one in the original
+        run.
         """
         if planned.f == "release" and WORKLOADS[planned.workload].owned:
             return self._lock_owners.get(planned.key, NO_PROCESS)

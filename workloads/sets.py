@@ -65,7 +65,7 @@ SET = Workload(
     make=lambda seed: GrowingGenerator(seed, "set"),
     update="add",
     key="set",
-    value=lambda number: -number,  # The generator's elements are positive, so these cannot collide with them.
+    value=lambda number: -number,  # Negative values never collide with the elements that the generator adds.
     asked_as={"read": "members"},
 )
 

@@ -17,7 +17,7 @@ from splitbrain.workloads.keys import KeyedGenerator
 from splitbrain.workloads.workload import Workload
 
 NAME = "txn-list-append"
-KEY = "txn"  # A placeholder for `Op.key`. A transaction's real keys are in its micro-operations.
+KEY = "txn"  # Every `Op` needs a key, so transactions use this dummy. Their real keys are in their value.
 ACTIVE_KEYS = 6
 USES_PER_KEY = 80
 MAX_STEPS = 4
@@ -29,7 +29,7 @@ READS_PER_FORK_GROUP = 8
 
 ACTIVE_PAIRS = 2
 USES_PER_PAIR = 150
-DISTINCT_VALUES = 5  # The `multi` workload may repeat values, because its checker tries all orders of the transactions.
+DISTINCT_VALUES = 5  # The `multi` workload writes only this many different values. Its checker needs no unique ones.
 
 Step = list[Any]
 """A micro-operation [function, key, value]. The value of a read is None until the response arrives."""
@@ -40,7 +40,7 @@ def build_read_micro_ops(keys: Iterable[str]) -> list[Step]:
 
 
 def keys_used_by(transactions: Iterable[Sequence[Step]]) -> list[str]:
-    """Returns the keys that the transactions use, in the order in which generators create them."""
+    """Returns all keys that the transactions read or write, in natural order ("t9" before "t10")."""
     keys = dict.fromkeys(step[1] for steps in transactions for step in steps)
     return sorted(keys, key=lambda key: (len(key), key))
 
@@ -68,7 +68,7 @@ def keys_of_two_key_group(group: str) -> tuple[str, str]:
 
 
 class TransactionGenerator(KeyedGenerator):
-    """Generates transactions of reads and updates. `update` holds the update functions, such as "append" or "w"."""
+    """Generates transactions of reads and updates. `update` lists the allowed updates: "append" or "w" (write)."""
 
     def __init__(self, seed: int, workload: str = NAME, prefix: str = "t", update: Sequence[str] = ("append",)) -> None:
         super().__init__(seed, workload, prefix, ACTIVE_KEYS, USES_PER_KEY)
@@ -109,7 +109,7 @@ class ForkGenerator(KeyedGenerator):
 class GroupGenerator(KeyedGenerator):
     """Generates transactions that each read and write one pair of keys.
 
-    Each pair has a short, separate history. The checker can therefore try all orders, and values need not be unique.
+    Each pair of keys has a short history of its own, so the checker can try every order of its transactions.
     """
 
     def __init__(self, seed: int) -> None:

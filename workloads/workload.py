@@ -60,7 +60,7 @@ class Workload(msgspec.Struct, frozen=True):
         return self.asked_as.get(f, f)
 
     def final_ops(self, asked: Iterable[tuple[str, Any]]) -> list[Op]:
-        """Returns the operations to send to every node at the end, given the key and value of each invocation."""
+        """Returns the final reads, which every node gets at the end. `asked` lists each invocation's (key, value)."""
         values_by_key: dict[str, list[Any]] = {}
         for key, value in asked:
             values_by_key.setdefault(key, []).append(value)

@@ -1,4 +1,4 @@
-"""Demonstrates the banking problem in the simulator: two clients withdraw from one account at once, at two replicas.
+"""Simulates two clients that withdraw money from one bank account at the same time, through different replicas.
 
 The account holds 100. Client A withdraws 70, and client B withdraws 50. If each replica checked only its own copy of
 the balance, both clients would be paid. The demo derives its explanation from the committed log and the history.
@@ -30,9 +30,9 @@ BANK_KEY = "bank0"
 SHARED_ACCOUNT = ACCOUNTS[0]
 # This table maps each client to the account that receives its money, and the amount that it withdraws.
 WITHDRAWALS = {"A": (ACCOUNTS[1], 70), "B": (ACCOUNTS[2], 50)}
-# Client A sends its request to the first of these nodes, and client B to the second.
+# The nodes to which client A and client B send their withdrawals.
 CLIENT_NODES = ("n1", "n2")
-# The third node has to be the leader, because a client at the leader would be faster than the other client.
+# Neither client may talk to the leader directly, or its withdrawal would always win the race.
 REQUIRED_LEADER = "n3"
 # The disks are slow, so that both replicas have read the balance before either withdrawal is committed.
 SLOW_DISKS = Conditions(disk=DiskConditions(floor=50 * MILLISECOND))
@@ -84,7 +84,7 @@ def build_withdrawal_scenario(build: str, seed: int) -> Scenario:
     """Returns a scenario without faults in which both clients request their withdrawals at the same time."""
     operations = []
     for worker, (own_account, amount) in enumerate(WITHDRAWALS.values()):
-        # An empty transfer opens each client's session in advance, so that neither withdrawal has to wait for that.
+        # Transfer $0 first. That opens the client's session, which would otherwise delay its withdrawal.
         empty_transfer = {"from": own_account, "to": own_account, "amount": 0}
         withdrawal = {"from": SHARED_ACCOUNT, "to": own_account, "amount": amount}
         for at_ns, transfer in ((0, empty_transfer), (SECOND, withdrawal)):
@@ -96,7 +96,7 @@ def build_withdrawal_scenario(build: str, seed: int) -> Scenario:
 
 
 def _simulate_with_required_leader(build: str) -> tuple[CommitRecorder, list[HistoryEvent]]:
-    """Returns the commits and the history of the first seed with which `REQUIRED_LEADER` is the only leader."""
+    """Tries seeds until `REQUIRED_LEADER` is the only leader of a run. Returns that run's commits and history."""
     seed = 1
     while True:
         recorder = CommitRecorder()
@@ -139,7 +139,7 @@ def _describe_withdrawal_entries(entries: Sequence[Entry]) -> Iterator[str]:
 
 
 def _describe_balance_condition(transaction: Txn, account_key: str) -> str:
-    """Returns the transaction's condition on the balance as the start of a sentence, or "" if it has none."""
+    """Returns text such as "if the account still holds 100, ", or "" if the transaction does not check the balance."""
     for compare in transaction.compares:
         if compare.key == account_key:
             expected_balance = OPENING_BALANCE if compare.value is None else compare.value

@@ -35,14 +35,14 @@ CLIENTS_PER_NODE = 8
 POLL_INTERVAL_NS = 10 * MILLISECOND
 # The network is slow enough for the player to see messages in flight.
 SLOW_NETWORK = Conditions(network=NetworkConditions(floor=5 * MILLISECOND))
-# Maps each action that the web page offers, such as "cut", to the type and the variant of the fault that it injects.
+# The fault behind each button of the web page, as (fault type, variant).
 FAULT_BY_ACTION = {"cut": ("partition", "isolate"), "kill": ("kill", "kill")}
 
 
 class PlayerOperation(msgspec.Struct):
     """A read or write that the player has requested, and its result. The page's script reads these fields."""
 
-    node: str  # The operation's client is on this node's side of every partition.
+    node: str  # The node that the player picked. In a partition, the client stays on this node's side.
     f: str
     value: Any
     at_ns: int = msgspec.field(name="at")
@@ -71,7 +71,7 @@ class Game:
         )
         self._workers = [Worker(number, worker_count) for number in range(worker_count)]
         self._pending_by_worker: dict[int, PlayerOperation] = {}
-        # The state tracker shares this mapping, which holds the text of each log entry by its index and term.
+        # The text that the web page shows for each log entry, by index and then by term.
         self._entry_labels: dict[int, dict[int, str]] = {}
         self._state_tracker = ClusterStateTracker(self.node_ids, self._entry_labels)
         self._active_fault_ids_by_label: dict[str, str] = {}
@@ -88,7 +88,7 @@ class Game:
         return sorted(self._active_fault_ids_by_label)
 
     def advance_time(self, duration_ms: int) -> list[VisualiserStep]:
-        """Runs the simulation for this long, and returns a frame for the web page to show for each noteworthy event."""
+        """Runs the simulation for `duration_ms`. Returns the animation frames that show what happened."""
         steps: list[VisualiserStep] = []
         until_ns = self.now_ns + duration_ms * MILLISECOND
         while self.now_ns < until_ns:
@@ -158,7 +158,7 @@ class Game:
         return self._visualise_event(VisualiserEvent(report.at, report.node, report.kind, report.fields))
 
     def _visualise_event(self, event: VisualiserEvent) -> list[VisualiserStep]:
-        """Applies the event to the displayed state, and returns a frame for it unless the event has no caption."""
+        """Updates the displayed cluster with an event. Returns one animation frame, or none if nothing is shown."""
         caption = self._state_tracker.apply_event(event)
         if not caption[0]:
             return []
@@ -190,7 +190,7 @@ class Game:
         operation.answered_by = completion.attempts[-1].node if completion.attempts else ""
 
     def _label_new_log_entries(self) -> None:
-        """Formats the commands of the entries that the nodes have appended, so that the visualiser can show them."""
+        """Creates the text that the web page shows for each new log entry."""
         for host in self._cluster.hosts.values():
             log = host.core.log
             for index in range(log.last_index, log.base, -1):

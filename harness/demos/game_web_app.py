@@ -42,7 +42,7 @@ class GameSessions:
 
     def __init__(self, build: str, node_count: int) -> None:
         self._node_count = node_count
-        # A new session starts with the build of the game that was played last.
+        # A newly opened page uses the same build (version of the node) as the most recently played game.
         self.latest_game = Game(build, node_count)
         # The games are ordered from the least to the most recently played.
         self._games_by_session: dict[str, Game] = {}

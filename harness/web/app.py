@@ -36,7 +36,7 @@ LOOPBACK_HOSTS = ["localhost", "127.0.0.1", "[::1]"]
 def create_results_app(results: Path, token: str = "", host: str = "localhost") -> Starlette:
     """Returns the web application that shows a results folder.
 
-    Without a token, the application only accepts requests whose Host header is a loopback name or `host`.
+    If `token` is empty, there is no authentication. The Host header must then be `host` or a loopback name.
     """
     index = LiveRunIndex(results)
     # Reading all runs takes a moment. Doing that now keeps the first request fast.

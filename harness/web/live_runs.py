@@ -29,7 +29,7 @@ class WorkInProgress(msgspec.Struct, frozen=True):
 
 
 class _JournalPosition(NamedTuple):
-    """The position up to which a campaign's log of finished jobs (runs.jsonl) has been read."""
+    """Remembers how much of a campaign's list of finished runs (runs.jsonl) has been read."""
 
     offset: int = 0
     finished_runs: int = 0
@@ -80,7 +80,7 @@ class LiveRunIndex(RunIndex):
 
 
 def _advance_journal(path: Path, position: _JournalPosition) -> _JournalPosition:
-    """Reads only the complete lines that follow `position`, because a journal can have a million lines."""
+    """Counts the runs that were added to runs.jsonl after `position`. Rereading a million lines would be too slow."""
     offset, finished_runs, elapsed_seconds = position
     last_line = None
     with path.open("rb") as journal:
