@@ -108,7 +108,7 @@ class _SegmentHeader(msgspec.Struct, frozen=True):
     term: int = 0  # the node's term when this log segment was created
     vote: str = ""
     incarnation: int = 0  # the unique id of the data directory; a node that has lost its directory is a different node
-    salt: int = 0  # a per-directory value that is mixed into the checksums of the records after the header
+    salt: int = 0  # a secret number that is mixed into the checksums of the records after the header
 
 
 # --- Decisions that a planted bug can replace -------------------------------------------------------------------------
