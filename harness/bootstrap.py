@@ -32,8 +32,8 @@ STAMP_FILE = "splitbrain-stamp"
 UNFINISHED_STAMP = "unfinished\n"
 INSTALLER_LOCK_FILE = "installer.lock"
 BASE_LOCK_FILE = "run.lock"
-# Only the base virtual environment contains pip and uv, which also install the packages of the other environments.
-# The other environments can import the packages of the base environment.
+# pip and uv are installed only in the base virtual environment, and install packages into all environments.
+# Every other virtual environment can import the packages of the base environment.
 BASE_VENV = ".venv"
 INDEX_UNREACHABLE_PATTERN = re.compile(
     r"connection broken|NewConnectionError|ConnectTimeout|ReadTimeout|Max retries|error sending request|dns error"
@@ -47,7 +47,7 @@ UV_VARIABLE_BY_PIP_SETTING = {
     "find-links": "UV_FIND_LINKS",
     "cert": "SSL_CERT_FILE",
 }
-# The values of these uv variables are separated by commas. All other uv variables use spaces.
+# uv expects a comma-separated list in these environment variables, and a space-separated list in all others.
 COMMA_SEPARATED_UV_VARIABLES = {"UV_FIND_LINKS"}
 # Every run imports these modules, so the setup compiles them to bytecode, in two groups that use one CPU each.
 PRECOMPILED_IMPORTS = (
@@ -67,7 +67,7 @@ class SetupError(Exception):
 class Installer(NamedTuple):
     """The command and the environment variables for running pip or uv."""
 
-    command: tuple[str, ...]  # These arguments come before "install" on the command line.
+    command: tuple[str, ...]  # The command line starts with these arguments, and continues with "install".
     is_uv: bool
     environment: dict[str, str]
 
@@ -141,7 +141,10 @@ def _read_stamp(venv: Path) -> str:
 
 
 def _set_up_venv(root: Path, venv: Path, lock_file: Path, expected_stamp: StampFunction) -> None:
-    """Updates the environment if it belongs to this clone and its Python works, and creates it anew otherwise."""
+    """Updates an existing virtual environment, or creates a new one.
+
+    An existing one is reused only if it was made for this git clone and its Python still works.
+    """
     clone_path, python_path, lock_digest, _ = expected_stamp(str(lock_file)).split("\n", 3)
     python = _venv_python(venv)
     python_works = python.exists() and _run_tool([str(python), "-c", "import encodings"]).returncode == 0
@@ -203,7 +206,7 @@ def _create_empty_venv(root: Path, venv: Path) -> None:
     if venv.name == BASE_VENV:
         python, pip_wheel = sys.executable, _find_bundled_pip_wheel()
     else:
-        # This environment imports the base environment's compiled packages, so both need the same Python.
+        # The new virtual environment imports compiled packages from `BASE_VENV`, so it must use the same Python.
         python, pip_wheel = str(_venv_python(root / BASE_VENV)), None
     options = ["--without-pip"] if pip_wheel or venv.name != BASE_VENV else []
     with _print_timed_step(f"making a virtual environment with Python {sys.version.split()[0]}"):
@@ -260,7 +263,7 @@ def _read_lock_entries(lock_file: Path) -> dict[str, str]:
 
 
 def _write_lock_without_base_packages(root: Path, venv: Path, lock_file: Path) -> Path:
-    """Writes a copy of a lock file without the packages that can be imported from the base environment."""
+    """Copies a lock file into `venv`, without the packages that `BASE_VENV` provides. Returns the copy's path."""
     base_entries = _read_lock_entries(root / "requirements" / BASE_LOCK_FILE)
     entries = [entry for pin, entry in _read_lock_entries(lock_file).items() if pin not in base_entries]
     reduced_lock_file = venv / lock_file.name

@@ -1,4 +1,4 @@
-"""Defines the interface between the run loop and a cluster, and the requests, faults and reports that cross it.
+"""Defines `Cluster`, the interface through which the run loop sends requests and faults and gets their results.
 
 One run loop (`harness/driver/loop.py`) drives every cluster through the `Cluster` protocol. The loop neither sleeps nor
 awaits, so it can drive real processes, containers and simulated time alike. The loop never tests which kind of cluster
@@ -21,9 +21,9 @@ import msgspec
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.util.units import SECOND
 
-# The result of a request is expressed with these HTTP status codes, even if the store does not speak HTTP.
-# The numbers must not change, because they are part of the hash that identifies a simulated run.
-# The run loop does not read them, and uses the properties of `OperationAttempt` instead.
+# These HTTP status codes describe the result of a request, even if the store does not speak HTTP.
+# Do not change the numbers: they go into the hash that identifies a simulated run.
+# The run loop never compares status codes. It uses properties such as `OperationAttempt.was_rejected`.
 STATUS_NO_RESPONSE = 0
 STATUS_OK = 200
 STATUS_REDIRECT = 307
@@ -31,7 +31,7 @@ STATUS_REJECTED = 409
 STATUS_UNAVAILABLE = 503
 REDIRECT_AND_CLIENT_ERROR_STATUSES = range(300, 500)
 
-ANY_NODE = ""  # If a request has this value as its preferred node, the client chooses the node.
+ANY_NODE = ""  # A request with `preferred_node=ANY_NODE` lets the client choose the node.
 
 
 class OperationRequest(msgspec.Struct, frozen=True):
@@ -46,8 +46,8 @@ class OperationRequest(msgspec.Struct, frozen=True):
     f: str  # `f` is the kind of operation, such as read, write, cas or append.
     key: str
     value: Any  # The operation's argument is a value to write, [expected, new] for cas, or None for a read.
-    # The client tries `preferred_node` first.
-    # With ANY_NODE, reads go to the worker's assigned node, and updates go to the last known leader.
+    # The client sends the request to `preferred_node` first.
+    # If no node is preferred, reads go to the worker's own node, and updates go to the last known leader.
     preferred_node: str = msgspec.field(name="prefer")
     deadline_ns: int = msgspec.field(name="deadline")  # The deadline is relative to the time of submission.
     attempt_timeout_ns: int = msgspec.field(name="attempt_timeout")
@@ -80,7 +80,7 @@ class OperationAttempt(msgspec.Struct, frozen=True):
 
     @property
     def was_rejected(self) -> bool:
-        """Returns whether the store's state did not allow the operation, as when a lock is held already."""
+        """Returns whether the store refused the operation for a normal reason, such as "the lock is taken"."""
         return self.status == STATUS_REJECTED and self.definite
 
     @property
@@ -92,7 +92,7 @@ class OperationAttempt(msgspec.Struct, frozen=True):
 
     @property
     def was_unavailable(self) -> bool:
-        """Returns whether the adapter raised an exception after the node had responded that it is unavailable."""
+        """Returns whether the node responded "unavailable", and the adapter turned that response into an exception."""
         return not self.definite and self._status_before_adapter_error == STATUS_UNAVAILABLE
 
     @property
@@ -119,12 +119,12 @@ class Completion(msgspec.Struct, frozen=True):
     worker: int
     op: str
     attempts: tuple[OperationAttempt, ...]
-    # The time that the client backed off between attempts does not count towards the store's latency.
+    # `waited_ns` is the time that the client slept between retries. It is not counted as the store's latency.
     waited_ns: int = msgspec.field(default=0, name="waited")
 
 
 class Trigger(msgspec.Struct, frozen=True):
-    """A point in time that is defined by an event, such as "3 ms after the second leader is elected".
+    """Says when to start or end a fault, relative to an event: "3 ms after the second leader is elected".
 
     Events are counted from the start of the run. A trigger that ends a fault fires at the first event, from the nth
     on, that happens while the fault is active. `harness/faults/triggers.py` evaluates triggers.
@@ -134,9 +134,9 @@ class Trigger(msgspec.Struct, frozen=True):
     """
 
     on: str
-    nth: int = 1  # The trigger fires at this occurrence of the event, counted from 1.
+    nth: int = 1  # For example, with `nth=2` the trigger fires the second time that the event occurs.
     after: int = 0  # `after` is the delay after the event, in nanoseconds.
-    # `within` is the deadline for the event, in nanoseconds of the run. With 0, it is the end of the fault phase.
+    # The event must occur at most `within` nanoseconds after the run starts. 0 means before the fault phase ends.
     within: int = 0
     node: str = ""  # Only this node's events are counted; "" counts the events of all nodes.
 
@@ -156,7 +156,7 @@ class LeaderHistory(msgspec.Struct, frozen=True):
     previous: str = ""
 
     def after_election(self, term: int, node: str) -> LeaderHistory:
-        """Returns the history after `node` has won `term`. A late report of an earlier term changes nothing."""
+        """Returns a copy in which `node` is the leader of `term`. Ignores an election whose term is not the newest."""
         if term <= self.term:
             return self
         if node == self.current:
@@ -235,20 +235,21 @@ class ClusterError(Exception):
 class ClusterTiming(msgspec.Struct, frozen=True):
     """Tells the run loop how to adapt the load and the fault schedule to the speed of a cluster."""
 
-    # If set, a fault waits until the cluster has recovered, and lasts until an isolated leader has been replaced.
+    # If set, each fault waits until the cluster has recovered from the previous fault.
+    # A fault that isolates the leader then also lasts until the other nodes have elected a new leader.
     paces_faults: bool
     # A fault that kills the leader is delayed while there is no leader.
     waits_for_leader_to_kill: bool
-    # If set, no other fault starts during a fault of unknown duration, such as a sequence of crashes.
+    # If set, a fault with several steps, such as a sequence of crashes, never overlaps another fault.
     serializes_exclusive_faults: bool
-    # If set, timeouts grow with the longest failover of the run, unless the adapter declares how slow the store is.
+    # If set, timeouts are scaled to the slowest failover so far. An adapter can declare a fixed scale instead.
     measures_time_scale: bool
-    # Some clients wait much longer than the others, so that they receive responses that the store has delayed.
+    # If set, some clients use a very long timeout, so that even very late responses appear in the history.
     has_long_timeout_clients: bool
-    # One client for each node only reads, so that reads continue while updates are blocked.
+    # If set, each node gets one read-only client, so that reads continue while all other clients wait for updates.
     has_read_only_clients: bool
-    # After the last planned fault, the cluster gets this long to elect a leader before it counts as unresponsive.
-    # For a slow store, the time is multiplied by the same factor as the other timeouts.
+    # The cluster counts as unresponsive if it elects no leader within this time after the last planned fault.
+    # For a slow store, `election_grace_ns` is scaled up like all other timeouts.
     election_grace_ns: int
 
 
@@ -284,15 +285,15 @@ class ClusterCapabilities(msgspec.Struct, frozen=True):
 
     # The same scenario always gives the same run, on every machine.
     is_deterministic: bool = False
-    # If set, `--faults chaos` also chooses the number of nodes, the load, and the behavior of links, disks and clocks.
+    # If set, `--faults chaos` randomizes more than the faults: also the cluster size, load, network, disks and clocks.
     controls_environment: bool = False
-    # The host can kill a node, for example when it runs out of memory. An exit then proves nothing about the store.
+    # If set, the host may kill a node (as the OOM killer does), so an unexpected kill does not prove a bug.
     host_can_kill_nodes: bool = True
-    # Clients run the adapter's code, so a bug in the adapter can look like a store that does not respond.
+    # If set, clients call the user's adapter. A missing response can then be the adapter's bug, not the store's.
     runs_adapter_code: bool = True
-    # The cluster knows whether a flipped bit has damaged durable data, and reports the nodes that refuse to start.
+    # If set, the cluster can tell when a node refuses to start because an injected bit flip damaged its synced data.
     reports_corrupted_nodes: bool = False
-    # Crash faults stop a node at one of its file system calls.
+    # If set, a fault can crash a node at a chosen file system call, such as an fsync.
     has_crash_points: bool = True
     # A partition blocks all traffic from the moment it is installed, so no probe has to confirm that.
     installs_faults_instantly: bool = False
@@ -364,10 +365,10 @@ class Introspection(Protocol):
     """Optional access to the internal state of the nodes, at any time and without disturbing them."""
 
     def current_leader(self) -> str | None:
-        """Returns the running node that is the leader in the highest term, or a false value if there is none."""
+        """Returns the running leader with the highest term. Returns None or "" if there is no leader."""
 
     def last_log_indexes(self) -> dict[str, int]:
         """Returns the index of the last log entry of each running node."""
 
     def unconverged_nodes(self) -> list[str]:
-        """Describes each running node that lags behind its leader's commit index, or has reached another state."""
+        """Returns a message for each running node that is behind the leader's commit index or has different data."""

@@ -6,8 +6,8 @@ from enum import StrEnum
 class FaultPhase(StrEnum):
     """A step in the lifecycle of a fault, in the order in which the steps occur. `faults.jsonl` stores the values."""
 
-    # TRIGGERED means that the event which starts a fault has occurred in time, and NOT_REACHED that it has not.
-    # NOT_REACHED is also used if a fault never gets a chance, as when a node never makes the awaited system call.
+    # Some faults wait for an event, such as an election. TRIGGERED means that the event occurred in time.
+    # NOT_REACHED means that the fault never started, because the awaited event or system call did not occur.
     # END_NOT_REACHED means that the event which should end the fault has not occurred in time.
     TRIGGERED = "triggered"
     NOT_REACHED = "not-reached"

@@ -30,8 +30,8 @@ class Check(StrEnum):
     HEAL = "heal"  # A fault could not be healed.
     INTERRUPTED = "interrupted"  # The user interrupted the run.
     STOPPED = "stopped"  # The run stopped at its first violation, as `--stop-at-violation` requests.
-    ENDED = "ended"  # The run ended early for another reason.
+    ENDED = "ended"  # The run ended early, but not through Ctrl-C or `--stop-at-violation`.
     CONTROL = "control"  # The violation follows a fault that a correct store need not survive, such as a lying fsync.
     GUARANTEE_HELD = "kept"  # The run passed, and no check found a problem.
-    # No check ran, and there is only a message, as for a run that could not start or an imported history.
+    # This finding is a plain message that comes from no check, such as the reason why a run could not start.
     MESSAGE_ONLY = "said"

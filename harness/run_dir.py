@@ -82,7 +82,7 @@ class RunFolder:
             _replace_symlink(self.out / "latest-violation", self.path)
 
     def delete_node_data(self) -> None:
-        """Deletes the nodes' data directories. They are of no use after a pass, and many runs would fill the disk."""
+        """Deletes the nodes' data directories after a run has passed, so that many runs do not fill the disk."""
         for data_dir in self.path.glob("nodes/*/data"):
             shutil.rmtree(data_dir, ignore_errors=True)
 
@@ -132,7 +132,7 @@ def _is_text_log(path: Path) -> bool:
 
 
 def _shorten_log(log: Path, failed_at: float) -> int:
-    """Keeps the start of a log, the lines from shortly before the failure on, and the end. Returns the new size."""
+    """Cuts a log file down to three parts: its start, the time of the failure, and its end. Returns the new size."""
     section_bytes = MAX_LOG_BYTES // 3
     with log.open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as text:
         shortened, copied_until = b"", 0
@@ -172,30 +172,30 @@ def create_unique_folder(path: Path) -> Path:
             return folder
 
 
-def require_writable_results_dir(out: Path) -> None:
+def require_writable_results_dir(results_dir: Path) -> None:
     """Creates the results folder, and raises `ResultsWriteError` if it is not writable or has too little space."""
-    absolute_path = str(out.absolute())
+    absolute_path = str(results_dir.absolute())
     if path_to_text(absolute_path) != absolute_path:
         raise ResultsWriteError(
             f"cannot write results to {os.fsencode(absolute_path)!r}: the path is not valid UTF-8;"
             " choose another place with --out"
         )
     try:
-        is_new = not out.exists()
-        out.mkdir(parents=True, exist_ok=True)
+        is_new = not results_dir.exists()
+        results_dir.mkdir(parents=True, exist_ok=True)
         # Without a .gitignore, the results would count as uncommitted changes in the repository of the tested store.
-        if is_new and out.name == "results":
-            (out / ".gitignore").write_text("*\n")
-        with tempfile.TemporaryFile(dir=out):
+        if is_new and results_dir.name == "results":
+            (results_dir / ".gitignore").write_text("*\n")
+        with tempfile.TemporaryFile(dir=results_dir):
             pass
-        free_bytes = shutil.disk_usage(out).free
+        free_bytes = shutil.disk_usage(results_dir).free
     except OSError as error:
         raise ResultsWriteError(
-            f"cannot write results to {out}: {error.strerror}; choose another place with --out"
+            f"cannot write results to {results_dir}: {error.strerror}; choose another place with --out"
         ) from error
     if free_bytes < MIN_FREE_BYTES:
         raise ResultsWriteError(
-            f"only {free_bytes // MIB} MiB are free at {out}; a run needs {MIN_FREE_BYTES // MIB} MiB:"
+            f"only {free_bytes // MIB} MiB are free at {results_dir}; a run needs {MIN_FREE_BYTES // MIB} MiB:"
             " free some space or choose another place with --out"
         )
 
@@ -214,26 +214,31 @@ def relative_to_cwd(path: Path) -> str:
     return str(path)
 
 
-def find_run_folder(out: Path, text: str) -> Path:
+def find_run_folder(results_dir: Path, run_name: str) -> Path:
     """Finds the run that a user has named by its path, `latest`, `latest-violation`, or a prefix of its folder's name.
 
     Raises:
         UsageError: There is no such run, or more than one.
     """
-    for candidate in (Path(text), out / text):
+    for candidate in (Path(run_name), results_dir / run_name):
         if (candidate / "run.json").is_file():
             return candidate.resolve()
     # A run may be found twice: directly, and through a symlink. Resolving the paths removes the duplicate.
-    with_prefix = {path.parent.resolve() for path in out.glob("*/*/run.json") if path.parent.name.startswith(text)}
-    matches = [path for path in with_prefix if path.name == text] or sorted(with_prefix)
+    with_prefix = {
+        path.parent.resolve() for path in results_dir.glob("*/*/run.json") if path.parent.name.startswith(run_name)
+    }
+    matches = [path for path in with_prefix if path.name == run_name] or sorted(with_prefix)
     if len(matches) == 1:
         return matches[0]
     if matches:
         names = ", ".join(path.name for path in matches[:5])
-        raise UsageError(f"{len(matches)} runs begin with {text!r}: {names}, ...")
-    if text.startswith("latest"):
-        wanted = "run with a violation" if text.endswith("violation") else "run"
+        raise UsageError(f"{len(matches)} runs begin with {run_name!r}: {names}, ...")
+    if run_name.startswith("latest"):
+        wanted = "run with a violation" if run_name.endswith("violation") else "run"
         raise UsageError(
-            f"there is no {wanted} in {out}: make one with `{PROGRAM} run`, or name another folder with --results"
+            f"there is no {wanted} in {results_dir}: make one with `{PROGRAM} run`,"
+            " or name another folder with --results"
         )
-    raise UsageError(f"no run {text!r}: it is neither a folder with a run.json nor the name of one below {out}")
+    raise UsageError(
+        f"no run {run_name!r}: it is neither a folder with a run.json nor the name of one below {results_dir}"
+    )

@@ -82,7 +82,7 @@ class ContainerNodeRuntime:
         self._engine = engine
         self._on_error = on_error
         self._on_pid_change = on_pid_change
-        # The handle is None if the container has not started, or if its process is not visible from this host.
+        # `_process` is None before the container starts, or if this host cannot see the container's process.
         self._process: ContainerProcess | None = None
         self._output_drained = threading.Event()
         self._output_drained.set()
@@ -98,7 +98,10 @@ class ContainerNodeRuntime:
         return self._process is not None
 
     def set_program(self, program: NodeProgram) -> None:
-        """Removes the container if the program changes. The next start creates a new one with the same data."""
+        """Sets the program for the node's next start. A changed program needs a new container, so removes the old one.
+
+        The node's data is kept.
+        """
         if program == self.spec.program:
             return
         self.remove_container()
@@ -183,8 +186,8 @@ class ContainerNodeRuntime:
         if self._process:
             try:
                 self._process.send_signal(number)
-                # Killing a container's main process kills its other processes too.
-                # SIGSTOP and SIGCONT do not spread in that way, so they must be sent to the other processes as well.
+                # SIGKILL for a container's main process kills the whole container.
+                # SIGSTOP and SIGCONT affect only one process, so they are sent to every process of the container.
                 if number in {signal.SIGSTOP, signal.SIGCONT}:
                     tree.signal_tree(self.pid, number)
             except (HostError, PermissionError):
@@ -205,9 +208,9 @@ class ContainerNodeRuntime:
             elif self.is_stopped():
                 api.unpause(container_id)
         except APIError as error:
-            # The call may have failed only because the container has just exited.
-            # For a kill, Docker and Podman then both respond with HTTP 409, but with different messages.
-            # For a pause, they use the same message, but Podman responds with HTTP 500.
+            # If the container has just exited, Docker's API returns an error. That error is harmless, and is ignored.
+            # Killing an exited container gives HTTP 409 in both Docker and Podman, but with different messages.
+            # Pausing an exited container gives "is not running" in both, but Podman's status is HTTP 500.
             is_kill_conflict = uses_kill and error.status_code == HTTPStatus.CONFLICT
             if not is_kill_conflict and "is not running" not in str(error):
                 raise
@@ -221,7 +224,7 @@ class ContainerNodeRuntime:
     def process_ids(self) -> set[int]:
         if not self._process or self._exit_status is not None:
             return set()
-        # In an image without Python, Splitbrain's init cannot run, so the container's main process is the store itself.
+        # Usually the main process is Splitbrain's init wrapper. In an image without Python, it is the store itself.
         return tree.descendant_pids(self.pid) or {self.pid}
 
     def exit_status(self) -> int | None:

@@ -21,7 +21,7 @@ class ContainerProcess:
         try:
             self._pidfd = os.pidfd_open(pid)
         except (OSError, AttributeError) as error:
-            # A Python that was built on an old system lacks `os.pidfd_open`, which causes the AttributeError.
+            # AttributeError means that this Python was built without `os.pidfd_open`.
             raise HostError(f"process {pid} cannot be reached from here: {error}") from error
         self.pid = pid
         if not _is_in_container(pid, container_id):

@@ -153,7 +153,7 @@ def run_dev_cluster(
     *,
     secure: bool = False,
 ) -> Iterator[tuple[DevClusterAccess, list[ClusterNode]]]:
-    """Runs a development cluster with its data in `folder`, and yields its URLs and credentials, and its nodes.
+    """Runs a local cluster without faults, with its data in `folder`. Yields (URLs and credentials, nodes).
 
     `secure` enables TLS and an authentication token.
 

@@ -62,7 +62,7 @@ class DockerBackend(ClusterBackend):
 
     network: BridgeNetwork | SidecarNetwork | None = None
     disks: DiskDaemonClient | None = None
-    # This interpreter runs Splitbrain's init process inside the containers. It is None if the image has no Python.
+    # `container_python` is the command that starts Python in a node's container, or None if the image has no Python.
     container_python: str | None = None
 
     def __init__(
@@ -77,12 +77,12 @@ class DockerBackend(ClusterBackend):
         self._reports = reports
         self._ledger = ProcessLedger(self.run_id, uses_containers=True)
         self._docker_network_exists = False
-        # Podman's bridge exists only while a container is attached, so an idle container keeps the bridge alive.
+        # Podman deletes a network's bridge when no container uses it. An idle placeholder container prevents that.
         self._placeholder_id: str | None = None
 
     def set_up_infrastructure(self, node_count: int) -> None:
         """Creates the Docker network, and takes control of its bridge if permitted. Raises `ClusterError`."""
-        # Ctrl-C must wait until each new resource is recorded here. Otherwise the clean-up would miss that resource.
+        # Ctrl-C is deferred until each new Docker resource has been recorded, so that the clean-up can remove it.
         with defer_interrupts():
             self.bridge = create_network(self.engine, self.run_id)
             self._docker_network_exists = True
@@ -101,7 +101,9 @@ class DockerBackend(ClusterBackend):
             self._take_control_of_bridge(client_addresses)
 
     def _take_control_of_bridge(self, client_addresses: list[str]) -> None:
-        """Gets the ability to partition the Docker bridge: directly, or else through a privileged sidecar container.
+        """Sets up `network`, which injects partitions on the Docker bridge.
+
+        If this process lacks the privileges, a privileged sidecar container does the work.
 
         If both ways fail, `no_network_reason` records why.
         """
@@ -150,7 +152,7 @@ class DockerBackend(ClusterBackend):
         return container
 
     def _update_probe_address(self, address: str, pid: int) -> None:
-        """Records which process now has an IP address, so that probes can be sent from its network namespace."""
+        """Records the pid of the container with this IP address (0 for none), so that probes can enter its network."""
         if self.network is None:
             return
         if not pid:
@@ -166,7 +168,7 @@ class DockerBackend(ClusterBackend):
         self, address: str, python_arguments: Sequence[str], streams: tuple[int, int, int]
     ) -> ProcessHandle:
         *arguments, client_module = python_arguments
-        # The clients' IP addresses exist only if the harness controls the bridge. Otherwise clients cannot use them.
+        # A client gets its own source IP address only if the harness had the privileges to add it to the bridge.
         if self.network:
             arguments += [BIND_SOURCE_MODULE, address, self.bridge.subnet]
         return super().start_client_process(address, (*arguments, client_module), streams)
@@ -210,7 +212,7 @@ class DockerBackend(ClusterBackend):
 def _find_python_in_image(engine: Engine, image: Image) -> str | None:
     """Returns the command that starts Python in containers of the image, or None if the image has no usable Python."""
     if image.folders:
-        # The mounted host folders include the host's Python.
+        # This image mounts the host's folders, so the container can run the same Python as the harness.
         return sys.executable
     arguments = ["-c", "import ctypes; print('python3')"]
     try:

@@ -100,7 +100,7 @@ class SidecarNetwork(RemoteNetwork):
         partial_line = b""
         for stream, payload in read_stream_frames(stream_fd):
             if stream != STREAM_STDOUT:
-                # A frame may hold only whitespace, such as a newline that was written separately from its line.
+                # Docker may deliver a piece of stderr that holds only a newline. Such a piece is skipped.
                 if error_lines := payload.decode(errors="replace").strip().splitlines():
                     last_error_line = error_lines[-1]
                 continue

@@ -59,7 +59,7 @@ class ExternalNodeRuntime:
         raise ClusterError(f"{program.name} is an external node, so Splitbrain cannot start another program on it")
 
     def start(self) -> None:
-        """Restarts the node through the adapter. The first call only counts the start: the node is already running."""
+        """Restarts the node through the adapter. The first call skips that, because an external node already runs."""
         if self.pid:
             self._call_adapter(self._node, "start", (), ACTION_TIMEOUT_SECONDS)
         self.pid += 1
@@ -98,7 +98,7 @@ class ExternalNodeRuntime:
         return set()
 
     def exit_status(self) -> int | None:
-        """Reports a killed node as exited only once its port is closed, in case the kill has silently failed."""
+        """Returns -SIGKILL if the node was killed and its port is closed, else None. A kill can fail silently."""
         if self._kill_requested and not is_port_open(self._host_and_port, PROBE_TIMEOUT_SECONDS):
             return -signal.SIGKILL
         return None
@@ -136,13 +136,13 @@ class ExternalNetwork:
         return self._call_adapter(target, method, (source,), timeout_seconds)
 
     def _cut_or_heal_pairs(self, method: str, pairs: Collection[AddressPair]) -> None:
-        """Blocks ("cut") or unblocks ("heal") every link through the adapter, even if some of the calls fail.
+        """Calls the adapter's method "cut" or "heal" for each link. Continues after a failed call.
 
         Raises `HostError` with all the errors.
         """
         errors = []
         for pair in self._select_node_pairs(pairs):
-            # A call that fails may still have taken effect, so a pair counts as blocked until a heal succeeds.
+            # Even a failed "cut" call may have blocked the link, so the link counts as blocked until "heal" succeeds.
             with self._lock:
                 self._possibly_blocked_pairs.add(pair)
             try:

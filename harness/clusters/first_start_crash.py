@@ -43,30 +43,30 @@ from splitbrain.harness.outcome import Check
 from splitbrain.harness.util.errors import HostError
 
 FAULT_ID = f"{CRASH.name}-0"
-# The node is only killed, and keeps its unsynced data, unlike in a simulated power cut.
-# The reason is that the adapter's set-up scripts may write files at the first start, and need not sync them.
+# The crash is a plain kill, not a simulated power cut, so the node keeps its unsynced data.
+# A power cut would be unfair here: the adapter's set-up scripts may write files without syncing them.
 CRASH_KIND = "kill"
-# This fraction of runs still crashes a node's first start after all of its crash points have been tried.
+# Once every possible crash during a first start has been tried, only this fraction of runs repeats one.
 REPEAT_SHARE = 1 / 4
 POLL_INTERVAL_SECONDS = 0.05
 START_TIMEOUT_SECONDS = 20.0
 # A node has finished starting if it accepts connections and has made no new kind of file system call for this long.
 QUIET_SECONDS = 1.0
-# After the crash, a node may clean up, exit, and rely on its supervisor to start it again.
+# A crashed node gets several tries to start, because some stores repair their files, exit, and expect a restart.
 MAX_START_ATTEMPTS = 3
 SHELLS = frozenset({"sh", "ash", "bash", "busybox", "csh", "dash", "fish", "ksh", "mksh", "tcsh", "zsh"})
 MAX_SHEBANG_BYTES = 256
 
 
 class FirstStart:
-    """Defines the callbacks through which a node can be crashed during its first start. This base class crashes none.
+    """Defines the hooks for crashing a node while it starts for the first time. In this base class they do nothing.
 
     The cluster calls `inspect_program` and `arm_crash_trap` before it starts its nodes, and `crash_and_restart_node`
     while the nodes are starting.
     """
 
     def __init__(self) -> None:
-        # `crash_coverage` records which crash points were tried. Later crash faults of the run add to the same record.
+        # `crash_coverage` records at which file system calls nodes were crashed. The run's other crash faults share it.
         self.crash_coverage = CrashCoverage()
 
     def inspect_program(self, program: NodeProgram) -> None:
@@ -82,14 +82,14 @@ class FirstStart:
         """Adds the crash that has happened to the run's fault schedule, so that a replay repeats it."""
 
     def record_failed_opening(self, log: RunLog) -> None:
-        """Records the crash in the run log if the run ended too early for the main loop to do so."""
+        """Records the crash in the run log if the run failed before the main loop, which normally records it."""
 
 
 class FirstStartCrash(FirstStart):
-    """Kills one node during its first start, when the node makes one of the file system calls that `choice` names."""
+    """Kills one node while it starts for the first time, at a chosen file system call."""
 
     def __init__(self, fault: Fault, choice: CrashChoice, plan: Plan, *, is_scheduled: bool = False) -> None:
-        """Prepares the crash. `is_scheduled` is True if the user or a replay has explicitly requested it."""
+        """Prepares the crash. `is_scheduled` is True if it comes from the user's fault schedule or from a replay."""
         super().__init__()
         self._fault = fault
         self._choice = choice
@@ -99,13 +99,13 @@ class FirstStartCrash(FirstStart):
         self._is_skipped = False
         self._is_armed = False
         self._crash: Crash | None = None
-        # If the node never manages to start after the crash, `_failed_start` describes its last exit.
+        # `_failed_start` describes the node's last exit, if all attempts to restart it after the crash have failed.
         self._failed_start: NodeExit | None = None
 
     def inspect_program(self, program: NodeProgram) -> None:
-        """Skips the crash if the node's command is a shell script, unless the crash was explicitly requested.
+        """Cancels a randomly generated crash if the node is started by a shell script.
 
-        The set-up steps of such a script usually belong to the adapter, so a failure would not be the store's bug.
+        The adapter's author usually wrote that script. If it cannot resume after a crash, the store is not to blame.
         """
         if program.name == self._node and not self._is_scheduled:
             self._is_skipped = is_shell_command(program.command, program.environment)
@@ -165,7 +165,7 @@ class FirstStartCrash(FirstStart):
     def _restart_after_crash(self, node: ClusterNode, context: FaultContext) -> None:
         node.allow_exit(self._fault.id, excuse_log=False)
         for _ in range(MAX_START_ATTEMPTS):
-            # The node is not stopped again. Its file system calls are only watched, to see when its start is over.
+            # This trap never fires. It only lists the node's file system calls, which show when the start-up is over.
             context.disks.arm_trap(
                 self._node, build_syscall_trap_for_crash(CrashChoice(NodePhase.FIRST_START, {}), CRASH_KIND)
             )
@@ -199,10 +199,9 @@ class FirstStartCrash(FirstStart):
 def plan_crash_during_first_start(log: RunLog, earlier_runs: CoverageRecord | None) -> FirstStart:
     """Decides whether, and at which file system call, a node is killed during its very first start.
 
-    If the fault schedule contains such a crash, that crash is used. Otherwise a crash is generated only if
-    `earlier_runs` is given, which says where the earlier runs of the same search have crashed nodes.
-
-    Raises `ClusterError`.
+    A crash in the fault schedule has priority. Otherwise this function may generate a crash, but only if `earlier_runs`
+    is given. `earlier_runs` lists the file system calls at which earlier runs have crashed nodes. Raises
+    `ClusterError`.
     """
     for fault in log.schedule:
         if fault.family == CRASH.name and fault.parameters.get("phase") == NodePhase.FIRST_START:

@@ -16,17 +16,17 @@ EVENT_HEADER_KEYS = frozenset({"v", "t", "node", "kind"})
 
 
 class LeaderTracker:
-    """Finds out which node is the leader: from the nodes' event files or, if there are none, by polling the nodes.
+    """Finds out which node is the leader. Reads the nodes' event files or, if there are none, polls the nodes.
 
-    A polled node reports the term in which it leads, or 0 if it is not the leader. In a store without terms, the leader
-    reports True, which arrives here as 1. For such a store the tracker numbers the terms itself.
+    A polled node returns its term if it is the leader, and 0 otherwise. Some stores have no terms, and their leader
+    always returns 1 (True). For such a store, the tracker counts each change of leader as a new term.
     """
 
     def __init__(self, reports: ReportQueue) -> None:
         self.leaders = LeaderHistory()
         self._reports = reports
         self._claimed_terms: dict[str, int] = {}
-        # A leader of a store without terms reports True, which equals 1. Only a term above 1 proves that terms exist.
+        # The store is known to have Raft-like terms once a node reports a term above 1. Other stores always report 1.
         self._store_has_terms = False
         self._unresponsive_nodes: set[str] = set()
 
@@ -42,9 +42,9 @@ class LeaderTracker:
         self._reports.add(*reports)
 
     def record_poll_result(self, node: str, state: NodeState) -> None:
-        """Records a node's response to the question whether it is the leader. Two nodes may both claim to be.
+        """Records whether a polled node claims to be the leader. Two nodes may claim that at the same time.
 
-        A node that does not respond may still consider itself the leader. Its next response shows whether it does.
+        If a node does not respond, its previous claim is kept until it responds again.
         """
         at_ns = state.at_ns - self._reports.start_ns
         if not state.is_serving:
@@ -69,19 +69,19 @@ class LeaderTracker:
             time.sleep(POLL_INTERVAL_SECONDS)
 
     def _term_of_claim(self, node: str, claimed_term: int) -> int:
-        """Returns the term to record for a node that claims to be the leader."""
+        """Returns the new leader's term: the term that it reported or, in a store without terms, a count of leaders."""
         if claimed_term > 1:
             return claimed_term
-        # The store may have no terms, so the tracker counts them itself: each change of leader starts a new term.
-        # A leader that merely comes back after a restart has not won a new election.
+        # For a store without terms, the tracker invents them: the term goes up by 1 whenever the leader changes.
+        # If the same node is the leader again after a restart, the term stays the same.
         if node == self.leaders.current:
             return self.leaders.term
         return self.leaders.term + 1
 
     def _record_resignation(self, node: str, at_ns: int, *, was_unresponsive: bool) -> None:
         self._reports.add(NodeEvent(node=node, kind="resigned", at=at_ns, fields={"term": self.leaders.term}))
-        # In a store without terms, two nodes may claim to lead. When one resigns, the other counts as elected.
-        # No election is counted if the resigning node has just come back from a kill or a pause.
+        # In a store without terms, two nodes may claim to lead. When one resigns, the other counts as newly elected.
+        # An old leader that resigns right after a restart or a pause does not count as an election.
         other_claimants = [
             other for other, term in self._claimed_terms.items() if term and other not in self._unresponsive_nodes
         ]

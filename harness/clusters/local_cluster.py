@@ -75,7 +75,7 @@ class LocalBackend(ClusterBackend):
             return NamespaceNetwork(daemon_log, self._on_error)
         except HostError as namespace_error:
             self._print_message(f"connections between nodes go through relays, since {namespace_error}")
-            # Linux allows one seccomp listener per process. The proxy uses it for connect(), so fsync goes unseen.
+            # A process can have only one seccomp listener. The proxy needs it for connect(), so none is left for fsync.
             self.no_disks_reason = f"disk faults need namespaces, and {namespace_error}"
             try:
                 return ProxyNetwork(daemon_log, self._on_error)
@@ -124,8 +124,8 @@ class LocalBackend(ClusterBackend):
 
     def wrap_program(self, program: NodeProgram) -> NodeProgram:
         environment = {**os.environ, **program.environment}
-        # Python nodes restart often, so they need cached bytecode.
-        # If the user forbids bytecode in the source tree, it goes into Splitbrain's cache folder instead.
+        # Nodes restart often, and a store written in Python starts much faster with cached bytecode.
+        # With PYTHONDONTWRITEBYTECODE, the bytecode goes into Splitbrain's cache folder instead of the source tree.
         if environment.pop("PYTHONDONTWRITEBYTECODE", ""):
             environment["PYTHONPYCACHEPREFIX"] = str(cache_folder() / "bytecode")
         command = program.command
@@ -134,8 +134,8 @@ class LocalBackend(ClusterBackend):
         return msgspec.structs.replace(program, environment=environment, command=command)
 
     def create_runtime(self, program: NodeProgram) -> NodeRuntime:
-        # All IP addresses are created before any node starts, so that connections to unstarted peers are refused.
-        # A connection to an address that does not exist yet would time out slowly instead.
+        # Every node's IP address is created before any node starts, so a connection to a stopped peer fails at once.
+        # If the peer's IP address did not exist yet, the connection would hang until its timeout.
         self._local_network.add_address(program.address)
         return ProcessNodeRuntime(program, self._local_network, self._ledger, self.disks)
 
@@ -162,7 +162,7 @@ def open_local_cluster(
         reports,
         say,
         needs_sync_tracking=any_needs_sync_tracking(families),
-        # A store that writes Raft events is the built-in store, which never switches from root to another user.
+        # Only the built-in store writes Raft events, and it never drops root privileges. Any other store might.
         nodes_may_drop_root=not adapter.capabilities.events,
     )
     backend.run_as = adapter.capabilities.run_as

@@ -20,11 +20,11 @@ from splitbrain.harness.clusters.report_queue import ReportQueue
 from splitbrain.harness.nodes.cluster_node import ClusterNode
 from splitbrain.harness.nodes.log_timestamps import LOG_TIMES_START_EVENT, LogSizeRecorder
 
-# The nodes' event files are polled this often, because some faults must start right after an event.
+# Event files are polled very often, so that a fault can start right after an event such as an election.
 EVENT_POLL_SECONDS = 0.001
 # The tailer checks at this interval whether logs have grown and whether nodes have been started.
 LOG_POLL_SECONDS = 0.05
-# A thread that waits for a node's exit wakes up at this interval, to check whether the tailer was closed.
+# A thread that waits for a node to exit wakes up this often, to check whether it should shut down.
 EXIT_WAIT_SECONDS = 10.0
 READ_BYTES = 1 << 18
 # This text marks the event for a Raft log append. Few runs need these frequent events, so they are usually skipped.
@@ -45,17 +45,18 @@ class LogTailer:
         on_unexpected_exit: Callable[[ClusterNode], None],
         reports: ReportQueue,
     ) -> None:
-        """Starts the threads. `event_files` is empty if the nodes write no protocol events.
+        """Starts the threads that read the nodes' output.
 
-        `on_unexpected_exit` is called once for each exit that no fault has caused, after the node's last events.
+        `event_files` is empty if the nodes write no Raft events. `on_unexpected_exit` is called when a node exits
+        although no fault has killed it. That node's remaining events are delivered first.
         """
         self._nodes = list(nodes)
         self._on_events = on_events
         self._on_unexpected_exit = on_unexpected_exit
         self._on_error = reports.report_error
-        # Only a store without Raft events may have text logs in its data folder. Otherwise those are Raft logs.
+        # Data folders are searched for text logs too, except in the built-in store, whose log files are Raft logs.
         self._log_sizes = LogSizeRecorder([node.folder for node in self._nodes], reports.now, with_data=not event_files)
-        # Log lines are timed from the cluster's start, not the run's. This event lets readers compute the offset.
+        # Log timestamps count from the cluster's start, which is before the run's start. This event records the gap.
         now_ns = reports.now()
         reports.add(NodeEvent(node="", kind=LOG_TIMES_START_EVENT, at=now_ns, fields={"clock": now_ns}))
         self._decoder = msgspec.json.Decoder(dict[str, Any])
@@ -96,7 +97,7 @@ class LogTailer:
         try:
             while not self._closing.is_set():
                 has_exited = not node.is_down and node.runtime.await_exit(EXIT_WAIT_SECONDS) is not None
-                # If the node was marked as down during the wait, a fault has killed it on purpose.
+                # A fault marks a node as down before it kills the node, so such an exit is not reported as unexpected.
                 if has_exited and not node.is_down:
                     self._exited_nodes.put(node)
                 self._closing.wait(LOG_POLL_SECONDS)

@@ -59,14 +59,14 @@ class Nemesis:
         try:
             if implementation.needs_sync_tracking:
                 for node in self._context.nodes:
-                    # This call raises an error if the kernel cannot intercept the node's syncs.
+                    # This call is only a test. It raises an error if the node's fsyncs cannot be intercepted.
                     self._context.disks.sync_counts(node)
             return implementation.unsupported_reason(self._context)
         except INFRASTRUCTURE_ERRORS as error:
             return format_engine_error(error)
 
     def preparation_steps(self, fault_types: Collection[str]) -> list[Callable[[FaultContext], None]]:
-        """Returns the set-up steps that these fault types need just before clients start, without duplicates."""
+        """Returns the set-up functions that must run before clients start, for these fault types. Lists each once."""
         implementations = [FAULT_TYPES[name].real for name in fault_types]
         return list(dict.fromkeys(real.before_load for real in implementations if real and real.before_load))
 
@@ -94,7 +94,7 @@ class Nemesis:
     def _resolve_fault_targets(
         self, lifecycle: FaultLifecycle, leaders: LeaderHistory, can_target: Callable[[ClusterNode], bool] | None
     ) -> FaultTargets:
-        """Turns symbolic targets such as "leader" into nodes and links, and records them in `lifecycle.resolved`."""
+        """Turns targets such as "leader" into actual nodes and links. Also stores them in `lifecycle.resolved`."""
         fault, nodes = lifecycle.fault, self._context.nodes
         is_available = can_target or (lambda node: node.is_serving)
         ordered_nodes = [name for name in fault.parameters["order"] if name in nodes]
@@ -109,7 +109,7 @@ class Nemesis:
         if FAULT_TYPES[fault.family].targets_nodes:
             candidates = list(nodes)
             if can_target:
-                # If no node is available now, all nodes are candidates, because killed nodes are restarted eventually.
+                # If all nodes are down, the fault may target any of them, because they will be restarted.
                 candidates = available_nodes or ordered_nodes
             target_nodes = resolve_targets(fault, leader, candidates)
             lifecycle.resolved["nodes"] = list(target_nodes)

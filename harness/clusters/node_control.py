@@ -25,16 +25,16 @@ CRASH_POINT_TIMEOUT_SECONDS = 20.0
 # A test can pause a node at these kinds of file system calls. An open() counts as a create or a truncate.
 # Plain writes are not intercepted, because that would slow down every request.
 CALL_KINDS = {signature.kind for signature in SYSCALL_SIGNATURES.values()} - {"open", WRITE_CALL}
-# An empty name matches no file system call, so this setting never stops the node and only records its calls.
+# This trap records a node's file system calls but never stops the node, because no call has an empty name.
 RECORD_ONLY_TRAP = TrapSpec(TrapMode.BEFORE, only="")
-# A node is allowed to exit after a test has made one of its system calls fail. This text is recorded as the reason.
+# If a test injects an I/O error, the node may exit without failing the test. This text explains such an exit.
 FAILED_CALL_EXCUSE = "a call that the test has failed"
 
 
 class ObservedNode:
-    """Records the file system calls of one node, and stops the node at one of them when a test requests that.
+    """Records the file system calls of one node, and can pause the node at one of them.
 
-    Each distinct call, such as `sync wal/*.wal`, is a crash point. A trap says at which point the node is stopped.
+    A "crash point" is a kind of call, such as `sync wal/*.wal`. A "trap" is a request to pause at a crash point.
     """
 
     def __init__(self, cluster: RealCluster, name: str, raise_if_cluster_failed: Callable[[], None]) -> None:
@@ -44,7 +44,7 @@ class ObservedNode:
         self.time_scale = max(1.0, cluster.adapter.capabilities.time_scale)
         self.raise_if_cluster_failed = raise_if_cluster_failed
         self._context = cluster.context
-        # `_trap` says at which call the node must stop. It is reset to None when the node is released or killed.
+        # `_trap` names the file system call at which the node will be paused. Resuming or killing the node clears it.
         self._trap: TrapSpec | None = None
         self._is_in_hold_block = False
         # The keys of this dict serve as a set that keeps the order of insertion.
@@ -58,7 +58,7 @@ class ObservedNode:
 
     @property
     def is_trapped(self) -> bool:
-        """Returns whether the node is stopped at a crash point, or will be once it reaches that point."""
+        """Returns whether the node is paused at a file system call, or is set to be paused at one."""
         return self._trap is not None
 
     @property
@@ -66,7 +66,7 @@ class ObservedNode:
         return self.process.is_up and not self.is_trapped and not self.process.may_exit
 
     def start_recording(self) -> None:
-        """Starts recording the node's fsyncs and other file system calls. A pending `hold` stays in effect."""
+        """Starts recording the node's file system calls. Does not cancel a pause that `NodeControl.hold` has set up."""
         self.disks.prepare_power_cut(self.name)
         if not self._is_in_hold_block:
             self._arm_trap(RECORD_ONLY_TRAP)
@@ -107,7 +107,7 @@ class ObservedNode:
             self.process.mark_down()
         if self.process.await_exit() is None:
             raise ClusterError(f"{self.name} did not exit after SIGKILL")
-        # A failed system call allowed the node to exit, but after this kill any further exit is an error again.
+        # An injected I/O error permits the node to exit. That permission ends now, because the node was killed.
         self.process.forbid_exit(FAILED_CALL_EXCUSE)
         if self.is_held():
             self.release()
@@ -130,7 +130,7 @@ class ObservedNode:
             time.sleep(POLL_INTERVAL_SECONDS)
 
     def _arm_trap(self, trap: TrapSpec) -> None:
-        # Setting a new stop condition clears the list of file system calls seen so far, so the list is saved first.
+        # Setting a new trap clears the list of file system calls seen so far, so the list is saved first.
         self.collect_crash_points()
         self.disks.arm_trap(self.name, trap)
 
@@ -180,11 +180,10 @@ class NodeControl:
 
     @contextmanager
     def hold(self, *, before: str | None = None, after: str | None = None) -> Iterator[Hold]:
-        """Stops the node at its next matching file system call (a crash point), such as `before="sync wal/*.wal"`.
+        """Pauses the node when it next makes the given file system call, as in `hold(before="sync wal/*.wal")`.
 
-        The body of the `with` statement runs at once, so that it can send the requests that cause the call. When the
-        body ends, the node continues, or is started again if it is down. Raises `AssertionError` if the node never made
-        the call.
+        The `with` block does not wait for the pause, so it can send the requests that cause the call. After the block,
+        the node is resumed, or restarted if it is down. Raises `AssertionError` if the node never made the call.
         """
         __tracebackhide__ = True
         trap = _build_hold_trap(before, after)
@@ -192,7 +191,7 @@ class NodeControl:
         with self._node.use_trap(trap):
             yield hold
             hold.wait()
-        # After a failed system call, a store may exit at any later time, so the node is restarted in any case.
+        # After an injected I/O error, the node might exit at any later time. Restarting it now prevents that.
         if self._node.process.may_exit:
             self.kill()
         self.start()
@@ -235,9 +234,10 @@ class Hold:
         self._node.release()
 
     def fail(self) -> None:
-        """Makes the node's pending system call fail with EIO, or with ENOSPC if the call needs disk space.
+        """Injects an I/O error into the file system call at which the node is paused.
 
-        The node is allowed to exit afterwards.
+        The error is ENOSPC if the call needs disk space, and EIO otherwise. The node may then exit without failing the
+        test.
         """
         __tracebackhide__ = True
         node = self._node
@@ -287,5 +287,5 @@ def _build_hold_trap(before: str | None, after: str | None) -> TrapSpec:
         raise UsageError(f"a crash point is a call and a path in the data folder, like 'sync wal/*.wal', not {point!r}")
     require_known_name("kind of call", kind, CALL_KINDS)
     mode = TrapMode.BEFORE if before else TrapMode.AFTER
-    # Numbers in the path are replaced with `*`, because intercepted calls are named like `sync wal/*.wal`.
+    # Recorded calls have `*` in place of numbers, as in `sync wal/*.wal`, so the user's path gets the same form.
     return TrapSpec(mode, pattern=f"{kind} {replace_path_counters_with_wildcards(path)}")

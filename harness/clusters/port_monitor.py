@@ -1,4 +1,7 @@
-"""Probes the ports of real nodes, to see when a node starts serving and whether an exited program has daemonized."""
+"""Probes the nodes' ports, to detect when a node starts serving.
+
+If a node's main program exits, the probes also show whether the store has died or has moved to the background.
+"""
 
 from __future__ import annotations
 
@@ -12,9 +15,9 @@ from splitbrain.harness.nodes.cluster_node import ClusterNode
 from splitbrain.harness.process import tree
 
 POLL_INTERVAL_SECONDS = 0.02
-# While no node is starting, the monitor polls less often.
+# Ports are probed at this slower interval while no node is starting.
 IDLE_POLL_INTERVAL_SECONDS = 0.25
-# A node whose main program has exited counts as dead, not daemonized, after this many failed probes of its port.
+# If a node's main program exits, the store may have daemonized. It counts as dead after this many failed probes.
 MAX_FAILED_PROBES = 50
 
 
@@ -33,7 +36,7 @@ class PortMonitor:
         self._closed = closed
         self._node_starting = node_starting
         self._on_error = on_error
-        # Both collections are keyed by the pid of a node's init process, which is new after each restart.
+        # Nodes are identified here by pid instead of by name, so that a restarted node starts with a clean record.
         self._failed_probes: Counter[int] = Counter()
         self._daemonized_pids: set[int] = set()
         threading.Thread(target=self._poll_until_closed, name="port-monitor", daemon=True).start()
@@ -45,7 +48,7 @@ class PortMonitor:
                 if self._probe_nodes() or time.monotonic() < poll_fast_until:
                     continue
                 if self._node_starting.wait(IDLE_POLL_INTERVAL_SECONDS):
-                    # A node is about to start, but may have no process yet. So the monitor polls fast for a while.
+                    # A node is about to start, so the monitor polls quickly for a while.
                     self._node_starting.clear()
                     poll_fast_until = time.monotonic() + IDLE_POLL_INTERVAL_SECONDS
         except BaseException as error:  # noqa: BLE001 - The main loop raises the error.
@@ -53,7 +56,7 @@ class PortMonitor:
                 self._on_error(error)
 
     def _probe_nodes(self) -> bool:
-        """Probes the nodes once. Returns True if any node is still starting, or may have either daemonized or died."""
+        """Probes each node's port once. Returns True if some node's state is still unclear, as while it starts."""
         self._context.update_serving_nodes()
         nodes = self._context.nodes.values()
         is_undecided = any(not node.is_down and not node.is_serving for node in nodes)
@@ -64,7 +67,10 @@ class PortMonitor:
         return is_undecided
 
     def _check_daemonized(self, node: ClusterNode, pid: int) -> None:
-        """Decides whether a node whose program has exited has daemonized or died, by probing its port."""
+        """Probes a node whose main program has exited. An open port means that the store has daemonized.
+
+        If the port stays closed, the store has died, and its remaining processes are killed.
+        """
         if pid in self._daemonized_pids:
             return
         if self._failed_probes[pid] >= MAX_FAILED_PROBES:

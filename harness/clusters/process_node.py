@@ -42,13 +42,13 @@ class ProcessNodeRuntime:
         ledger: ProcessLedger,
         disks: DiskDaemonClient | None = None,
     ) -> None:
-        """Prepares the node without starting it. If `disks` is given, its daemon intercepts the node's syncs."""
+        """Prepares the node without starting it. `disks` is the optional daemon that intercepts the node's fsyncs."""
         self._program = program
         self._starter = starter
         self._ledger = ledger
         self._disks = disks
         self._process: ProcessHandle | None = None
-        # The node has exited only when all the processes that received the last SIGKILL have exited.
+        # A kill sends SIGKILL to all of these processes. The node counts as exited once all of them are gone.
         self._killed_pids: set[int] = set()
 
     @property
@@ -84,7 +84,7 @@ class ProcessNodeRuntime:
                 )
         except (OSError, HostError) as error:
             raise ClusterError(f"{program.name} could not be started: {error}") from error
-        # The pids of the last kill must be forgotten, because the kernel may reuse them for other processes.
+        # The previously killed pids are forgotten, because the kernel may reuse them for other processes.
         self._killed_pids = set()
         self._ledger.record_process(self.pid, program.name)
 
@@ -149,8 +149,8 @@ class ChildProcessStarter:
     """Implements `ProcessStarter` with children that use the host's network and die with this process."""
 
     def __init__(self) -> None:
-        # PR_SET_PDEATHSIG kills a child as soon as the thread that started it ends, even if the process lives on.
-        # All children are therefore started by one long-lived thread.
+        # With PR_SET_PDEATHSIG, a child is killed when its parent *thread* ends, even if the parent process lives on.
+        # One long-lived thread starts all child processes, so that none of them is killed too early.
         self._spawn_thread = ThreadPoolExecutor(1, thread_name_prefix="starter")
 
     def start(

@@ -70,15 +70,15 @@ ADAPTER_BEGIN_TIMEOUT_SECONDS = 60.0
 
 # After SIGTERM, nodes have this much time to stop before they are killed.
 STOP_GRACE_SECONDS = 1.0
-# Once a majority of the nodes has stopped, the remaining nodes get only this much time.
+# At shutdown, once a majority of the nodes has exited, the others are killed after this shorter wait.
 STRAGGLER_GRACE_SECONDS = 0.15
 STOP_POLL_SECONDS = 0.01
 
-# These are the typical delays until the harness sees an event: in a node's event file, or by polling for the leader.
+# The harness usually notices an event this late, depending on whether it reads event files or polls the nodes.
 EVENT_FILE_LATENCY_NS = MILLISECOND
 LEADER_POLL_LATENCY_NS = 200 * MILLISECOND
 
-# Clients count as idle after sending no request for this long. The time exceeds a client's timeout for a response.
+# The load counts as stopped if no request was sent for this long. This must exceed a client's request timeout.
 LOAD_IDLE_AFTER_NS = 2 * SECOND
 
 
@@ -112,7 +112,7 @@ class RealCluster:
         self._timeout_scale = max(1.0, adapter.capabilities.time_scale)
         self._leader_tracker = LeaderTracker(reports)
         self._unexpected_exit_statuses: dict[str, int | None] = {}
-        # This set holds the nodes whose command line for their next start was already requested from the adapter.
+        # These nodes already have an up-to-date command line, so their next start need not ask the adapter for one.
         self._nodes_with_fresh_command: set[str] = set()
         self._is_update_by_worker: dict[int, bool] = {}
         self._acknowledged_updates = 0
@@ -120,7 +120,7 @@ class RealCluster:
         self._supervisor: NodeSupervisor | None = None
         self._closed = threading.Event()
         self._node_starting = threading.Event()
-        # At shutdown these steps run in reverse order. They stop the helpers, but not the nodes or the backend.
+        # These steps stop helper threads and processes at shutdown, last step first. The nodes are stopped separately.
         self._cleanup_stack: list[CleanupStep] = []
         try:
             backend.set_up_infrastructure(len(node_ids))
@@ -247,7 +247,8 @@ class RealCluster:
     def build_program(self, node: str, variant: str) -> NodeProgram:
         """Returns the command line and environment with which a node is started. Raises `ClusterError`.
 
-        `variant` selects the main build of the store, the run's second build, or the command that joins a cluster.
+        `variant` selects one of three commands: run the store's main build, run a second build of it, or join an
+        existing cluster.
         """
         return self.backend.wrap_program(self._request_program_from_adapter(node, variant))
 
@@ -273,7 +274,7 @@ class RealCluster:
             except AdapterError as error:
                 raise ClusterError(f"the adapter {self.adapter.name} failed: {error}") from error
             if self.backend.disks and node in self.nodes:
-                # The adapter may just have written files into the data folder. They must survive a power cut.
+                # Files that the adapter has just created count as synced, so a simulated power cut keeps them.
                 self.backend.disks.start_tracking_syncs(node)
         address = self.backend.address_of_host(FIRST_NODE_OCTET + self.node_ids.index(node))
         folder = self.backend.folder / "nodes" / node
@@ -281,7 +282,7 @@ class RealCluster:
         return NodeProgram(node, address, tuple(command), environment, folder, output_file, adapter.image)
 
     def _prepare_node_start(self, name: str) -> None:
-        """Requests a new command line if the adapter treats first starts and restarts differently."""
+        """Gets a new command line before a node starts, if the adapter's first start differs from a restart."""
         needs_new_command = self.adapter.capabilities.uses_first_start and name not in self._nodes_with_fresh_command
         if self.backend.starts_nodes and needs_new_command:
             node = self.nodes[name]
@@ -332,10 +333,10 @@ class RealCluster:
     # --- Operations and faults ---
 
     def prepare_faults(self, fault_types: Collection[str]) -> None:
-        """Runs the preparations that these fault types need just before the load starts. Raises `ClusterError`."""
+        """Runs the set-up functions of these fault types, just before clients start. Raises `ClusterError`."""
         steps = self.nemesis.preparation_steps(fault_types)
         if steps and self._must_poll_for_leader:
-            # A node may listen on its port before it has written its initial files. They exist once the node responds.
+            # Fault set-up needs the nodes' files. An open port does not prove that they exist, but a response does.
             self._leader_tracker.await_responses(self.node_ids, FIRST_RESPONSE_TIMEOUT_SECONDS * self._timeout_scale)
         try:
             for step in steps:
@@ -421,8 +422,8 @@ class RealCluster:
 def await_graceful_stop(runtimes: Collection[NodeRuntime]) -> None:
     """Waits briefly for the nodes to exit after SIGTERM.
 
-    Once a majority has exited, the wait is cut short. A node that still runs then is usually a leader that is trying to
-    hand over its leadership, and no node is left to take it.
+    The wait ends soon after a majority has exited. The last node is usually a leader that tries in vain to transfer its
+    leadership.
     """
     deadline = time.monotonic() + STOP_GRACE_SECONDS
     while time.monotonic() < deadline:

@@ -1,6 +1,7 @@
-"""Passes operation results, fault progress and node events from many threads and pipes to the main loop.
+"""Collects reports from many threads and pipes, and passes them to the main loop.
 
-These items are called reports. The queue also provides the cluster's clock, which their timestamps refer to.
+A report is an operation's result, a fault's progress, or a node's event. Its timestamp comes from the queue's clock,
+which starts at 0 when the cluster is created.
 """
 
 from __future__ import annotations
@@ -21,16 +22,16 @@ FD_SETSIZE = 1024
 
 
 class ReportQueue:
-    """Queues reports until `poll` returns them. Any thread may call `now`, `add` and `report_error`."""
+    """Queues results and events for the main loop. Any thread may call `now`, `add` and `report_error`."""
 
     def __init__(self) -> None:
-        # Nodes take the timestamps of their events from the same monotonic clock of the host.
+        # Nodes timestamp their events with CLOCK_MONOTONIC too, so their times are comparable with this one.
         self.start_ns = time.monotonic_ns()
         self._reports: deque[ClusterReport] = deque()
         self._errors: deque[BaseException] = deque()
         self._poll_needs_wakeup = False
         self._wakeup_fd = os.eventfd(0, os.EFD_CLOEXEC)
-        # Threads may still add reports after the cluster is closed, so the eventfd lives as long as the queue.
+        # The eventfd is closed only on garbage collection, because threads may still write to it after shutdown.
         weakref.finalize(self, os.close, self._wakeup_fd)
         self._readers: dict[int, Callable[[], object]] = {self._wakeup_fd: partial(os.eventfd_read, self._wakeup_fd)}
 
@@ -61,7 +62,7 @@ class ReportQueue:
     def poll(self, until_ns: int) -> list[ClusterReport]:
         """Waits until there is a report or the clock reaches `until_ns`, and returns all queued reports."""
         while True:
-            # The flag is set before the queue is checked, so that a report added in between still causes a wake-up.
+            # The wake-up is requested before the queue is checked. Otherwise a report added in between would be missed.
             self._poll_needs_wakeup = True
             timeout_ns = 0 if self._reports or self._errors else max(0, until_ns - self.now())
             readable_fds = _wait_until_readable(self._readers, timeout_ns / SECOND)

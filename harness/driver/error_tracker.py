@@ -13,12 +13,12 @@ from splitbrain.workloads.generator import Op
 
 
 class ErrorTracker:
-    """Appends failed operations to the run log, and tells programming errors of the adapter from the store's errors."""
+    """Logs failed operations, and distinguishes bugs in the adapter's code from errors of the store."""
 
     def __init__(self, log: RunLog) -> None:
         self._log = log
         self._detector = PersistentErrorDetector(round(log.plan.time_scale * SECOND))
-        # The key is (final read, node). The value is the exception that the adapter raised in the latest such read.
+        # This maps (read, node) to the exception that the adapter raised, for the reads at the end of the run.
         self._final_read_errors: dict[tuple[Hashable, str], str] = {}
 
     def record_completion(self, op: Op, completion: Completion, now_ns: int) -> None:
@@ -39,7 +39,7 @@ class ErrorTracker:
             )
 
     def record_final_read(self, read: Hashable, completion: Completion) -> None:
-        """Records for each node whether the adapter raised a programming error during a read at the end of the run."""
+        """Remembers on which nodes this end-of-run read failed because of a bug in the adapter's code."""
         for attempt in completion.attempts:
             if attempt.adapter_error:
                 self._final_read_errors[read, attempt.node] = attempt.adapter_error
@@ -47,7 +47,7 @@ class ErrorTracker:
                 self._final_read_errors.pop((read, attempt.node), None)
 
     def final_read_error(self, read: Hashable, node: str) -> str | None:
-        """Returns the adapter's programming error from the latest final read at `node`, or None if there was none.
+        """Returns the adapter's exception from the last try of this end-of-run read on `node`, or None.
 
         With ANY_NODE, an error at any node counts.
         """

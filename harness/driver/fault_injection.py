@@ -25,8 +25,8 @@ def run_due_fault_actions(loop: LoopState, now_ns: int) -> None:
             loop.cluster.inject(fault)
         loop.kills_awaiting_leader.clear()
     if loop.fault_timing.must_hold(scheduler, loop.unrecovered_faults, now_ns):
-        # The schedule is shifted from the time at which the next fault was due, and not from the current time.
-        # Otherwise, if the loop were running late, the shift would be too small and the fault would still be due.
+        # The remaining faults are postponed, counting from when the next fault was due and not from now.
+        # If the loop is running late, a delay that counts from now could be too short to postpone that fault.
         scheduler.suspend_schedule(min(now_ns, scheduler.next_due_ns), now_ns + RETRY_INTERVAL_NS)
         loop.log.faults_delayed = True
     for action in scheduler.pop_due_actions(now_ns):
@@ -43,7 +43,7 @@ def finish_fault_schedule(loop: LoopState) -> None:
 
 
 def schedule_extra_fault(loop: LoopState, fault_type: str) -> None:
-    """Adds a fault of this type that starts now, provided that at least half of its duration fits into the run."""
+    """Adds a fault of this type that starts now. Does nothing if the run would end before the fault is half over."""
     log, plan, now_ns = loop.log, loop.plan, loop.elapsed_ns()
     number = sum(fault.family == fault_type for fault in log.schedule) + 1
     policy = schedule_policy_for(fault_type, plan.faults)
@@ -59,7 +59,7 @@ def _apply_scheduler_action(loop: LoopState, action: SchedulerAction, now_ns: in
         case StartFault():
             _start_fault(loop, action)
         case EndFault():
-            # A kill that is still waiting for a leader is injected now, because only injected faults can be healed.
+            # This kill was postponed because there was no leader. It must be injected now, before it can be ended.
             if waiting_kill := loop.kills_awaiting_leader.pop(action.fault_id, None):
                 loop.cluster.inject(waiting_kill)
             loop.cluster.heal(action.fault_id)
@@ -95,7 +95,7 @@ def handle_fault_progress(loop: LoopState, step: FaultProgress) -> None:
     """Records that a fault has reached a new phase, such as installed or healed. That may trigger other faults."""
     step = msgspec.structs.replace(step, at=step.at - loop.start_ns)
     if chosen_parameters := step.resolved.get("parameters"):
-        # A replay needs the choices that the fault made while it ran, such as the system call at which it killed.
+        # A replay must repeat the fault's choices, such as the system call at which it killed a node.
         loop.log.schedule = update_fault_parameters(loop.log.schedule, step.fault, chosen_parameters)
     _record_fault_step(loop, step)
     loop.fault_scheduler.record_fault_progress(step)
@@ -121,9 +121,10 @@ def _record_fault_step(loop: LoopState, step: FaultProgress) -> None:
 
 
 def list_active_faults(loop: LoopState) -> list[Fault]:
-    """Returns the faults that are in effect.
+    """Returns the faults that are in effect now.
 
-    These include a scripted fault (one that never overlaps another) that is still running after its planned end.
+    A fault with several steps, such as a sequence of crashes, can last longer than planned. It is included until its
+    last step is done.
     """
     faults_by_id = dict(loop.fault_scheduler.active_faults)
     for fault in loop.fault_timing.active_exclusive_faults(loop.unrecovered_faults):

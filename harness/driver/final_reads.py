@@ -41,8 +41,8 @@ def await_convergence(loop: LoopState) -> None:
     stable_since_ns = loop.cluster.now()
     previous_results: dict[ReadId, set[str]] = {}
     while loop.can_wait_until(min(deadline_ns, stable_since_ns + CONVERGED_AFTER_NS)):
-        # Only the values that were read in this round are compared, and not which node returned them.
-        # Otherwise every failover would look like a change, and two rounds might never be equal.
+        # Each round of reads is compared with the previous round by its values, not by which node returned them.
+        # If the responding nodes were compared too, every failover would look like a change of the data.
         results = loop.convergence_results = {}
         _send_to_every_node(loop, reads, deadline_ns)
         if results != previous_results or any(len(values) > 1 for values in results.values()):
@@ -53,7 +53,7 @@ def await_convergence(loop: LoopState) -> None:
 
 
 def drain_queues(loop: LoopState) -> None:
-    """Dequeues all remaining elements. The store gets the recovery timeout to redeliver unacknowledged elements."""
+    """Dequeues until all queues are empty. Retries until the recovery timeout, because redelivery can take time."""
     deadline_ns = loop.new_recovery_deadline()
     while (remaining := _count_queued_elements(loop)) and loop.can_wait_until(deadline_ns):
         dequeues = [
@@ -107,7 +107,7 @@ def _find_idle_worker_for_node(loop: LoopState, node: str) -> int | None:
 
 
 def run_final_reads(loop: LoopState) -> None:
-    """Reads every key at every node, and retries the required reads that fail until the recovery timeout expires."""
+    """Reads every key from every node at the end of the run. Retries missing reads until the recovery timeout."""
     reads = loop.load.final_ops()
     pending = [PendingFinalRead(op, node) for node in loop.nodes_expected_to_serve() for op in reads]
     loop.log.final_read_count = len(reads)
@@ -121,16 +121,16 @@ def run_final_reads(loop: LoopState) -> None:
             poll_cluster(loop, deadline_ns)
             continue
         pending = _list_missing_reads(loop, reads)
-        # Stop if no read is missing, or if the only nodes that have not served are in a crash loop.
+        # Retrying is pointless if all reads have succeeded, or if only nodes that keep crashing are left.
         if {read.node for read in pending} <= loop.log.crash_looping_nodes(started_at_ns):
             break
-        # A plain poll would return at any node event, and the failed reads would be retried in a tight loop.
+        # The loop waits before it retries. `poll_cluster` would return at the next node event, causing a busy loop.
         wait_before_retry(loop, deadline_ns)
     _record_missing_reads(loop, _list_missing_reads(loop, reads))
 
 
 def _list_missing_reads(loop: LoopState, reads: list[Op]) -> list[PendingFinalRead]:
-    """Returns the final reads that must still succeed for the run to pass.
+    """Returns the end-of-run reads that are required for a pass and have not succeeded yet.
 
     Every key must be read from at least one node, and every node must serve at least one read of each workload.
     """
@@ -148,15 +148,15 @@ def _list_missing_reads(loop: LoopState, reads: list[Op]) -> list[PendingFinalRe
 def _record_missing_reads(loop: LoopState, missing: list[PendingFinalRead]) -> None:
     loop.log.unread_keys = [op.key for op, node in missing if node == ANY_NODE]
     loop.log.unresponsive_nodes = [(op.workload, node) for op, node in missing if node != ANY_NODE]
-    # The adapter is blamed only if all missing reads failed with programming errors.
-    # If even one read failed in another way, the store itself is not serving.
+    # The adapter is blamed only if a bug in its code made every one of the missing reads fail.
+    # If any read failed for another reason, such as a timeout, the store is blamed.
     adapter_errors = [loop.error_tracker.final_read_error(ReadId.from_op(op), node) for op, node in missing]
     if adapter_errors and all(adapter_errors):
         loop.log.final_adapter_error = adapter_errors[0]
 
 
 def compare_replicas(loop: LoopState) -> None:
-    """Compares the nodes' own copies of the data until they agree, or until a difference has proved to be stable."""
+    """Compares the nodes' local copies of the data repeatedly, until they are equal or a difference persists."""
     nodes = comparable_nodes(loop.log, loop.unrecovered_faults | loop.unhealed_nodes)
     if loop.read_replica is None or len(nodes) < 2 or loop.should_stop_load():
         return

@@ -32,7 +32,7 @@ from splitbrain.harness.faults.triggers import FaultScheduler
 from splitbrain.harness.util.text import format_count
 from splitbrain.harness.util.units import SECOND
 
-# A prolonged run stops adding faults if no operation succeeds within this time after an extra fault.
+# An extended run gets no more faults if, after a fault, no operation succeeds for this long.
 UNRESPONSIVE_AFTER_NS = 2 * SECOND
 PROGRESS_UPDATES_PER_SECOND = 4
 OPS_PER_PROGRESS_UPDATE = 1_000
@@ -55,7 +55,7 @@ def run_load(loop: LoopState, until_ns: int) -> None:
 
 
 def run_baseline(loop: LoopState) -> None:
-    """Runs the load without faults until enough operations of every kind have succeeded to serve as a baseline.
+    """Runs clients without any faults, until enough operations of each kind have succeeded.
 
     If that takes longer than planned, all faults and the end of the run are postponed by the same time.
     """
@@ -77,10 +77,10 @@ def run_baseline(loop: LoopState) -> None:
 
 
 def await_end_of_scripted_fault(loop: LoopState) -> None:
-    """Keeps the clients running past the planned end, until a multi-step fault that is still active has finished.
+    """Keeps the clients running past the planned end of the run, until a multi-step fault has finished.
 
-    This applies to scripted faults (those that never overlap another), such as a sequence of crashes. Their steps
-    wait for acknowledged writes, so they could not finish without clients.
+    An example is a sequence of crashes. Each step waits for acknowledged writes, so the fault cannot finish without
+    clients.
     """
     deadline_ns = loop.end_ns + loop.recovery_timeout_ns
     while (
@@ -93,12 +93,15 @@ def await_end_of_scripted_fault(loop: LoopState) -> None:
 
 
 def extend_run_until_pass_criteria_met(loop: LoopState) -> None:
-    """Prolongs the run with extra faults, one at a time, if it has tested too little to count as a pass."""
+    """Extends a run that has tested too little to pass, for example because too few operations succeeded.
+
+    Extra faults are injected one at a time during the extension.
+    """
     log = loop.log
     if not _can_extend_run(loop):
         return
     if log.faults_delayed:
-        # Faults that were postponed past the end of the run are cancelled first, so that they count as missing.
+        # Postponed faults that never started are cancelled, so that the check below sees that they did not happen.
         finish_fault_schedule(loop)
     unmet = criteria_needing_longer_run(log)
     if not unmet:
@@ -107,7 +110,7 @@ def extend_run_until_pass_criteria_met(loop: LoopState) -> None:
     _announce_extension(loop, unmet)
     finish_fault_schedule(loop)
     loop.end_ns = loop.latest_end_ns
-    # Checking whether enough was tested scans the whole run, so a long run checks less often.
+    # Evaluating the pass criteria scans the whole history, so it is done less often in a long run.
     check_interval_ns = max(RETRY_INTERVAL_NS, loop.plan.end_ns // 100)
     while unmet or loop.fault_scheduler.active_faults:
         if loop.elapsed_ns() >= loop.latest_end_ns or loop.should_stop_load():
@@ -126,7 +129,7 @@ def extend_run_until_pass_criteria_met(loop: LoopState) -> None:
 def _can_extend_run(loop: LoopState) -> bool:
     """Returns whether the run may last longer than planned.
 
-    A run with an unresponsive cluster may not, because the cluster would get more time to recover than is allowed.
+    If the cluster is unresponsive, the run is not extended: the extra time could hide a liveness violation.
     """
     if loop.end_ns >= loop.latest_end_ns or loop.should_stop_load():
         return False
@@ -135,7 +138,7 @@ def _can_extend_run(loop: LoopState) -> bool:
 
 
 def _announce_extension(loop: LoopState, unmet: Collection[PassCriterion]) -> None:
-    """Prints and records the unmet requirements for a pass that make the run last longer than planned."""
+    """Prints and records why the run is being extended. `unmet` lists what the run still needs in order to pass."""
     loop.log.extended_for += [criterion.name for criterion in unmet]
     details = "; ".join(
         f"{criterion.name} (required {criterion.required}, observed {criterion.observed})" for criterion in unmet
@@ -145,9 +148,10 @@ def _announce_extension(loop: LoopState, unmet: Collection[PassCriterion]) -> No
 
 
 def update_progress_line(loop: LoopState, now_ns: int) -> None:
-    """Updates the progress line four times per second of cluster time, and also after every 1,000 operations.
+    """Updates the progress line four times per second, and also after every 1,000 operations.
 
-    Counting operations matters in virtual time, where one busy second can take minutes to simulate.
+    The seconds are those of the cluster's clock. One simulated second can take minutes of real time, so the line would
+    freeze without the updates by operation count.
     """
     operation_count = len(loop.log.completions)
     tick = now_ns * PROGRESS_UPDATES_PER_SECOND // SECOND + operation_count // OPS_PER_PROGRESS_UPDATE

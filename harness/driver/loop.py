@@ -47,7 +47,7 @@ from splitbrain.workloads.mix import WorkloadMix
 from splitbrain.workloads.scripted import PlannedOp, ScriptedLoad
 
 FIRST_LEADER_TIMEOUT_SECONDS = 10.0
-# A comparison of two builds uses few clients, so that it measures the store and not the time that requests queue up.
+# When two builds are compared, few clients are used. With more, latency would mostly measure queueing.
 COMPARISON_CLIENTS_PER_NODE = 2
 
 
@@ -67,10 +67,10 @@ def create_run_loop_state(
         load = _create_generated_load(plan, cluster.timing, timeouts)
     else:
         load = ScriptedLoad(operations, timeouts)
-    # A run that has tested too little may be extended to twice its length, with three exceptions.
+    # A run that has tested too little to pass may be extended to twice its length. Three kinds of runs may not.
     # A replay is not extended, because it ends with its recorded operations.
-    # A run without an initial fault-free phase is not extended, because it is one of thousands in a search.
-    # The scenario of a run that was extended already is not extended again.
+    # A run with no fault-free warm-up is not extended, because it is one of thousands of short runs in a search.
+    # A scenario that was saved from an extended run is not extended a second time.
     may_extend = not is_replay and log.baseline_end_ns > 0 and not log.planned_faults_end_ns
     latest_end_ns = plan.end_ns * 2 if may_extend else plan.end_ns
     return LoopState(
@@ -102,12 +102,12 @@ def _create_generated_load(plan: Plan, timing: ClusterTiming, timeouts: TimeoutS
     has_reads = any(is_read(f, ()) for name in plan.workloads for f in WORKLOADS[name].kinds)
     read_only_clients = range(0)
     if timing.has_read_only_clients and has_reads and plan.concurrency >= 2 * plan.nodes:
-        # Workers are assigned to nodes round-robin, so each node gets exactly one read-only client.
+        # The last `plan.nodes` clients only read. Clients are assigned round-robin, so each node gets one of them.
         read_only_clients = range(plan.concurrency - plan.nodes, plan.concurrency)
     load = GeneratedLoad(mix, timeouts, plan.rate, plan.seed, plan.concurrency, read_only_clients)
     if not plan.side:
         return load
-    # When two builds are compared, they take turns at running at full speed before the first fault.
+    # To compare the speed of two builds, their clusters take turns under maximum load before the first fault.
     closed_loop_load = GeneratedLoad(mix, timeouts, 0, plan.seed, plan.concurrency)
     return AlternatingLoad(
         closed_loop_load,
@@ -155,7 +155,7 @@ def _start_run(loop: LoopState) -> bool:
     early_events, is_ready = _await_first_leader(loop)
     loop.before_load()
     loop.start_ns = loop.log.start_ns = loop.cluster.now()
-    # Events from before the start of the run are recorded only now, because their times are relative to that start.
+    # Events during the first election are recorded only now, because their times must count from `start_ns`.
     for event in early_events:
         handle_node_event(loop, event)
     if not is_ready:
@@ -178,10 +178,10 @@ def _await_first_leader(loop: LoopState) -> tuple[list[NodeEvent], bool]:
 
 
 def _report_missing_first_leader(loop: LoopState, events: Sequence[NodeEvent]) -> None:
-    """Reports that no first leader was elected: as a liveness violation, or else by raising `ClusterError`.
+    """Reports that the cluster did not elect a leader after it started.
 
-    It is a violation only if the harness can inspect the nodes' internal state, as in the simulator. Otherwise a slow
-    machine or a wrong adapter would look the same as a store that cannot elect a leader.
+    This is a liveness violation if the harness can inspect the nodes, as in the simulator. With real nodes, the cause
+    could also be a slow machine or a wrong adapter, so `ClusterError` is raised instead.
     """
     message = f"no leader was elected within {FIRST_LEADER_TIMEOUT_SECONDS * loop.plan.time_scale:g} s of the start"
     if loop.introspection is not None:

@@ -21,7 +21,7 @@ from splitbrain.workloads.arrivals import Load
 from splitbrain.workloads.generator import Op
 
 RETRY_INTERVAL_NS = 100 * MILLISECOND
-# Repeated crashes of a node count as a crash loop, which stops the clients, only if they fall within this time.
+# The load stops if a node keeps crashing. Only the crashes within this most recent period are counted.
 CRASH_LOOP_WINDOW_NS = 10 * SECOND
 RECOVERY_PROBE_KEY = "healed"  # The loop updates this key to test that a healed cluster commits. No workload uses it.
 FINAL_ATTEMPT_TIMEOUT_MS = 1000
@@ -29,7 +29,7 @@ FINAL_TIMEOUT_FACTOR = 4  # Operations on the healed cluster may take this many 
 
 
 class ReadId(NamedTuple):
-    """Identifies a read by its workload, key and argument, so that results of the same read can be compared."""
+    """Identifies a read request by its workload, key and argument. Repeating the request gives the same id."""
 
     workload: str
     key: str
@@ -37,7 +37,7 @@ class ReadId(NamedTuple):
 
     @classmethod
     def from_op(cls, op: Op) -> ReadId:
-        # The steps of a transaction are [function, key, value]. The values are results, so they are left out.
+        # A transaction consists of [function, key, value] steps. The id omits each value, which is the read's result.
         argument = [step[:2] for step in op.value] if op.f == "txn" else op.value
         return cls(op.workload, op.key, str(argument))
 
@@ -60,32 +60,33 @@ class LoopState:
     error_tracker: ErrorTracker
     fault_timing: FaultTiming
 
-    # The caller may set these callbacks and optional capabilities of the cluster before the run starts.
+    # The following fields are optional. The code that creates the loop may set them before the run starts.
     before_load: Callable[[], object] = lambda: None  # The run starts when this callback returns.
     has_found_violation: Callable[[], bool] = lambda: False  # The load stops early once this callback returns True.
     introspection: Introspection | None = None
     read_replica: ReadReplica | None = None
 
     start_ns: int = 0  # `start_ns` is the time on the cluster's clock at which the run started.
-    # `unrecovered_faults` holds the ids of started faults that are not over yet.
+    # These are the ids of the faults that have started and are not over yet.
     unrecovered_faults: set[str] = field(default_factory=set)
-    # This maps fault ids to faults that will kill the leader as soon as one is elected.
+    # These faults (by id) should kill the leader. They are postponed until there is one.
     kills_awaiting_leader: dict[str, Fault] = field(default_factory=dict)
     leader_by_term: dict[int, str] = field(default_factory=dict)
     baseline_read_nodes: set[str] = field(default_factory=set)  # These nodes served reads before the first fault.
     # This maps (workload, key) of each queue to the elements that were enqueued and not dequeued yet.
     queued_elements: dict[tuple[str, str], set[Any]] = field(default_factory=dict)
-    # While the loop waits for the nodes to converge, this maps each read to the values that the nodes last returned.
+    # This maps each read to its distinct results across nodes. It is used only while waiting for convergence.
     convergence_results: dict[ReadId, set[str]] | None = None
 
-    is_final_phase: bool = False  # All faults have ended, and the operations now test the healed cluster.
-    # `unhealed_nodes` may lag behind, because the harness could not confirm that their faults were healed.
+    # This becomes True after all faults have ended, for the operations that test recovery.
+    is_final_phase: bool = False
+    # These nodes may still be affected by a fault, because the harness could not confirm that the fault ended.
     unhealed_nodes: frozenset[str] = frozenset()
-    # This set holds a (read, node) pair for each read that a node has served at the end of the run.
+    # Each (read, node) pair means that the node has served that read after all faults had ended.
     served_final_reads: set[tuple[ReadId, str]] = field(default_factory=set)
-    has_committed_probe: bool = False  # The healed cluster has acknowledged an update of RECOVERY_PROBE_KEY.
+    has_committed_probe: bool = False  # This becomes True once a test write succeeds after all faults have ended.
 
-    # This maps each node to its latest commit event that has not been written to cluster.jsonl yet.
+    # Commit events are logged only periodically. This holds each node's latest commit event until then.
     pending_commit_samples: dict[str, dict[str, Any]] = field(default_factory=dict)
     next_commit_sample_ns: int = 0
     last_progress_tick: int = -1
@@ -108,7 +109,7 @@ class LoopState:
         return self.cluster.now() < deadline_ns and not self.log.has_node_failure
 
     def should_stop_load(self) -> bool:
-        """Returns whether more load is pointless, because a violation is proved or a node has failed for good."""
+        """Returns whether clients should stop early: a violation was found, or a node has failed or keeps crashing."""
         log = self.log
         if log.crash_times:
             window_start_ns = self.elapsed_ns() - round(CRASH_LOOP_WINDOW_NS * log.time_scale)
@@ -120,9 +121,9 @@ class LoopState:
         return len(self.idle_workers) < len(self.workers)
 
     def home_node_of(self, worker: Worker) -> str:
-        """Returns the node that a worker is assigned to. Both are always on the same side of a partition."""
+        """Returns the node that this client worker is assigned to. No partition separates a worker from its node."""
         return self.cluster.node_ids[worker.number % len(self.cluster.node_ids)]
 
     def nodes_expected_to_serve(self) -> list[str]:
-        """Returns all nodes except those that have rightly refused to start on a corrupted disk."""
+        """Returns the nodes that must serve requests. A node that refused to start on a corrupted disk is excused."""
         return [node for node in self.plan.node_ids if node not in self.log.refused_starts]

@@ -23,7 +23,7 @@ SESSION_LOST_ERROR = ("session-lost", "the client had to reconnect before it got
 def invoke_operation(loop: LoopState, invocation: Invocation, preferred_node: str = ANY_NODE) -> None:
     """Assigns an operation to a worker, records its invocation, and submits it to the cluster."""
     if invocation.op.process not in {ASKED_BY_ANYBODY, loop.workers[invocation.worker].process}:
-        return  # The operation is skipped, because its logical process ended with an `info` result, as in Jepsen.
+        return  # As in Jepsen, a process sends nothing after an `info` result, so its remaining operations are skipped.
     if invocation.worker < 0:
         worker = loop.workers[loop.idle_workers.pop(0)]
     else:
@@ -33,8 +33,8 @@ def invoke_operation(loop: LoopState, invocation: Invocation, preferred_node: st
     details: dict[str, Any] = {"patience": [invocation.deadline_ms, invocation.attempt_ms]}
     if loop.is_final_phase and _is_known_to_be_healed(loop, preferred_node):
         details["final"] = True
-    # The invocation is timestamped and flushed before the request is sent, so the recorded interval is never too short.
-    # An interval that is too long is harmless, but a short one could make the checker accuse a correct store.
+    # The invocation is recorded before the request is sent, so the operation's recorded duration is never too short.
+    # If the recorded duration were too short, the checker could report a violation in a correct store.
     _append_history_event(loop, worker, op, loop.elapsed_ns(), details)
     deadline_ns, attempt_timeout_ns = invocation.deadline_ms * MILLISECOND, invocation.attempt_ms * MILLISECOND
     loop.cluster.submit(build_request(worker, preferred_node, deadline_ns, attempt_timeout_ns))
@@ -74,7 +74,7 @@ def handle_completion(loop: LoopState, completion: Completion) -> None:
     details = _completion_details(completion, error)
     session_lost = _has_lost_session(loop, invoked, completion)
     if session_lost and completed.type == "ok" and is_read(invoked.f, invoked.value):
-        # The result was read in a new session, so it proves nothing about the guarantees of the old session.
+        # The client reconnected during this read. The read is discarded, because session guarantees do not cover it.
         details["error"] = list(SESSION_LOST_ERROR)
         _append_history_event(loop, worker, msgspec.structs.replace(invoked, type="fail"), at_ns, details)
     else:
@@ -117,7 +117,7 @@ def _has_lost_session(loop: LoopState, op: Op, completion: Completion) -> bool:
 
 
 def _track_successful_operation(loop: LoopState, invoked: Op, completed: Op, node: str, at_ns: int) -> None:
-    """Updates the loop's knowledge of the cluster after an operation that has ended ok at `node`."""
+    """Updates the loop's bookkeeping after a successful operation, such as the queue contents and read results."""
     workload = WORKLOADS[completed.workload]
     if not is_read(invoked.f, invoked.value):
         loop.fault_timing.record_update(at_ns)
@@ -158,10 +158,11 @@ def _track_final_operation(loop: LoopState, invoked: Op, completed: Op, completi
 
 
 def _nodes_that_served_read(loop: LoopState, completion: Completion) -> list[str]:
-    """Returns the nodes that handled a read correctly: the one that responded, and those that redirected the client.
+    """Returns the node that served a read, and the nodes that redirected the client on the way.
 
-    In some stores only the leader serves reads, and followers respond "unavailable". That counts as a redirect, unless
-    every node has served reads itself before the first fault.
+    In some stores only the leader serves reads, and followers respond "unavailable". Such a response counts as a
+    redirect too. It does not if all nodes served reads before the first fault, because then the store is not of that
+    kind.
     """
     unavailable_means_redirect = len(loop.baseline_read_nodes) < len(loop.plan.node_ids)
     redirecting_nodes = [
@@ -173,7 +174,7 @@ def _nodes_that_served_read(loop: LoopState, completion: Completion) -> list[str
 
 
 def _track_queue_contents(loop: LoopState, op: Op) -> None:
-    """Tracks which acknowledged elements are still in a queue that must be drained at the end."""
+    """Updates the set of elements that a queue should hold, after a successful enqueue or dequeue."""
     elements = loop.queued_elements.setdefault((op.workload, op.key), set())
     if op.f == WORKLOADS[op.workload].update:
         elements.add(op.value)

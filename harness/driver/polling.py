@@ -21,7 +21,7 @@ def poll_cluster(loop: LoopState, deadline_ns: int) -> None:
                 handle_node_event(loop, report)
                 if report.at >= loop.start_ns:
                     loop.fault_scheduler.record_event(report.kind, report.node, report.at - loop.start_ns)
-    # If the poll returns long after its deadline, the harness itself was stalled, and timeouts prove nothing.
+    # A poll that returns very late means that the harness was stalled. Timeouts are then not the store's fault.
     loop.log.worst_stall_ns = max(loop.log.worst_stall_ns, loop.cluster.now() - deadline_ns)
 
 

@@ -61,7 +61,7 @@ def load_history_into_run_log(folder: RunFolder, log: RunLog) -> None:
 class Recording(Protocol):
     """Stores the events of a run in the order in which they happen."""
 
-    event_kinds: frozenset[str]  # `event_kinds` names the kinds of node events that this recording stores.
+    event_kinds: frozenset[str]  # Only these kinds of node events are recorded.
 
     def append_history_event(self, event: dict[str, Any]) -> None:
         """Gives an invocation or completion its index in the history, and stores it before returning."""
@@ -80,7 +80,7 @@ class FolderRecording:
 
     def __init__(self, folder: RunFolder) -> None:
         self._folder = folder
-        # Unlike the checker's `HistoryWriter`, this class does not validate events. The analysis does that later.
+        # Events are written without validation. The history is validated when it is analyzed after the run.
         self._history_file = (folder.path / "history.jsonl").open("ab")
         self._encoder = msgspec.json.Encoder(enc_hook=str)
         self._event_count = 0
@@ -98,7 +98,7 @@ class FolderRecording:
 
 
 class MemoryRecording:
-    """Records a run in lists. For speed, it subscribes to no node events beyond those that the loop itself needs."""
+    """Records a run in memory instead of in files. For speed, it requests no node events from the cluster."""
 
     event_kinds: frozenset[str] = frozenset()
 

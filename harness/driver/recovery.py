@@ -53,7 +53,7 @@ def check_recovery(loop: LoopState) -> bool:
 
 
 def _find_failed_recovery_step(loop: LoopState, nodes: Introspection) -> tuple[str, str] | None:
-    """Waits for each step of the recovery in turn. Returns the name of the first step that times out, and a message."""
+    """Waits for an election, a commit and convergence. Returns (step, message) for the first timeout, or None."""
     timeout = f"{loop.plan.recovery_seconds:g} s"
     if not _wait_for_condition(loop, nodes.current_leader):
         return "election", f"no leader was elected within {timeout}"
@@ -67,7 +67,7 @@ def _find_failed_recovery_step(loop: LoopState, nodes: Introspection) -> tuple[s
 
 
 def record_liveness_failure(loop: LoopState, step: str, evidence: str) -> None:
-    """Records a liveness violation, unless a node has failed. That failure is the cause, and is reported instead."""
+    """Records a liveness violation. Skips it if a node has failed, because that failure is the root cause."""
     if not loop.log.has_node_failure:
         loop.log.findings.append(Finding(Outcome.VIOLATION, Check.LIVENESS, step, evidence=evidence))
 

@@ -33,37 +33,37 @@ from splitbrain.workloads.scripted import PlannedOp, planned_ops_from_events
 
 MAX_KEY_BYTES = KEY_LIMIT
 DEFAULT_PLAN = Plan()
-# With `--faults chaos`, the simulator chooses these settings at random, unless the user has set them.
+# In the simulator, `--faults chaos` picks random values for these settings, unless the user has set them.
 FIELDS_DRAWN_BY_CHAOS = ("nodes", "seconds", "rate", "concurrency", "workloads")
 
 
 class Scenario(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """All inputs of a run, and for a stored failure also its expected result."""
+    """Holds all inputs of a run. A scenario that was saved from a failed run also holds the expected failure."""
 
     plan: Plan
     conditions: Conditions
     faults: tuple[Fault, ...]
     operations: tuple[PlannedOp, ...] | None = None  # With None, the workloads generate the operations during the run.
     strategy: str = ""  # `strategy` names the method by which `--faults chaos` generated the faults, or is empty.
-    # The salt is an extra random seed. It varies delays, disks, clocks and timeouts, but not operations or faults.
+    # `salt` is a second random seed. It changes simulated timing and disk behavior, but not operations or faults.
     salt: int = 0
     # If `black_box` is set, the checks use only the history and the nodes' events, and not the nodes' internal state.
     black_box: bool = msgspec.field(default=False, name="by_lines")
     failure: Failure | None = None  # `failure` is the failure that this scenario is known to produce.
-    # `recurrence` is (failed runs, all runs): how often the failure came back when the scenario was run again.
-    # The runs that were used to choose this scenario are not counted.
+    # `recurrence` says how reliably the scenario fails: (3, 5) means that 3 of 5 reruns failed.
+    # `recurrence` counts only reruns after the scenario was chosen, because the earlier runs would bias it.
     recurrence: tuple[int, int] = msgspec.field(default=(0, 0), name="recurs")
-    # The lines of the summary explain how the failure happens.
+    # `summary` explains the failure to a human reader, line by line.
     summary: tuple[str, ...] = msgspec.field(default=(), name="story")
-    # For a run that lasted longer than planned, `periods` holds three times from its run log.
-    # They are (baseline_end_ns, faults_end_ns, planned_faults_end_ns).
+    # If the run was extended, `periods` records when its phases ended, so that a replay uses the same times.
+    # The three times are the end of the fault-free phase, the actual end of the faults, and their planned end.
     periods: tuple[int, int, int] = (0, 0, 0)
 
 
-def generate_scenario(plan: Plan, memory: SearchHistory | None = None) -> Scenario:
+def generate_scenario(plan: Plan, search_history: SearchHistory | None = None) -> Scenario:
     """Generates the scenario for a plan from its seed.
 
-    `memory` is the search history: the faults that earlier runs have tried. With `--faults chaos` on real nodes, the
+    `search_history` lists the faults that earlier runs have tried. With `--faults chaos` on real nodes, the
     faults that were tried least are preferred.
     """
     if CHAOS not in plan.faults:
@@ -73,11 +73,16 @@ def generate_scenario(plan: Plan, memory: SearchHistory | None = None) -> Scenar
         return Scenario(plan, default_environment_parameters(plan), faults)
     if cluster_capabilities(plan.cluster).controls_environment:
         return _generate_chaos_with_environment(plan)
-    return Scenario(plan, default_environment_parameters(plan), plan_chaos_schedule(plan, memory or SearchHistory()))
+    return Scenario(
+        plan, default_environment_parameters(plan), plan_chaos_schedule(plan, search_history or SearchHistory())
+    )
 
 
 def _generate_chaos_with_environment(plan: Plan) -> Scenario:
-    """Generates a random simulated scenario: faults, network, disk and clock parameters, and unset run settings."""
+    """Generates a random scenario for the simulator, including the behavior of its network, disks and clocks.
+
+    Settings such as the number of nodes are random too, unless the user has set them.
+    """
     overrides = {
         name: getattr(plan, name)
         for name in FIELDS_DRAWN_BY_CHAOS
@@ -91,7 +96,7 @@ def _generate_chaos_with_environment(plan: Plan) -> Scenario:
     allowed_faults = [fault for fault in chaos.faults if fault.family not in excluded_types]
     conditions = chaos.conditions
     if MEMBERS.name in excluded_types:
-        # All nodes must be members from the start, because adding the other nodes would be a membership change too.
+        # Membership changes are excluded, so all nodes must be members from the start (`founders=0` means all).
         conditions = msgspec.structs.replace(conditions, founders=0)
     faults = remove_dangling_references(allowed_faults, plan.faults_end_ns)
     return Scenario(plan, conditions, faults, strategy=chaos.strategy)
@@ -100,8 +105,7 @@ def _generate_chaos_with_environment(plan: Plan) -> Scenario:
 def default_environment_parameters(plan: Plan) -> Conditions:
     """Returns the default parameters of the simulated network, disks, clocks and nodes.
 
-    They are adjusted if one of the plan's faults would otherwise have no effect. For example, snapshot faults need a
-    short Raft log.
+    Some faults need other values to have any effect. For example, snapshot faults get a short Raft log.
     """
     fault_types = set() if CHAOS in plan.faults else {fault_type_of(name) for name in plan.faults}
     limits = msgspec.convert(SHORT_LOG_LIMITS, Limits) if SNAPSHOT.name in fault_types else Limits()
@@ -109,7 +113,7 @@ def default_environment_parameters(plan: Plan) -> Conditions:
 
 
 def build_replay_scenario(scenario: Scenario, log: RunLog, failure: Failure | None) -> Scenario:
-    """Returns the scenario that repeats a finished run, with its recorded operations and its failure.
+    """Returns a scenario that replays a finished run: the same operations, and the failure to expect.
 
     If the run was extended, the scenario has the run's actual length and all of its faults.
     """

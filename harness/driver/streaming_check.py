@@ -39,7 +39,7 @@ class StreamingChecks:
         ]
 
     def close(self) -> list[str]:
-        """Kills all checker processes. Returns the workloads whose checker had died before."""
+        """Kills all checker processes. Returns the workloads whose checker had already crashed."""
         unchecked_workloads = self.workloads_with_dead_checker()
         for process in self._processes.values():
             process.kill()
@@ -53,7 +53,7 @@ def _start_checker_process(history: Path, workload: str) -> subprocess.Popen[byt
     command += ["--workload", workload, "--model", WORKLOADS[workload].model]
     command += _model_options_to_argv(WORKLOADS[workload].options)
     if shutil.which("nice"):
-        # The checker must not take processor time from the nodes and clients of the run.
+        # The checker runs at low priority, so that it does not slow down the nodes and clients.
         command = ["nice", "-n", "10", *command]
     return subprocess.Popen(
         command,

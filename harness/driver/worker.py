@@ -37,7 +37,7 @@ class Worker:
         return self.open_op
 
     def end_operation(self, completed: Op, *, session_lost: bool = False) -> None:
-        """Marks the worker as idle. After an `info` result or a lost session, it gets a new process number."""
+        """Marks the worker as idle. After an `info` result or a lost session, it gets a new Jepsen process id."""
         self.open_op = None
         if completed.type == "info" or session_lost:
             self.process += self._concurrency
@@ -86,7 +86,7 @@ def classify_completion(op: Op, completion: Completion) -> tuple[Op, list[Any] |
     if is_read(op.f, op.value) or not indeterminate:
         type_, code = "fail", last.error
     elif _certainly_had_no_effect(last):
-        # The last attempt was rejected, but an earlier one may have worked. The earlier attempt's error is reported.
+        # The last attempt had no effect, but an earlier one might have. So the result is `info`.
         type_, code = "info", indeterminate[0].error
     else:
         type_, code = "info", last.error
@@ -122,7 +122,7 @@ def _certainly_had_no_effect(attempt: OperationAttempt) -> bool:
 
 
 def _error_detail(code: str, attempt: OperationAttempt) -> Any:
-    """Returns the detail of an error: a message or, for a failed compare-and-set, the value that the store held."""
+    """Returns a message that describes the error. For a failed compare-and-set, returns the actual value instead."""
     if code == "cas-mismatch":
         return attempt.body["actual"]
     if not attempt.has_response:

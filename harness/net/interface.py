@@ -42,7 +42,7 @@ class Network(Protocol):
 
     @property
     def mechanism(self) -> str:
-        """Describes how this network implements partitions, for the evidence of a fault."""
+        """Returns a description of how partitions are implemented here. It is recorded with each partition fault."""
         ...
 
     def install_partition(self, pairs: Collection[AddressPair]) -> None:
@@ -86,7 +86,7 @@ class LossyNetwork(Network, Protocol):
     """Extends `Network` with the loss of responses, so that operations take effect without their clients knowing."""
 
     def drop_responses(self, pairs: Collection[AddressPair], allowed_packets: int) -> None:
-        """Drops the TCP payload of these pairs, except for the first `allowed_packets` packets of all pairs together.
+        """Drops TCP data between these address pairs, after letting a total of `allowed_packets` packets through.
 
         Connections still open and close as usual. Only one call can be active at a time.
         """

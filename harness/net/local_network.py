@@ -53,7 +53,7 @@ class LocalNetwork(DaemonProcess):
     daemon_module: ClassVar[str]
 
     def __init__(self, error_log: IO[bytes], on_error: Callable[[BaseException], None]) -> None:
-        """Starts the daemon. Raises `HostError` if this machine forbids the mechanism that the daemon needs.
+        """Starts the network daemon. Raises `HostError` if this machine forbids a kernel feature that it needs.
 
         `on_error` is called if the daemon exits before `close`, or cannot intercept a connection.
         """
@@ -71,9 +71,9 @@ class LocalNetwork(DaemonProcess):
         return f"{self._subnet_prefix}.{last_octet}"
 
     def add_address(self, address: str) -> None:
-        """Creates an IP address, which refuses connections until a program listens there.
+        """Creates an IP address for a node. Connections to it are refused until a program listens there.
 
-        Loopback addresses always exist, so this method does nothing for them.
+        This default implementation does nothing, because loopback addresses always exist.
         """
 
     def start(

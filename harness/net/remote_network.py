@@ -10,7 +10,7 @@ from splitbrain.harness.process.rpc_client import RpcClient
 
 
 class RemoteNetwork:
-    """Forwards the methods of `LossyNetwork` and `BridgeNetwork` to the process that controls the network."""
+    """Injects network faults by RPC: forwards each method call to the daemon or container that owns the network."""
 
     def __init__(self, rpc: RpcClient) -> None:
         self.rpc = rpc
@@ -19,7 +19,7 @@ class RemoteNetwork:
     def _call_with_pairs(
         self, method: str, pairs: Collection[AddressPair], *arguments: Any, extra_seconds: float = 0.0
     ) -> Any:
-        # The pairs are sent as dict keys, because msgspec would otherwise decode each tuple as a list.
+        # Address pairs are sent as dict keys, because msgspec decodes tuples as lists unless they are keys.
         return self.rpc.call_method(method, dict.fromkeys(pairs), *arguments, extra_seconds=extra_seconds)
 
     def install_partition(self, pairs: Collection[AddressPair]) -> None:

@@ -14,8 +14,7 @@ from collections.abc import Callable
 
 Callback = Callable[[], object]
 
-# The timeout of epoll_wait(2) is in whole milliseconds, which is too coarse for a timer that is nearly due. The loop
-# waits with select(2) for timers that are due within this time.
+# epoll_wait(2) rounds timeouts to milliseconds. For a timer that is due within this time, select(2) is used.
 PRECISE_WAIT_SECONDS = 0.02
 
 
@@ -91,7 +90,10 @@ class EventLoop:
                     timer.callback()
 
     def _next_poll_timeout_seconds(self) -> float | None:
-        """Returns the timeout for epoll. If a timer is nearly due, waits for it or for an event and returns 0."""
+        """Returns how long the next epoll call may block, or None if there are no timers.
+
+        If a timer is nearly due, this method does the waiting itself with the more precise select(2), and returns 0.
+        """
         if not self._timers:
             return None
         remaining_seconds = max(0.0, self._timers[0][0] - time.monotonic())

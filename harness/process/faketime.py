@@ -39,7 +39,7 @@ CLOCK_CODE = bytes.fromhex(
 SKEWS_OFFSET = 256
 REPLACEMENT_OFFSETS = {"__vdso_clock_gettime": 0, "__vdso_gettimeofday": 0x82, "__vdso_time": 0xC5}
 SYSCALL_INSTRUCTION = b"\x0f\x05"
-# At this offset in the injected code, a thread has read the true time but has not yet read the skew to apply.
+# This offset in `CLOCK_CODE` is just after the system call that reads the real time, before the skew is applied.
 AFTER_SYSCALL_OFFSET = CLOCK_CODE.index(SYSCALL_INSTRUCTION) + len(SYSCALL_INSTRUCTION)
 
 CODE_ALIGNMENT_BYTES = 64
@@ -61,7 +61,10 @@ STOP_POLL_INTERVAL_SECONDS = 0.0005
 
 
 class ClockBusyError(HostError):
-    """The process is reading a clock or has just exited. The caller should resume the node briefly and try again."""
+    """The clock cannot be changed now, because the process is reading it or has just exited.
+
+    The caller should resume the node briefly and try again.
+    """
 
 
 class ClockSkew(msgspec.Struct, frozen=True):
@@ -175,14 +178,15 @@ class ProcessClocks:
         self._write_skew(clock_id, ClockSkew(now_ns, fake_now_ns, TRUE_RATE + TRUE_RATE * rate_ppm // 1_000_000))
 
     def reset_clocks(self) -> int:
-        """Sets both clocks back to the true time. Raises `ClockBusyError`.
+        """Removes the skew from the realtime and monotonic clocks. Raises `ClockBusyError`.
 
-        A monotonic clock must never go back, so one that is ahead is only frozen. In that case this method returns the
-        nanoseconds until the true time has caught up, and must then be called again. Otherwise it returns 0.
+        A monotonic clock must never go back. If it is ahead, it is frozen instead, and this method returns the
+        nanoseconds until the real time catches up. Call the method again after that time. A result of 0 means that the
+        reset is complete.
         """
-        # While a clock is behind, timed waits end at once, so some thread is always busy reading the clock.
-        # A thread that has just read the true time is therefore tolerated here.
-        # That is safe only if the fake clock has never been ahead, because otherwise the time would go back.
+        # A clock that is behind makes timed waits return at once, so some thread is always reading the clock.
+        # To let the reset happen anyway, a thread that has just read the real time is not counted as a clock reader.
+        # That is safe only if the fake clock was never ahead. Otherwise the thread would see time go backwards.
         allowed_address = None
         if self.read_skew(CLOCK_MONOTONIC).is_never_ahead:
             allowed_address = self._code_address + AFTER_SYSCALL_OFFSET

@@ -73,7 +73,7 @@ class SharedForkServer:
 
     @contextmanager
     def keep_alive(self) -> Iterator[None]:
-        """Lets all clusters that are opened in this block use the same fork server."""
+        """Keeps the fork server running during the `with` block, so that successive clusters can reuse it."""
         with self._lock:
             self._user_count += 1
         try:
@@ -104,7 +104,7 @@ class SharedForkServer:
         return pid, await_exit
 
     def _ensure_server_running(self, error_log: IO[bytes]) -> ForkServer:
-        """Starts the fork server unless it runs. Its children do not depend on it, so its death breaks no run."""
+        """Returns the fork server, and starts one if none is running. Daemons survive the death of their server."""
         with self._lock:
             if self._server is None or self._server.process.poll() is not None:
                 self._stop_server()

@@ -1,7 +1,8 @@
-"""Forks the daemons that serve a cluster: the network daemon and the disk daemons.
+"""Starts each cluster's network daemon and disk daemons by forking, which is cheaper than starting Python.
 
-Starting Python and importing a daemon costs as much CPU time as several seconds of the daemon's work, so a search pays
-that cost only once. This process has a single thread and holds no state of any cluster. Its client is `fork_client.py`.
+Starting Python and importing a daemon costs as much CPU time as several seconds of the daemon's work. With this server,
+a series of runs pays that cost only once. The server has a single thread and holds no state of any cluster. Its client
+is `fork_client.py`.
 """
 
 from __future__ import annotations

@@ -27,7 +27,8 @@ from splitbrain.harness.process.setns import check_libc_result, enter_netns
 from splitbrain.harness.util.errors import HostError
 
 _LINUX_CAPABILITY_VERSION_3 = 0x20080522
-NO_CAPABILITIES = bytes(24)  # capset(2) reads two instances of struct __user_cap_data_struct.
+# These bytes are two zeroed `struct __user_cap_data_struct`, so capset(2) drops all capabilities.
+NO_CAPABILITIES = bytes(24)
 
 MainFunction = Callable[[], int | None]
 """The main function of a program, which returns the exit status."""
@@ -53,7 +54,7 @@ def run_module_main(module: ModuleType) -> int | None:
 
 
 def _exec_node_command(command: Sequence[str]) -> None:
-    """Executes a command. If the command starts with the seccomp launcher, the launcher runs in this interpreter."""
+    """Replaces this process with a command. Calls `seccomp_launcher.py` directly, to avoid starting another Python."""
     match command:
         case [sys.executable, "-I", "-S", seccomp_launcher.__file__, *arguments]:
             seccomp_launcher.main(*arguments)
@@ -78,10 +79,12 @@ def enter_namespace_and_folder(netns_path: str, environment: Mapping[bytes, byte
 
 
 def start_forked(main: MainFunction, stdio_fds: Sequence[int], prepare: Callable[[], None] = lambda: None) -> int:
-    """Runs `main` in a child in a new session, and returns its id. Raises `HostError` if `prepare` fails in the child.
+    """Forks, and runs `main` in the child in a new session. Returns the child's pid.
 
-    Only the main thread may call this function, because only the caller's stack survives in the child. Sockets that
-    only another thread's stack refers to would be garbage collected there, which would close reused file descriptors.
+    Raises `HostError` if `prepare` fails in the child.
+
+    Only the main thread may call this function. All other threads vanish in the child, so their sockets would be
+    garbage collected there. That would close file descriptors whose numbers the child has already reused.
     """
     read_fd, write_fd = os.pipe()
     with open(read_fd, "rb", buffering=0) as error_reader:

@@ -20,7 +20,7 @@ import ctypes
 import os
 import sys
 
-# Importing `_collections_abc` takes no time, because `os` has loaded it already.
+# This script must start fast, so it imports `_collections_abc`, which `os` has loaded already.
 from _collections_abc import Callable, Sequence
 
 # These options of prctl(2) are from linux/prctl.h.
@@ -31,7 +31,7 @@ PR_SET_CHILD_SUBREAPER = 36
 
 PROGRAM_ENDED_NAME = "program-ended"
 EXIT_NOT_STARTED = 127
-# The slice selects `arg_start` and `arg_end` among the fields of /proc/PID/stat that follow the command name.
+# These fields of /proc/PID/stat (`arg_start`, `arg_end`) locate argv in memory. Field 0 follows the command name.
 STAT_ARGV_RANGE_FIELDS = slice(45, 47)
 
 ExecFunction = Callable[[Sequence[str]], None]
@@ -72,7 +72,7 @@ def exec_node_program(command: Sequence[str], parent_pid: int, exec_command: Exe
     # If the parent died before the call of prctl(2), the kernel will never send the parent-death signal.
     if os.getppid() != parent_pid:
         os._exit(EXIT_NOT_STARTED)
-    # Python ignores these signals, and the program would inherit that setting.
+    # Python ignores SIGPIPE and SIGXFSZ. Their defaults are restored, or the node's program would ignore them too.
     for ignored_signal in (signal.SIGPIPE, signal.SIGXFSZ):
         signal.signal(ignored_signal, signal.SIG_DFL)
     try:
@@ -82,30 +82,30 @@ def exec_node_program(command: Sequence[str], parent_pid: int, exec_command: Exe
     os._exit(EXIT_NOT_STARTED)
 
 
-def list_children(proc_name: str = "self") -> list[str]:
-    """Returns the ids of a process's children, as /proc shows them. `proc_name` is a process id or "self"."""
+def list_children(pid_or_self: str = "self") -> list[str]:
+    """Returns the ids of a process's children, as /proc shows them."""
     children: list[str] = []
     with Suppress(FileNotFoundError, ProcessLookupError):
-        for thread in os.listdir(f"/proc/{proc_name}/task"):  # noqa: PTH208 - pathlib is slow to import.
-            with open(f"/proc/{proc_name}/task/{thread}/children", "rb", buffering=0) as file:
+        for thread in os.listdir(f"/proc/{pid_or_self}/task"):  # noqa: PTH208 - pathlib is slow to import.
+            with open(f"/proc/{pid_or_self}/task/{thread}/children", "rb", buffering=0) as file:
                 children += file.read().decode().split()
     return children
 
 
-def list_descendants(proc_name: str = "self") -> list[str]:
-    """Returns the ids of all descendants of a process, as /proc shows them. `proc_name` is a process id or "self"."""
-    descendants = list_children(proc_name)
+def list_descendants(pid_or_self: str = "self") -> list[str]:
+    """Returns the ids of all descendants of a process, as /proc shows them."""
+    descendants = list_children(pid_or_self)
     for descendant in descendants:
         descendants += list_children(descendant)
     return descendants
 
 
-def pid_in_current_namespace(proc_name: str) -> int:
-    """Translates a process id that /proc shows into the id that kill(2) accepts in the current PID namespace.
+def pid_in_current_namespace(pid_or_self: str) -> int:
+    """Converts a pid from /proc into the pid that kill(2) needs.
 
-    Some containers forbid mounting /proc, so /proc still shows the process ids of the outer PID namespace.
+    They differ if /proc belongs to an outer PID namespace, as in containers that forbid mounting a new /proc.
     """
-    with open(f"/proc/{proc_name}/status", encoding="utf-8", errors="replace") as file:
+    with open(f"/proc/{pid_or_self}/status", encoding="utf-8", errors="replace") as file:
         return next(int(line.split()[-1]) for line in file if line.startswith("NSpid:"))
 
 
@@ -123,9 +123,10 @@ def stop_waiting_for_children(_signal_number: int, _frame: object) -> None:
 
 
 def await_node_exit(program_pid: int) -> int:
-    """Waits for the node's program and, if it exited with status 0 or got SIGTERM, for the remaining processes.
+    """Waits until the node has exited. Returns the exit status of the last process that failed, or 0.
 
-    Returns the exit status of the last process that failed, or 0 if none did.
+    The node's program may have daemonized. So if it exits with status 0, or after SIGTERM, this function also waits for
+    its remaining processes.
     """
     exited_pid, wait_status = os.wait()
     while exited_pid != program_pid:
@@ -165,11 +166,11 @@ def exit_with_node_status(exit_status: int) -> None:
         os._exit(exit_status)
     signal_number = -exit_status
     _libc.prctl(PR_SET_DUMPABLE, 0)
-    # Setting the handler of SIGKILL fails, but SIGKILL always has its default action.
+    # `signal.signal` raises an error for SIGKILL. That is harmless, because SIGKILL cannot have a handler.
     with Suppress(OSError):
         signal.signal(signal_number, signal.SIG_DFL)
     os.kill(os.getpid(), signal_number)
-    # PID 1 of a container cannot kill itself with a signal, so it reports the signal as a shell would.
+    # PID 1 of a container survives its own signal. It then exits with 128 + the signal's number, as shells do.
     os._exit(128 + signal_number)
 
 
@@ -180,7 +181,7 @@ def main(command: Sequence[str], exec_command: ExecFunction = exec_with_initial_
     program_pid = os.fork()
     if not program_pid:
         exec_node_program(command, init_pid, exec_command)
-    # A script that searches for the store by its command line, as pgrep does, must not find this process.
+    # This wrapper's command line contains the store's command. It is erased, so that pgrep finds only the store.
     set_process_title("")
     exit_status = await_node_exit(program_pid)
     kill_remaining_children()

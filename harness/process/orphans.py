@@ -20,7 +20,7 @@ import msgspec
 from splitbrain.harness.cache import cache_folder
 from splitbrain.harness.cluster import ClusterError
 
-# The following indexes refer to the fields of /proc/PID/stat that follow the command name.
+# These are indexes into the fields of /proc/PID/stat. Index 0 is the first field after the command name.
 STAT_STATE_FIELD = 0
 STAT_STARTTIME_FIELD = 19
 
@@ -131,11 +131,12 @@ class ProcessLedger:
 
 
 def kill_orphaned_processes() -> tuple[list[str], list[str]]:
-    """Kills the leftover processes of all runs in this PID namespace whose harness has died.
+    """Kills the leftover processes of runs whose harness has died, in this PID namespace.
 
-    Each run lists its processes in a ledger file, which is deleted afterwards. Returns descriptions of the killed
-    processes, and the dead runs that used containers. The ledgers of those runs stay until the caller has removed their
-    containers and calls `remove_process_list_files`.
+    Returns descriptions of the killed processes, and the ids of the dead runs that used containers.
+
+    Each run lists its processes in a file, which this function deletes. If the run used containers, the caller must
+    remove them first, and then delete the file with `remove_process_list_files`.
     """
     killed: list[str] = []
     runs_with_containers: list[str] = []

@@ -120,8 +120,8 @@ class DaemonProcess:
         self._on_error = on_error
         self._is_closed = False
         self._socket, daemon_socket = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-        # The send buffer is sized so that a message too large for the receiver fails instead of being truncated.
-        # The kernel doubles the requested size.
+        # The send buffer limits the message size, so that an oversized message fails instead of arriving truncated.
+        # Only half the limit is requested, because the kernel doubles the value of SO_SNDBUF.
         self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, MAX_MESSAGE_BYTES // 2)
         self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)
         self._receiver = MessageReceiver(self._socket)
@@ -162,7 +162,7 @@ class DaemonProcess:
         _, _, credentials = ancillary[0]
         translated_pid, _, _ = UCRED.unpack(credentials)
         if reply.call_id == STATUS_REPLY_ID:
-            # A daemon may have forked after its start, so the process that sent the reply is taken as the real daemon.
+            # The daemon may have forked, so its real pid is taken from the credentials of its status message.
             self.pid = translated_pid
         if reply.result_pid is not None:
             reply.result = translated_pid

@@ -24,7 +24,8 @@ import msgspec
 from splitbrain.harness.process.event_loop import EventLoop
 from splitbrain.harness.util.errors import HostError
 
-MAX_MESSAGE_BYTES = 1 << 20  # The largest message is the call that starts a program, which includes its environment.
+# This must fit the largest message: a call that starts a program, with its whole environment.
+MAX_MESSAGE_BYTES = 1 << 20
 MAX_FDS_PER_CALL = 3
 UCRED = struct.Struct("3i")  # struct ucred holds the pid, uid and gid of an SCM_CREDENTIALS message.
 

@@ -78,9 +78,9 @@ SYNC_SYSCALLS: dict[str, FlagCondition | None] = {
     "open": FlagCondition(1, O_DSYNC),
     "openat": FlagCondition(2, O_DSYNC),
 }
-# These calls change the names and sizes of files. Crash faults stop a node at them (`harness/disk/file_syscalls.py`).
-# They are cheap to intercept, unlike writes, which the filter cannot distinguish from writes to sockets.
-# The entries for open and openat repeat O_DSYNC, because they override those of `SYNC_SYSCALLS` in a merged table.
+# These system calls create, rename, delete or resize files. A fault can crash a node at any of them.
+# write(2) is left out: the filter cannot tell files from sockets, so intercepting writes would be slow.
+# open and openat also match O_DSYNC, because these entries replace those of `SYNC_SYSCALLS` when both are used.
 FILE_CHANGE_SYSCALLS: dict[str, FlagCondition | None] = {
     **dict.fromkeys(("creat", "mkdir", "mkdirat", "link", "linkat", "rename", "renameat", "renameat2")),
     **dict.fromkeys(("unlink", "unlinkat", "rmdir", "truncate", "ftruncate", "fallocate")),
@@ -158,9 +158,10 @@ class SystemCall(NamedTuple):
 
 
 def stop_process_after_call(call: SystemCall) -> None:
-    """Makes the calling process stop as soon as the call returns, before its thread executes another instruction.
+    """Sends SIGSTOP to the thread that made an intercepted call, so that the process stops as the call returns.
 
-    SIGSTOP must go to that very thread. Before Linux 5.19 it interrupts the call, so the process stops before the call.
+    The signal must go to that exact thread, or the thread could run on for a moment. Before Linux 5.19, the signal
+    interrupts the call, so the process stops before the call instead.
     """
     tkill_number = ARCHITECTURES[platform.machine()].syscall_numbers["tkill"]
     _libc.syscall(*map(ctypes.c_long, (tkill_number, call.thread_id, signal.SIGSTOP)))

@@ -19,21 +19,21 @@ import sys
 
 STANDARD_INPUT = "-"
 MAX_MESSAGE_BYTES = 1 << 16
-# A filter message starts with the system call number of seccomp(2), or with 0 on an unsupported architecture.
+# A message with a BPF filter starts with this header: the system call number of seccomp(2), or 0 if unknown.
 SYSCALL_NUMBER_HEADER = struct.Struct("=I")
 BPF_INSTRUCTION_BYTES = 8
 
 PR_SET_NO_NEW_PRIVS = 38
 SECCOMP_SET_MODE_FILTER = 1
 SECCOMP_FILTER_FLAG_NEW_LISTENER = 8
-# With this flag of Linux 5.19, non-fatal signals, such as those of Go's scheduler, do not restart an intercepted call.
+# This flag (Linux 5.19) keeps non-fatal signals from interrupting an intercepted call. Go sends many such signals.
 SECCOMP_FILTER_FLAG_WAIT_KILLABLE_RECV = 32
 
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
 def install_filter(message: bytes) -> int:
-    """Installs the filter in a message of `seccomp.build_filter_message`, and returns the listener's file descriptor.
+    """Installs a seccomp filter, and returns its listener's file descriptor. `build_filter_message` makes `message`.
 
     The process must have a single thread. Raises `OSError` if the kernel rejects the filter.
     """

@@ -39,7 +39,7 @@ def main(user: str, *command: str) -> None:
     if os.environ.get("HOME") == "/root":
         os.environ["HOME"] = account.pw_dir
     os.environ.update(USER=account.pw_name, LOGNAME=account.pw_name)
-    # This call imports a module that `os.execvp` needs. The new user may not be allowed to read Python's library.
+    # `os.execvp` imports a module lazily. This call imports it now, while Python's library is sure to be readable.
     os.get_exec_path()
     os.initgroups(account.pw_name, account.pw_gid)
     os.setresgid(account.pw_gid, account.pw_gid, account.pw_gid)

@@ -14,8 +14,8 @@ from pathlib import Path
 
 from splitbrain.harness.process.init import PROGRAM_ENDED_NAME, list_descendants
 
-# A program that is killed or stopped cannot forward a signal, so these signals are sent to every descendant.
-# All other signals go only to the root's process group, whose programs forward them as they see fit.
+# SIGSTOP, SIGCONT and SIGKILL are sent to every descendant, because a stopped or killed parent cannot pass them on.
+# Other signals, such as SIGTERM, go only to the top process's group, which may forward them.
 SIGNALS_FOR_WHOLE_TREE = {signal.SIGSTOP, signal.SIGCONT, signal.SIGKILL}
 
 # The letters are the thread states of proc_pid_stat(5). None means that the thread no longer exists.

@@ -89,24 +89,24 @@ def run_scenario_on_cluster(
     folder: RunFolder,
     log: RunLog,
     progress: ProgressReporter,
-    memory: SearchHistory | None = None,
+    search_history: SearchHistory | None = None,
 ) -> CoverageRecord:
-    """Starts the cluster, runs the clients and the faults, and shuts the cluster down. All observations go into `log`.
+    """Starts the cluster, runs the clients and the faults, and shuts the cluster down. Records the run in `log`.
 
-    `memory` is the search history (what earlier runs have tried), if there is one. Returns the known crash points: the
-    file system calls at which a node of this store can be killed.
+    `search_history` is the optional record of what earlier runs have tried. Returns the file system calls that the
+    store is known to make, at which later runs can crash a node.
     """
     plan = scenario.plan
     cluster: Cluster | None = None
     streaming_checks: StreamingChecks | None = None
     first_start = FirstStart()
-    crash_points = CoverageRecord() if memory is None else copy.deepcopy(memory.crash_points)
+    crash_points = CoverageRecord() if search_history is None else copy.deepcopy(search_history.crash_points)
     try:
-        first_start = _plan_first_start_crash(adapter, log, memory)
+        first_start = _plan_first_start_crash(adapter, log, search_history)
         first_start.crash_coverage.resume_from(crash_points)
         cluster = _open_cluster(scenario, adapter, folder, log, progress, first_start)
         if CHAOS in plan.faults:
-            _drop_unsupported_chaos_faults(cluster, log, progress, memory)
+            _drop_unsupported_chaos_faults(cluster, log, progress, search_history)
         first_start.add_to_schedule(log)
         if CHAOS in plan.faults or _check_requested_faults_are_supported(cluster, log):
             loop = create_run_loop_state(plan, cluster, FolderRecording(folder), log, progress, scenario.operations)
@@ -145,15 +145,15 @@ def _record_run_error(log: RunLog, error: Exception) -> None:
         log.add_infrastructure_error(f"{source}: {type(error).__name__}: {error}")
 
 
-def _plan_first_start_crash(adapter: PreparedAdapter, log: RunLog, memory: SearchHistory | None) -> FirstStart:
+def _plan_first_start_crash(adapter: PreparedAdapter, log: RunLog, search_history: SearchHistory | None) -> FirstStart:
     """Decides whether a node is crashed during its very first start."""
     if log.plan.cluster not in CLUSTER_OPENERS:
         return FirstStart()
-    # A crash is not generated if first starts have their own command, because the right restart command is unknown.
-    if memory is None or adapter.capabilities.uses_first_start:
+    # No crash is generated if the adapter has a special first-start command: which command to restart with is unknown.
+    if search_history is None or adapter.capabilities.uses_first_start:
         return plan_crash_during_first_start(log, None)
     may_crash_nodes = "crash:kill" in allowed_fault_kinds(log.plan).get("crash", ())
-    return plan_crash_during_first_start(log, memory.crash_points if may_crash_nodes else None)
+    return plan_crash_during_first_start(log, search_history.crash_points if may_crash_nodes else None)
 
 
 def _open_cluster(
@@ -194,14 +194,14 @@ def _check_requested_faults_are_supported(cluster: Cluster, log: RunLog) -> bool
 
 
 def _drop_unsupported_chaos_faults(
-    cluster: Cluster, log: RunLog, progress: ProgressReporter, memory: SearchHistory | None
+    cluster: Cluster, log: RunLog, progress: ProgressReporter, search_history: SearchHistory | None
 ) -> None:
     """Removes the faults that do not work on this machine from a randomly generated schedule.
 
-    If there is a search history (`memory`), the schedule is instead generated again without those fault types.
+    If `search_history` is given, the schedule is instead generated again without those fault types.
     """
-    # With a search history, all fault types are probed, because the schedule may be generated again with other types.
-    fault_types = log.fault_types if memory is None else allowed_fault_kinds(log.plan)
+    # A search over many runs may regenerate the schedule with other fault types, so all allowed types are tested.
+    fault_types = log.fault_types if search_history is None else allowed_fault_kinds(log.plan)
     unsupported_faults = _find_unsupported_faults(cluster, fault_types)
     if not unsupported_faults:
         return
@@ -210,23 +210,23 @@ def _drop_unsupported_chaos_faults(
             f"chaos leaves out {unsupported.fault} faults, which do not work here: {unsupported.reason}"
         )
     log.unsupported_fault_types = tuple(unsupported.fault for unsupported in unsupported_faults)
-    if memory is None:
+    if search_history is None:
         log.schedule = tuple(fault for fault in log.schedule if fault.family not in log.unsupported_fault_types)
     else:
-        log.schedule = plan_chaos_schedule(log.plan, memory, log.unsupported_fault_types)
+        log.schedule = plan_chaos_schedule(log.plan, search_history, log.unsupported_fault_types)
     log.fault_types = tuple(sorted({fault.family for fault in log.schedule}))
     if not log.schedule:
         log.add_infrastructure_error("none of the faults of this run works here")
 
 
 def _start_streaming_checks(plan: Plan, folder: RunFolder) -> StreamingChecks:
-    # Weaker consistency models allow stale reads until the faults are over, so they cannot be checked during the run.
+    # Only linearizable workloads are checked during the run. Weaker models allow stale reads until the faults end.
     workloads = [name for name in plan.workloads if promised_consistency(name, plan.promises) == LINEARIZABLE]
     return StreamingChecks(folder.path / "history.jsonl", workloads)
 
 
 def _prepare_for_load(scenario: Scenario, cluster: Cluster, folder: RunFolder, log: RunLog) -> None:
-    """Prepares the faults and, in a comparison of two builds, waits for the cluster of the other build."""
+    """Runs the faults' set-up. When two builds are compared side by side, also waits until both clusters are ready."""
     plan = scenario.plan
     if isinstance(cluster, RealCluster):
         cluster.prepare_faults({*log.fault_types, *(fault.family for fault in log.schedule)})
@@ -263,7 +263,7 @@ def _close_cluster(cluster: Cluster, log: RunLog) -> None:
 
 
 def _record_final_node_state(cluster: Cluster | None, folder: RunFolder, log: RunLog) -> None:
-    """Counts the restarts of real nodes, or saves the Raft logs of simulated nodes, which exist only in memory."""
+    """Records the number of restarts in a real cluster. In a simulated cluster, saves the Raft logs to disk instead."""
     if isinstance(cluster, RealCluster):
         log.restarts = sum(max(0, node.start_count - 1) for node in cluster.nodes.values())
     elif isinstance(cluster, SimulatedCluster):

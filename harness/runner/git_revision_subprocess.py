@@ -92,7 +92,7 @@ def run_command_with_git_revision(build: str, arguments: Sequence[str]) -> int:
 
 @functools.cache
 def require_compatible_revision(build: str) -> None:
-    """Raises `ClusterError` if the current simulator cannot import the built-in store of the given git revision."""
+    """Raises `ClusterError` if the built-in store from this git revision is incompatible with the simulator."""
     with _python_with_revision(build) as (python, environment):
         argv = [*python, "-c", "import splitbrain.harness.runner.run"]
         process = subprocess.run(argv, env=environment, capture_output=True, text=True, check=False)
@@ -116,7 +116,7 @@ def _python_with_revision(build: str) -> Iterator[tuple[list[str], dict[str, str
     source = resolve_build(build, "sim").source
     assert source is not None, "a git revision is always unpacked into a folder"
     with tempfile.TemporaryDirectory(prefix="splitbrain-") as folder:
-        # The temporary `splitbrain` package consists of symlinks. Only `raftnode` points to the other git revision.
+        # A temporary copy of Splitbrain is built from symlinks. Its `raftnode` links to the requested git revision.
         package = Path(folder, "splitbrain")
         package.mkdir()
         for entry in (PROJECT_ROOT / "packaging" / "splitbrain").iterdir():

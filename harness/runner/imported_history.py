@@ -28,11 +28,13 @@ IMPORTED_RUNS_FOLDER = "checked"
 HISTORY_FILE = "history.jsonl"
 OUTCOME_BY_VERDICT = {"valid": Outcome.PASS, "invalid": Outcome.VIOLATION, "unknown": Outcome.INCONCLUSIVE}
 DEFAULT_EVENT_INTERVAL_NS = MILLISECOND  # The events of a history without timestamps are shown this far apart.
-# A first timestamp above ten days is taken to be Unix time, and not the time since the start of the history.
+# If a history's first timestamp is larger than this (ten days), its timestamps are assumed to be Unix time.
 MAX_RELATIVE_START_NS = 10 * 86_400 * SECOND
 
 
-def import_history(file: Path, out: Path, format_: str | None, *, allow_torn_tail: bool) -> tuple[RunFolder, Path]:
+def import_history(
+    file: Path, results_dir: Path, format_: str | None, *, allow_torn_tail: bool
+) -> tuple[RunFolder, Path]:
     """Copies a history into a new run folder, and returns the folder and the copy that is to be checked.
 
     Each event gets an index, by which the verdict refers to operations. JSON has no sets, and no maps with numbers as
@@ -43,7 +45,7 @@ def import_history(file: Path, out: Path, format_: str | None, *, allow_torn_tai
         OSError: The file cannot be read.
         HistoryError: The file does not contain a valid history.
     """
-    folder = RunFolder(out, IMPORTED_RUNS_FOLDER, file.stem)
+    folder = RunFolder(results_dir, IMPORTED_RUNS_FOLDER, file.stem)
     copy = folder.path / HISTORY_FILE
     try:
         try:

@@ -75,13 +75,13 @@ def run_plan(
     if get_store_specific_checks(plan.system).needs_plan_fitting:
         adapter = _prepare_plan_adapter(plan, default_environment_parameters(plan), progress, is_new_run=True)
         plan = fit_plan_to_adapter(plan, adapter.capabilities, progress.print_message)
-    memory = None
+    search_history = None
     if use_search_memory and uses_search_history(plan):
-        memory = search_history_file.load_search_history(plan)
-    scenario = generate_scenario(plan, memory)
+        search_history = search_history_file.load_search_history(plan)
+    scenario = generate_scenario(plan, search_history)
     for warning in plan_warnings(plan, scenario.faults):
         progress.print_message(warning)
-    return run_scenario(scenario, progress, argv, command, adapter, report=report, memory=memory)
+    return run_scenario(scenario, progress, argv, command, adapter, report=report, search_history=search_history)
 
 
 def run_scenario(
@@ -92,11 +92,11 @@ def run_scenario(
     adapter: PreparedAdapter | None = None,
     *,
     report: ReportPolicy = True,
-    memory: SearchHistory | None = None,
+    search_history: SearchHistory | None = None,
 ) -> RunResult:
     """Performs and analyzes one run like `run_plan`, but with a given scenario instead of a newly generated one.
 
-    If `memory`, the search history, is given, the faults that this run has tried are added to it.
+    If `search_history` is given, the faults that this run has tried are added to it.
     """
     plan = scenario.plan
     adapter = adapter or _prepare_plan_adapter(plan, scenario.conditions, progress)
@@ -111,20 +111,20 @@ def run_scenario(
     crash_points = CoverageRecord()
     has_adapter_passed_check = not log.findings
     if has_adapter_passed_check:
-        crash_points = run_scenario_on_cluster(scenario, adapter, folder, log, progress, memory)
+        crash_points = run_scenario_on_cluster(scenario, adapter, folder, log, progress, search_history)
     folder.write_json("run.json", {**metadata, "phase": "ran"})
 
     load_history_into_run_log(folder, log)
     analysis = analyze_run(log, progress.print_message)
     if analysis.findings_of_checks(Check.INTERRUPTED):
-        # Ctrl-C during the analysis also marks the whole run as interrupted, so that the search history ignores it.
+        # Ctrl-C during the analysis marks the run as interrupted, so later runs do not count its faults as tried.
         log.interrupted = True
 
     coverage = None
-    if memory is not None and log.fault_steps:
-        memory, coverage = _add_run_to_search(log, analysis, metadata, memory, folder, progress)
-        # The search history includes this run's crashes only if the run reached its final checks.
-        crash_points = memory.crash_points
+    if search_history is not None and log.fault_steps:
+        search_history, coverage = _add_run_to_search(log, analysis, metadata, search_history, folder, progress)
+        # The crashes of this run count as tried only if the run got as far as its final checks.
+        crash_points = search_history.crash_points
     log.crash_points = summarize_crash_points(crash_points, log.crash_visits)
     if report == "unless-pass":
         report = analysis.outcome != Outcome.PASS
@@ -136,7 +136,8 @@ def _prepare_plan_adapter(
 ) -> PreparedAdapter:
     """Loads the plan's adapter, and prepares the builds of the store that the run needs.
 
-    If the plan varies the store's settings, a new run chooses them from its seed. Other runs reuse the plan's choice.
+    A plan can ask for random store settings. They are drawn from the seed if `is_new_run` is set. Otherwise, as in a
+    replay, the settings that are stored in the plan are used.
     """
     settings = {
         "cluster": plan.cluster,
@@ -171,7 +172,7 @@ def _add_run_to_search(
     log: RunLog,
     analysis: RunAnalysis,
     metadata: RunMetadata,
-    memory: SearchHistory,
+    search_history: SearchHistory,
     folder: RunFolder,
     progress: ProgressReporter,
 ) -> tuple[SearchHistory, SearchCoverage]:
@@ -183,8 +184,8 @@ def _add_run_to_search(
     record = build_search_run_record(log, analysis, store_fingerprint(metadata))
     try:
         folder.write_json(search_history_file.RUN_RECORD_FILE, record)
-        memory = search_history_file.add_run_to_search_history(log.plan, record)
+        search_history = search_history_file.add_run_to_search_history(log.plan, record)
     except (OSError, ClusterError) as error:
         progress.print_message(f"later runs will not know what this run has tried: {error}")
-        memory.add_run(record)
-    return memory, summarize_fault_coverage(log.plan, memory, record, log.unsupported_fault_types)
+        search_history.add_run(record)
+    return search_history, summarize_fault_coverage(log.plan, search_history, record, log.unsupported_fault_types)

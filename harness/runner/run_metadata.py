@@ -15,7 +15,7 @@ RUN_FILE_VERSION = 1
 
 
 class RunMetadata(TypedDict):
-    """The entries that run.json has in every phase of a run."""
+    """Holds the fields of run.json that are known before the run starts."""
 
     version: int
     argv: list[str]
@@ -29,7 +29,8 @@ class RunMetadata(TypedDict):
     workload: tuple[str, ...]
     faults: tuple[str, ...]
     host: dict[str, str]
-    simulator: NotRequired[str]  # A replay compares this digest to find out whether the simulator has changed.
+    # This is a digest of the simulator's code. A replay uses it to detect that the code has changed.
+    simulator: NotRequired[str]
     command: str
     trial: NotRequired[dict[str, Any] | None]  # `trial` is the result of testing the adapter before the run.
 

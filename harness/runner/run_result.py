@@ -24,7 +24,7 @@ class RunResult(msgspec.Struct):
     """The result of one run. The field names are the keys that `run --json` prints."""
 
     outcome: Outcome
-    reasons: list[str]  # `reasons` holds the findings as messages for people.
+    reasons: list[str]  # These human-readable messages explain the outcome.
     run: str  # `run` is the absolute path of the run's folder, or "" if the run has none.
     seed: int
     build: str
@@ -35,23 +35,23 @@ class RunResult(msgspec.Struct):
     wall_seconds: float
     explanation: str | None
     command: str
-    extended_seconds: float = 0.0  # The load lasted this much longer than planned.
-    # `extended_for` names the unmet requirements for a pass that made the run last longer than planned.
+    extended_seconds: float = 0.0  # The run was extended by this many seconds beyond its planned length.
+    # `extended_for` says why the run was extended: it names the pass criteria that were not met in the planned time.
     extended_for: list[str] = []
     strategy: str = ""  # `strategy` names the method by which `--faults chaos` generated the faults, or is empty.
     simulated_seconds: float | None = None  # This field and `trace_hash` are set only for simulated runs.
     trace_hash: str | None = None
     failure: Failure | None = None  # A replay reproduces this run if it ends with the same failure.
-    # `promises` lists the properties of consensus, each with the evidence that this run gives for it.
+    # `promises` lists the safety and liveness properties of consensus, and says for each what this run showed.
     promises: list[ConsensusProperty] = []
     findings: list[Finding] = []
     adapter_check_skipped: bool = False
-    # `adapter_warnings` lists problems seen while testing the adapter. Either it or the store may be to blame.
+    # These are warnings from the adapter's self-test. Their cause may be in the adapter or in the store.
     adapter_warnings: list[str] = []
     client_errors: list[ClientError] = []  # Only the most frequent client errors are listed.
-    # `crash_points` lists the file system calls at which a node can be killed, and how often each was tried.
+    # `crash_points` lists the store's file system calls, and how often a node was crashed at each of them.
     crash_points: list[PointSummary] = []
-    # `coverage` summarizes the faults that all runs so far have tried. It is set only for chaos on real nodes.
+    # `coverage` says which faults this and earlier runs have tried. Only `--faults chaos` on real nodes sets it.
     coverage: SearchCoverage | None = None
 
     @property

@@ -52,7 +52,7 @@ def write_results(
     with_report: bool = True,
     coverage: SearchCoverage | None = None,
 ) -> RunResult:
-    """Writes all result files, and returns the result. A file that cannot be written never hides a violation."""
+    """Writes all result files, and returns the result. A violation is still reported if writing fails."""
     result = result_from_analysis(scenario, log, analysis, metadata["command"])
     result.run = str(folder.path)
     result.wall_seconds = round(folder.age_seconds(), 3)
@@ -74,7 +74,7 @@ def write_results(
         folder.write_json("run.json", {**run_json, "phase": "checked"})
         folder.update_latest_links(result.outcome)
     except OSError as error:
-        # No file can record this error, so the returned result must carry it.
+        # The result file could not be written, so the error is reported through the returned result.
         result.reasons.append(f"the outcome could not be written: {error}")
         result.outcome = worst_outcome([result.outcome, Outcome.INFRASTRUCTURE])
         return result
@@ -94,7 +94,10 @@ def write_results(
 
 
 def _mark_result_interrupted(result: RunResult) -> None:
-    """Marks the result as interrupted by Ctrl-C, so that a caller does not start further runs. A violation is kept."""
+    """Marks the result as interrupted by Ctrl-C. The outcome becomes inconclusive, unless it is a violation.
+
+    Callers start no further runs after such a result.
+    """
     if result.outcome == Outcome.VIOLATION:
         reasons = [*result.reasons, INTERRUPTED_MESSAGE]
     else:
@@ -140,7 +143,7 @@ def _timeline_lines_for_violations(log: RunLog, analysis: RunAnalysis) -> Iterat
     for finding in analysis.findings_of_checks(Check.LOG, Check.REPLICAS):
         evidence = ": ".join(finding.lines[:2])
         yield _violation_timeline_line(max(0, finding.at_ns or 0), finding.node, finding.check, evidence)
-    # Node events use the host's clock. The first election has a time on both clocks, which gives their offset.
+    # Node events have host time, but the timeline needs run time. The first election has both, giving the offset.
     election = analysis.raft.first_election
     run_time_by_election = {(node, str(term)): at_ns for at_ns, node, term in log.elections}
     if election is None or (election.node, election.message) not in run_time_by_election:
@@ -166,7 +169,7 @@ def _write_replay_files(folder: RunFolder, scenario: Scenario, log: RunLog, resu
     """Writes the schedule or the scenario from which `replay` repeats the run."""
     is_deterministic = log.capabilities.is_deterministic
     if not is_deterministic and not log.extended_for:
-        # The schedule was written before the run, and the loop may have adapted it to the cluster since then.
+        # schedule.json is rewritten, because faults may have been postponed or prolonged during the run.
         folder.write_json("schedule.json", actual_fault_schedule(log))
     if is_deterministic or scenario.operations is not None or log.extended_ns:
         folder.write_json("scenario.json", build_replay_scenario(scenario, log, result.failure))
@@ -207,7 +210,7 @@ def _write_tables_and_reports(
 
 @contextmanager
 def _log_and_ignore_errors(output_name: str, progress: ProgressReporter, user_message: str) -> Iterator[None]:
-    """Reports an error in writing an optional output. The outcome is stored already, and does not change."""
+    """Logs and suppresses any error while an optional file is written. Such an error does not change the outcome."""
     try:
         yield
     except Exception:
@@ -239,7 +242,7 @@ def _unix_time_of_failure(folder: Path) -> float:
         failure_ns = run.broken_invariant.at_ns
     else:
         failure_ns = end_ns
-    # The history file's modification time is the wall-clock time of the last operation, which gives the clock offset.
+    # The history file was last modified when the run ended. That converts times within the run to Unix time.
     history = folder / "history.jsonl"
     end_unix_time = (history if history.exists() else folder).stat().st_mtime
     return end_unix_time - (end_ns - failure_ns) / SECOND

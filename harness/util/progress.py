@@ -15,7 +15,7 @@ from rich.text import Text
 
 from splitbrain.harness.util.text import escape_for_terminal
 
-# If the output is not a terminal, a progress line is printed at this interval of (possibly simulated) time.
+# If stderr is not a terminal, a progress line is printed this often. In a simulation, these are simulated seconds.
 LINE_INTERVAL_SECONDS = 5.0
 # A simulation can be much slower than real time, so a progress line is also printed after this much real time.
 MAX_SILENCE_SECONDS = 10.0
@@ -65,7 +65,7 @@ class LineProgress(ProgressReporter):
 
     def print_message(self, message: str) -> None:
         if "waiting for the first leader" in message:
-            # This message starts a new run, whose clock begins at zero again.
+            # This message marks the start of a new run, so the timer for progress lines starts over.
             self._next_line_seconds = LINE_INTERVAL_SECONDS
         self._print_line(message)
 
@@ -109,7 +109,7 @@ class ProgressBar(ProgressReporter):
         )
 
     def stop(self) -> None:
-        """Erases the bar from the terminal. The next update draws a new bar."""
+        """Erases the progress bar from the terminal. A later `update_progress` shows it again."""
         if self._task is not None:
             self._progress.stop()
             self._progress.remove_task(self._task)

@@ -20,7 +20,7 @@ STDOUT_AND_STDERR_FDS = (1, 2)
 class _InterruptState:
     defer_depth: int = 0
     is_pending: bool = False
-    # These descriptors are recorded in advance, because isatty() returns False once a terminal has been closed.
+    # The file descriptors of the terminal are noted at start-up, because isatty() returns False after a hangup.
     terminal_fds: tuple[int, ...] = ()
 
 
@@ -48,7 +48,7 @@ def reset_interrupts_after_fork() -> None:
 
 def _handle_stop_signal(signal_number: int, _frame: object) -> None:
     if signal_number == signal.SIGHUP:
-        # Writes to a closed terminal fail with EIO, and such an error would abort the cleanup that follows.
+        # SIGHUP means that the terminal is gone. Output is discarded, so that write errors cannot abort the clean-up.
         for fd in _state.terminal_fds:
             redirect_to_devnull(fd)
     if _state.defer_depth:

@@ -8,8 +8,8 @@ import msgspec
 
 Z_95 = 1.959963984540054  # This is the 0.975 quantile of the standard normal distribution.
 
-# A failure counts as frequent or rare, depending on which of these two rates fits the observed runs better.
-# The rates are far apart, so a few runs are enough to decide.
+# A failure is classified as frequent or rare by testing which of these two failure rates fits the runs better.
+# The two failure rates are far apart, so that a few runs are enough to tell them apart.
 FREQUENT_FAILURE_RATE = 0.8
 RARE_FAILURE_RATE = 0.4
 MAX_DECISION_ERROR_RATE = 0.15
@@ -39,7 +39,7 @@ def wilson_interval(hits: int, tries: int) -> Estimate:
     margin = Z_95 * math.sqrt(rate * (1 - rate) / tries + Z_95**2 / (4 * tries**2))
     centre = rate + Z_95**2 / (2 * tries)
     scale = 1 + Z_95**2 / tries
-    # At the extremes the bounds are set exactly, because rounding errors would turn 0 into a value such as 3e-17.
+    # If no try or every try was a hit, the bound is exactly 0 or 1. The formula would give values such as 3e-17.
     low = (centre - margin) / scale if hits else 0.0
     high = (centre + margin) / scale if hits < tries else 1.0
     return Estimate(rate, low, high)

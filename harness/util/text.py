@@ -10,11 +10,11 @@ from typing import Any
 from splitbrain.checker.terminal_escaping import escape_controls
 
 # This pattern matches the characters that Markdown reads as inline markup.
-# An underscore or a closing bracket matches only where it could be markup, so that `read_round` stays readable.
+# `_` and `]` are matched only where they could be markup, so that a name such as `read_round` is not escaped.
 MARKDOWN_MARKUP = re.compile(r"[\\`*<&|~]|(?<![^\W_])_|_(?![^\W_])|\](?=[(\[:])")
 
-# GitHub Actions executes output lines such as `::error::text`, and `##[error]text` anywhere in a line.
-# The pattern allows a backslash before the bracket, because text that is escaped for the rich library has one.
+# GitHub Actions treats output such as `::error::text` or `##[error]text` as a command. This pattern finds both.
+# The pattern also matches `##\[error]`, which is how that text looks after escaping for the `rich` library.
 GITHUB_WORKFLOW_COMMAND = re.compile(r"^[^\S\n]*:(?=:[A-Za-z][\w-]*(?: .*)?::)|#(?=#\\*\[)", re.MULTILINE)
 
 PROPERTY_STATUS_LABELS = {True: "kept", False: "broken", None: "not seen"}

@@ -11,7 +11,7 @@ from typing import Any
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 
 BARRIER_POLL_SECONDS = 0.01
-# The barrier opens this long after the second process has arrived, which gives the first process time to notice.
+# Both processes continue this long after the later one has arrived, so that the earlier one has time to notice.
 BARRIER_RELEASE_DELAY_NS = 100 * MILLISECOND
 
 

@@ -62,7 +62,7 @@ class BridgeNetwork:
             raise
 
     def register_address(self, address: str, pid: int) -> None:
-        """Records that an address is now in the network namespace of the given process. Raises `HostError`."""
+        """Records that an IP address belongs to the network namespace of process `pid`. Raises `HostError`."""
         self.register_address_in_netns(address, f"/proc/{pid}/ns/net")
 
     def register_address_in_netns(self, address: str, netns_path: str) -> None:

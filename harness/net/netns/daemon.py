@@ -38,7 +38,7 @@ SUBNET_PREFIX = "10.77.0"
 IPV4_SYSCTLS = {
     # After a partition heals, TCP retransmits within a second. The default backoff grows to two minutes.
     "tcp_rto_max_ms": "1000",
-    # A store may listen on a port below 1024 without being root.
+    # This sysctl lets a store listen on ports below 1024 without being root.
     "ip_unprivileged_port_start": "0",
 }
 

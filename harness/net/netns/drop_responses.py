@@ -32,10 +32,10 @@ from splitbrain.harness.net.netns.nftables_expressions import (
 IP_PROTOCOL_OFFSET = 9
 TCP_FLAGS_OFFSET = 20 + 13
 TH_PUSH = 0x08
-# This is an upper limit on the packets that pass before dropping starts. No operation needs so many.
+# At most this many packets may be let through before dropping starts. No operation needs that many.
 MAX_ALLOWED_PACKETS = 10_000
 
-# The rule matches only segments with the PSH flag, which ends each write. Without them no message arrives complete.
+# Only TCP segments with the PSH flag are dropped. PSH marks the end of a write, so no message arrives whole.
 MATCH_TCP_PUSH = (
     load_packet_bytes(IP_PROTOCOL_OFFSET, 1),
     match_register_value(bytes([socket.IPPROTO_TCP])),

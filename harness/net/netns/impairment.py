@@ -46,7 +46,7 @@ PACKET_IGNORE_OUTGOING = 23
 SOL_PACKET = 263
 SO_RCVBUFFORCE = 33
 
-# This is the name of the daemon's end of the veth pair, and the prefix of the name of the bridge's end.
+# A veth pair connects the daemon to the bridge. The names of both of its interfaces start with this text.
 DAEMON_INTERFACE_NAME = "wire"
 # Without privileges, Linux usually caps this socket buffer at 208 kB. TCP retransmits whatever overflows it.
 RECEIVE_BUFFER_BYTES = 8 << 20
@@ -74,11 +74,11 @@ class ImpairmentController:
         self._port_numbers = itertools.count(1)
         # The daemon keeps running after the first impairment, so that later faults need not wait for it to start.
         self._daemon: subprocess.Popen[bytes] | None = None
-        # The nftables table slows down all packets a little, so it exists only while some link needs the daemon.
+        # This table diverts packets to the daemon. It slows down all traffic, so it exists only while it is needed.
         self._table: AddressPairTable | None = None
         self._hooked_ports: set[str] = set()
         self._impairments: dict[AddressPair, list[Impairment]] = {}
-        # These links are routed through the daemon. After a fault ends, a link stays here until its queue is empty.
+        # Traffic of these pairs goes through the daemon: they have a fault, or packets still queued from one.
         self._diverted_pairs: set[AddressPair] = set()
         self._has_draining_pairs = threading.Event()
         self._lock = threading.RLock()
@@ -167,7 +167,7 @@ class ImpairmentController:
         return {(source, target) for source, target in json.loads(reply)}
 
     def _poll_drained_pairs(self, daemon: subprocess.Popen[bytes]) -> None:
-        """Periodically stops routing links through the daemon once they have neither faults nor queued packets.
+        """Keeps checking for links with no fault and no queued packets, and lets them bypass the daemon again.
 
         If the daemon has died, all links bypass it again.
         """
@@ -191,7 +191,7 @@ class ImpairmentController:
         return self._table
 
     def hook_new_bridge_ports(self) -> None:
-        """Adds an ingress chain for each bridge port that has none yet."""
+        """Attaches the nftables rule that diverts packets to any ports that were newly added to the bridge."""
         with self._lock:
             if not self._table:
                 return
@@ -214,7 +214,7 @@ class ImpairmentController:
         if self._table:
             self._table.close()
         if self._daemon:
-            # Closing the stream fails if the daemon has died without reading all input.
+            # Closing the daemon's stdin raises an error if the daemon has already died.
             with suppress(OSError):
                 self._control_stream.close()
             try:
@@ -265,7 +265,7 @@ def _open_packet_socket() -> socket.socket:
         interfaces.await_carrier(DAEMON_INTERFACE_NAME)
     packet_socket = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(ETH_P_ALL))
     packet_socket.bind((DAEMON_INTERFACE_NAME, ETH_P_ALL))
-    # Packets on a veth pair have no checksum yet. The virtio header preserves that fact when a packet is sent back.
+    # Packets on a veth pair have no valid checksum. The virtio header tells the kernel so when they are re-sent.
     packet_socket.setsockopt(SOL_PACKET, PACKET_VNET_HDR, 1)
     packet_socket.setsockopt(SOL_PACKET, PACKET_IGNORE_OUTGOING, 1)
     packet_socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, RECEIVE_BUFFER_BYTES)

@@ -49,8 +49,8 @@ MAX_FRAME_BYTES = 1 << 17  # With segmentation offload, the kernel passes on fra
 MAX_FRAMES_PER_READ = 64  # This limit keeps a flood of incoming frames from delaying the frames that are due.
 MAX_CONTROL_READ_BYTES = 1 << 16
 REORDER_DELAY_SECONDS = 0.02
-MAX_QUEUE_SECONDS = 1.0  # A rate-limited link drops new packets while its backlog takes longer than this to send.
-# After its faults end, a link may bypass this daemon at the next short pause in its traffic, or after a timeout.
+MAX_QUEUE_SECONDS = 1.0  # A rate-limited link drops new packets once its queue holds this many seconds of traffic.
+# After a fault ends, traffic stops going through this daemon at its next pause, or else after the timeout.
 DRAIN_PAUSE_SECONDS = 0.002
 DRAIN_TIMEOUT_SECONDS = 1.0
 
@@ -127,10 +127,10 @@ class ImpairedLink:
         return self._picker.is_picked_connection(ports)
 
     def _should_drop_frame(self, impairment: Impairment, rng: Random) -> bool:
-        """Decides at random whether a frame is lost. Losses can come in bursts, following Gilbert's two-state model.
+        """Decides at random whether a frame is lost. Losses can come in bursts (Gilbert's two-state model).
 
-        In a burst every frame is lost, and outside a burst none is. Longer bursts start less often, so that the overall
-        loss rate does not depend on the length of the bursts.
+        During a burst, every frame is lost. The overall loss rate is the same for any burst length, because longer
+        bursts start less often.
         """
         loss_rate = impairment.get("loss", 0.0)
         burst_length = max(1.0, impairment.get("burst", 1.0))
@@ -183,7 +183,7 @@ def corrupt_frame(frame: bytes, rng: Random) -> bytes:
 
 
 class FrameScheduler:
-    """Receives the frames of all impaired links, and sends each frame back to the bridge at its departure time."""
+    """Receives the Ethernet frames of links with faults, and returns each to the bridge after its delay."""
 
     def __init__(self, packet_socket: socket.socket) -> None:
         self._packet_socket = packet_socket
@@ -257,7 +257,7 @@ def forward_frames_until_eof(packet_socket: socket.socket) -> None:
             except ConnectionResetError:  # The controller has exited without reading the last reply.
                 data = b""
             if not data:
-                # This call forwards frames that still wait in the socket although their link now bypasses the daemon.
+                # Before the daemon exits, it forwards the frames that are still waiting in its socket.
                 scheduler.receive_frames()
                 return
             *lines, partial_line = (partial_line + data).split(b"\n")

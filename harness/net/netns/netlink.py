@@ -156,7 +156,7 @@ class NetlinkSocket:
         raise NetlinkError(errno.EINTR)
 
     def _receive_dump(self) -> list[bytes] | None:
-        """Returns the replies to the last request, or None if a concurrent change has made them inconsistent."""
+        """Returns all replies to a netlink dump request, or None if the kernel's data changed during the dump."""
         payloads: list[bytes] = []
         is_interrupted = False
         while True:

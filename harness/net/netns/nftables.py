@@ -161,8 +161,8 @@ class AddressPairTable:
         except NetlinkError as error:
             if error.code not in {errno.EINVAL, errno.EOPNOTSUPP}:
                 raise
-            # Kernels before 5.12 do not support NFT_TABLE_F_OWNER, so there the table survives a SIGKILL.
-            # The next run then deletes the table with `remove_orphaned_tables`.
+            # Kernels before 5.12 lack NFT_TABLE_F_OWNER, so they do not delete the table when this process is killed.
+            # A table that is left behind is deleted by the next run, in `remove_orphaned_tables`.
             self._commit_transaction([*self._build_table_requests(0), *chain_requests])
 
     def _build_table_requests(self, table_flags: int) -> list[NetlinkMessage]:
@@ -278,9 +278,10 @@ def _parse_packet_counts(payload: bytes) -> Iterator[tuple[AddressPair, int]]:
 
 
 def remove_orphaned_tables(prefix: str, live_runs: Collection[str]) -> list[str]:
-    """Deletes the tables named `prefix` + RUN for all runs but `live_runs`, and returns their descriptions.
+    """Deletes the nftables tables that dead runs have left behind. Returns a description of each.
 
-    The kernel refuses to delete a table whose owner is still alive, so such a table stays.
+    A table's name is `prefix` followed by a run id. The tables of `live_runs` stay, and so does any table whose owning
+    process is still alive.
     """
     try:
         netlink = _open_netfilter_socket()

@@ -52,7 +52,7 @@ class NetworkProber:
             self._netns_paths[address] = netns_path
 
     def netns_of_address(self, address: str) -> str | None:
-        """Returns the path of an address's network namespace, or None if the address is not registered."""
+        """Returns the path of the network namespace that has this IP address, or None if the address is unknown."""
         with self._lock:
             return self._netns_paths.get(address)
 
@@ -86,7 +86,7 @@ class NetworkProber:
                     deadline += link_delay_seconds
                 while missing_probes and (remaining_seconds := deadline - time.monotonic()) > 0:
                     for token in _receive_probes(selector, remaining_seconds):
-                        # An unknown token belongs to a late probe of an earlier call or attempt.
+                        # A late probe from an earlier attempt has an unknown token, and is ignored.
                         missing_probes.pop(token, None)
         return {pair: token not in missing_probes for token, pair in pairs_by_token.items()}
 
@@ -214,7 +214,7 @@ def _exchange_probes(
                 payload = (token + sequence_number.to_bytes(SEQUENCE_NUMBER_BYTES)).ljust(BURST_PROBE_BYTES, b"\0")
                 send_times[token, sequence_number] = time.monotonic()
                 _send_probe(payload, sockets[source], sockets[target])
-                # Without this poll, the latency of the first probe would include the time to send all other probes.
+                # Arrivals are checked after every send, so that later sends do not inflate a probe's latency.
                 record_arrivals(0)
             record_arrivals_until(time.monotonic() + PROBE_BURST_INTERVAL_SECONDS)
         record_arrivals_until(time.monotonic() + timeout_seconds)

@@ -51,7 +51,7 @@ def enter_new_namespaces() -> None:
         _, wait_status = os.waitpid(child_pid, 0)
         os._exit(os.waitstatus_to_exitcode(wait_status) & 0xFF)
     # Programs look up their own process id in /proc, so the new PID namespace needs a new mount of /proc.
-    # Some containers forbid that mount. The error is ignored, and /proc keeps showing the outer namespace's ids.
+    # Some containers forbid mounting /proc. It then keeps showing the pids of the outer namespace, which is tolerated.
     _libc.mount(b"proc", b"/proc", b"proc", MS_NOSUID | MS_NODEV | MS_NOEXEC, None)
 
 

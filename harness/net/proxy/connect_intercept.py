@@ -1,8 +1,8 @@
-"""Intercepts the connect() calls of programs with seccomp, and can rewrite the target port before a call proceeds.
+"""Intercepts the connect() calls of programs with seccomp, and can change the port that they connect to.
 
-The kernel then executes the original call with the new port, so non-blocking sockets, timeouts and signals behave as
-usual. The new port stays in the program's memory, so the program may later connect to it on purpose. `relays.py` allows
-for that.
+The port is overwritten in the program's memory, and the kernel then executes the call. So non-blocking sockets,
+timeouts and signals behave as usual. The program may later reuse the overwritten port, and `relays.py` handles that
+case.
 
 UDP and TCP Fast Open through sendto(2) are not redirected.
 """
@@ -21,8 +21,8 @@ from splitbrain.harness.process.seccomp import InterceptedSyscalls, SeccompListe
 
 CONNECT_SYSCALLS: InterceptedSyscalls = {"connect": None}
 
-# With this option of linux/in.h, the kernel chooses the local port in connect() instead of in bind().
-# Connections to different targets can then share a local port, so the ports do not run out.
+# This socket option (linux/in.h) delays the choice of the local port from bind() until connect().
+# With IP_BIND_ADDRESS_NO_PORT, connections to different targets can share a local port, so ports do not run out.
 IP_BIND_ADDRESS_NO_PORT = 24
 
 SOCKADDR_IN_BYTES = 16
@@ -62,13 +62,13 @@ class ConnectListener(SeccompListener):
             if address is None or b"TCP" not in os.getxattr(f"/proc/{call.thread_id}/fd/{fd}", "system.sockprotoname"):
                 return ConnectCall(call)
         except PermissionError:
-            # The target address cannot be read, but its length shows whether it may be an IP address.
+            # The caller's memory is unreadable. The sockaddr's length still shows whether this may be an IP connection.
             if sockaddr_bytes not in {SOCKADDR_IN_BYTES, SOCKADDR_IN6_BYTES, SOCKADDR_STORAGE_BYTES}:
                 return ConnectCall(call)
             self.fail_call(call, errno.EACCES)
             raise
         except OSError:
-            # The pointer or the socket is invalid, or the process has exited. The kernel will return the right error.
+            # The arguments of connect() are invalid, or the caller has exited. The kernel will fail the call.
             return ConnectCall(call)
         return ConnectCall(call, address, int.from_bytes(sockaddr[SIN_PORT_FIELD], "big"))
 

@@ -50,7 +50,7 @@ def claim_loopback_subnet() -> tuple[str, socket.socket]:
         subnet_prefix = f"127.0.{subnet_number}"
         reservation = socket.socket(socket.AF_UNIX)
         try:
-            # An abstract Unix socket serves as the lock: like loopback addresses, it is local to a network namespace.
+            # Binding an abstract Unix socket locks the subnet. Its name has the same scope as the loopback addresses.
             reservation.bind(f"\0splitbrain-{subnet_prefix}")
         except OSError:
             reservation.close()
@@ -68,7 +68,7 @@ class ProxyDaemon(ReapingRpcServer):
         self._relays = RelayNetwork(self.loop)
         self._subnet_prefix = subnet_prefix
         self._open_file_limits = open_file_limits
-        # Only addresses at which a program has been started can be probed.
+        # This set holds the IP addresses at which a program was started. Probes skip all other addresses.
         self._existing_addresses: set[str] = set()
 
     def self_test_and_serve(self) -> None:
@@ -131,9 +131,9 @@ class ProxyDaemon(ReapingRpcServer):
     def _fork_at_address(
         self, address: str, child_main: Callable[[], None], on_started: Callable[[int, str | None], object]
     ) -> int:
-        """Runs `child_main` in a child whose connections come from `address`, and returns the child's id.
+        """Runs `child_main` in a child process whose connections have the source IP `address`. Returns its pid.
 
-        Once `child_main` has executed a program, returned or failed, `on_started` receives the id and any error.
+        `on_started(pid, error)` is called once `child_main` has called exec, returned or failed.
         """
         pid, status_socket = fork_with_intercepted_connects(child_main)
         self._existing_addresses.add(address)
@@ -152,7 +152,7 @@ class ProxyDaemon(ReapingRpcServer):
         return pid
 
     def _handle_next_connect(self, source: str, listener: ConnectListener) -> None:
-        """Handles one connect() call of a program at `source`, or closes the listener if all its processes exited."""
+        """Handles the next intercepted connect() of a program. Closes the listener if the program has exited."""
         try:
             connect = listener.receive_connect()
         except EOFError:
@@ -166,7 +166,7 @@ class ProxyDaemon(ReapingRpcServer):
                 self._route_connect(source, listener, connect)
 
     def _route_connect(self, source: str, listener: ConnectListener, connect: ConnectCall) -> None:
-        """Redirects a connection to another address of the subnet to a relay, and lets any other connection pass."""
+        """Redirects a connect() to a relay if its target is another node or client. Other calls proceed unchanged."""
         target = connect.address
         if target is None or target == source or not target.startswith(f"{self._subnet_prefix}."):
             listener.continue_call(connect.call)
@@ -202,7 +202,7 @@ class ProxyDaemon(ReapingRpcServer):
 
 
 def main() -> int:
-    """Forks the actual daemon. This process only waits for it, and then kills any processes that it has left."""
+    """Runs the proxy daemon in a child process. After the daemon exits, kills all processes that it left behind."""
     control_socket = socket.socket(fileno=os.dup(0))
     subnet_prefix, _reservation = claim_loopback_subnet()
     open_file_limits = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -215,7 +215,7 @@ def main() -> int:
             os.kill(os.getpid(), -exit_status)
         return exit_status
     die_with_parent(parent_pid)
-    # Linux's Yama lets a process write only to its descendants' memory, so this process adopts daemonized nodes.
+    # The proxy must write to each node's memory. Linux (Yama) allows that only for descendants, so it adopts orphans.
     become_subreaper()
     raise_file_limit()
     ProxyDaemon(control_socket, subnet_prefix, open_file_limits).self_test_and_serve()

@@ -25,10 +25,11 @@ MAX_STATUS_BYTES = 4096
 
 
 def fork_with_intercepted_connects(child_main: Callable[[], None]) -> tuple[int, socket.socket]:
-    """Runs `child_main` in a child in a new session. The calling process must have a single thread.
+    """Runs `child_main` in a child process whose connect() calls are intercepted. Returns (pid, status socket).
 
-    Returns the child's id and a status socket. That socket delivers the file descriptor of the seccomp listener, and an
-    error message if the child fails. It reaches its end when `child_main` executes another program or returns.
+    The child sends the file descriptor of its seccomp listener over the socket, and an error message if it fails. The
+    socket reaches EOF when `child_main` calls exec or returns. The child gets a new session. The calling process must
+    have a single thread.
     """
     parent_socket, child_socket = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     parent_pid = os.getpid()
@@ -70,12 +71,12 @@ def exec_program(
     try:
         os.execvpe(command[0], command, environment)  # noqa: S606 - The command must not go through a shell.
     except OSError as error:
-        # The new error has no file name, because the final error message names the program already.
+        # The file name is removed from the error, because the message for the user names the program already.
         raise OSError(error.errno, error.strerror) from error
 
 
 def await_child_and_kill_orphans(child_pid: int) -> int:
-    """Waits for a child of this subreaper to exit, kills all other descendants, and returns the child's exit status."""
+    """Waits for a child process to exit, and then kills all remaining descendants. Returns the child's exit status."""
     exited_pid, wait_status = os.wait()
     while exited_pid != child_pid:
         exited_pid, wait_status = os.wait()

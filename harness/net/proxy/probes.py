@@ -44,8 +44,8 @@ class LinkProbe:
             self.latency_ms = (time.perf_counter() - self._send_time) * 1000
 
     def close(self) -> None:
-        """Stops waiting for the byte, and closes the probe's sockets."""
-        # On a busy machine, the probe may have arrived without being noticed yet, so the socket is read once more.
+        """Ends the probe, and closes its sockets."""
+        # On a busy machine, the probe's byte may be waiting unread in the socket, so it gets one last check.
         if self.latency_ms is None:
             self._stream.read_from_source()
             self._stream.deliver_due_chunks()

@@ -1,9 +1,9 @@
-"""TCP relays. Each relay forwards the connections from one address to one port of another address.
+"""Implements the proxy's TCP relays. Each relay forwards one source address's connections to one target port.
 
-A relay imitates its target port: it refuses connections whenever the target does. While either direction between the
-two addresses is partitioned, it does not respond to SYN packets. TCP's exponential backoff could then keep a client
-waiting after the heal for as long as the partition lasted. To avoid that, the relay connects to each waiting client,
-and TCP merges the two attempts into one connection (simultaneous open, RFC 9293).
+A relay refuses connections whenever its target does. During a partition in either direction, it ignores SYN packets.
+
+When the partition heals, TCP's exponential backoff could keep clients waiting for a long time. So the relay connects to
+each waiting client, and TCP merges the two attempts into one connection (simultaneous open, RFC 9293).
 
 Delays apply only to the data (`streams.py`), not to the TCP handshake.
 """
@@ -66,12 +66,12 @@ class TcpRelay:
         self._target = target
         self._forward_link = forward_link
         self._return_link = return_link
-        # The relay connects to the target before it accepts the client. This queue holds (time opened, socket).
+        # These connections to the target were opened in advance, and wait for a client. Each is (time opened, socket).
         self._prepared_connections: deque[tuple[float, socket.socket]] = deque()
         self._is_partitioned = False
         self._has_waiting_clients = False
-        # During a partition, the relay fills its accept queue by connecting to itself, so that new SYNs are dropped.
-        # This dict holds those sockets by their local address.
+        # To make the kernel drop SYNs during a partition, the relay fills its accept queue with dummy connections.
+        # `_queue_fillers` maps the local address of each dummy connection to its socket.
         self._queue_fillers: dict[SocketAddress, socket.socket] = {}
         self._listener = socket.create_server((target[0], 0), backlog=LISTEN_BACKLOG, reuse_port=True)
         self._listener.setblocking(False)
@@ -101,7 +101,7 @@ class TcpRelay:
     def _fill_accept_queue(self) -> None:
         """Makes the kernel drop SYN packets, which it does while the accept queue is full."""
         self._loop.set_reader(self._listener.fileno(), None)
-        # With a backlog of 0, the accept queue has room for exactly one connection.
+        # `listen(0)` shrinks the accept queue to one entry, so that a single dummy connection fills it.
         self._listener.listen(0)
         filler = _configure_relay_socket(socket.socket())
         filler.connect_ex(self.listen_address)
@@ -129,9 +129,9 @@ class TcpRelay:
         return connection, _start_connecting(connection, self._target)
 
     def _close_unused_connections(self) -> None:
-        """Closes connections to the target that were opened in advance for a client that then never connected.
+        """Closes connections to the target that were opened in advance, but whose client never arrived.
 
-        That happens if a signal interrupts the client's connect(), or if a partition starts in between.
+        A client fails to arrive if a signal interrupts its connect(), or if a partition starts just then.
         """
         cutoff_time = time.monotonic() - UNUSED_CONNECTION_TIMEOUT_SECONDS
         while self._prepared_connections and self._prepared_connections[0][0] <= cutoff_time:
@@ -152,12 +152,12 @@ class TcpRelay:
         return True
 
     def connect_to_waiting_client(self, client_address: SocketAddress) -> None:
-        """Completes a client's pending connection to this relay with a TCP simultaneous open."""
+        """Connects to a client that is stuck in connect() after a partition. TCP merges both attempts into one."""
         client_socket = _configure_relay_socket(socket.socket())
         client_socket.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
         client_socket.bind(self.listen_address)
         if _start_connecting(client_socket, client_address):
-            # The client has given up, or it has just retransmitted its SYN and is connected now.
+            # Connecting fails if the client has given up, or if its retransmitted SYN has already got through.
             client_socket.close()
         else:
             self._relay_to_target(client_socket)
@@ -222,7 +222,7 @@ class RelayNetwork:
                 relay.connect_to_waiting_client(client_address)
 
     def add_impairment(self, pairs: Iterable[AddressPair], impairment: Impairment) -> None:
-        """Adds a delay or holds back a connection. Raises `OSError` for all other impairments."""
+        """Injects a delay, or stalls one connection. Raises `OSError` for packet-level faults such as loss."""
         if impairment.keys() != {"held_connection"} and not impairment.keys() <= {"delay", "jitter"}:
             raise OSError(errno.EOPNOTSUPP, "connections go through relays here, which do not handle single packets")
         for pair in pairs:
@@ -256,7 +256,7 @@ class RelayNetwork:
     def reset_connections(self, pairs: Iterable[AddressPair]) -> int:
         reset_count = 0
         for pair in pairs:
-            # Resetting a stream also closes the other direction, and removes the stream from the set.
+            # The loop ends because `reset_target` removes each stream from `open_streams`. It closes both directions.
             while open_streams := self.link_for_pair(pair).open_streams:
                 next(iter(open_streams)).reset_target()
                 reset_count += 1

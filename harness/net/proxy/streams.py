@@ -27,7 +27,7 @@ LINGER_WITH_ZERO_TIMEOUT = struct.pack("=ii", 1, 0)
 
 
 class ResponseDropper:
-    """Lets a fixed number of data chunks pass, and withholds all later ones. Several links can share one count."""
+    """Lets the first N chunks of data pass, and withholds the rest. N is a total over all links that use it."""
 
     def __init__(self, allowed_chunks: int) -> None:
         self._remaining_chunks = allowed_chunks
@@ -46,8 +46,9 @@ class ProxyLink:
     def __init__(self, rng_seed: str) -> None:
         self.is_partitioned = False
         self.is_fault_free = True  # This flag is cached because each stream reads it for every chunk.
-        self.blocked_count = 0  # Blocked chunks and connection attempts are counted from the start of a partition.
-        self.response_chunk_count = 0  # This counts the chunks of data since the link began to withhold responses.
+        self.blocked_count = 0  # This counts the chunks and connection attempts that the current partition has blocked.
+        # This counts the chunks of data that were sent since the last `ResponseDropper` was set.
+        self.response_chunk_count = 0
         self.open_streams: set[RelayStream] = set()
         self.stalled_streams: set[RelayStream] = set()
         self._picker: ConnectionPicker | None = None
@@ -62,14 +63,14 @@ class ProxyLink:
         self._resume_stalled_streams()
 
     def set_response_dropper(self, dropper: ResponseDropper | None) -> None:
-        """Starts to withhold data. With None, stops doing so and delivers the withheld data."""
+        """Lets `dropper` withhold this link's data. Passing None ends that, and delivers the withheld data."""
         self._dropper = dropper
         if dropper:
             self.response_chunk_count = 0
         self._resume_stalled_streams()
 
     def hold_largest_stream(self) -> None:
-        """Holds back the data of one connection on this link: the one with the largest of the next few messages."""
+        """Stalls one connection on this link. Watches the next few messages, and picks the sender of the largest."""
         self._picker = ConnectionPicker()
         self._resume_stalled_streams()
 
@@ -98,7 +99,7 @@ class ProxyLink:
                 stream.deliver_due_chunks()
 
     def count_if_partitioned(self) -> None:
-        """Counts one chunk or connection attempt as blocked, if this link is partitioned."""
+        """Increments the count of blocked traffic, if this link is partitioned now."""
         if self.is_partitioned:
             self.blocked_count += 1
 
@@ -189,15 +190,15 @@ class RelayStream:
         except BlockingIOError:
             return data
         except OSError:
-            # The target has closed the connection. The stream in the opposite direction passes the reset to the source.
-            # That way, partitions and delays apply to the reset as they do to the target's data.
+            # The target has closed the connection, so the source must get a TCP reset.
+            # The reset is queued in the opposite stream, so that partitions and delays affect it like any other data.
             self.stop_forwarding()
             if self.reverse_stream is not None:
                 self.reverse_stream.mark_source_broken()
             return b""
 
     def mark_source_broken(self) -> None:
-        """Makes this stream end with a reset, after the data that can still be read from the source."""
+        """Records that the source's connection is broken. The target gets the remaining data, and then a TCP reset."""
         self._is_source_broken = True
         if self._has_finished_reading:
             self._enqueue_chunk(None)
@@ -214,7 +215,7 @@ class RelayStream:
             self._set_reading(enabled=False)
 
     def deliver_due_chunks(self) -> None:
-        """Sends queued chunks to the target until the queue is empty, or a fault or a full target stops that."""
+        """Sends queued data to the target. Stops early if a fault blocks the link or the socket buffer is full."""
         self._cancel_pending_delivery()
         while self._queue and self._try_deliver_first_chunk():
             pass
@@ -248,7 +249,7 @@ class RelayStream:
             self._is_target_full = True
             self._loop.set_writer(self._target.fileno(), self.deliver_due_chunks)
             return False
-        # If the target has closed the connection, `_send_to_target` has cleared the queue already.
+        # The queue can be empty here: `_send_to_target` clears it if the target has closed the connection.
         if self._queue:
             self._queue.popleft()
         return True
@@ -268,7 +269,7 @@ class RelayStream:
         if self.reverse_stream is None or self.reverse_stream.has_delivered_end:
             self.close_connection()
             return
-        # If the target has closed the connection, the reverse stream will notice that.
+        # shutdown() fails if the target has closed the connection. The stream in the other direction handles that.
         with contextlib.suppress(OSError):
             self._target.shutdown(socket.SHUT_WR)
 
