@@ -156,7 +156,7 @@ def _checker_budget_per_workload(log: RunLog) -> Budget:
 
 
 def _compare_node_disks(log: RunLog, raft: RaftCheck) -> tuple[DiskComparison | None, RaftLogs]:
-    """Compares the Raft logs on the nodes' disks, unless an invariant is known to be broken already."""
+    """Compares the Raft logs on the nodes' disks. Skips this if the run has already violated an invariant."""
     if log.node_data_dir is None or log.findings_of_checks(Check.INVARIANT):
         return None, []
     committed = raft.committed if is_membership_restored(log) else NOTHING_COMMITTED
@@ -186,7 +186,7 @@ def _collect_findings(
         findings += liveness_failures
     findings += final_read_findings(log, exited_nodes={finding.node for finding in exits})
 
-    # If a failure cut the run short, its unmet pass criteria are mere consequences of that failure.
+    # A run that a failure ended early naturally misses its pass criteria. Only the failure is reported then.
     was_cut_short = (
         log.findings_of_checks(Check.INVARIANT) or liveness_failures or (infrastructure_errors and not log.completed)
     )
@@ -239,9 +239,10 @@ def _failed_heal_findings(log: RunLog) -> list[Finding]:
 
 
 def _unmet_criteria_findings(criteria: list[PassCriterion], *, with_advice: bool) -> list[Finding]:
-    """Returns a finding for each unmet pass criterion. Each piece of advice is given only once.
+    """Returns a finding for each unmet pass criterion.
 
-    The caller turns the advice off if the run has other findings, because those are then the likely cause.
+    `with_advice` adds a hint on how to meet the criterion, but never the same hint twice. The caller turns hints off if
+    the run has other findings, because those probably explain the unmet criteria.
     """
     findings = []
     advice_given = set()
@@ -257,9 +258,9 @@ def _unmet_criteria_findings(criteria: list[PassCriterion], *, with_advice: bool
 
 
 def _with_control_findings(log: RunLog, findings: list[Finding]) -> list[Finding]:
-    """Adds a note to a violation if the run had a fault that even a correct store need not survive.
+    """Adds a note to the findings if the run had a fault that can break even a correct store.
 
-    Examples are a disk that lies about fsync, and a power cut that undoes unsynced changes to a directory.
+    One such fault is a disk that lies about fsync. Another is a power cut that undoes unsynced changes to a directory.
     """
     if any(fault.family == LYING_FSYNC_FAULT_TYPE for fault in log.schedule):
         findings = [Finding(Outcome.VIOLATION, Check.CONTROL), *findings]
@@ -269,14 +270,14 @@ def _with_control_findings(log: RunLog, findings: list[Finding]) -> list[Finding
 
 
 def _has_lost_unsynced_names(log: RunLog) -> bool:
-    """Returns whether a simulated power cut has undone the unsynced creation, renaming or removal of a file."""
+    """Returns whether a simulated power cut has undone a file creation, rename or removal that was not synced."""
     strict_cuts = {fault.id for fault in log.schedule if fault.kind == UNSYNCED_NAMES}
     steps = [step for step in log.fault_steps if step.fault in strict_cuts and step.phase == FaultPhase.TOOK_EFFECT]
     return any(lost["names"] for step in steps for lost in step.evidence.get("lost", {}).values())
 
 
 def _pass_finding(log: RunLog) -> Finding:
-    """Returns the finding of a passed run, which names the guarantees that held and what the faults achieved."""
+    """Returns the finding for a run that passed. It names the checked guarantees and summarizes the faults."""
     workloads = log.plan.workloads
     guarantees = " and ".join(dict.fromkeys(promised_consistency(name, log.plan.promises) for name in workloads))
     evidence = _summarize_faults_of_passed_run(log)
@@ -292,4 +293,5 @@ def _summarize_faults_of_passed_run(log: RunLog) -> str:
     faults = "every fault" if len(started_faults(log)) == len(log.schedule) else "every fault that started"
     if log.baseline_end_ns:
         return f"{faults} took effect and recovered"
-    return f"{faults} recovered"  # With `--faults chaos`, some faults may have no effect in a run that passes.
+    # The text omits "took effect", because a `--faults chaos` run can pass even if some faults had no effect.
+    return f"{faults} recovered"

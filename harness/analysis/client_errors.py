@@ -50,13 +50,14 @@ def is_failed_operation(completion: Completion) -> bool:
     return not any(attempt.succeeded or attempt.error in CAS_REJECTIONS for attempt in completion.attempts)
 
 
-def most_frequent_errors(failed: Iterable[FailedOperation]) -> list[ClientError]:
-    """Returns the most frequent errors, and always the most frequent programming error of the adapter.
+def most_frequent_errors(failed_operations: Iterable[FailedOperation]) -> list[ClientError]:
+    """Returns the errors that clients got most often.
 
-    Messages that differ only in ids count as one, and the first of them is shown.
+    If the adapter has raised programming errors, the most frequent one is always included. Messages that differ only in
+    ids count as one error, and the first such message is shown.
     """
     counts: Counter[tuple[str, bool, str]] = Counter()
-    for operation in failed:
+    for operation in failed_operations:
         errors = [
             (attempt.adapter_error or attempt.error, bool(attempt.adapter_error)) for attempt in operation.attempts
         ]

@@ -41,7 +41,8 @@ RULES_FORBIDDEN_AT_EVERY_LEVEL = frozenset({rules.INVENTED, rules.EARLY, rules.R
 """Stale reads cannot explain these anomalies, so no consistency model allows them."""
 
 STEP_BUDGET = Budget(steps=2_000_000, seconds=None)  # A budget in steps gives the same verdict on every machine.
-OTHER_KEY_BUDGET = Budget(steps=5_000, seconds=None)  # Each further invalid key gets only a quick check.
+# If several keys have an invalid history, one is explained in full. Each of the others gets this small budget.
+OTHER_KEY_BUDGET = Budget(steps=5_000, seconds=None)
 MAX_OTHER_KEYS = 16
 
 Events = list[dict[str, Any]]
@@ -62,10 +63,10 @@ def promised_consistency(workload: str, store_consistency: str) -> str:
     return definition.promise or consistency_for_workload(store_consistency, definition)
 
 
-def check_workload_history(workload: str, events: Events, promises: str, check: HistoryChecker) -> Verdict:
-    """Checks the operations of one workload among the `events` of a run. `promises` is the store's model."""
+def check_workload_history(workload: str, events: Events, store_consistency: str, check: HistoryChecker) -> Verdict:
+    """Checks the operations of one workload against the consistency model that the store promises."""
     events = [event for event in events if event.get("workload") == workload]
-    consistency = promised_consistency(workload, promises)
+    consistency = promised_consistency(workload, store_consistency)
     if consistency == EVENTUAL:
         events, consistency = drop_reads_before_heal(events), LINEARIZABLE
     if consistency not in CONSISTENCY_MODELS:
@@ -75,11 +76,13 @@ def check_workload_history(workload: str, events: Events, promises: str, check: 
     verdict = check_linearizability(events)
     if consistency == LINEARIZABLE or verdict.rule in RULES_FORBIDDEN_AT_EVERY_LEVEL:
         return verdict
-    # The verdict describes only one key. Even if that key's anomaly is allowed, another key may have a forbidden one.
+    # The verdict describes only one key. The consistency model may allow that key's anomaly, but forbid the anomaly of
+    # another key. So the other invalid keys are checked too.
     for other in check_remaining_invalid_keys(workload, events, verdict):
         if other.rule in RULES_FORBIDDEN_AT_EVERY_LEVEL:
             return msgspec.structs.replace(other, operations=verdict.operations, per_key=verdict.per_key)
-    # The checker's algorithms "answers" and "totals" find impossible values, which no weaker consistency model allows.
+    # The checker's algorithms "answers" and "totals" report values that can never be correct, such as a wrong bank
+    # total. Weaker consistency models forbid those values too, so the verdict is final.
     if verdict.verdict != "invalid" or verdict.way in {"answers", "totals"}:
         return verdict
     return _check_weaker_consistency(consistency, verdict, events, check_linearizability)
@@ -99,7 +102,7 @@ def _check_events(events: Events, model: Model, check: HistoryChecker) -> Verdic
 
 
 def _malformed_result_verdict(history: History, model: Model, op: Op) -> Verdict:
-    """Returns the verdict for a result that a correct store cannot return in any state, such as a number for a list."""
+    """Returns an "invalid" verdict for a malformed result, such as a number where a list was expected."""
     operation = op.as_dict()
     return Verdict(
         verdict="invalid",
@@ -137,7 +140,7 @@ def _check_isolation_level(level: str, model_name: str, events: Events, check: H
         explanation = f"{level} may hold, but acknowledged updates must be durable, {how}. {durability.explanation}"
         return msgspec.structs.replace(durability, explanation=explanation)
     if verdict.explanation:
-        # The explanation of a valid verdict describes anomalies that this level allows.
+        # The history is valid, but has anomalies that the isolation level allows. Report them as a warning.
         return msgspec.structs.replace(verdict, warnings=[*verdict.warnings, verdict.explanation])
     return verdict
 
@@ -149,10 +152,10 @@ def _drop_read_steps_of_update(event: dict[str, Any]) -> dict[str, Any]:
 
 
 def _drop_overwritten_writes(events: Events) -> Events:
-    """Removes the writes whose values no final read has returned.
+    """Removes each write whose value no final read has returned.
 
-    In a totally available store both sides of a partition accept writes. Either value may survive, as long as it is the
-    same one at every node.
+    A totally available store accepts writes on both sides of a partition. One write may then overwrite another. That is
+    correct as long as all nodes end up with the same value.
     """
     values_read: dict[Any, set[Any]] = {}
     for event in events:
@@ -173,9 +176,9 @@ def _drop_overwritten_writes(events: Events) -> Events:
 
 
 def check_remaining_invalid_keys(workload: str, events: Events, verdict: Verdict) -> Iterator[Verdict]:
-    """Checks further invalid keys besides the one that `verdict` describes, and yields a verdict for each.
+    """Yields a verdict for each invalid key that `verdict` does not already explain.
 
-    Their anomalies may have different causes. At most `MAX_OTHER_KEYS` keys are checked.
+    Different keys may reveal different bugs. At most `MAX_OTHER_KEYS` keys are checked.
     """
     keys = [row["key"] for row in verdict.per_key if row["verdict"] == "invalid" and row["key"] != verdict.key]
     if not keys:

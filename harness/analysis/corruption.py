@@ -20,9 +20,9 @@ CORRUPTION_EXCUSE = "a bit had flipped on its disk, and a correct store may refu
 
 
 def corrupted_nodes(log: RunLog, at_ns: float = math.inf) -> set[str]:
-    """Returns the nodes whose disks may have been corrupted by `at_ns`.
+    """Returns the nodes whose disks a bit-rot fault may have corrupted by the time `at_ns`.
 
-    These are all targets of bit-rot faults, unless the cluster itself has reported which nodes were really damaged.
+    Some clusters report which nodes were really damaged. On other clusters, every target of a bit-rot fault counts.
     """
     if log.capabilities.reports_corrupted_nodes:
         return set(log.refused_starts)
@@ -36,6 +36,6 @@ def corrupted_nodes(log: RunLog, at_ns: float = math.inf) -> set[str]:
 
 
 def corrupted_node_finding(node: str, evidence_lines: Sequence[str], at_ns: int | None = None) -> Finding:
-    """Returns the inconclusive finding for a corrupted node that has exited or does not serve."""
+    """Returns an "inconclusive" finding for a node that failed after a fault had corrupted its disk."""
     evidence = "\n".join([*evidence_lines, CORRUPTION_EXCUSE])
     return Finding(Outcome.INCONCLUSIVE, Check.UNRESPONSIVE_NODE, node=node, evidence=evidence, at_ns=at_ns)

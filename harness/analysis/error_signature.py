@@ -1,4 +1,4 @@
-"""Reduces a node's error message to a signature that is the same whenever and wherever that error occurs."""
+"""Removes times, paths and numbers from a node's error message, so that repeats of one error compare equal."""
 
 from __future__ import annotations
 

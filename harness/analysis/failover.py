@@ -36,9 +36,9 @@ def isolates_leader(fault: Fault) -> bool:
 
 
 def find_leader_isolation_period(fault: Fault, log: RunLog) -> LeaderAbsence | None:
-    """Returns the absence of the leader that a fault has caused.
+    """Returns the period in which this fault cut the leader off from the majority.
 
-    Returns None if the fault did not affect the leader, or left no majority that could elect another one.
+    Returns None if the fault did not affect the leader, or if too few nodes remained to elect a new leader.
     """
     steps = log.steps_by_phase(fault.id)
     installed, healed = steps.get(FaultPhase.INSTALLED), steps.get(FaultPhase.HEALED)

@@ -1,10 +1,10 @@
-"""Computes the signature of a failure: a short text that is the same for all failures with the same cause.
+"""Computes failure signatures: short texts that are equal for all failures with the same cause.
 
-A signature names the broken rule and, after a slash, the cause (`Finding.part`). For example, `stale-read/follower` is
-a stale read that a follower has served. A signature never depends on the workload, the build, the seed, or the wording
-of a message.
+A signature has the form `rule/cause`. For example, `stale-read/follower` means that a follower served a stale read. The
+cause comes from `Finding.part`. A signature never depends on the workload, the build, the seed, or the wording of a
+message.
 
-An entry in a list of known failures may name a rule alone, and then matches all causes of that rule.
+A list of known failures may contain a rule without a cause, such as `stale-read`. That entry matches every cause.
 """
 
 from __future__ import annotations
@@ -58,13 +58,17 @@ def finding_signature(finding: Finding) -> str:
 
 
 def canonical_rule(rule: str) -> str:
-    """Maps rules that one bug tends to break together to one name, such as "prevote-quorum" to "vote-quorum"."""
+    """Returns one shared name for rules that the same bug tends to break.
+
+    For example, "prevote-quorum" becomes "vote-quorum".
+    """
     return CANONICAL_RULES.get(rule, rule)
 
 
 def mask_values(message: str) -> str:
     """Replaces the names, numbers and values in the message of an assertion with `#`, as they differ between runs."""
-    # Stored messages already have `#` in place of numbers. Turning each `#` into "0" lets the patterns match those too.
+    # A message from an earlier run may be masked already. Its `#` signs become "0", so that the patterns for numbers
+    # match them too.
     message = re.sub(r"[\d#]+", "0", message)
     while (shorter := BRACKETED_VALUE.sub("#", message)) != message:
         message = shorter
@@ -74,5 +78,8 @@ def mask_values(message: str) -> str:
 
 
 def signature_matches(entry: str, signature: str) -> bool:
-    """Returns whether an entry in a list of known failures equals `signature`, or names its rule alone."""
+    """Returns whether an entry in a list of known failures covers this failure signature.
+
+    For example, the entries "stale-read" and "stale-read/follower" both cover "stale-read/follower".
+    """
     return signature == entry or signature.startswith(f"{entry}/")

@@ -31,9 +31,10 @@ MAX_NAMED_FILES = 5
 
 
 def is_exit_justified_by_fault(log: RunLog, node: str, at_ns: int) -> bool:
-    """Returns whether a correct node may have exited at `at_ns`.
+    """Returns whether a fault gives even a correct node a reason to exit at the time `at_ns`.
 
-    It may after its disk was corrupted, and during or shortly after a clock skew or its removal from the cluster.
+    A node may exit at any time after its disk was corrupted. It may also exit during or shortly after a clock skew, or
+    a fault that removes it from the cluster.
     """
     if node in corrupted_nodes(log, at_ns):
         return True
@@ -53,12 +54,16 @@ def _can_excuse_exit(fault: Fault, steps: list[FaultProgress], node: str) -> boo
         return fault.family in EXCUSING_FAULT_TYPES and any(_step_targets_node(step, node) for step in steps)
     if not steps or fault.kind not in COMPOUND_FAULTS:
         return False
-    # The targets of a compound fault are not known in advance, so an exit of any node is tolerated.
+    # A compound fault combines several faults and picks their targets as it runs. So it can excuse the exit of any
+    # node.
     return not EXCUSING_FAULT_TYPES.isdisjoint(COMPOUND_FAULTS[fault.kind].fault_types)
 
 
 def describe_last_crash(log: RunLog, node: str, at_ns: float = math.inf) -> str | None:
-    """Returns a clause such as "n2 was killed before ...", if the last fault on the node hit it at a crash point."""
+    """Says at which file system call the node was killed, as in "n2 was killed before ...".
+
+    Returns None if the last fault on the node was not such a crash.
+    """
     crash = last_crash_fault(log, node, at_ns)
     return None if crash is None else describe_crashes(node, crash.parameters)
 

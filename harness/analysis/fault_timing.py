@@ -27,17 +27,18 @@ TWO_LEADERS_OVERLAP_NS = SECOND
 
 
 class FaultTiming:
-    """Decides when faults deviate from their planned times. Times are nanoseconds from the start of the run.
+    """Decides when to delay a fault, and when to keep a fault active for longer than planned.
 
-    The `unrecovered` arguments are the ids of the faults that have started and are not over yet.
+    Times are nanoseconds from the start of the run. Each `unrecovered` argument holds the ids of the faults that have
+    started and are not over yet.
     """
 
     def __init__(
         self, log: RunLog, latest_end_ns: int, *, is_replay: bool, cluster_timing: ClusterTiming = REAL_TIME
     ) -> None:
-        """Creates the timing rules for a run whose client load must end by `latest_end_ns`.
+        """Creates the fault timing for one run. The clients must stop by `latest_end_ns`.
 
-        In a replay, faults are not delayed for recovery, because the schedule already includes the original delays.
+        A replay does not delay faults to let the cluster recover, because its schedule already includes those delays.
         """
         self._log = log
         self._latest_end_ns = latest_end_ns
@@ -54,15 +55,17 @@ class FaultTiming:
         log, active = self._log, scheduler.active_faults
         if self._would_overlap_exclusive_fault(scheduler, unrecovered, now_ns):
             return True
-        # When a run is extended, its extra faults are injected one at a time, so they need no further delay.
+        # A run that was extended beyond its planned end injects its extra faults one at a time. They need no delay.
         if not self._paces_faults() or self._is_replay or log.planned_faults_end_ns:
             return False
-        # Hold new faults while an earlier one still waits to strike, such as a power cut that waits for the next write.
+        # Delay new faults while an earlier fault has not been applied yet. For example, a power cut may be waiting for
+        # the node's next write.
         if any(not self._is_fault_installed(fault_id) for fault_id in unrecovered - active.keys()):
             return True
         if self._pacer.needs_recovery(now_ns, log.baseline_end_ns, log.faults_end_ns, log.plan.time_scale):
             return True
-        # Electing a new leader needs a quorum, which further faults could take away while a fault is being prolonged.
+        # Delay new faults while the cluster is still replacing an isolated leader. Another fault could take away the
+        # quorum that the election needs.
         for fault in active.values():
             if scheduler.is_overdue(fault, now_ns) and self.fault_to_prolong(fault.id, now_ns):
                 absence = find_leader_isolation_period(fault, log)
@@ -71,7 +74,10 @@ class FaultTiming:
         return False
 
     def fault_to_prolong(self, fault_id: str, now_ns: int) -> Fault | None:
-        """Returns the fault if it must last longer than planned, because the isolated leader has no successor yet."""
+        """Returns the fault if it isolates the leader and must stay active to give a new leader time to take over.
+
+        Otherwise returns None.
+        """
         log = self._log
         if not self._paces_faults() or not log.plan.has_leader:
             return None
@@ -106,14 +112,14 @@ class FaultTiming:
         return bool(due_faults and self.active_exclusive_faults(unrecovered))
 
     def _paces_faults(self) -> bool:
-        """Returns whether fault times may be adjusted to the speed of the store.
+        """Returns whether faults may be delayed or prolonged to suit the speed of the store.
 
-        This requires a period without faults at the start of the run, and a schedule that the user did not supply.
+        The run must start with a fault-free period, and its fault schedule must not come from the user.
         """
         log = self._log
         return self._cluster_timing.paces_faults and not log.plan.scheduled_faults and log.baseline_end_ns > 0
 
     def _is_fault_installed(self, fault_id: str) -> bool:
-        """Returns whether a fault has reached the nodes or the network."""
+        """Returns whether the fault has been applied to the nodes or the network, even if it had no effect."""
         steps = self._log.steps_by_phase(fault_id)
         return FaultPhase.INSTALLED in steps or FaultPhase.NO_EFFECT in steps

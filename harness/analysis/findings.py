@@ -28,8 +28,9 @@ EXIT_STATUS: dict[str, int] = {
 INTERRUPTED_MESSAGE = "interrupted before the end"
 MISSED_UPDATE = "missed-update"  # Two transactions replaced the same version. Elle calls this a lost update.
 
-# These invariants break only as a result of an earlier mistake. The most direct result is listed first.
-# Any other invariant is broken by a single wrong step of a node, and so says more about the root cause.
+# A violation of these invariants is only a symptom of an earlier mistake. They are ordered from the closest to that
+# mistake to the most remote. Every other invariant catches the wrong step itself, and so says more about the root
+# cause.
 DOWNSTREAM_INVARIANTS = (
     "leader-completeness",
     "log-matching",
@@ -54,11 +55,11 @@ BROKEN_GUARANTEE_BY_CHECK = {
 class Finding(msgspec.Struct, frozen=True, omit_defaults=True):
     """One result of analyzing a run, such as a violation or an unmet pass criterion.
 
-    `rule` names what was broken. It is an anomaly in a history (stale-read), an invariant, a step of the recovery that
-    did not happen, or a logged error without its numbers.
+    `rule` says what was broken. Examples are an anomaly such as "stale-read", a Raft invariant, a recovery step that
+    did not happen, and a logged error with its numbers masked.
 
-    `part` names the cause, to tell apart different bugs that break the same rule. It is the role of the node
-    (deposed-leader), the mistake that the node made (one-half), or the error with which it exited or stopped serving.
+    `part` names the cause, so that two bugs that break the same rule can be told apart. It is a node's role (such as
+    "deposed-leader"), the name of a node's mistake, or the error with which a node exited or stopped serving.
     """
 
     outcome: Outcome  # The outcome that the run would have if this were its only finding.
@@ -69,7 +70,7 @@ class Finding(msgspec.Struct, frozen=True, omit_defaults=True):
     promise: str = ""  # `promise` is the consistency model against which a history was checked.
     node: str = ""
     evidence: str = ""
-    # `at_ns` is the time at which a log line, an exit or a difference between replicas was first seen.
+    # When the problem was first seen. It is set for logged errors, node exits and differences between replicas.
     at_ns: int | None = None
 
     @property
@@ -78,12 +79,18 @@ class Finding(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def is_store_failure(self) -> bool:
-        """Returns whether this is a violation by the store, and not just a note that a fault was unsurvivable."""
+        """Returns whether this finding blames the store for a violation.
+
+        A note that the run had a fault which no store can survive does not count.
+        """
         return self.is_violation and self.check != Check.CONTROL
 
     @property
     def lines(self) -> list[str]:
-        """Returns the evidence as a headline followed by further facts, or as a single item if it is prose."""
+        """Returns the `evidence` text as a list of lines: first a headline, then one fact per line.
+
+        Evidence that is plain prose is returned as a single item.
+        """
         if self.check in CHECKS_WITH_MULTILINE_EVIDENCE:
             return self.evidence.split("\n")
         return [self.evidence]
@@ -137,8 +144,8 @@ def sort_root_causes_first(findings: Sequence[Finding]) -> list[Finding]:
 def _distance_from_root_cause(finding: Finding) -> tuple[int, int]:
     """Returns a sort key that puts likely root causes before their symptoms.
 
-    The order is: invariants that a node broke directly, invariants that broke as a result, anomalies in the history by
-    severity, and everything else.
+    First come invariants that catch a node's wrong step itself, then the invariants in `DOWNSTREAM_INVARIANTS`.
+    Anomalies in the history follow, most severe first. All other findings come last.
     """
     if finding.check == Check.INVARIANT:
         if finding.rule in DOWNSTREAM_INVARIANTS:
@@ -150,10 +157,10 @@ def _distance_from_root_cause(finding: Finding) -> tuple[int, int]:
 
 
 def broken_guarantees(findings: Iterable[Finding]) -> set[str]:
-    """Returns labels such as "not linearizable" or "not live" for the violations among the findings.
+    """Returns a coarse label for each violation, such as "not linearizable" or "not live".
 
-    Two builds are compared by these labels. They are coarse on purpose, because it is a matter of chance which workload
-    exposes a bug first.
+    These labels are used to compare two builds of a store. They omit the workload, because chance decides which
+    workload exposes a bug first.
     """
     return {_label_broken_guarantee(finding) for finding in findings if finding.is_store_failure}
 

@@ -37,7 +37,7 @@ class ServedOperation(NamedTuple):
 
 
 def findings_from_verdict(log: RunLog, workload: str, verdict: Verdict) -> Iterator[Finding]:
-    """Yields the findings for the verdict on one workload. A valid history has none."""
+    """Converts the checker's verdict on one workload's history into findings. A valid history yields none."""
     if verdict.verdict == "unknown":
         evidence = verdict.reason
         if not log.interrupted and not log.findings_of_checks(Check.INFRASTRUCTURE_ERROR):
@@ -52,7 +52,7 @@ def _anomaly_findings(log: RunLog, workload: str, verdict: Verdict) -> Iterator[
     main_rule, main_evidence = _violated_rule(verdict), verdict.explanation or verdict.reason
     verdict_by_rule: dict[str, Verdict] = {}
     if consistency not in SESSION_CONSISTENCY_LEVELS:
-        # Iterating in reverse lets the first verdict for each rule overwrite the later ones.
+        # Keep the first verdict for each rule. The loop runs backwards, so the first verdict is stored last.
         for other in reversed(_verdicts_of_other_keys(log, workload, consistency, verdict)):
             verdict_by_rule[other.rule] = other
     verdict_by_rule[main_rule] = verdict
@@ -77,7 +77,8 @@ def _anomaly_findings(log: RunLog, workload: str, verdict: Verdict) -> Iterator[
         return
     stale_indexes = stale_indexes or {first_index_by_rule.get(rules.STALE)}
     stale_reads = [served[index] for index in sorted(stale_indexes & served.keys())]
-    # Almost any bug also breaks the rules in `rules.GENERAL`, so only the more specific rules count as further causes.
+    # Almost every bug also breaks the broad rules in `rules.GENERAL`. They are skipped here, because they do not point
+    # to a second bug.
     other_rules = [rule for rule in verdict_by_rule if rule not in {main_rule, *rules.GENERAL}]
     if stale_reads:
         other_rules.append(rules.STALE)
@@ -96,7 +97,10 @@ def _violated_rule(verdict: Verdict) -> str:
 
 
 def _verdicts_of_other_keys(log: RunLog, workload: str, consistency: str, verdict: Verdict) -> list[Verdict]:
-    """Checks the other invalid keys, unless a node has broken an invariant, which explains all anomalies."""
+    """Returns a verdict for each invalid key that `verdict` does not already explain.
+
+    Returns nothing if a node has violated a Raft invariant, because that violation explains all anomalies.
+    """
     if log.findings_of_checks(Check.INVARIANT):
         return []
     events = log.history if consistency == LINEARIZABLE else drop_reads_before_heal(log.history)
@@ -110,10 +114,10 @@ def _verdicts_of_other_keys(log: RunLog, workload: str, consistency: str, verdic
 def _split_stale_reads_by_role(
     finding: Finding, stale_reads: list[ServedOperation], roles: NodeRoles
 ) -> Iterator[Finding]:
-    """Splits a finding about stale reads by the role of the node that served them, such as follower or leader.
+    """Splits one stale-read finding into one finding per role of the serving node, such as follower or leader.
 
-    Roles whose stale reads probably have the same cause share one finding. The first finding keeps the checker's
-    explanation, if there is one. The others quote a stale read as an example.
+    Two roles share a finding if one bug probably explains both. The first finding keeps the checker's explanation, if
+    there is one. Each other finding quotes one stale read as an example.
     """
     read_roles = [roles.role_during(read.node, read.invocation["t"], read.end_ns) for read in stale_reads]
     for index, role in enumerate(distinct_stale_read_causes(read_roles or [UNKNOWN_ROLE])):
@@ -139,7 +143,10 @@ def _describe_stale_read(read: ServedOperation, role: str, count: int, *, is_add
 def _find_served_operations(
     events: Iterable[dict[str, Any]], workload: str, invocation_indexes: set[Any]
 ) -> dict[Any, ServedOperation]:
-    """Returns the requested operations that got a response, by the index of their invocation in the history."""
+    """Looks up the operations whose invocations are at these indexes in the history.
+
+    Returns a dict from index to operation. Operations that got no response are left out.
+    """
     open_invocations: dict[Any, dict[str, Any]] = {}  # This maps each process to its open invocation.
     served = {}
     for event in events:

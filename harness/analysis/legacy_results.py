@@ -17,7 +17,8 @@ from splitbrain.checker import rules
 from splitbrain.harness.analysis.findings import INTERRUPTED_MESSAGE, MISSED_UPDATE, Finding
 from splitbrain.harness.outcome import Check, Outcome
 
-# Each row has a phrase in an old explanation, the old signature, and the current rule. The first matching row counts.
+# Each row is (phrase in an old release's message, old signature, current rule name). The first row whose phrase occurs
+# in the message is used.
 ANOMALY_PHRASES = (
     ("answered as failed", "an update that was refused took effect", "refused-update-happened"),
     ("failed and did nothing", "an update that was refused took effect", "refused-update-happened"),
@@ -27,14 +28,16 @@ ANOMALY_PHRASES = (
     ("does not hold", "two clients saw different updates at the same place", "updates-diverged"),
     ("adds up to", "money was made or lost", "bank"),
     ("acknowledged append was lost", "an acknowledged update was lost", "lost-update"),
-    # Old releases used the next phrase for a register if no later read had shown whether the update was really lost.
+    # Old releases wrote "may have been lost" if a read missed a register's update, and no later read showed whether the
+    # update was gone for good.
     ("may have been lost", "an acknowledged update was lost", "stale-read"),
     ("overwritten", "a stale read", "stale-read"),
     ("it lacks", "a stale read", "stale-read"),
     ("came after", "a stale read", "stale-read"),
 )
 RULE_BY_OLD_SIGNATURE = {signature: rule for _, signature, rule in reversed(ANOMALY_PHRASES)}
-# Some invariants can break for several causes. This maps a phrase in an old message to the current name of its cause.
+# Maps a phrase in an old release's message to the current name of the cause that the phrase describes. This is needed
+# for invariants that different mistakes can break.
 CAUSE_BY_PHRASE = {
     "must not count itself": "counts-itself",
     "one half of the joint": "one-half",
@@ -83,7 +86,7 @@ CAUSE_BY_PHRASE = {
     "knows to have lost its own": "follows",
     "and lost what was committed": "lost",
 }
-# For these rules, an old signature named only the cause and not the rule, if the message had a cause.
+# For these rules, old releases used the cause alone as the failure signature, if the message named a cause.
 RULES_SIGNED_BY_CAUSE = {
     "commit-on-quorum",
     "configuration-in-force",
@@ -106,7 +109,8 @@ INVARIANT_REASON = re.compile(r"safety: (?P<rule>[a-z-]+): (?P<evidence>.*)", re
 PREFIXES_THAT_QUOTE_NODES = ("assertion/", "exit/", "log/", "liveness/")
 RULE_NAME = re.compile(r"[a-z]+(?:-[a-z]+)*")
 NUMBER_OR_ELLIPSIS = re.compile(r"[\d\u2026]+")  # Old signatures had an ellipsis where `mask_values` now puts "#".
-MESSAGE_WITH_CAUSE = re.compile(r"a node.*: \w", re.DOTALL)  # The cause follows the whole message, after a colon.
+# This pattern matches an old message that ends with its cause, in the form "a node ...: <cause>".
+MESSAGE_WITH_CAUSE = re.compile(r"a node.*: \w", re.DOTALL)
 
 
 def load_stored_findings(result: Any) -> list[Finding]:
@@ -119,7 +123,7 @@ def load_stored_findings(result: Any) -> list[Finding]:
     findings = [
         finding if isinstance(finding, Finding) else msgspec.convert(finding, Finding) for finding in fields["findings"]
     ]
-    # A run.json that has the key "client_errors" is recent enough to use the current rule names.
+    # Only recent releases write "client_errors" to run.json, and those already use the current rule names.
     if is_json and "client_errors" in fields:
         return findings
     return [_upgrade_lost_update_rule(finding) for finding in findings]
@@ -136,7 +140,10 @@ def _upgrade_lost_update_rule(finding: Finding) -> Finding:
 
 
 def parse_legacy_reasons(reasons: Iterable[str], outcome: str = Outcome.INCONCLUSIVE) -> list[Finding]:
-    """Converts each of the `reasons` of an old run to a finding. A run that never finished has no valid `outcome`."""
+    """Converts the messages (`reasons`) that an old release stored for a run into findings.
+
+    An unknown `outcome` counts as inconclusive. A run that never finished has such an outcome.
+    """
     known_outcome = next((known for known in Outcome if known == outcome), Outcome.INCONCLUSIVE)
     return [_parse_legacy_reason(reason, known_outcome) for reason in reasons]
 
@@ -195,10 +202,11 @@ def _find_cause_in_message(message: str) -> str | None:
 
 
 def upgrade_signature(signature: str) -> str:
-    """Converts the signature of an earlier release to the current form. A current signature is returned unchanged.
+    """Converts a failure signature from an earlier release to the current form, `rule/cause`.
 
-    An old signature that named no cause still covers its whole rule. One that named a cause which is no longer known
-    stays as it is and matches nothing, because it must not hide other causes.
+    A current signature is returned unchanged. An old signature without a cause becomes the rule alone, which matches
+    every cause. An old signature with an unknown cause is left unchanged and matches nothing, so that it cannot hide
+    failures with other causes.
     """
     if signature in RULE_BY_OLD_SIGNATURE:
         return RULE_BY_OLD_SIGNATURE[signature]

@@ -1,8 +1,8 @@
-"""Decides whether final reads that got no response are a liveness violation.
+"""Decides whether the store has violated liveness when the reads at the end of a run get no response.
 
-They are a violation only if nothing but the store can be the cause. Every fault must have healed provably, no node may
-have died by itself, the infrastructure must have worked, and the harness itself must not have stalled. The adapter must
-not be a possible cause either: the same reads must have worked before, and must not raise programming errors now.
+The store is blamed only if every other cause is ruled out. Every fault must be confirmed as healed. No node may have
+died by itself. The infrastructure must have worked, and the harness must not have stalled. Finally, the adapter must
+work: the same reads must have succeeded before, and must not raise programming errors now.
 """
 
 from __future__ import annotations
@@ -22,7 +22,10 @@ from splitbrain.workloads.catalog import WORKLOADS
 
 
 def final_read_findings(log: RunLog, exited_nodes: set[str]) -> list[Finding]:
-    """Returns the findings for missing final reads. The `exited_nodes` have findings of their own already."""
+    """Returns findings for the reads at the end of the run that got no response.
+
+    Nodes in `exited_nodes` are already reported for their exit, so their silence needs no second finding.
+    """
     if not log.unread_keys and not log.unresponsive_nodes:
         return []
     if log.final_adapter_error is not None:
@@ -33,7 +36,7 @@ def final_read_findings(log: RunLog, exited_nodes: set[str]) -> list[Finding]:
         return [Finding(Outcome.INFRASTRUCTURE, Check.INFRASTRUCTURE_ERROR, evidence=evidence)]
     unresponsive = {node for _, node in log.unresponsive_nodes}
     corrupted = corrupted_nodes(log)
-    # A corrupted disk excuses only its own node. If no node could read some keys, there is a further problem.
+    # A corrupted disk explains only why that one node is silent. It does not explain keys that no node could read.
     is_more_than_corruption = bool(log.unread_keys and unresponsive & corrupted)
     if unresponsive and unresponsive <= exited_nodes | corrupted and not is_more_than_corruption:
         return [
@@ -45,11 +48,11 @@ def final_read_findings(log: RunLog, exited_nodes: set[str]) -> list[Finding]:
         return [_finding_with_logged_error(log, *culprit, is_proved=is_proved)]
     if is_proved:
         return [Finding(Outcome.VIOLATION, Check.LIVENESS, "reads", evidence=_describe_missing_reads(log))]
-    return []  # The run is still inconclusive, because the pass criteria require the final reads.
+    return []  # The run cannot pass without its final reads, so it ends as inconclusive even without a finding here.
 
 
 def _finding_with_logged_error(log: RunLog, node: str, error: str, *, is_proved: bool) -> Finding:
-    """Returns the finding for a node that does not serve, and whose log has an error that probably says why."""
+    """Returns the finding for a node that runs but does not respond. It quotes the likely cause from the node's log."""
     crash = describe_last_crash(log, node)
     headline = f"{node} runs, but does not serve" if crash is None else f"{crash}, and now runs without serving"
     evidence = f"{headline}\nits first error: {error}"
@@ -60,10 +63,9 @@ def _finding_with_logged_error(log: RunLog, node: str, error: str, *, is_proved:
 
 
 def _has_adapter_worked_before(log: RunLog) -> bool:
-    """Returns whether the missing reads could have succeeded at all.
+    """Returns whether the adapter has shown during the run that it can read from the store.
 
-    If no read of a workload has succeeded in the whole run, a wrong path or password in the adapter explains that as
-    well as a store that is stuck.
+    If no read has ever succeeded, the store may be fine: the adapter may have a wrong path or password.
     """
     if not log.capabilities.runs_adapter_code:
         return True
@@ -72,14 +74,14 @@ def _has_adapter_worked_before(log: RunLog) -> bool:
         final_read = WORKLOADS[workload].final
         if (workload, final_read) in succeeded:
             return True
-        # Some workloads use their final read only at the end of a run. Any other successful operation counts for them.
+        # Some workloads read only at the end of a run. For them, any successful operation shows that the adapter works.
         if final_read not in WORKLOADS[workload].kinds and any(name == workload for name, _ in succeeded):
             return True
     return False
 
 
 def _had_fair_chance_to_recover(log: RunLog) -> bool:
-    """Returns whether only the store itself can have kept the cluster from serving after the faults were over."""
+    """Returns whether the store had every chance to recover: all faults healed, and nothing else went wrong."""
     if not log.completed or log.interrupted or log.has_node_failure:
         return False
     if log.findings_of_checks(Check.INFRASTRUCTURE_ERROR) or log.worst_stall_ns >= MAX_HARNESS_STALL_NS:

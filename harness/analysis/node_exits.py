@@ -38,7 +38,7 @@ ADDRESS_IN_USE = "address already in use"
 
 
 def record_exit(log: RunLog, event: NodeEvent, now_ns: int) -> None:
-    """Records a `process-exited` event. The exit ends the run, unless the node is restarted."""
+    """Records that a node's process has exited. This ends the run, unless the node is restarted."""
     classify_exit = get_store_specific_checks(log.plan.system).classify_exit
     node_exit = NodeExit(now_ns, event.fields)
     if assertion := classify_exit(event.fields.get("code"), event.fields.get("last_lines", [])):
@@ -121,7 +121,7 @@ def _is_exit_caused_by_host(event: NodeEvent) -> bool:
     if event.fields.get("code") in SIGKILL_EXIT_CODES:
         return True
     lines = event.fields.get("last_lines", [])[-3:]
-    # The last lines of a panic are only its stack trace, so the first line of the panic is searched too.
+    # A panic ends with its stack trace, and the error message is on its first line. So search that line too.
     if CRASH_LINE.search(first_error := event.fields.get("first_error", "")):
         lines = [first_error, *lines]
     return any(HOST_ERROR.search(line) for line in lines)
@@ -134,7 +134,11 @@ def _failed_assertion_finding(event: NodeEvent, assertion: FailedAssertion) -> F
 
 
 def _permanent_exit_finding(log: RunLog, event: NodeEvent) -> Finding:
-    """Returns the finding for a node that is not restarted. It is a violation only if the host cannot be the cause."""
+    """Returns the finding for a node that has exited and is not restarted.
+
+    If the test machine could have killed the node, for example for lack of memory, the finding is an infrastructure
+    error. Otherwise it is a violation.
+    """
     if not log.capabilities.host_can_kill_nodes:
         return Finding(Outcome.VIOLATION, Check.EXIT, node=event.node, evidence=_describe_unexpected_exit(event))
     if event.fields.get("code") in SIGKILL_EXIT_CODES:

@@ -4,7 +4,8 @@ A report does not count in these cases:
 
 - The process was exposed to a fault under which a correct node may exit, such as a failed sync.
 - The node had a wrong clock or was out of the cluster, or a bit had flipped on its disk.
-- The abort may be deliberate, and the store fails fast or the process never served. Such exits have their own rules
+- The report may be a deliberate abort, and the store is designed to fail fast or the process never served. Such exits
+  are checked separately
   (`harness/analysis/node_exits.py`).
 - The adapter's `log_ignore` matches the report.
 - The node wrote the report while the cluster was being shut down.
@@ -61,7 +62,10 @@ def capture_node_logs(
 
 
 def find_error_of_unresponsive_node(log: RunLog) -> tuple[str, str] | None:
-    """Returns a node that runs but does not serve, and its first error that no serving node has logged too."""
+    """Returns (node, error) for a node that runs but does not respond, or None if no logged error explains that.
+
+    Errors that a healthy node has logged too are considered harmless and skipped.
+    """
     if log.node_logs is None:
         return None
     unresponsive, errors = {node for _, node in log.unresponsive_nodes}, log.node_logs.last_errors
@@ -74,7 +78,10 @@ def find_error_of_unresponsive_node(log: RunLog) -> tuple[str, str] | None:
 
 
 def find_logged_errors(log: RunLog, reported_exits: Collection[Finding]) -> list[Finding]:
-    """Returns the first occurrence of each distinct error. Errors that ended a node are not repeated."""
+    """Returns one finding for each distinct error in the nodes' logs.
+
+    An error is skipped if it is already reported as the reason for a node's exit.
+    """
     if log.node_logs is None:
         return []
     errors: list[LoggedError] = []

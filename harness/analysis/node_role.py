@@ -81,16 +81,19 @@ class NodeRoles:
 
 
 def is_newly_elected(elected_ns: int, start_ns: int, end_ns: int, time_scale: float) -> bool:
-    """Returns whether an election happened at about the time of an operation, and not before the start of the run."""
+    """Returns whether the leader was elected during or close to the operation from `start_ns` to `end_ns`.
+
+    An election before the start of the run does not count.
+    """
     margin_ns = ELECTION_REPORT_DELAY_NS * time_scale
     return elected_ns > 0 and start_ns - margin_ns < elected_ns <= end_ns + margin_ns
 
 
 def distinct_stale_read_causes(roles: Iterable[str]) -> list[str]:
-    """Takes the role of the node behind each stale read, and returns the roles that point to separate bugs.
+    """Returns one role for each separate bug behind a run's stale reads, the most frequent role first.
 
-    For example, "deposed-leader" is dropped if "follower" occurs too, because one bug explains both. The most
-    frequent role comes first.
+    `roles` has one item per stale read: the role of the node that served it. For example, if both "follower" and
+    "deposed-leader" occur, only "follower" is returned, because one bug explains both.
     """
     counts = Counter(roles)
     explained = {other for role in counts for other in EXPLAINED_ROLES.get(role, ())}

@@ -52,7 +52,7 @@ MIN_SUCCESSES_PER_KIND = 5
 # While faults are injected, the rate of successes must average at least this share of the rate before the faults.
 MIN_RATE_SHARE_UNDER_FAULTS = 0.10
 MIN_READ_RATE_SHARE_IN_PARTITIONS = 0.05
-# An election still counts as the result of killing the leader if it comes this soon after the leader's restart.
+# After the leader is killed, a new election must follow. It may come up to this long after the killed node restarts.
 ELECTION_GRACE_NS = 3 * SECOND
 MAX_HARNESS_STALL_NS = 2 * SECOND  # If the harness itself was stalled this long, a slow store proves nothing.
 MAX_NAMED_KEYS = 5
@@ -95,7 +95,8 @@ def _criteria_with_baseline(log: RunLog) -> list[PassCriterion]:
 
 def _criteria_without_baseline(log: RunLog) -> list[PassCriterion]:
     criteria = [*_workload_success_criteria(log), *_unscheduled_type_criteria(log).values()]
-    # With `--faults chaos`, faults overlap, so a fault may find its targets down for its whole duration.
+    # With `--faults chaos`, faults overlap. A fault may do nothing because another fault keeps its targets down. Such a
+    # fault is not required to recover.
     without_live_targets = {step.fault for step in log.fault_steps if step.evidence.get("targets_down")}
     for fault in started_faults(log):
         if fault.id not in without_live_targets:
@@ -159,7 +160,10 @@ def _unscheduled_type_criteria(log: RunLog) -> dict[str, PassCriterion]:
 
 
 def _started_type_criteria(log: RunLog) -> dict[str, PassCriterion]:
-    """Requires that at least one fault of each type has started. Types whose faults have all started are skipped."""
+    """Requires that at least one fault of each type has started.
+
+    A criterion is returned only for types that have a fault which never started.
+    """
     started_ids = {fault.id for fault in started_faults(log)}
     missed_by_type: dict[str, list[Fault]] = {}
     for fault in log.schedule:
@@ -181,7 +185,10 @@ def _started_type_criteria(log: RunLog) -> dict[str, PassCriterion]:
 
 
 def _fault_phase_criterion(log: RunLog, fault: Fault, phase: FaultPhase, phase_label: str) -> PassCriterion:
-    """Requires that a fault has reached `phase`. If it has not, the criterion says what went wrong."""
+    """Returns the pass criterion that a fault has reached a phase, such as "took effect".
+
+    An unmet criterion includes the reason why the fault did not get there.
+    """
     name = f"{fault.id} ({describe_fault_with_actual_target(log, fault)}) {phase_label}"
     steps = [step for step in log.fault_steps if step.fault == fault.id]
     phases = {step.phase for step in steps}
@@ -201,9 +208,10 @@ def _fault_phase_criterion(log: RunLog, fault: Fault, phase: FaultPhase, phase_l
 
 
 def _crash_point_criteria(log: RunLog) -> list[PassCriterion]:
-    """Requires that a `crash` fault has stopped a node at one of its file system calls (a crash point).
+    """Requires that a `crash` fault has killed a node at one of the node's file system calls.
 
-    The restarts with which the fault prepares for that do not count, because they test no more than a plain kill.
+    A `crash` fault may first restart the node as a preparation. Such restarts do not count, because they test no more
+    than a plain kill.
     """
     if CRASH.name not in log.fault_types or not log.capabilities.has_crash_points or CHAOS in log.plan.faults:
         return []
@@ -261,7 +269,8 @@ def _criteria_for_load_under_faults(log: RunLog) -> Iterator[tuple[PassCriterion
     under_all_faults = _count_successes(log, log.baseline_end_ns, log.faults_end_ns)
     for kind in log.operation_kinds:
         share = round(MIN_RATE_SHARE_UNDER_FAULTS * in_baseline[kind] * planned_duration_ns / log.baseline_end_ns)
-        # When two builds are compared, the load before the faults is unthrottled, so its rate cannot set the minimum.
+        # When two builds are compared, the clients run at full speed until the first fault. That rate is too high to
+        # derive the required number of successes from it.
         is_frequent = share > MIN_SUCCESSES_PER_KIND and not log.plan.side
         if is_frequent:
             minimum, count = share, under_planned_faults[kind]
@@ -270,7 +279,8 @@ def _criteria_for_load_under_faults(log: RunLog) -> Iterator[tuple[PassCriterion
         if count >= minimum:
             advice = ""
         elif is_frequent:
-            advice = ADVICE_FEWER_FAULTS  # A higher rate would not help, because the minimum grows with the rate.
+            # More load would not help, because the required number of successes grows with the load.
+            advice = ADVICE_FEWER_FAULTS
         else:
             advice = _advise_on_load(log, kind, log.baseline_end_ns, log.faults_end_ns)
         name = f"{_format_operation_kind(kind)} operations answered under faults"
@@ -292,7 +302,10 @@ def _format_operation_kind(kind: OperationKind) -> str:
 
 
 def _advise_on_load(log: RunLog, kind: OperationKind, after_ns: int, until_ns: int) -> str:
-    """Returns the change of the load that would bring more successful operations of a kind, or "" if none would."""
+    """Returns advice on how to change the client load so that more operations of this kind succeed.
+
+    Returns "" if no change would help.
+    """
     if not any(type_ == "ok" for *_, type_ in log.completions):
         return ""  # No operation works at all, and the client errors in the result say why.
     completed_count = sum(
@@ -318,7 +331,7 @@ def _partition_read_criteria(log: RunLog) -> list[PassCriterion]:
         return []
     functions = {f for _, f in log.operation_kinds}
     if "read" in functions:
-        functions = {"read"}  # Only reads count. If the workloads have no reads, all operations count instead.
+        functions = {"read"}  # Count only reads. If no workload has reads, `functions` keeps all kinds of operations.
     read_times = sorted(end_ns for end_ns, _, f, type_ in log.completions if f in functions and type_ == "ok")
     baseline_count = bisect_right(read_times, log.baseline_end_ns)
     duration_ns = sum(end_ns - start_ns for start_ns, end_ns in periods)
@@ -387,10 +400,10 @@ def _can_replace_leader(plan: Plan) -> bool:
 
 
 def _election_criteria(log: RunLog) -> list[PassCriterion]:
-    """Requires that at least half of the kills that hit the leader were followed by an election in a later term.
+    """Requires that at least half of the leader kills were followed by an election in a later term.
 
-    Kills whose triggers never fired are ignored. Timed kills are not ignored: if the machine was too slow to start any
-    of them, the run has never tested the replacement of a leader, and no other criterion would notice that.
+    A kill that waited in vain for its trigger event is ignored. A kill with a fixed time is considered even if it never
+    started. Otherwise a very slow run could pass without ever having replaced a leader.
     """
     started_ids = {fault.id for fault in started_faults(log)}
     kills = [
@@ -423,7 +436,7 @@ def _has_kill_forced_election(fault: Fault, log: RunLog) -> bool | None:
         return None
     old_term, old_leader = log.leader_before(kill.at)
     if old_leader not in kill.resolved.get("nodes", ()):
-        return None  # The leader was down already, so the fault killed another node instead.
+        return None  # The fault killed a node other than the leader, because the leader was already down.
     if FaultPhase.HEALED in steps:
         end_ns = steps[FaultPhase.HEALED].at
     elif isinstance(fault.until, Trigger):
@@ -435,7 +448,7 @@ def _has_kill_forced_election(fault: Fault, log: RunLog) -> bool | None:
 
 
 def _failover_criteria(log: RunLog) -> list[PassCriterion]:
-    """Requires that another node took over while the leader was isolated. Until then, a split brain is impossible."""
+    """Requires that a new leader was elected while the old one was isolated. Only that can expose a split brain."""
     if not _can_replace_leader(log.plan) or not any(map(isolates_leader, log.schedule)):
         return []
     absences = [

@@ -15,13 +15,13 @@ from splitbrain.harness.faults.kill import KILL
 from splitbrain.harness.faults.schedule import generate_schedule
 from splitbrain.harness.util.text import join_with_and
 
-# The rarest kind of success, a compare-and-set that matches, happens about once in this many operations of a workload.
+# About one in this many operations is a successful compare-and-set, which is the rarest kind of success.
 OPERATIONS_PER_RAREST_SUCCESS = 10
 
 
 def plan_warnings(plan: Plan, faults: Iterable[Fault]) -> Iterator[str]:
-    """Yields a warning for each weakness of a plan and its faults, with the option that removes the weakness."""
-    # `--faults chaos` needs no warnings: it spreads its faults over many runs, and reports those it has not tried.
+    """Yields warnings about a run that would test too little. Each warning says which option to change."""
+    # `--faults chaos` gets no warnings. It covers the fault types over many runs, and itself reports what is untested.
     if CHAOS in plan.faults:
         return
     kills = [fault for fault in faults if fault.family == KILL.name]
@@ -39,7 +39,8 @@ def plan_warnings(plan: Plan, faults: Iterable[Fault]) -> Iterator[str]:
             f" use --time {min_seconds} or longer"
         )
 
-    # A pass needs successes of each kind both before and during the faults. A run can be extended to twice its length.
+    # To pass, each kind of operation must succeed before the faults and again during them: hence the factor 2. The
+    # check below allows twice the planned duration, because a run can be extended that far.
     needed_operations = 2 * MIN_SUCCESSES_PER_KIND * OPERATIONS_PER_RAREST_SUCCESS * len(plan.workloads)
     if plan.rate and plan.rate * 2 * plan.seconds < needed_operations:
         min_rate = math.ceil(needed_operations / plan.seconds)

@@ -18,7 +18,9 @@ from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.util.text import format_count, join_with_and
 from splitbrain.harness.util.units import SECOND
 
-MIN_STABLE_ROUNDS = 3  # Several rounds are required, so that a stall of the host does not look like stability.
+# Replicas count as stuck only if this many comparisons show the same difference. Elapsed time alone is not enough,
+# because the test machine itself may have stalled.
+MIN_STABLE_ROUNDS = 3
 MAX_RECOVERY_TIMEOUTS = 3  # Replicas that keep changing for this many recovery timeouts are left undecided.
 UNREADABLE_REPLICA_TIMEOUT_NS = 3 * SECOND
 MAX_VALUE_LENGTH = 80
@@ -31,7 +33,7 @@ Differences = dict[str, dict[str, str]]
 
 
 def comparable_nodes(log: RunLog, unhealed: Collection[str]) -> list[str]:
-    """Returns the nodes whose replicas must agree. Returns no nodes while a fault may still keep them apart."""
+    """Returns the nodes that must hold the same data now. The list is empty until all faults have healed."""
     if unhealed or not is_membership_restored(log):
         return []
     excluded = {*corrupted_nodes(log), *log.refused_starts, *(node for _, node in log.unresponsive_nodes)}
@@ -54,7 +56,7 @@ class ReplicaComparison:
         self._differences: Differences = {}
         self._stable_since_ns = start_ns
         self._stable_rounds = 0
-        self._all_read_ns = start_ns  # `_all_read_ns` is the last time at which all differing replicas could be read.
+        self._all_read_ns = start_ns  # The last time at which every replica with differing data could be read.
         self.finding: Finding | None = None
         self.summary: str | None = None  # The result as text. It is None until the comparison is over.
 
@@ -81,16 +83,17 @@ class ReplicaComparison:
             self.summary = "the replicas could not be compared, because they kept changing"
 
     def _is_differing_replica_unreadable(self, states: Mapping[str, Mapping[str, Any]], now_ns: int) -> bool:
-        """Returns whether a replica that differed is unreadable for the moment, so that this round shows nothing."""
+        """Returns whether to skip this comparison, because a replica that differed earlier cannot be read right now."""
         compared = {node for values in self._differences.values() for node in values}
         if compared <= states.keys():
             self._all_read_ns = now_ns
         return not compared <= states.keys() and now_ns - self._all_read_ns < self._recovery_ns
 
     def _contains_client_keys(self, states: Mapping[str, Mapping[str, Any]]) -> bool:
-        """Returns whether the replicas contain a key that the clients used, possibly with a prefix from the store.
+        """Returns whether the replicas' data has a key that the clients used. The store may have added a prefix to it.
 
-        In an older adapter, `local_state` may return a node's status instead of its data, which must not be compared.
+        This guards against older adapters, whose `local_state` may return a node's status instead of its data. Statuses
+        must not be compared.
         """
         return any(used in key for state in states.values() for key in state for used in self._used_keys)
 

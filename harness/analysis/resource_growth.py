@@ -24,10 +24,12 @@ from splitbrain.harness.faults.snapshot import SHORT_LOG_LIMITS, SNAPSHOT
 
 MIN_RUN_SECONDS = 120.0  # A shorter run says nothing about growth.
 MIN_SAMPLES_PER_THIRD_OF_RUN = 10
-# Under frequent kills a process rarely lives longer than half a minute, so fewer samples are required of it.
+# The memory samples of a single process are split into thirds, and each third needs this many samples. The number is
+# low, because under frequent kills a process rarely lives longer than half a minute.
 MIN_SAMPLES_PER_THIRD_OF_PROCESS = 8
 MAX_MEMORY_GROWTH = 0.10  # The median memory may grow a little, because the clients keep adding data.
-MAX_DISK_GROWTH = 0.25  # A disk that grows steadily from empty would grow by 50 % in the last third of a run.
+# Disk usage may grow by this fraction in the last third of a run. A leak at a steady rate would add 50 % there.
+MAX_DISK_GROWTH = 0.25
 SLACK_BYTES = 2 * SHORT_LOG_LIMITS["segment_bytes"]  # Logs are compacted in whole segments, so their size fluctuates.
 MEGABYTE = 1_000_000
 
@@ -36,9 +38,12 @@ Sample = Mapping[str, Any]
 
 
 class UsageGrowth(msgspec.Struct, frozen=True):
-    """The bytes that one node used in the second third (`before`) and in the last third (`after`) of a period."""
+    """Compares a node's memory or disk usage at two times, in bytes.
 
-    samples: int  # The number of measurements in the period's second third or in its last third, whichever is smaller.
+    The measured period is split into thirds. `before` is the usage in the middle third, and `after` in the last third.
+    """
+
+    samples: int  # `before` and `after` are each based on at least this many measurements.
     before: int
     after: int
 
@@ -54,7 +59,7 @@ class NodeUsage(msgspec.Struct, frozen=True):
 class ResourceCheck(msgspec.Struct, frozen=True):
     """The content of `checks/resources.json`."""
 
-    verdict: str  # The verdict is "valid", or "unknown" if a node grew or had too few samples.
+    verdict: str  # "valid", or "unknown" if a node's memory or disk usage grew or was measured too rarely.
     reason: str
     broken: list[str]  # `broken` holds a message for each unmet criterion.
     nodes: dict[str, NodeUsage]
@@ -62,7 +67,7 @@ class ResourceCheck(msgspec.Struct, frozen=True):
 
 
 def needs_resource_check(plan: Plan) -> bool:
-    """Returns whether a run must show that its nodes do not grow."""
+    """Returns whether the run must check that the nodes' memory and disk usage stay bounded."""
     has_snapshots = SNAPSHOT.name in map(fault_type_of, plan.faults)
     return cluster_capabilities(plan.cluster).measures_resources and has_snapshots and plan.seconds >= MIN_RUN_SECONDS
 

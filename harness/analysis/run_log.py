@@ -42,7 +42,8 @@ class NodeExit(msgspec.Struct, frozen=True):
 class NodeLogs(msgspec.Struct, frozen=True):
     """The output of real nodes at the end of a run, and the adapter's rules for finding errors in it."""
 
-    # Maps each node to the parts of its output that were written while no fault justified an error.
+    # For each node, the parts of its output to search for errors. Parts written during a fault that can make a correct
+    # node log errors are left out.
     spans: dict[str, list[OutputSpan]]
     # The end of the run on the cluster's clock. Unlike most times, it is not relative to the start of the run.
     end_ns: int
@@ -75,12 +76,12 @@ class RunLog(msgspec.Struct):
     unread_keys: list[str] = []  # No node has served the final read of these keys.
     # An entry (workload, node) means that the node served no final read of that workload.
     unresponsive_nodes: list[tuple[str, str]] = []
-    # The adapter's exception, if all missing final reads failed because of programming errors in the adapter.
+    # The exception that the adapter raised, if bugs in the adapter made all of the missing final reads fail.
     final_adapter_error: str | None = None
 
     # The following fields record the faults.
     fault_steps: list[FaultProgress] = []
-    faults_delayed: bool = False  # The loop has delayed faults to let the cluster recover.
+    faults_delayed: bool = False  # Whether any fault was delayed to let the cluster recover.
     crash_visits: list[CrashAttempt] = []
     # The file system calls at which the store can be crashed, including those that earlier runs have discovered.
     crash_points: list[PointSummary] = []
@@ -92,13 +93,13 @@ class RunLog(msgspec.Struct):
     failover_seconds: float = 0.0
     refused_starts: list[str] = []  # These nodes have rightly refused to start on a corrupted disk.
     crashes: dict[str, NodeExit] = {}  # `crashes` holds the first exit of each node that crashed while it was serving.
-    crash_times: dict[str, list[int]] = {}  # `crash_times` holds the times of all such crashes, by node.
-    # `failed_starts` holds the exits of nodes that had not served since their last start.
+    crash_times: dict[str, list[int]] = {}  # For each node, the times at which it crashed while it was serving.
+    # Exits that count as a failed start rather than a crash, such as an exit before the node accepted connections.
     failed_starts: dict[str, NodeExit] = {}
     restarts: int = 0
 
     # The following fields record how the run went.
-    # These findings were made during the run. The analysis returns further findings in its own result.
+    # `findings` holds only what was found while the run was in progress. The later analysis does not add to it.
     findings: list[Finding] = []
     interrupted: bool = False
     stopped_at_violation: bool = False
@@ -139,22 +140,22 @@ class RunLog(msgspec.Struct):
 
     @property
     def has_node_failure(self) -> bool:
-        """Returns whether a node has exited for good or has broken an invariant, which ends the run."""
+        """Returns whether a node has exited permanently or has violated an invariant. Either ends the run."""
         return any(finding.check in NODE_FAILURE_CHECKS for finding in self.findings)
 
     def leader_before(self, at_ns: int) -> tuple[int, str]:
-        """Returns the highest term that was won before `at_ns` and its leader, or (0, "") if there was none."""
+        """Returns (term, node) of the newest leader elected before `at_ns`, or (0, "") if there was none."""
         return max(((term, node) for elected_ns, node, term in self.elections if elected_ns < at_ns), default=(0, ""))
 
     def fault_by_id(self, fault_id: str) -> Fault:
         return next(fault for fault in self.schedule if fault.id == fault_id)
 
     def steps_by_phase(self, fault_id: str) -> dict[FaultPhase, FaultProgress]:
-        """Returns the latest step of a fault in each phase that the fault has reached."""
+        """Maps each phase that the fault has reached, such as "healed", to the latest record of that phase."""
         return {step.phase: step for step in self.fault_steps if step.fault == fault_id}
 
     def crash_looping_nodes(self, since_ns: int) -> set[str]:
-        """Returns the nodes that have crashed repeatedly since `since_ns`. Each of them is a violation already."""
+        """Returns the nodes that have crashed repeatedly since `since_ns`. These crashes are violations already."""
         return {
             node
             for node, times in self.crash_times.items()
@@ -170,7 +171,11 @@ class RunLog(msgspec.Struct):
 
 
 def create_run_log(plan: Plan, faults: tuple[Fault, ...], periods: tuple[int, int, int] = (0, 0, 0)) -> RunLog:
-    """Creates the empty log of a new run. The replay of an extended run passes the `periods` of its scenario."""
+    """Creates the empty log of a new run.
+
+    `periods` holds three times: the end of the fault-free start, the end of the faults, and the planned end of the
+    faults. A 0 selects the default. A replay passes them if the original run was extended.
+    """
     baseline_end_ns, faults_end_ns, planned_faults_end_ns = periods
     if CHAOS in plan.faults:
         fault_types = tuple(sorted({fault.family for fault in faults}))
@@ -208,13 +213,16 @@ def is_node_killing_fault(fault: Fault) -> bool:
 
 
 def describe_fault_with_actual_target(log: RunLog, fault: Fault) -> str:
-    """Describes a fault. If it targeted the leader but hit another node in this run, the text names that node."""
+    """Describes a fault. If it was aimed at the leader but hit another node, the description names that node."""
     resolved = next((step.resolved for step in reversed(log.fault_steps) if step.fault == fault.id), {})
     return describe_fault(fault, has_leader=log.plan.has_leader, leader_substitute=resolved.get("stands_in_for_leader"))
 
 
 def last_crash_fault(log: RunLog, node: str, until_ns: float = math.inf) -> Fault | None:
-    """Returns the latest fault that crashed a node at a crash point, unless another fault has hit the node since."""
+    """Returns the latest `crash` fault that killed the node at a file system call.
+
+    Returns None if there is none, or if another type of fault has affected the node since.
+    """
     for step in reversed(log.fault_steps):
         if step.phase != FaultPhase.TOOK_EFFECT or step.at > until_ns or node not in step.resolved.get("nodes", ()):
             continue
@@ -227,7 +235,10 @@ def last_crash_fault(log: RunLog, node: str, until_ns: float = math.inf) -> Faul
 
 
 def is_responsive(log: RunLog, now_ns: int, grace_ns: int = 0) -> bool:
-    """Returns whether an operation has succeeded since the last fault healed, or that was less than `grace_ns` ago."""
+    """Returns whether any operation has succeeded since the last fault was healed.
+
+    For the first `grace_ns` after that heal, the result is always True.
+    """
     last_heal_ns = max((step.at for step in log.fault_steps if step.phase == FaultPhase.HEALED), default=0)
     recent_completions = log.completions[-RECENT_COMPLETIONS:]
     last_success_ns = max((end_ns for end_ns, *_, type_ in recent_completions if type_ == "ok"), default=0)
@@ -256,7 +267,7 @@ def started_faults(log: RunLog) -> list[Fault]:
 
 
 def unhealed_nodes(log: RunLog, unrecovered_faults: Collection[str]) -> frozenset[str]:
-    """Returns the nodes that faults may still affect: faults that are not over, or whose healing was not confirmed."""
+    """Returns the nodes that may still suffer from a fault, because it is active or not confirmed as healed."""
     failed_phases = {FaultPhase.HEAL_FAILED, FaultPhase.HEAL_UNCONFIRMED}
     fault_ids = {*unrecovered_faults, *(step.fault for step in log.fault_steps if step.phase in failed_phases)}
     nodes: set[str] = set()
@@ -267,7 +278,10 @@ def unhealed_nodes(log: RunLog, unrecovered_faults: Collection[str]) -> frozense
 
 
 def is_membership_restored(log: RunLog) -> bool:
-    """Returns whether every node that a fault has removed is a member again. Only then is the majority known."""
+    """Returns whether all nodes that faults removed from the cluster have rejoined it.
+
+    Until then, it is unknown which nodes form a majority.
+    """
     phases = phases_by_fault(log)
     for fault in log.schedule:
         reached = phases.get(fault.id, set())

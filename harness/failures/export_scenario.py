@@ -34,7 +34,8 @@ from splitbrain.harness.util.progress import ProgressReporter
 from splitbrain.harness.util.units import MILLISECOND
 
 MEASUREMENT_SALTS = range(1, 21)
-# The time until a restarted node listens again: medians of 412 local and 34 Docker kills on a busy 2-core machine.
+# How long a restarted node takes to accept connections, by type of cluster. The values are the medians of 412 local and
+# 34 Docker restarts on a busy 2-core machine.
 NODE_START_NS = {"local": 600 * MILLISECOND, "docker": 2_700 * MILLISECOND}
 # An exported run lasts this much longer than the simulated one, because real nodes are slower.
 EXTRA_RUN_SECONDS = {"local": 2.0, "docker": 5.0}
@@ -124,7 +125,10 @@ def _choose_best_triggers(
 
 
 def _find_failing_salt(scenario: Scenario, failure: Failure) -> Scenario | None:
-    """Returns the scenario with the first timing seed that reproduces the failure and with a summary, or None."""
+    """Searches for a timing seed (salt) with which the scenario reproduces the failure.
+
+    Returns the scenario with that seed and a summary of the failure, or None if no seed works.
+    """
     for salt in (scenario.salt, *MEASUREMENT_SALTS):
         candidate = replace_scenario_fields(scenario, salt=salt)
         failures = _simulate_for_failures(candidate)
@@ -137,7 +141,7 @@ def _find_failing_salt(scenario: Scenario, failure: Failure) -> Scenario | None:
 def measure_failure_rate(scenario: Scenario, failure: Failure) -> FailureRate:
     """Simulates the scenario with several timing seeds, and counts the runs that reproduce the failure.
 
-    The form that the failure would take on a real cluster counts too.
+    A run also counts if it shows the symptom that the same bug would have on a real cluster.
     """
     variants = (replace_scenario_fields(scenario, salt=salt) for salt in MEASUREMENT_SALTS)
     failed = sum(is_failure_reproduced(failure, _simulate_for_failures(variant)) for variant in variants)

@@ -62,7 +62,10 @@ class TracedSimulation(msgspec.Struct):
 
     @property
     def trigger_events(self) -> list[tuple[int, str]]:
-        """Returns (time, kind) for all events that triggers can wait for, in order. The first election is excluded."""
+        """Returns (time, kind) for each event that could be used to start or end a fault, in time order.
+
+        The first election is left out, because it happens before the run starts.
+        """
         events = [(event["t"], event["kind"]) for event in self.events if event["t"] > 0]
         for event in self.run.history:
             if kind := TRIGGER_KIND_BY_HISTORY_TYPE.get(event["type"]):
@@ -307,7 +310,7 @@ def _format_value(value: Any) -> str:
 
 
 def _summarize_fault_steps(faults: Sequence[Fault], steps: Sequence[FaultProgress]) -> Iterator[SummaryEvent]:
-    """Yields an event for the start and the end of each fault. The whole description is in the event's subject."""
+    """Yields a summary event for the start and for the end of each fault. `subject` holds its whole text."""
     faults_by_id = {fault.id: fault for fault in faults}
     resolved_by_id: dict[str, dict[str, Any]] = {}
     for step in steps:

@@ -25,7 +25,7 @@ def rebase_file_paths(text: str, old_base: Path, new_base: Path) -> str:
         if not file.is_file():
             return match[0]
         path = os.path.relpath(file, new_base)
-        # A path without a dot or a slash gets a prefix, so that it is still recognized as a path later.
+        # A bare name such as "store" would not be recognized as a path later, so it becomes "./store".
         return path if POSSIBLE_PATH_PATTERN.fullmatch(path) else f"./{path}"
 
     return POSSIBLE_PATH_PATTERN.sub(rebase_matched_path, text)

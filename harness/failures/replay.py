@@ -215,7 +215,10 @@ def _configure_replay(scenario: Scenario, cluster: str, results_folder: Path, bu
 
 
 def _format_replay_command(source: ReplaySource, results_folder: Path, **options: str) -> str:
-    """Returns the command for this replay. It names the path, because `latest` means another run after the replay."""
+    """Returns the shell command that repeats this replay.
+
+    The command gives the run's path and never the alias `latest`, which points to another run after the replay.
+    """
     if results_folder.absolute() != Path(Plan().out).absolute():
         options["out"] = relative_to_cwd(results_folder)
     arguments = [PROGRAM, "replay", relative_to_cwd(source.run_folder or source.scenario_path)]
@@ -237,7 +240,7 @@ def repeat_command(plan: Plan, run_folder: Path, original_command: str) -> str:
 
 
 def _collect_failures(result: RunResult) -> list[Failure]:
-    """Returns the failures of a run. The error with which a node has exited also counts as an error in its log."""
+    """Returns the failures of a run. An error that made a node exit is listed both as an exit and as a logged error."""
     error_signatures = filter(None, map(node_error_signature, result.findings))
     return [*extract_failures(result.findings), *(Failure(Check.LOG, signature) for signature in error_signatures)]
 
@@ -311,7 +314,8 @@ def assert_scenario_passes(
     if not has_tested_anything:
         raise AssertionError(escape_for_terminal(f"nothing was tested in any of {times} runs: {explanation}"))
     if missed_points:
-        # A bug fix may remove the system call at which the node was to be crashed, so missing it is only a warning.
+        # The node never reached the system call at which the scenario crashes it. This is only a warning, because a bug
+        # fix may have removed that call.
         warnings.warn(escape_for_terminal(f"{file.name}: {explanation} in any of {times} runs"), stacklevel=1)
 
 

@@ -80,7 +80,7 @@ def decode_json_file(path: Path, expected_type: type[Decoded]) -> Decoded:
 
 
 def _read_reached_faults(run_folder: Path) -> set[str]:
-    """Returns the ids of the faults that a run has requested, except those that it gave up before they could start."""
+    """Returns the ids of the faults that a run has begun to inject. Faults that it gave up early are left out."""
     steps = read_json_lines(run_folder / "faults.jsonl")
     requested_ids = {step["fault"] for step in steps if step["phase"] == FaultPhase.REQUESTED}
     return requested_ids - {step["fault"] for step in steps if step["phase"] == FaultPhase.NOT_REACHED}
@@ -102,7 +102,10 @@ def _rebuild_scenario_from_run(run_folder: Path, metadata: dict[str, Any]) -> Sc
 
 
 def read_recorded_code_versions(metadata: dict[str, Any]) -> dict[str, str]:
-    """Returns the versions in run.json that a simulated trace depends on, in addition to its scenario."""
+    """Returns the versions of Python, the node and the simulator, and the machine type, from a run.json.
+
+    A replay is certain to be identical to the original run only if all of them are the same.
+    """
     host = metadata.get("host") or {}
     python_version = str(host.get("python", UNKNOWN_VERSION))
     return {

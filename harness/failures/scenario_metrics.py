@@ -42,7 +42,7 @@ class FailureRate(msgspec.Struct, frozen=True):
 def scenario_size(scenario: Scenario) -> ScenarioSize:
     plan = scenario.plan
     if scenario.operations is None:
-        # The workloads generate the operations during the run, so their number is estimated from the plan.
+        # This scenario does not list its operations, so their number is estimated from the rate and the duration.
         operation_count, client_count = round(plan.rate * plan.seconds), plan.concurrency
     else:
         operation_count, client_count = len(scenario.operations), len(active_workers(scenario))

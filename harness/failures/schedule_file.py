@@ -15,7 +15,8 @@ from splitbrain.harness.failures.validate_scenario import validate_scenario
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.units import SECOND
 
-# If a schedule does not fit into the run, the error message suggests a run that lasts this long after the last fault.
+# If the faults do not fit into the run, the error message suggests a longer run. That run ends this many seconds after
+# the last fault.
 SUGGESTED_SECONDS_AFTER_LAST_FAULT = 4
 
 

@@ -24,7 +24,7 @@ from splitbrain.harness.faults.schedule import postpone_faults
 from splitbrain.harness.faults.triggers import remove_dangling_references
 from splitbrain.harness.util.units import SECOND
 
-# A replay allows non-overlapping faults to take this fraction longer than they did in the original run.
+# In a replay, scripted faults may take this much longer than in the original run. 0.5 means 50 % longer.
 SLOWDOWN_ALLOWANCE = 0.5
 LOAD_AFTER_FAULTS_NS = 2 * SECOND
 SINGLE_CRASH_PARAMETERS: dict[str, Any] = {"again": [], "promote": False, "restart_again": False, "survives": 0}
@@ -41,10 +41,10 @@ def has_scripted_faults(scenario: Scenario) -> bool:
 
 
 def prepare_replay(scenario: Scenario, reached_fault_ids: Collection[str]) -> Scenario:
-    """Returns a scenario for replaying a run whose faults had to wait for one another.
+    """Adapts a scenario with scripted faults (which take several steps and never overlap) for a replay.
 
-    Faults that the original run never reached are dropped. They have not chosen where to crash the node, so in a faster
-    run they would act as new faults. The recorded operations are dropped too, because they have gaps wherever the
+    Faults that never started in the original run are dropped. They have not chosen where to crash the node, so a faster
+    replay would test something new with them. The recorded operations are dropped too, because they pause wherever the
     original run had an outage.
     """
     plan = scenario.plan
@@ -54,15 +54,17 @@ def prepare_replay(scenario: Scenario, reached_fault_ids: Collection[str]) -> Sc
     faults = remove_dangling_references(reached_faults, faults_end_ns)
     last_start_ns = max((fault.at for fault in faults if isinstance(fault.at, int)), default=0)
     faults_end_ns = max(faults_end_ns, last_start_ns + time_margin_for_slow_faults_ns(faults))
-    # The original duration is not reused, because the last fault may have waited long for a node that could not start.
+    # Compute a new duration. The original run may have been much longer than needed, because its last fault may have
+    # waited for a node that could not start.
     plan = replace(plan, seconds=round((faults_end_ns + LOAD_AFTER_FAULTS_NS) / SECOND, 1))
-    # The third value is the planned end of the faults. Setting it keeps the run from being extended with new faults.
+    # The values are the end of the fault-free start, the end of the faults, and the planned end of the faults. If the
+    # planned end is set, the run is never extended with new faults.
     periods = baseline_end_ns, faults_end_ns, faults_end_ns
     return replace(scenario, plan=plan, faults=faults, operations=None, periods=periods)
 
 
 def time_margin_for_slow_faults_ns(faults: Sequence[Fault]) -> int:
-    """Returns the time to add to a run, so that its last fault still starts if the faults it waits for are slow."""
+    """Returns how much longer a run must be, so that its last fault still starts if earlier faults run slowly."""
     all_but_last = sorted(filter(has_fixed_times, faults), key=fixed_start_ns)[:-1]
     exclusive_ns = sum(
         fixed_end_ns(fault) - fixed_start_ns(fault) for fault in all_but_last if is_scripted_fault(fault)
@@ -71,7 +73,7 @@ def time_margin_for_slow_faults_ns(faults: Sequence[Fault]) -> int:
 
 
 def close_gaps_between_faults(faults: Sequence[Fault], max_gap_ns: int) -> list[Fault]:
-    """Moves faults earlier, to limit the idle time before and after each non-overlapping fault to `max_gap_ns`.
+    """Moves faults earlier, so that at most `max_gap_ns` passes idly before and after each scripted fault.
 
     The faults must have fixed times, and be sorted by their start.
     """
@@ -102,7 +104,7 @@ def simpler_crash_variants(fault: Fault) -> Iterator[Fault]:
     if fault.family != CRASH.name:
         return
     first_crash_only = _override_active_parameters(fault, SINGLE_CRASH_PARAMETERS)
-    # Drop all parameters of the first crash, so that none of them leaks into a variant that keeps a later crash.
+    # Each variant keeps one crash. Remove the first crash's parameters, so that other crashes do not inherit them.
     shared_parameters = {
         name: value for name, value in first_crash_only.parameters.items() if name not in Crash.__struct_fields__
     }
@@ -120,14 +122,14 @@ def simpler_crash_variants(fault: Fault) -> Iterator[Fault]:
 
 
 def split_maintenance_fault_by_action(fault: Fault, actions: Sequence[str]) -> Iterator[Fault]:
-    """Yields one variant of a maintenance fault for each of the actions, restricted to that action."""
+    """Yields a copy of a maintenance fault for each of `actions`. Each copy performs only that one action."""
     if fault.family == MAINTENANCE.name and "action" not in fault.parameters:
         for action in actions:
             yield replace(fault, parameters={**fault.parameters, "action": action})
 
 
 def _override_active_parameters(fault: Fault, values: dict[str, Any]) -> Fault:
-    """Returns a copy of the fault with the given parameter values. Unset or irrelevant parameters are skipped."""
+    """Returns a copy of the fault with new parameter values. Only parameters that the fault uses are changed."""
     changes = {name: value for name, value in values.items() if fault.parameters.get(name)}
     if fault.family == CRASH.name and fault.kind in {"kill", "stall"}:
         changes.pop("survives", None)

@@ -28,9 +28,9 @@ class AcceptanceRule:
         self.first_failing_salt: int | None = None
 
     def next_salts(self) -> Sequence[int]:
-        """Returns the timing seeds to simulate next, or none if the result is decided.
+        """Returns the timing seeds to simulate next. An empty result means that the decision is made.
 
-        There are only as many as would reach the next required failure rate if all of them failed.
+        To avoid needless simulations, it returns only one seed for each failure that is still needed.
         """
         for rate in self._required_rates:
             missing_failures = rate.failed - self._failure_count
@@ -51,8 +51,9 @@ class AcceptanceRule:
 
     @property
     def is_accepted(self) -> bool:
-        """Returns whether the scenario failed often enough. The result is valid once `next_salts` returns nothing.
+        """Returns whether the scenario has failed often enough. Call this only after `next_salts` returns nothing.
 
-        Only the highest required number of failures is checked, because missing a lower one ends the evaluation early.
+        It is enough to check the largest required number of failures. A scenario that misses a smaller one is not
+        simulated any further, so it misses the largest one too.
         """
         return self._failure_count >= max((rate.failed for rate in self._required_rates), default=0)

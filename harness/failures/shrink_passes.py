@@ -28,14 +28,14 @@ MAX_NODE_SUBSETS_PER_SIZE = 12
 RUN_LENGTH_FRACTIONS = (0.05, 0.1, 0.2, 0.3, 0.4, 0.5, 0.6, 0.7, 0.8, 0.9, 0.95)
 SHORTER_DURATIONS_NS = tuple(ms * MILLISECOND for ms in (1, 20, 200, 1_000))
 ROUNDING_STEPS_NS = tuple(ms * MILLISECOND for ms in (500, 100, 10, 1))
-# Each function lowers the event count of a trigger, so that a fault starts at the 1st election instead of the 3rd.
+# A fault may wait for the nth event of some kind, such as the 3rd election. These functions each propose a smaller n.
 EVENT_COUNT_REDUCTIONS: tuple[Callable[[int], int], ...] = (lambda _nth: 1, lambda nth: nth // 2, lambda nth: nth - 1)
 OPTIONAL_FAULT_PARAMETERS = ("effects", "stagger_ns", "hold", "room")
 IMPAIRMENT_PARAMETERS = ("loss", "double", "late", "jitter_ms")
 MULTI_NODE_TARGETS = frozenset({"minority", "majority", "all", "followers"})
 SINGLE_NODE_TARGETS = ("one", "leader")
 
-# A fault can be triggered by these kinds of events. Rare events come first, because they explain a failure best.
+# The kinds of events that can start a fault. Rare kinds are tried first, because they explain a failure best.
 TRIGGER_EVENT_KINDS = (
     *("leader-elected", "resigned", "started", "cut", "vote-granted"),
     *("committed", "appended", "op-ok", "op-invoked"),
@@ -54,7 +54,7 @@ def active_workers(scenario: Scenario) -> list[int]:
 
 
 def fault_types_by_count(scenario: Scenario) -> list[str]:
-    """Returns the scenario's fault types, with the most frequent type last."""
+    """Returns the scenario's fault types, sorted from the rarest to the most frequent."""
     names = [fault.family for fault in scenario.faults]
     return sorted(dict.fromkeys(names), key=names.count)
 
@@ -91,7 +91,10 @@ def prune_unused_scenario_data(scenario: Scenario) -> Scenario:
 
 
 def _renumber_workers(scenario: Scenario, node_index_by_worker: dict[int, int]) -> Scenario:
-    """Gives each worker the lowest free number that assigns it to its node. Worker W belongs to node W mod N."""
+    """Renumbers the clients (workers) with low numbers, so that each one connects to its given node.
+
+    In a cluster of N nodes, client number W connects to node W mod N.
+    """
     new_numbers: dict[int, int] = {}
     for worker, node_index in node_index_by_worker.items():
         number = node_index
@@ -178,7 +181,10 @@ def keep_nodes(scenario: Scenario, kept_nodes: Sequence[str]) -> Scenario:
 
 
 def _restrict_fault_to_nodes(fault: Fault, old_node_ids: Sequence[str], new_names: dict[str, str]) -> Fault | None:
-    """Renames the fault's nodes. Returns None if all its targets, or the node of a trigger, have been removed."""
+    """Adapts a fault to a smaller cluster by renaming the nodes that it refers to.
+
+    Returns None if all of the fault's targets were removed, or if the fault waits for an event on a removed node.
+    """
     targets = tuple(
         new_names.get(target, target) for target in fault.targets if target in new_names or target not in old_node_ids
     )
@@ -254,7 +260,7 @@ def _replace_in_conditions_section(section: str, changes: dict[str, Any], scenar
 def simpler_fault_edits(scenario: Scenario) -> list[ScenarioEdit]:
     """Returns edits that each simplify one aspect of one fault, such as its targets or an optional parameter."""
     fault_edits: list[FaultEdit] = [
-        # `within=0` removes the trigger's deadline, so that it may fire until the end of the run's fault period.
+        # `within=0` lets the fault wait for its start event without a deadline, for as long as the run injects faults.
         partial(_replace_in_start_trigger, within=0),
         _sort_node_order,
         _replace_power_cut_with_kill,
@@ -291,7 +297,7 @@ def _apply_edit_to_fault(fault_id: str, fault_edit: FaultEdit, scenario: Scenari
 
 def _remove_parameter(name: str, fault: Fault) -> Fault:
     if name == "room" and fault.kind == "full":
-        # A full-disk fault requires `room`, which is the number of bytes after which the disk is full.
+        # A full-disk fault cannot work without `room`, the number of bytes that still fit on the disk.
         return fault
     return replace(fault, parameters={key: value for key, value in fault.parameters.items() if key != name})
 
@@ -319,7 +325,7 @@ def _narrow_to_single_target(target: str, fault: Fault) -> Fault:
 
 
 def _replace_in_start_trigger(fault: Fault, **changes: int) -> Fault:
-    """Changes fields of the fault's start trigger. A fault that starts at a fixed time stays unchanged."""
+    """Returns the fault with these changes to the event trigger that starts it. A fixed start time is left as it is."""
     if not isinstance(fault.at, Trigger):
         return fault
     return replace(fault, at=replace(fault.at, **changes))
@@ -350,7 +356,10 @@ def _limit_fault_duration(max_duration_ns: int, fault: Fault) -> Fault:
 
 
 def time_rounding_edits(scenario: Scenario) -> list[list[ScenarioEdit]]:
-    """Returns rounds of edits that round the times of operations, faults and triggers. Coarser steps come first."""
+    """Returns edits that make the times of operations and faults round numbers.
+
+    There is one list of edits for each precision, starting with the coarsest.
+    """
     rounds: list[list[ScenarioEdit]] = []
     for step_ns in ROUNDING_STEPS_NS:
         operation_edits = [
@@ -379,11 +388,14 @@ def _round_to_multiple(time_ns: int, step_ns: int) -> int:
 
 
 def _round_fault_time(field: str, step_ns: int, fault: Fault) -> Fault:
-    """Rounds the fault's `at` or `until`, unless the fault would then end before or when it starts."""
+    """Rounds the fault's start ("at") or end ("until") to a multiple of `step_ns`.
+
+    The fault stays unchanged if rounding would leave it no duration.
+    """
     time = getattr(fault, field)
     if isinstance(time, Trigger):
         delay_ns = _round_to_multiple(time.after, step_ns)
-        # A trigger's delay is never rounded down to zero, because a fault that has a duration must keep one.
+        # Never round the delay after an event down to zero. That delay may be the fault's whole duration.
         if not delay_ns:
             return fault
         rounded = replace(fault, **{field: replace(time, after=delay_ns)})
@@ -413,11 +425,10 @@ def faults_with_fixed_start(scenario: Scenario) -> list[Fault]:
 
 
 def event_trigger_candidates(scenario: Scenario, fault: Fault, events: Sequence[tuple[int, str]]) -> Iterator[Scenario]:
-    """Yields variants of the scenario in which a fault starts after an event instead of at a fixed time.
+    """Yields variants of the scenario in which the fault waits for an event instead of a fixed time.
 
-    There is one variant for each kind of event that happened shortly before the fault. It uses the last such event.
-
-    `events` lists (nanoseconds since the start, kind) for the events of one run of the scenario, in order.
+    Each variant uses one kind of event, such as an election, and picks the last such event shortly before the fault.
+    `events` comes from one run of the scenario. It lists (nanoseconds since the start, kind) in time order.
     """
     assert isinstance(fault.at, int), "the fault must start at a fixed time"
     until: FaultTime = fault.until

@@ -64,22 +64,22 @@ from splitbrain.workloads.scripted import planned_ops_from_events
 SMALL_CLIENT_COUNT = 6
 SMALL_NODE_COUNT = 3
 MAX_TOP_SUSPECTS = 3
-# This many faults are each tried alone because they happened closest to the start of the violation.
+# The shrinker takes this many of the faults closest to the start of the violation, and tries each of them alone.
 MAX_EARLY_SUSPECTS = 2
 FAULT_REPETITIONS = 3
 LONG_RUN_SECONDS = 30.0
-# A shortened run is tried only if it lasts less than this share of the current best scenario.
+# A shorter run is worth trying only if its duration is below this fraction of the best scenario's duration.
 MAX_SHORTENED_SHARE = 0.8
 # Starting and stopping the cluster and checking the history take about this long in each run.
 ESTIMATED_OVERHEAD_SECONDS = 6.0
-# If the failure is a node's exit with a known error, candidates wait only this long for the cluster to recover.
+# When the failure being shrunk is a node that exits with an error, trial runs wait only this long for recovery.
 SHORT_RECOVERY_SECONDS = 6.0
 
 MEASUREMENT_RUNS = 8
 MEASUREMENT_BUDGET_SHARE = 0.3
 MIN_MEASURED_FAILURE_SHARE = 0.5
 MAX_REPRODUCTION_ATTEMPTS = 8
-# A run is retried up to this total number of attempts if an infrastructure error or another violation spoils it.
+# A trial run is repeated if it ends in an infrastructure error or an unrelated violation. This limits the attempts.
 MAX_ATTEMPTS_PER_RUN = 3
 MAX_FAULTS_IN_SUMMARY = 6
 # This folder name is short, because a Unix socket in a node's data folder may have a path of at most 107 characters.
@@ -95,10 +95,11 @@ def shrink_real_run(
     *,
     only_measure: bool = False,
 ) -> tuple[ShrinkResult, Path]:
-    """Returns the smallest frequently failing scenario found within the budget, and the folder of a run that failed.
+    """Shrinks a scenario that fails on real nodes, within a time budget.
 
-    The runs of candidates are kept in `scratch_folder`. With `only_measure`, the scenario stays unchanged, and only its
-    failure rate is measured. Raises `ClusterError` if the scenario cannot be run on this machine.
+    Returns the smallest scenario found that still fails often, and the folder of one of its failed runs. Trial runs are
+    stored in `scratch_folder`. With `only_measure`, the scenario is not shrunk, and only its failure rate is measured.
+    Raises `ClusterError` if the scenario cannot be run on this machine.
     """
     shrinker = _RealShrinker(scenario, failed_run, scratch_folder, budget_seconds, progress)
     progress.print_message(shrinker.describe_cost(only_measure=only_measure))
@@ -145,7 +146,10 @@ def summarize_real_scenario(scenario: Scenario) -> tuple[str, ...]:
 
 
 def obtain_failed_run(source: ReplaySource, results_folder: Path, progress: ProgressReporter) -> Path:
-    """Returns the folder of a failed run. A scenario file is replayed until it fails. Raises `UsageError`."""
+    """Returns the folder of a failed run to shrink.
+
+    If the source is only a scenario file, the scenario is run until it fails. Raises `UsageError` if it never does.
+    """
     if source.scenario.failure is None:
         raise UsageError(f"{source.scenario_path} did not fail: name a run that ended as a violation")
     cluster = source.scenario.plan.cluster
@@ -209,7 +213,8 @@ class _RealShrinker:
         self._fallback_rate = 0.0
         self._tried_digests: set[bytes] = set()
         self._overhead_seconds = ESTIMATED_OVERHEAD_SECONDS
-        # Lost data (severity 0) is proved only by the final reads, so runs that look for it must not stop early.
+        # Only the reads at the end of a run can prove that data was lost (severity 0). So if that is the violation
+        # being shrunk, trial runs must not stop early.
         self._stops_at_violation = self._violation.check != Check.HISTORY or rules.severity(self._violation.rule) > 0
 
     def run_all_passes(self) -> None:
@@ -240,7 +245,7 @@ class _RealShrinker:
         )
 
     def fall_back_to_best_rejected_candidate(self) -> None:
-        """Takes the candidate that has failed most often as the result, if no candidate has failed often enough."""
+        """If no smaller scenario has failed often enough, settles for the one with the highest failure rate."""
         if not self._accepted and self._fallback_rate:
             self.best, self.last_failed_run = self._fallback
 
@@ -249,8 +254,8 @@ class _RealShrinker:
     def _initial_candidates(self) -> Iterator[Scenario]:
         """Yields the first scenarios to try, from smallest to largest.
 
-        They have one of the faults that probably caused the failure, then several of them, and then all of them. Long
-        runs come last.
+        The first ones contain a single suspect fault. Later ones contain several suspect faults, and then all of them.
+        Long runs come last.
         """
         plan, suspects, violation_ns = self.best.plan, self._suspects, self._violation_end_ns
         small_load: dict[str, Any] = {"concurrency": min(plan.concurrency, max(SMALL_CLIENT_COUNT, plan.nodes))}
@@ -268,20 +273,21 @@ class _RealShrinker:
         if suspects:
             yield self._candidate_with_repeated_fault(suspects[0], small_load)
 
-        # Corruption that only the final checks reveal may come from an early fault, so try each scripted fault alone.
+        # An early fault may cause damage that shows only at the end of the run. So also try each of the remaining
+        # scripted faults alone.
         for fault in filter(is_scripted_fault, suspects[MAX_TOP_SUSPECTS:]):
             yield build_short_scenario(self.best, [fault], violation_ns, **small_load)
         yield build_short_scenario(self.best, suspects, violation_ns)
 
-        # Some failures need many operations rather than faults. Such a long run stops as soon as it has failed.
+        # Some failures need many operations rather than many faults, so try a long run. It stops once it has failed.
         for plan_changes in (small_load, {}):
             candidate = build_short_scenario(self.best, suspects[:1], violation_ns, **plan_changes)
             yield replace_scenario_fields(candidate, seconds=max(LONG_RUN_SECONDS, candidate.plan.seconds))
 
     def _candidates_with_one_exclusive_fault(self, small_load: dict[str, Any]) -> Iterator[Scenario]:
-        """Yields a scenario with a single fault for each likely cause that is a scripted (never overlapping) fault.
+        """Yields scenarios that each contain just one of the suspect scripted faults.
 
-        Such a fault often fails alone, because it sets up most of the state that it needs.
+        A scripted fault has several steps that set up the state it needs. So it often causes the failure on its own.
         """
         violation_ns = self._violation_end_ns
         scripted_faults = [fault for fault in self._suspects[:MAX_TOP_SUSPECTS] if is_scripted_fault(fault)]
@@ -324,7 +330,7 @@ class _RealShrinker:
                 yield replace(self.best, faults=(*faults[:index], variant, *faults[index + 1 :]))
 
     def _candidates_with_default_settings(self) -> Iterator[Scenario]:
-        """Yields scenarios without the randomly chosen store settings: all removed at once, then one at a time."""
+        """Yields scenarios that reset the randomly chosen store settings: first all of them, then one at a time."""
         varied_options = self.best.plan.varied_options
         if varied_options:
             yield replace_scenario_fields(self.best, varied_options=())
@@ -342,9 +348,9 @@ class _RealShrinker:
                 yield replace_scenario_fields(self.best, concurrency=concurrency)
 
     def _candidates_ending_at_violation(self) -> Iterator[Scenario]:
-        """Yields a copy of the scenario that ends at the time of its violation.
+        """Yields a copy of the scenario that is cut off at the time of its violation.
 
-        Scenarios with scripted faults, which wait for the store and never overlap, cannot be cut short.
+        Yields nothing if the scenario has scripted faults. They wait for the store, so they cannot be cut short.
         """
         if has_scripted_faults(self.best):
             return
@@ -359,10 +365,9 @@ class _RealShrinker:
             yield candidate
 
     def _candidates_with_less_load(self) -> Iterator[Scenario]:
-        """Yields scenarios with less load: only the operations on the key of the violation, and then a lower rate.
+        """Yields scenarios with less client load: first only the operations on the violated key, then a lower rate.
 
-        Scenarios with scripted (never overlapping) faults are skipped. Those faults wait for updates, so less load
-        only slows them down.
+        Yields nothing if the scenario has scripted faults. They wait for writes, so less load only slows them down.
         """
         if self.best.operations is not None or has_scripted_faults(self.best):
             return
@@ -397,7 +402,8 @@ class _RealShrinker:
             quick_candidate = self._shorten_recovery_timeout(candidate)
             failed += self._reproduces_violation(quick_candidate, status, 1 - MEASUREMENT_BUDGET_SHARE)
             tried += 1
-            # Adding one to the divisor keeps a candidate that failed in 1 of 1 runs from outranking all others.
+            # The "+ 1" discounts small samples. Otherwise one failure in a single run would give the best possible
+            # rate.
             estimated_rate = failed / (tried + 1)
             if estimated_rate > self._fallback_rate:
                 self._fallback = _FailingCandidate(candidate, self.last_failed_run)
@@ -407,9 +413,10 @@ class _RealShrinker:
         return is_frequent
 
     def _shorten_recovery_timeout(self, candidate: Scenario) -> Scenario:
-        """Returns the candidate with a shorter wait for a node that exits with the known error.
+        """Returns the candidate with a shorter recovery timeout, if the failure is a node that exits with an error.
 
-        Otherwise most of each run is spent on a node that cannot start. The final measurement waits the full time.
+        Otherwise each trial run would mostly wait for a node that cannot start. The final measurement of the failure
+        rate uses the full timeout.
         """
         if self._violation.check != Check.EXIT or not node_error_signature(self._violation):
             return candidate
@@ -430,8 +437,8 @@ class _RealShrinker:
                 raise ClusterError(f"the scenario cannot be run here: {result.reasons[0]} (files: {result.run})")
             shutil.rmtree(result.run)
             if result.outcome == Outcome.VIOLATION and self._stops_at_violation:
-                # The run stopped at a different violation, before the original violation could show or be recognized.
-                # For example, a lost update looks like a late one until the final reads. So later runs must finish.
+                # This run stopped early at another violation, which may have hidden the one being shrunk. For example,
+                # a lost update looks like a delayed update until the final reads. So from now on, let all runs finish.
                 self._stops_at_violation = False
             elif result.outcome != Outcome.INFRASTRUCTURE:
                 return False
@@ -439,9 +446,10 @@ class _RealShrinker:
         return False
 
     def _run_within_budget(self, scenario: Scenario, status: str, budget_share: float) -> RunResult:
-        """Runs the scenario once, unless the run would end after `budget_share` of the time budget is used up.
+        """Runs the scenario once, if there is enough time left.
 
-        In that case it raises `ShrinkBudgetExceeded`.
+        Raises `ShrinkBudgetExceeded` if the run would end too late. `budget_share` is the fraction of the total time
+        budget that may be used.
         """
         run_start_time = time.monotonic()
         elapsed_seconds = run_start_time - self.start_time
@@ -462,7 +470,10 @@ class _RealShrinker:
         return result
 
     def measure_and_confirm_best(self) -> FailureRate:
-        """Measures the best scenario's failure rate in new runs. If the rate is low, undoes the last reduction."""
+        """Measures how often the smallest scenario fails in fresh runs.
+
+        If it fails too rarely, the shrinker goes back to the previously accepted scenario and measures that.
+        """
         while True:
             failed = tried = 0
             try:

@@ -52,7 +52,7 @@ HELD_OUT_SALTS = range(1001, 1051)
 # A scenario is called fragile if it fails with less than this share of the timing seeds.
 FRAGILE_BELOW_SHARE = 0.25
 
-# To keep the workers busy, this many later candidates per worker are simulated while the current one is undecided.
+# While one candidate is being evaluated, the next ones are simulated ahead: this many for each worker process.
 CANDIDATES_AHEAD_PER_WORKER = 4
 # One simulation takes only some tens of milliseconds, so each task of a worker simulates several timing seeds.
 SALTS_PER_TASK = 3
@@ -78,7 +78,7 @@ class ShrinkResult(msgspec.Struct):
     """Holds the smallest scenario that shrinking has found. The field names are the keys of `shrink --json`.
 
     Attributes:
-        minimal: True if removing any single fault, operation, node or client gives a candidate that is rejected.
+        minimal: True if the scenario fails too rarely once any single fault, operation, node or client is removed.
         asked: The failure rates of the original scenario, which every candidate had to reach.
         rate: The result's failure rate in runs that played no part in choosing the result.
         candidates: The number of candidates that were tried.
@@ -117,7 +117,7 @@ def check_reproduction_per_timing_seed(scenario: Scenario, failure: Failure, sal
 
 
 def _simulate_with_all_salts(scenario: Scenario, failure: Failure) -> list[bool] | None:
-    """Returns for each timing seed in `ACCEPTANCE_SALTS` whether the scenario reproduces the failure.
+    """Simulates the scenario once per timing seed in `ACCEPTANCE_SALTS`, and lists which runs reproduce the failure.
 
     Returns None at once if the scenario does not even fail with its own timing seed.
     """
@@ -127,7 +127,10 @@ def _simulate_with_all_salts(scenario: Scenario, failure: Failure) -> list[bool]
 
 
 def normalize_candidate(scenario: Scenario) -> Scenario | None:
-    """Removes references to deleted faults from a scenario. Returns None if even a correct Raft may fail it."""
+    """Prepares a reduced scenario for simulation by removing its references to deleted faults.
+
+    Returns None if the scenario could make even a correct Raft implementation fail.
+    """
     if explain_unsurvivable_faults(scenario):
         return None
     faults = remove_dangling_references(scenario.faults, scenario.plan.faults_end_ns)
@@ -238,15 +241,16 @@ class _SimulatedShrinker:
     # --- Passes ---
 
     def run_all_passes(self) -> None:
-        """Repeats all reduction passes until none of them changes the scenario, which is then minimal.
+        """Shrinks the scenario repeatedly, until no further reduction works.
 
-        At first a candidate must also fail with the original timing seed. Most bad candidates do not, so one simulation
-        is enough to reject them. In the later rounds a candidate may switch to any timing seed.
+        In the first round, a smaller scenario must also fail with the original timing seed. This rejects most bad ones
+        with a single simulation. In later rounds, it may fail with other timing seeds instead.
         """
         status = "measuring how often it fails with other delays and disks"
         results = self._simulate_salts(self.best, ACCEPTANCE_SALTS, status)
         self.required_rates = tuple(FailureRate(sum(results[:count]), count) for count in SALT_COUNTS)
-        # Timing seeds with which the original scenario failed are tried first, both among the first 12 and the rest.
+        # Seeds that made the original scenario fail are tried first. The first 12 seeds stay ahead of all others,
+        # because they have their own required failure rate.
         self._salt_order = sorted(ACCEPTANCE_SALTS, key=lambda salt: (salt > SALT_COUNTS[0], not results[salt - 1]))
         self._accept_first_candidate([prune_unused_scenario_data(self.best)])
         self._run_removal_passes()
@@ -315,7 +319,7 @@ class _SimulatedShrinker:
     def _apply_acceptable_edits(self, edits: Sequence[ScenarioEdit]) -> None:
         """Applies as many of the edits as possible without making the failure rarer.
 
-        It does so by delta debugging on the list of the edits that are skipped.
+        It uses delta debugging to find the smallest set of edits that must be skipped.
         """
 
         def apply_all_edits_except(scenario: Scenario, skipped_edits: list[ScenarioEdit]) -> Scenario:
@@ -369,7 +373,10 @@ class _SimulatedShrinker:
     # --- Evaluating candidates ---
 
     def _submit_candidates_lazily(self, candidates: Iterable[Scenario]) -> Iterator[_PendingCandidate]:
-        """Starts the first simulation of each candidate on demand. Skips invalid candidates and unchanged scenarios."""
+        """Yields the candidates, and starts each one's first simulation at the moment it is yielded.
+
+        Skips candidates that are invalid or equal to the best scenario so far.
+        """
         best_digest = scenario_digest(self.best)
         for position, scenario in enumerate(map(normalize_candidate, candidates)):
             if scenario is None or (digest := scenario_digest(scenario)) == best_digest:
@@ -392,7 +399,10 @@ class _SimulatedShrinker:
         return self._salt_by_candidate[cache_key]
 
     def _apply_acceptance_rule(self, scenario: Scenario, *, fails_with_own_salt: bool) -> int | None:
-        """Simulates the scenario until it is accepted or rejected. Returns a failing timing seed, or else None."""
+        """Simulates the scenario with more and more timing seeds, until it is clear whether it fails often enough.
+
+        If it does, returns a seed with which it fails. Otherwise returns None.
+        """
         if self._must_keep_salt and not fails_with_own_salt:
             return None
         rule = AcceptanceRule(self.required_rates, self._salt_order)

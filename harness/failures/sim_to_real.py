@@ -21,7 +21,8 @@ from splitbrain.harness.outcome import Check, Outcome
 
 MAX_LISTED_FAULT_IDS = 3
 
-# Maps each invariant that only the simulator can check to the invariant that the same bug breaks on real nodes.
+# Some invariants can be checked only in the simulator. This maps each to the invariant that the same bug would violate
+# on real nodes.
 REAL_INVARIANT_BY_SIMULATED = {"match-is-true": "commit-on-quorum", "release-order": "promise-kept"}
 # Breaking one of these invariants can give clients wrong responses, so the history of any workload may reveal it.
 CLIENT_VISIBLE_INVARIANTS = frozenset(
@@ -74,7 +75,7 @@ def _translate_fault(fault: Fault, node_count: int) -> tuple[Fault | None, str |
 
 
 def _find_missing_dependencies(kept_faults: Sequence[Fault], original_faults: Sequence[Fault]) -> dict[str, str]:
-    """Maps the id of each kept fault that refers to an omitted fault to the id of that omitted fault."""
+    """Finds the kept faults that depend on a fault which was left out. Returns {kept id: left-out id}."""
     omitted_ids = {fault.id for fault in original_faults} - {fault.id for fault in kept_faults}
     return {
         fault.id: dependency_id
@@ -92,7 +93,7 @@ def _referenced_fault_ids(fault: Fault) -> list[str]:
 
 
 def _format_reasons_with_ids(ids_by_reason: dict[str, list[str]]) -> tuple[str, ...]:
-    """Returns one line for each reason, which starts with the ids of the first few faults that it applies to."""
+    """Returns one line per reason, such as "f1, f2 and 3 more: <reason>"."""
     lines = []
     for reason, fault_ids in ids_by_reason.items():
         listed_ids = ", ".join(fault_ids[:MAX_LISTED_FAULT_IDS])
@@ -103,11 +104,13 @@ def _format_reasons_with_ids(ids_by_reason: dict[str, list[str]]) -> tuple[str, 
 
 
 def is_failure_reproduced(expected: Failure | None, actual_failures: Sequence[Failure]) -> bool:
-    """Returns whether a run's failures include the expected failure or its counterpart on a real cluster.
+    """Returns whether a run shows the expected failure, or the symptom that the same bug has on a real cluster.
 
-    If no failure is expected, any failure counts. A broken invariant counts if the nodes' events show it, or if it can
-    cause an invalid history and there is one. An invalid history counts for any workload, because chance decides which
-    workload is affected. Any liveness failure counts for any other, because a real cluster shows it only in its reads.
+    If no failure is expected, any failure matches. An expected invariant violation matches the same violation in the
+    nodes' events. If clients can notice that violation, it also matches an invalid history.
+
+    Invalid histories match each other whatever their workload, because chance decides which workload is affected. All
+    liveness failures match each other, because a real cluster shows them only as reads without a response.
     """
     if expected is None:
         return bool(actual_failures)
@@ -123,9 +126,10 @@ def is_failure_reproduced(expected: Failure | None, actual_failures: Sequence[Fa
 
 
 def node_error_signature(finding: Finding) -> str | None:
-    """Returns the signature of the error that a node has logged or exited with, if the finding is about one.
+    """Returns the signature of a node's error, if the finding is a logged error or an exit. Otherwise returns None.
 
-    The same panic may end a node in one run, and appear only in its log in the next run, where a fault kills it first.
+    This lets both kinds of finding match. The same panic may end a node in one run, but only appear in its log in the
+    next run, because a fault kills the node first.
     """
     if finding.outcome != Outcome.VIOLATION:
         return None

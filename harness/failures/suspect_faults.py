@@ -59,12 +59,13 @@ def rank_suspect_faults(scenario: Scenario, run: RunFiles) -> list[Fault]:
             continue
         end_ns = scenario.plan.faults_end_ns if span.end_ns is None else span.end_ns
         if is_scripted_fault(fault):
-            # After the violation, this fault may have waited long for the broken cluster, so that time is cut off.
-            # Cutting it off is safe, because the clients keep running until a scripted fault has finished anyway.
+            # Treat the fault as ending at the violation. After that, it may only have waited for the broken cluster.
+            # This is safe, because the clients always keep running until a scripted fault has finished.
             end_ns = min(end_ns, max(violation_end_ns, span.start_ns + 1))
         targets = fault.targets
         if any(target == "actor" or target.startswith("$") for target in targets):
-            # These targets refer to a trigger or to another fault that shrinking may remove, so use node names instead.
+            # The targets "actor" and "$ID" depend on an event or on another fault, which shrinking may remove. So
+            # replace them with the names of the nodes that were hit.
             targets = tuple(span.nodes)
         suspects.append(replace(fault, at=span.start_ns, until=end_ns, targets=targets))
 
@@ -76,7 +77,7 @@ def rank_suspect_faults(scenario: Scenario, run: RunFiles) -> list[Fault]:
 
 
 def distance_to_fault_ns(fault: Fault, time_ns: int) -> int:
-    """Returns how long before the fault's start or after its end the time is, or 0 if the fault was active then."""
+    """Returns the distance between `time_ns` and the period in which the fault was active, or 0 if it lies within."""
     return max(0, fixed_start_ns(fault) - time_ns, time_ns - fixed_end_ns(fault))
 
 
@@ -87,10 +88,10 @@ def build_short_scenario(
     first_fault_ns: int = LOAD_BEFORE_FAULTS_NS,
     **plan_changes: Any,
 ) -> Scenario:
-    """Returns a short scenario with only these faults, of which the first starts at `first_fault_ns`.
+    """Returns a short scenario that contains only these faults. The first one starts at `first_fault_ns`.
 
-    The faults stay as far apart as they were, except that long gaps next to scripted (never overlapping) faults are
-    closed. The run lasts long enough for the violation, which originally happened at `violation_ns`, to happen again.
+    The faults keep their spacing, but long idle gaps around scripted faults are shortened. The run lasts long enough to
+    repeat the violation, which originally happened at `violation_ns`.
     """
     original_start_ns = min(map(fixed_start_ns, faults), default=LOAD_BEFORE_FAULTS_NS)
     original_end_ns = max(map(fixed_end_ns, faults), default=LOAD_BEFORE_FAULTS_NS)
@@ -100,7 +101,8 @@ def build_short_scenario(
     faults_end_ns = moved_end_ns + time_margin_for_slow_faults_ns(moved_faults)
 
     load_end_ns = faults_end_ns
-    # A violation after the end of the load was found by the final reads, which every run makes in any case.
+    # Keep the clients running until the violation is due. That is not needed if the final reads found the violation,
+    # because every run ends with those reads.
     if violation_ns < scenario.plan.end_ns:
         expected_violation_ns = violation_ns - (original_end_ns - moved_end_ns)
         latest_violation_ns = faults_end_ns + round(MAX_VIOLATION_DELAY_NS * max(1.0, scenario.plan.time_scale))

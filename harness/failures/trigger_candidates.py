@@ -45,10 +45,10 @@ class _NodeEventTriggers(NamedTuple):
 
 
 def generate_trigger_variants(fault: Fault, simulation: TracedSimulation) -> Iterator[Fault]:
-    """Yields variants of the fault with different start and end triggers, from the most promising to a fixed time.
+    """Yields variants of the fault that start and end on different events, such as an election.
 
-    A trigger that already works on every kind of cluster is kept. A fault that never started in the simulation is
-    yielded unchanged.
+    The most promising variant comes first, and a fixed time comes last. An existing trigger is kept if it works on
+    every kind of cluster. A fault that never started in the simulation is yielded unchanged.
     """
     observed = _observe_fault(fault, simulation)
     if observed is None:
@@ -82,7 +82,7 @@ def _generate_starts_with_targets(
     targets = _replace_actor_target(fault, observed, simulation)
     if triggers := _find_node_event_triggers(observed.start_ns, observed.nodes, simulation):
         if targets and set(targets) <= {triggers.on_that_node.node, "leader"}:
-            # Another run may have the event on another node. The target "actor" means whichever node has the event.
+            # In another run, the event may happen on another node. The target "actor" selects whichever node that is.
             yield triggers.on_any_node, ("actor",)
         yield triggers.on_that_node, targets
     for trigger in _generate_operation_triggers(observed.start_ns, simulation):
@@ -120,11 +120,11 @@ def _replace_actor_target(fault: Fault, observed: _ObservedFault, simulation: Tr
 def _find_node_event_triggers(
     time_ns: int, nodes: Sequence[str], simulation: TracedSimulation
 ) -> _NodeEventTriggers | None:
-    """Returns triggers for the last event of these nodes shortly before `time_ns`, or None if there is no such event.
+    """Finds the last event on these nodes shortly before `time_ns`, and returns triggers that wait for it, or None.
 
-    Only events that mean the same on every kind of cluster are considered.
+    Only events that mean the same on simulated and real clusters are considered.
     """
-    # Triggers count only the events after the start of the run, so the first election is not included.
+    # Skip the first election. It happens before the run starts at time 0, and triggers count only later events.
     events = [event for event in simulation.events if 0 < event["t"] <= time_ns]
     usable_indexes = [
         index
@@ -145,7 +145,7 @@ def _find_node_event_triggers(
 
 
 def _generate_operation_triggers(time_ns: int, simulation: TracedSimulation) -> Iterator[Trigger]:
-    """Yields triggers for the last invocation and the last successful completion shortly before the time."""
+    """Yields triggers that wait for the last client invocation or the last success shortly before `time_ns`."""
     for history_type, trigger_kind in TRIGGER_KIND_BY_HISTORY_TYPE.items():
         times_ns = [event["t"] for event in simulation.run.history if event["type"] == history_type]
         nth = bisect_right(times_ns, time_ns)

@@ -99,11 +99,11 @@ def require_builtin_store(scenario: Scenario, source_name: str) -> None:
 
 
 def explain_unsurvivable_faults(scenario: Scenario) -> str | None:
-    """Returns why even a correct Raft may fail under the scenario's faults, or None if it must survive them.
+    """Returns the reason why the scenario's faults could break even a correct Raft, or None if they cannot.
 
-    Bit rot destroys one copy of the data, which Raft survives only on one node of at least three; see
-    `harness/sim/env/file_system.py`. A disk that lies about fsync is not reported here, because that fault is meant to
-    cause a failure: it shows that the checks can detect lost data.
+    For example, Raft survives bit rot only if it hits one node out of at least three; see
+    `harness/sim/env/file_system.py`. A disk that lies about fsync is not reported here. That fault is meant to cause a
+    failure, to show that the checks detect lost data.
     """
     if not _are_clocks_safe_for_leases(scenario):
         return "lease reads are on, and clocks jump, stop or drift by more than lease_drift"
@@ -117,7 +117,10 @@ def explain_unsurvivable_faults(scenario: Scenario) -> str | None:
 
 
 def _are_clocks_safe_for_leases(scenario: Scenario) -> bool:
-    """Returns whether leases are off, or no clock jumps and the slowest is within `lease_drift` of the fastest."""
+    """Returns whether the scenario's clocks are accurate enough for lease reads. Always True without leases.
+
+    No clock may jump or stop. The rates of the slowest and the fastest clock may differ by at most `lease_drift`.
+    """
     conditions = scenario.conditions
     node_limits = conditions.own_limits or (conditions.limits,)
     allowed_drifts_ppm = [limits.lease_drift for limits in node_limits if limits.lease_drift]

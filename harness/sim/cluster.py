@@ -54,7 +54,7 @@ from splitbrain.raftnode.build import Build
 from splitbrain.raftnode.messages import Configuration, Limits
 
 # The scheduler returns to `poll` after this many events, so that `poll` can notice a node that floods the network.
-# The size of these batches does not affect what happens in a run.
+# Changing this number does not change what happens in a run.
 MAX_EVENTS_PER_BATCH = 20_000
 # A node that sends messages without end has a bug, so the number of events per simulated second is limited.
 # The limit grows with the number of operations, because clients without a rate limit can start any number of them.
@@ -64,10 +64,10 @@ DEFAULT_LIMITS = Limits()
 
 
 def build_with_raft_limits(build: Build, limits: Limits) -> Build:
-    """Returns a copy of the node build that uses the given Raft settings (`Limits`), such as timeouts and batch sizes.
+    """Returns a copy of the node's build that uses these Raft settings, such as timeouts and batch sizes.
 
-    A build with a planted bug may need a particular value of some setting. So every setting that the build has changed
-    from its default keeps the build's value.
+    Settings that the build itself has changed from the default are kept, because a deliberately planted bug may depend
+    on them.
     """
     changes = {
         name: getattr(limits, name)
@@ -78,7 +78,7 @@ def build_with_raft_limits(build: Build, limits: Limits) -> Build:
 
 
 def _list_node_builds(build: Build, conditions: Conditions, node_index: int) -> list[Build]:
-    """Returns one copy of the build for each set of Raft settings that the node uses in turn when it restarts."""
+    """Returns the builds that a node cycles through, one per start. They differ only in their Raft settings."""
     return [build_with_raft_limits(build, limits) for limits in conditions.limits_for_node(node_index)]
 
 
@@ -108,7 +108,10 @@ class EventStormDetector:
         self._operation_count += 1
 
     def is_limit_exceeded(self) -> bool:
-        """Returns whether too many events have run since this method was first called in the current second."""
+        """Returns whether too many events have run in the current simulated second.
+
+        Counting starts at the first call of this method in that second.
+        """
         scheduler = self._scheduler
         second = scheduler.now_ns // SECOND
         if second != self._second:
@@ -140,7 +143,8 @@ class SimulatedCluster:
     ) -> None:
         """Creates the cluster and starts all nodes.
 
-        `close` calls `save_events` with each node's id and event log. Version faults switch nodes to `other_build`.
+        `close` calls `save_events` with each node's id and event log. `other_build` is the version of the node that
+        upgrade and downgrade faults switch to.
         """
         self.node_ids = node_ids
         # Simulated events are seen without delay, so a fault that waits for an event can start at that very instant.
@@ -208,7 +212,7 @@ class SimulatedCluster:
 
     @property
     def simulated_ns(self) -> int:
-        """Returns how much time was simulated. After a violation the clock still advances, but no events run."""
+        """Returns how much time was simulated. If an invariant was violated, the simulation ended at that time."""
         violation_ns = self._listener.violation_ns
         return self.scheduler.now_ns if violation_ns is None else violation_ns
 

@@ -67,7 +67,7 @@ class SimulatedClusterListener:
             self._report_node_event(host.id, kind, fields)
 
     def on_disk_failure(self, host: SimulatedHost, message: str) -> None:
-        """Stops the node, as it must after a disk failure. The exit is reported only if no active fault explains it."""
+        """Stops a node whose disk has failed. Reports its exit, unless an active disk fault caused the failure."""
         self.coverage.record_hit("disk-stops-node" if host.up else "start-fails")
         if host.up:
             kill_node(self.ctx, host.id, power_cut=False)
@@ -115,8 +115,8 @@ class SimulatedClusterListener:
             self._report_process_exit(host, error.code, [])
             return
         if isinstance(error, OverruledError):
-            # The node has found that its leader's log contradicts entries that the node has committed.
-            # In a correct cluster, this can happen only after nodes have lost their disks, so here it is a violation.
+            # The node has stopped because its leader's log contradicts entries that the node has committed. A correct
+            # cluster gets there only if nodes have lost their disks. That is not the case here, so this is a violation.
             message = f"{host.id} stops: {error}"
             self.report_violation(InvariantViolation("state-machine-safety", message, host.id, "overruled"))
             return

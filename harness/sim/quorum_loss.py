@@ -27,9 +27,10 @@ SurvivingCopies = dict[str, tuple[int, str]]
 def simulate_quorum_loss(
     ctx: SimulatedFaultContext, lost_disk_count: int, run_guarded: Callable[[Callable[[], object]], None]
 ) -> InvariantViolation | None:
-    """Wipes the disks of the first nodes, restarts the cluster, and returns a violation if a surviving copy is lost.
+    """Wipes the disks of `lost_disk_count` nodes and restarts the cluster.
 
-    `run_guarded` must call its argument and handle the exceptions that nodes raise.
+    Returns a violation if a node that kept its disk then loses committed data. `run_guarded` must call its argument and
+    handle the exceptions that nodes raise.
     """
     scheduler = ctx.scheduler
     copies = _wipe_disks_and_restart(ctx, lost_disk_count)
@@ -40,10 +41,10 @@ def simulate_quorum_loss(
 
 
 def _wipe_disks_and_restart(ctx: SimulatedFaultContext, lost_disk_count: int) -> SurvivingCopies:
-    """Restarts all nodes, some with empty disks. Returns the committed log prefix that each other node must keep.
+    """Wipes some disks and restarts all nodes. Returns the committed data that each node with a disk must keep.
 
-    A node can refuse a leader with a wiped disk only if it knows the id of that leader's old data directory. So nodes
-    that do not know these ids are left out of the result.
+    A node recognizes a wiped leader by the changed id of the leader's data directory. A node that never learned the old
+    id cannot do that, so it is left out of the result.
     """
     node_ids = ctx.network.node_ids
     wiped_nodes = node_ids[: min(lost_disk_count, len(node_ids) - 1)]
@@ -69,7 +70,7 @@ def _wipe_disks_and_restart(ctx: SimulatedFaultContext, lost_disk_count: int) ->
 
 
 def _find_lost_copy(ctx: SimulatedFaultContext, copies: SurvivingCopies) -> InvariantViolation | None:
-    """Returns a violation for the first copy that is lost or about to be overwritten, or None if all are safe."""
+    """Returns a violation if a node that kept its disk has lost committed data or is about to, or else None."""
     for node, (index, digest) in copies.items():
         host = ctx.hosts[node]
         if not host.up:
@@ -85,9 +86,10 @@ def _find_lost_copy(ctx: SimulatedFaultContext, copies: SurvivingCopies) -> Inva
 
 
 def _follows_wiped_leader(follower: SimulatedHost, leader: SimulatedHost) -> bool:
-    """Returns whether the follower follows a current leader whose data directory it knows to have been replaced.
+    """Returns whether the follower obeys a leader although it knows that the leader's disk was wiped.
 
-    The leader must be current, because a follower may also obey a delayed message from before the disaster.
+    That leader must still be in office. A follower may also obey a delayed message from before the disks were wiped,
+    which is not a bug.
     """
     incarnation = leader.disk.incarnation
     is_current_leader = leader.core.role == LEADER and leader.core.term == follower.core.term

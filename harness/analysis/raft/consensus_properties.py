@@ -29,7 +29,7 @@ from splitbrain.workloads.catalog import WORKLOADS
 
 PROPERTIES_FILE = "checks/promises.json"
 MINORITY_WRITE_RULE = "consistency-over-availability"
-# This is the built-in store's longest election timeout. For other stores it is multiplied by their time scale.
+# The built-in store's longest election timeout. For a slower store, it is multiplied by that store's `time_scale`.
 ELECTION_TIMEOUT_SECONDS = 0.6
 # In workloads with these models, a read returns a value that was written.
 REGISTER_MODELS = frozenset({"cas-register", "register", "key-value", "kv"})
@@ -144,9 +144,9 @@ def _pair_operations(history: Iterable[Mapping[str, Any]]) -> Iterator[PairedOpe
 
 
 def _select_objects_by_model(objects: OperationsByObject, models: Collection[str]) -> OperationsByObject:
-    """Returns the operations on the keys whose workload uses one of these models.
+    """Returns the operations of the workloads that are checked against one of `models`, grouped by key.
 
-    Workloads that promise only a weaker guarantee, such as eventual consistency, are left out.
+    Workloads that promise only a weak guarantee, such as eventual consistency, are left out.
     """
     selected: OperationsByObject = {}
     for (workload_name, key), operations in objects.items():
@@ -159,7 +159,7 @@ def _select_objects_by_model(objects: OperationsByObject, models: Collection[str
 def _build_property_result(
     name: str, description: str, *, checked_count: int, violation: str | None, summary: str
 ) -> ConsensusProperty:
-    """Returns a violated property, a property that held, or one without evidence if nothing was checked."""
+    """Returns the result for one property of consensus: violated, held, or unknown if nothing was checked."""
     if violation:
         return ConsensusProperty(name, description, holds=False, evidence=violation)
     return ConsensusProperty(name, description, holds=True if checked_count else None, evidence=summary)
@@ -252,7 +252,8 @@ def _evaluate_termination(log: RunLog, operations: Sequence[PairedOperation]) ->
     if log.final_read_count:
         silent_nodes = {node for _, node in log.unresponsive_nodes}
     else:
-        # The cluster never recovered, so there were no final reads. Only the ordinary operations can show silent nodes.
+        # The cluster never recovered, so the final reads were skipped. Instead, look for nodes that got a client
+        # request after the last heal and never responded.
         contacted_nodes = {operation.node for operation in operations_after_heal if operation.node}
         silent_nodes = contacted_nodes - first_response_ns.keys()
     violation = None
@@ -325,7 +326,10 @@ def _find_minority_periods(log: RunLog) -> Iterator[tuple[int, int, frozenset[st
 
 
 def _earliest_heal_start_ns(fault: Fault, healed_ns: int) -> int:
-    """Returns a time before which the heal cannot have begun. A heal is assumed to take at most one second."""
+    """Returns the earliest time at which the harness may have started to heal the fault.
+
+    Healing is assumed to take at most one second.
+    """
     if isinstance(fault.until, int):
         return min(healed_ns - SECOND, fault.until)
     return healed_ns - SECOND

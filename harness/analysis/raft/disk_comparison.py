@@ -89,7 +89,10 @@ def compare_disks(
 
 
 def _find_log_matching_violation(log: Log, other_log: Log) -> int | None:
-    """Returns the last index with the same term in both logs if the logs differ up to it (figure 3), or else None."""
+    """Checks Raft's log matching property for two logs, and returns the offending index or None.
+
+    It finds the last index at which both logs have the same term. The logs must be equal up to that index.
+    """
     for index in range(min(log.last_index, other_log.last_index), max(log.base, other_log.base), -1):
         if log.term_at(index) == other_log.term_at(index):
             return None if log.digest_at(index) == other_log.digest_at(index) else index

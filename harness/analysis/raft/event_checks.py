@@ -50,8 +50,7 @@ def _check_recovered_term_and_vote(cluster: ReplayedCluster, node: ReplayedNode,
 def _check_recovered_log(cluster: ReplayedCluster, node: ReplayedNode, event: EventLine) -> None:
     durable = node.durable_prefixes[-1]
     if event.last == event.snapshot > node.snapshot_index:
-        # The node died after it had stored a leader's snapshot, but before it could report that. The snapshot has
-        # rightly replaced its log.
+        # The node stored a leader's snapshot and died before logging that event. So its log was rightly replaced.
         node.durable_prefixes = []
     elif event.last < durable.index:
         message = f"{node.id} starts with a log up to index {event.last}; its disk had index {durable.index}"
@@ -62,7 +61,7 @@ def _check_recovered_log(cluster: ReplayedCluster, node: ReplayedNode, event: Ev
 
 
 def _forget_replaced_node(cluster: ReplayedCluster, node: ReplayedNode, _event: EventLine) -> None:
-    """Forgets a node that has left the cluster and got an empty disk, because it returns as a new member."""
+    """Resets the state of a node that has left the cluster and got an empty disk. It rejoins as a new member."""
     cluster.nodes[node.id] = ReplayedNode(node.id)
 
 
@@ -132,7 +131,8 @@ def _check_leader_completeness(cluster: ReplayedCluster, leader: ReplayedNode, e
             f" in earlier terms {committed_index} was committed",
         )
         return
-    # A digest covers the whole log up to its index, so only the newest prefix with a known commit has to be compared.
+    # Each digest is a hash of the whole log up to its index. So it is enough to compare one digest: the one at the
+    # highest index that some node has reported as committed.
     for prefix in reversed(leader.log_prefixes):
         if prefix.index > committed_index:
             continue
@@ -272,7 +272,11 @@ def _check_stored_snapshot(cluster: ReplayedCluster, node: ReplayedNode, event: 
 
 
 def _check_installed_snapshot(cluster: ReplayedCluster, node: ReplayedNode, event: EventLine) -> None:
-    """Checks a leader's snapshot, which replaces the node's log unless that log continues from it (figure 13)."""
+    """Checks a snapshot that a follower has installed from its leader.
+
+    The snapshot replaces the follower's whole log, unless the log contains the snapshot's last entry (figure 13 of the
+    Raft paper).
+    """
     index = event.index
     if index <= node.commit:
         message = f"{node.id} installs a snapshot of index {index}; it had committed up to {node.commit}"

@@ -74,7 +74,7 @@ def read_event_lines(source: EventSource) -> Iterator[EventLine]:
 
 
 def merge_events_by_time(sources: Mapping[str, EventSource]) -> Iterator[tuple[int, str, EventLine]]:
-    """Yields (time, node, event) for all nodes, ordered by the clock that they share."""
+    """Merges the event logs of all nodes, and yields (time, node, event) in time order. All nodes share one clock."""
 
     def read_timed_events(node: str, source: EventSource) -> Iterator[tuple[int, str, EventLine]]:
         for event in read_event_lines(source):
@@ -106,13 +106,14 @@ class ReportedCommits:
                     term = event.own_term
                     highest_commit_by_term[term] = max(event.index, highest_commit_by_term.get(term, 0))
                 elif event.kind in BUFFERING_EVENT_KINDS:
-                    # If a new process starts while the previous one was buffering, the buffered events are lost.
+                    # A "ready" event marks a restart. Events that the old process still had in its buffer are then
+                    # lost.
                     if event.lost > 0 or (is_buffering and event.kind == "ready"):
                         has_lost_events = True
                     is_buffering = event.kind == "events-late"
             if is_buffering or has_lost_events:
                 self.nodes_with_gaps.append(node)
-        # Older builds do not report the term in which they committed, so their commits cannot be assigned to a term.
+        # Old builds of the node log their commits without the current term. Ignore those commits here.
         highest_commit_by_term.pop(UNKNOWN, None)
         self._terms = sorted(highest_commit_by_term)
         self._highest_commits = list(accumulate((highest_commit_by_term[term] for term in self._terms), max))
@@ -135,6 +136,9 @@ class ReportedCommits:
         return index, self._reports_by_index[index][0]
 
     def is_committed(self, index: int, digest: str) -> bool | None:
-        """Returns whether the committed log has this digest at `index`, or None if no node reported that very index."""
+        """Returns whether the log that was committed up to `index` has this digest.
+
+        Returns None if no node has reported a commit at exactly this index.
+        """
         report = self._reports_by_index.get(index)
         return None if report is None else report[0] == digest

@@ -126,7 +126,7 @@ def check_raft_events(sources: Mapping[str, EventSource]) -> RaftCheck:
 
 
 def _select_certain_findings(cluster: ReplayedCluster) -> list[Finding]:
-    """Returns the findings, except for those that a gap in an event log could have caused."""
+    """Returns the findings that are certain. If a node's event log is incomplete, some may be false alarms."""
     findings = list(cluster.findings_by_rule.values())
     if not cluster.commits.nodes_with_gaps:
         return findings

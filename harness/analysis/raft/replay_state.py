@@ -13,9 +13,10 @@ from splitbrain.harness.outcome import Check, Outcome
 VoterGroups = tuple[tuple[str, ...], ...]
 """A quorum needs a majority of each voter group. A joint configuration has two groups, and any other has one."""
 
-# Truncations and elections concern only the end of a log, so older positions are dropped to bound the memory use.
+# To limit memory use, only this many recent positions of a node's log are kept. The checks of truncations and elections
+# need only the end of a log.
 RETAINED_LOG_POSITIONS = 1_000
-# After this many new digests, the checker drops the digests of positions that all nodes have left far behind.
+# To limit memory use, the checker discards the digests of old log entries each time it has stored this many new ones.
 DIGESTS_BETWEEN_PRUNINGS = 200_000
 
 
@@ -92,7 +93,7 @@ class ReplayedCluster:
         self.votes_by_term: dict[int, dict[str, str]] = {}  # Each inner dict maps voters to their candidates.
         self.commit_event_count = 0
         self._default_voter_groups: VoterGroups = (tuple(node_ids),)
-        # Maps each (index, term) to its digest and to the first node that reported it.
+        # Maps (index, term) to (digest of the log up to that entry, first node that reported the entry).
         self._digests_by_position: dict[tuple[int, int], tuple[str, str]] = {}
         self._pruning_threshold = DIGESTS_BETWEEN_PRUNINGS
 
@@ -121,9 +122,9 @@ class ReplayedCluster:
             self.votes_by_term.setdefault(node.term, {})[node.id] = candidate
 
     def has_quorum(self, node: ReplayedNode, supporters: list[str]) -> bool:
-        """Returns whether `supporters` are a quorum of one of the node's last two configurations.
+        """Returns whether `supporters` form a quorum in the node's current or previous cluster membership.
 
-        Both count, because the node may have changed its configuration in the same step.
+        The previous membership counts too, because the node may have changed it in the same Raft step.
         """
         return any(
             all(sum(voter in supporters for voter in group) > len(group) // 2 for group in groups)

@@ -15,8 +15,8 @@ import msgspec
 
 from splitbrain.harness.sim.coverage.state_hash import HASH_MODULUS
 
-# A state transition is hashed by combining the hashes of its two states with this multiplier.
-# The multiplier must differ from `HASH_BASE`, or else the encoded nodes of the two states would simply add up.
+# A transition between two cluster states is hashed by multiplying one state's hash with this number and adding the
+# other. The number must differ from `HASH_BASE`, or else different transitions would often get the same hash.
 TRANSITION_HASH_MULTIPLIER = 998_244_353
 
 # Maps the name of each coverage probe to its description, in the order of the printed coverage table.

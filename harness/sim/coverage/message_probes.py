@@ -33,9 +33,9 @@ from splitbrain.raftnode.replica import CANDIDATE, LEADER, PRE_CANDIDATE, Core
 def count_coverage_of_stale_append(
     cluster: TrackedCluster, node: TrackedNode, core: Core, message: AppendEntries
 ) -> None:
-    """Counts a coverage hit if an AppendEntries comes from an old term, or from a process that has died since.
+    """Counts a coverage hit if an AppendEntries has an old term, or if the process that sent it has since died.
 
-    This runs for the first AppendEntries of each term, and for the first one after any node has restarted.
+    For speed, this checks only the first AppendEntries of each term, and the first one after any node has restarted.
     """
     if message.term < core.term:
         cluster.record_hit("append-of-old-term")
@@ -121,7 +121,10 @@ def _probe_append_rejection(cluster: TrackedCluster, core: Core, reply: AppendRe
 
 
 def _probe_old_term_entry_on_majority(cluster: TrackedCluster, core: Core, reply: AppendReply) -> None:
-    """Detects the paper's figure 8: with this reply, an uncommitted entry of an earlier term reaches a majority."""
+    """Counts a coverage hit if this reply puts an uncommitted entry from an earlier term on a majority of nodes.
+
+    That is the situation in figure 8 of the Raft paper.
+    """
     match_indexes = {core.id: core.durable, **{peer: progress.match for peer, progress in core.progress.items()}}
     match_indexes[reply.follower] = max(match_indexes.get(reply.follower, 0), reply.match)
     index = min(highest_value_reached_by_quorum(voter_groups(core.configuration), match_indexes), core.log.last_index)

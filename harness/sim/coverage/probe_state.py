@@ -42,7 +42,7 @@ class TrackedCluster:
     """Holds what the probes remember about the whole cluster.
 
     Attributes:
-        first_rounds: For each node, the lowest round number of its current process. A message with a lower round
+        first_rounds: For each node, the lowest heartbeat or election round since it started. A lower round
             belongs to a process that has died.
         last_transfer: The transferee and the term of the latest leadership transfer.
         commit: The highest index that any node has committed.

@@ -52,7 +52,8 @@ class NodeProbes:
                 if message.term != node.append_term:
                     message_probes.count_coverage_of_stale_append(cluster, node, core, message)
                 elif message.commit < node.append_commit or 0 < message.round < node.append_round:
-                    # A leader's heartbeat counter and commit index never fall, so this message was overtaken.
+                    # A leader's heartbeat counter and commit index never decrease, so this message arrived out of
+                    # order.
                     cluster.record_hit("append-overtaken")
                 else:
                     node.append_commit = message.commit
@@ -66,7 +67,9 @@ class NodeProbes:
                     message_probes.count_coverage_of_append_reply(cluster, core, message)
             else:
                 if type(message) is RequestVote:
-                    self.wants_next_step = True  # Only the step's effects show whether the vote was rejected.
+                    # Ask to see the node's next step too, because only that step shows whether the node rejects the
+                    # vote.
+                    self.wants_next_step = True
                 message_probes.count_coverage_of_non_append_message(cluster, core, message)
         if event.requests and core.role == LEADER:
             message_probes.count_coverage_of_leader_requests(cluster, core, event.requests)
@@ -115,7 +118,7 @@ class CoverageListener:
     """Receives the events of a simulated cluster. This base class ignores them, and is used when coverage is off."""
 
     def record_hit(self, probe: str) -> None:
-        """Counts a hit of a probe that the cluster detects itself."""
+        """Counts one occurrence of the rare situation with this name. The cluster calls this for those it detects."""
 
     def on_protocol_event(self, host: SimulatedHost, kind: str, fields: dict[str, Any]) -> None:
         """Handles a protocol event that a node has emitted."""
@@ -124,7 +127,7 @@ class CoverageListener:
         """Handles a fault that has just started."""
 
     def on_fault_healed(self, healed: SimulatedFault, evidence: dict[str, Any]) -> None:
-        """Handles a fault that has just ended. Any true value in `evidence` shows that it took effect."""
+        """Runs when a fault has ended. The fault had an effect if any value in `evidence` is truthy."""
 
     def on_operation_completed(self, completion: Completion) -> None:
         """Handles the end of a client's operation."""

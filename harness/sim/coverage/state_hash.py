@@ -12,8 +12,8 @@ from collections.abc import Iterable
 from splitbrain.harness.sim.env.host import SimulatedHost
 from splitbrain.raftnode.replica import CANDIDATE, FOLLOWER, LEADER, PRE_CANDIDATE
 
-# Each node is encoded in 13 bits: from the highest bit down, its role (0 if it is down), three lags and four flags.
-# A lag takes two bits, and says how far the node is behind the most advanced node: 0, 1, or 2 for "2 or more".
+# Each node's state is packed into 13 bits. The highest bits hold its role, or 0 if it is down. Three 2-bit lags and
+# four flags follow. A lag says how far the node is behind the most advanced node: 0, 1, or 2 for "2 or more".
 ROLE_BITS = {FOLLOWER: 1 << 10, PRE_CANDIDATE: 2 << 10, CANDIDATE: 3 << 10, LEADER: 4 << 10}
 TERM_LAG_SHIFT = 8
 LAST_TERM_LAG_SHIFT = 6

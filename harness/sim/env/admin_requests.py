@@ -107,12 +107,13 @@ def schedule_membership_restore(ctx: SimulatedFaultContext) -> None:
 def _restore_full_membership(ctx: SimulatedFaultContext, membership_change_count: int) -> None:
     """Asks the leader to make all nodes voters, and repeats that until the configuration is committed."""
     if membership_change_count != ctx.membership_change_count:
-        return  # A newer membership change has superseded this restore.
+        return  # Give up, because another membership change has been requested in the meantime.
     leader = find_newest_leader(ctx.hosts.values())
     if leader is not None:
         core, node_ids = leader.core, ctx.network.node_ids
         all_nodes_vote = set(core.configuration.voters) == set(node_ids) and not core.configuration.old
-        # A leader that is paused, or that waits for a node to catch up, may still carry out an earlier request.
+        # The membership is final only if the leader is idle. A leader that is paused, or that waits for a new node to
+        # catch up, may still carry out an earlier membership change.
         is_idle = core.changing is None and not leader.pause_count and not leader.pending_requests.new_requests
         if all_nodes_vote and is_idle and core.configured_at <= core.commit:
             return

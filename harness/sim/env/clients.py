@@ -78,7 +78,7 @@ class SimulatedClient:
         self._advance_operation(None)
 
     def break_connection(self, home_node: str, node: str, host: SimulatedHost) -> bool:
-        """Fails the attempt in flight if it goes from `home_node` to `node`. Returns whether it did."""
+        """Fails the client's current request if it goes from `home_node` to `node`. Returns True in that case."""
         if not self._attempt_token or (home_node, node) != (self._home_node, self._attempt_node):
             return False
         host.abandon_request(self._attempt_token)

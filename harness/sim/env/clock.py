@@ -26,7 +26,8 @@ class SimulatedClock:
         self._rate = self._base_rate
         # Each active clock fault adds one rate to this list, and the newest rate applies.
         self._skewed_rates: list[int] = []
-        # Local time is computed from an anchor point: the last instant at which the clock changed its rate or jumped.
+        # These two values are the global and the local time at the clock's last jump or change of rate. The current
+        # local time is extrapolated from them.
         self._anchor_global_ns = 0
         self._anchor_local_ns = 0
 
@@ -59,7 +60,7 @@ class SimulatedClock:
         self._move_anchor(jump_ns)
 
     def remove_skew(self, rate_ppm: int | None) -> None:
-        """Ends a rate change. The clock continues from its current reading, at the rate of the remaining faults."""
+        """Undoes one fault's change of the clock rate. The clock does not jump, and other clock faults still apply."""
         if rate_ppm is not None:
             self._skewed_rates.remove(PPM + rate_ppm)
         self._move_anchor(0)

@@ -89,7 +89,7 @@ class Conditions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     lost_disks: int = 0
 
     def limits_for_node(self, node_index: int) -> tuple[Limits, ...]:
-        """Returns the sets of Raft settings for one node, which takes the next set at each restart."""
+        """Returns the Raft settings of one node. If there are several sets, each restart switches to the next."""
         if not self.own_limits:
             return (self.limits,)
         if self.by_turns:

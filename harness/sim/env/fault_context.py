@@ -25,8 +25,8 @@ from splitbrain.raftnode.storage import is_segment, is_snapshot
 # A simulated node reconnects with the same exponential backoff as a real one (`raftnode/peers.py`).
 MIN_RECONNECT_DELAY_NS = 20 * MILLISECOND
 MAX_RECONNECT_DELAY_NS = 200 * MILLISECOND
-# A node that is killed during its recovery dies after a random number of disk operations below this limit.
-# Few recoveries need more disk operations, so the kill can hit any part of a recovery.
+# A fault can kill a node while it recovers from its disk. The node then dies after a random number of disk operations
+# below this limit. Few recoveries need more operations, so the kill can hit any part of a recovery.
 MAX_RECOVERY_DISK_OPERATIONS = 20
 
 
@@ -146,7 +146,7 @@ def kill_starting_node(ctx: SimulatedFaultContext, node: str, *, power_cut: bool
 
 
 def kill_node(ctx: SimulatedFaultContext, node: str, *, power_cut: bool) -> None:
-    """Kills a running process. Its peers see their connections close, except after a power cut."""
+    """Kills a node's process. Its peers see their connections close. After a power cut, they get no such signal."""
     host, network = ctx.hosts[node], ctx.network
     host.end_process(power_cut=power_cut)
     if power_cut:
@@ -170,7 +170,7 @@ def launch_node(ctx: SimulatedFaultContext, node: str) -> None:
 
 
 def _finish_node_startup(ctx: SimulatedFaultContext, launch: tuple[str, int]) -> None:
-    """Starts the launched process unless it was killed meanwhile. Its peers find their old connections broken."""
+    """Starts the node once its startup delay is over, unless it was killed meanwhile. Breaks its old connections."""
     node, launched_ns = launch
     host = ctx.hosts[node]
     if host.up or ctx.down_reasons[node] or ctx.starting_since_ns.get(node) != launched_ns:
@@ -198,7 +198,10 @@ def replace_disk(ctx: SimulatedFaultContext, node: str) -> None:
 
 
 def list_corruptible_files(files: SimulatedFiles) -> list[tuple[str, int]]:
-    """Returns the log and snapshot files as (path, size). A node must detect any flipped bit below that size."""
+    """Returns (path, size) for the log and snapshot files that a fault may corrupt.
+
+    A correct node detects any flipped bit within the first `size` bytes of the file.
+    """
     names = files.names(DATA_DIRECTORY)
     segments = [f"{DATA_DIRECTORY}/{name}" for name in names if is_segment(name)]
     snapshots = [f"{DATA_DIRECTORY}/{name}" for name in names if is_snapshot(name)]

@@ -43,7 +43,7 @@ DEFAULT_SECTOR_BYTES = 512
 
 
 class PowerCut(Exception):
-    """Interrupts a file operation once `operations_until_power_cut` reaches 0. The caller then cuts the power."""
+    """Raised by the file operation at which a planned power cut strikes. The code that catches it cuts the power."""
 
 
 @dataclass(slots=True)
@@ -204,8 +204,8 @@ class _SimulatedDirectory:
 
     def cut_power(self, rng: Random, damage: PowerCutDamage, sector_bytes: int) -> None:
         for old_name, new_name, file in self.pending:
-            # If a file was renamed and that rename vanished, its old name is still taken. A later creation of the same
-            # name must then vanish as well, because it would overwrite that file.
+            # Each unsynced change survives with a chance of 50 %. But a file creation never survives if its name is
+            # still taken, as it is when an earlier rename was lost. It would overwrite the file with that name.
             if _random_below(rng, 2) and (old_name or new_name not in self.durable):
                 _apply_name_change(self.durable, old_name, new_name, file)
             else:
@@ -292,11 +292,10 @@ class SimulatedFiles:
         self._sync_in_progress = None
 
     def settled_size(self, path: str) -> int:
-        """Returns the size that a file had before the last sync that made it longer.
+        """Returns the size that the file had before its most recently synced append.
 
-        For the write-ahead log, this is where the last record starts, because the log writes one record between two
-        syncs. Corruption in the last record looks like a torn write. Corruption below this size does not, so the node
-        must detect it.
+        In the write-ahead log, this is where the last record starts, because each sync adds one record. A node cannot
+        tell corruption of the last record from a torn write. But it must detect corruption anywhere before that record.
         """
         return self._find_file(path).settled_size
 
@@ -391,7 +390,10 @@ class SimulatedFiles:
     # --- Helpers ---
 
     def _begin_disk_operation(self) -> None:
-        """Completes any pending sync, since the caller would have blocked in it, and counts down to a power cut."""
+        """Runs before each disk operation. Raises `PowerCut` if a planned power cut is due.
+
+        It first completes any sync in progress, because a real caller would have blocked until that sync was done.
+        """
         if self._sync_in_progress is not None:
             self.complete_sync()
         if self.operations_until_power_cut is not None:

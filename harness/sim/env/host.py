@@ -341,7 +341,10 @@ def _call_node_code(host: SimulatedHost, function: Callable[P, T], *args: P.args
 
 
 def _raise_node_code_error(host: SimulatedHost, error: BaseException) -> NoReturn:
-    """Raises NodeCodeError, unless the error came from harness code that the node called, such as the file system."""
+    """Re-raises the error as a NodeCodeError, which blames the node.
+
+    If the error arose in harness code, such as the simulated file system, it is re-raised unchanged.
+    """
     innermost = error.__traceback__
     while innermost is not None and innermost.tb_next is not None:
         innermost = innermost.tb_next
@@ -438,7 +441,7 @@ def _process_all_inputs(host: SimulatedHost, local_now_ns: int) -> None:
     The process may die in any of these steps. Its input queues are then empty, so the remaining steps do nothing.
     """
     host.has_other_inputs = False
-    # Look for expired requests only if the host's timer has fired, which resets `timer_local_ns` to NEVER.
+    # Requests can expire only when the host's timer fires. `timer_local_ns` is NEVER just after it has fired.
     if host.timer_local_ns == NEVER:
         _call_node_code(host, host.pending_requests.expire_requests, local_now_ns)
     if host.disk.last_durable_persist > host.persisted:
@@ -466,7 +469,10 @@ def _process_all_inputs(host: SimulatedHost, local_now_ns: int) -> None:
 
 
 def _run_raft_step(host: SimulatedHost, event: Event, local_now_ns: int) -> None:
-    """Runs one step of the Raft core and carries out its effects in order. A planned crash can interrupt them."""
+    """Passes one event to the Raft core, and performs the resulting sends and disk writes in order.
+
+    A fault may crash the node between two of them.
+    """
     core, probe = host.core, host.probe
     effects = _call_node_code(host, step, core, event, local_now_ns)
     host.observer.on_step(host, event, effects)
@@ -575,7 +581,10 @@ def _finish_disk_write(host: SimulatedHost, epoch: int) -> None:
 
 
 def _try_fire_failpoint(host: SimulatedHost, reached_points: Sequence[str]) -> bool:
-    """Counts down the pending failpoint if the node is at it. Returns whether it fired and stopped the process."""
+    """Counts a visit to the armed failpoint, if it is in `reached_points`, and fires it after enough visits.
+
+    Returns whether the failpoint has stopped the process.
+    """
     failpoint = host.failpoint
     if failpoint is None or failpoint.point not in reached_points:
         return False

@@ -31,7 +31,10 @@ class PendingClientRequest:
 
 
 class PendingRequestTable:
-    """Holds the unanswered requests of one host, and the changes that its Raft core has not seen yet."""
+    """Holds the client requests that one host has not responded to yet.
+
+    It also queues newly arrived and abandoned requests until the host passes them to its Raft core.
+    """
 
     __slots__ = ("_answers", "_timeout_ns", "abandoned_tokens", "by_token", "new_requests")
 

@@ -50,7 +50,7 @@ class SimulationScheduler:
         heappush(self.heap, (time_ns, next(self.sequence_numbers), callback, first, second))
 
     def cancel_events_of(self, owner: object) -> int:
-        """Cancels all events whose second argument is `owner`, and returns how many there were."""
+        """Cancels all events whose callback would get `owner` as its second argument. Returns their number."""
         remaining = [event for event in self.heap if event[4] is not owner]
         cancelled_count = len(self.heap) - len(remaining)
         if cancelled_count:
@@ -76,7 +76,7 @@ class SimulationScheduler:
 
     @property
     def trace_hash(self) -> str:
-        """Returns a hash of all events so far. Two runs with the same hash have taken the same course."""
+        """Returns a hash of all events so far. Equal hashes mean that two runs behaved identically."""
         self._flush_hash_inputs()
         return self._hash.hexdigest()
 

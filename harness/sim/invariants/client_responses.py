@@ -28,9 +28,10 @@ from splitbrain.raftnode.messages import (
 
 
 def record_arrived_requests(cluster: ClusterShadow, node: NodeShadow, event: Arrived) -> None:
-    """Records the commit index that each read must see, and the log index that each command was given.
+    """Remembers the client requests that have just arrived at a node, so that their responses can be checked later.
 
-    This must run before the commits of the current step are added to `cluster`.
+    For a read, it records the cluster's commit index, which the read must reflect. For a write, it records the log
+    index. Call this before the commits of the current step are added to `cluster`.
     """
     core = node.core
     for request in event.requests:
@@ -76,7 +77,8 @@ def check_client_response(cluster: ClusterShadow, node: NodeShadow, reply: Reply
         return
     command = node.pending_commands.pop(token, None)
     if command is None:
-        return  # No check applies: the request was a read that is allowed to be stale, or its client has disconnected.
+        # There is nothing to check. Either the request was a read that may be stale, or its client has disconnected.
+        return
     request, index, term = command
     if type(request.ask) is Change:
         if type(outcome) is Answer:
@@ -99,7 +101,7 @@ def _check_command_result(
         message = f"answers {request.ask} with {answer} although no entry of it is committed"
         raise_violation("exactly-once", node, message)
     entry = cluster.entries[index]
-    # A `Register` command opens a client session, so its request has no session id yet that could be compared.
+    # Skip the comparison of session ids for `Register`. That command opens the session, so its request has no id yet.
     identity = None if type(entry.command) is Register else entry.identity
     if entry.term != term or entry.command != request.ask or identity != request.identity:
         cause = UNKNOWN_CAUSE

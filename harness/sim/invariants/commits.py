@@ -58,7 +58,7 @@ def check_commit_change(cluster: ClusterShadow, node: NodeShadow, event: Event, 
 
 
 def _check_newest_leader_has_commit(cluster: ClusterShadow, committer: NodeShadow, index: int) -> None:
-    """Checks leader completeness for an entry that an old leader commits after a newer leader was elected."""
+    """Checks that the newest leader has the entry that an older leader has just committed (leader completeness)."""
     term = cluster.newest_leader_term
     leader = cluster.nodes.get(cluster.leaders.get(term, ""))
     if leader is None or not leader.up or leader.term != term or leader.role != LEADER:
@@ -69,10 +69,13 @@ def _check_newest_leader_has_commit(cluster: ClusterShadow, committer: NodeShado
 
 
 def _check_commit_quorum(cluster: ClusterShadow, leader: NodeShadow, index: int) -> None:
-    """Checks that a quorum stores the committed entry, and likewise each membership change that it commits."""
+    """Checks that the entry which a leader commits is on the disks of a quorum.
+
+    Each membership change that is committed along with that entry is checked in the same way.
+    """
     holders = cluster.find_nodes_storing(index, leader.digests[index])
-    # A commit can make the leader append the next membership change in the same step.
-    # So the quorum may come from the membership before the step or from the one after it.
+    # Accept a quorum of either the previous or the current membership. A commit can make the leader append the next
+    # membership change right away, in the same step.
     previous_configuration = leader.configuration_before_step[1]
     current_groups, previous_groups = voter_groups(leader.configuration), voter_groups(previous_configuration)
     if is_quorum(current_groups, holders):
@@ -166,7 +169,8 @@ def _check_new_match_index(cluster: ClusterShadow, leader: NodeShadow, peer: str
     leader.match_indexes[peer] = match
     follower = cluster.nodes.get(peer)
     if follower is None or follower.disk_term > leader.core.term:
-        return  # A follower in a later term may have truncated the entries that it acknowledged.
+        # Skip a follower that is in a later term. A newer leader may have made it drop the acknowledged entries.
+        return
     stored = follower.disk_digests
     if match >= len(stored) or match >= len(leader.digests) or stored[match] != leader.digests[match]:
         message = f"believes that {peer} has its log up to index {match}, but the disk of {peer} differs"

@@ -39,7 +39,10 @@ def record_durable_writes(cluster: ClusterShadow, node: NodeShadow, batch: Seque
 
 
 def record_durable_vote(node: NodeShadow, term: int, vote: str) -> None:
-    """Records a durable term and vote, and checks that the node votes once per term, even across restarts (5.2)."""
+    """Records a term and vote that have reached the node's disk.
+
+    Checks that the node votes only once per term, even across restarts (section 5.2 of the Raft paper).
+    """
     node.disk_term = term
     node.disk_vote = vote
     if vote:
@@ -56,8 +59,8 @@ def check_sent_message(cluster: ClusterShadow, node: NodeShadow, effect: Send) -
     """Checks that the term, vote or log entries that a Raft message promises are on the sender's disk."""
     message = effect.message
     term = message.term
-    # Acknowledgements are checked only if the term on the sender's disk is not later than the message's term.
-    # In a later term, a newer leader may rightly have overwritten the acknowledged entries.
+    # An acknowledgement is not checked if the sender's disk is already in a later term than the message. A newer leader
+    # may then have overwritten the acknowledged entries, which is correct.
     if type(message) is AppendReply:
         if message.success and node.disk_term <= term:
             _check_acknowledgement(cluster, node, effect.to, term, message.match)
@@ -93,8 +96,8 @@ def _check_transferee_is_caught_up(cluster: ClusterShadow, leader: NodeShadow, t
     the same step.
     """
     transferee = cluster.nodes.get(transferee_id)
-    # The two logs can differ without any bug if the sender has become another leader's follower in this step.
-    # They can also differ if the transfer's target is in a later term, and has truncated its log.
+    # The two logs may rightly differ in two cases. The sender may have just stepped down to follow another leader. Or
+    # the node that should take over may be in a later term, and have truncated its log.
     if transferee is None or leader.core.role != LEADER or transferee.disk_term > leader.core.term:
         return
     last_index = min(len(leader.digests) - 1, leader.core.durable)
@@ -115,8 +118,8 @@ def _check_transferee_is_caught_up(cluster: ClusterShadow, leader: NodeShadow, t
 def _check_vote_is_durable(node: NodeShadow, term: int, candidate: str) -> None:
     durable_vote = node.durable_votes.get(term)
     if durable_vote is None and node.disk_term > term:
-        # The node went through several terms in one step, and only the last term reached its disk.
-        # This is safe, because after a restart the node can no longer vote in the earlier term.
+        # The node's disk is already in a later term, so this vote was never written. That is safe: even after a
+        # restart, the node cannot vote again in the earlier term.
         node.durable_votes[term] = candidate
     elif durable_vote != candidate:
         message = f"votes for {candidate} in term {term}, but the vote is not on its disk"
@@ -137,8 +140,8 @@ def _check_acknowledgement(cluster: ClusterShadow, node: NodeShadow, leader_id: 
         if match >= len(leader_digests) or leader_digests[match] != stored[match]:
             message = f"acknowledges index {match} to {leader_id}, whose log differs up to there"
             raise_violation("match-is-true", node, message)
-    # A newer leader may already have told this node to truncate the entries that it acknowledges to an earlier leader.
-    # Entries that a pending disk write will truncate need not survive a restart.
+    # A newer leader may have told this node to truncate its log while this acknowledgement was waiting to be sent.
+    # Entries that are about to be truncated need not survive a restart, so they are not recorded as acknowledged.
     for truncation_index in node.pending_truncations.values():
         match = min(match, truncation_index - 1)
     if match > node.acknowledged_index:
@@ -149,7 +152,7 @@ def _check_acknowledgement(cluster: ClusterShadow, node: NodeShadow, leader_id: 
 
 
 def check_recovered_state(node: NodeShadow, recovered: Recovered, recovered_digests: Sequence[bytes]) -> None:
-    """Checks that a restarted node still has every term, vote and entry that it had sent or acknowledged."""
+    """Checks that a restarted node still has the term and vote that it sent, and the entries that it acknowledged."""
     hard_state = recovered.hard_state
     if hard_state.term < node.highest_sent_term:
         message = f"restarts in term {hard_state.term} after sending messages of term {node.highest_sent_term}"

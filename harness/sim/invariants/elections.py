@@ -127,7 +127,8 @@ def _check_higher_term_adopted(node: NodeShadow, message: Message) -> None:
         return
     if type(message) is RequestVote and not message.transfer:
         if node.host.clock.now() < core.bound_until:
-            return  # Before its restart, the node may have granted a lease that lasts until `bound_until`.
+            # A restarted node may ignore candidates until `bound_until`, because a leader's lease may still rely on it.
+            return
         # A node that hears from a leader ignores candidates (Raft thesis 4.2.3).
         # With leases, the node must ignore candidates even if it no longer knows who the leader is (Raft thesis 6.4.1).
         if core.limits.sticky and (node.leader or core.leader or core.limits.lease_drift):
@@ -193,9 +194,10 @@ def check_term_or_vote_change(cluster: ClusterShadow, node: NodeShadow, event: E
 
 
 def _check_vote_respects_leases(cluster: ClusterShadow, voter: NodeShadow) -> None:
-    """Checks that no earlier leader still has a valid lease that depends on this voter (thesis 6.4.1).
+    """Checks that a vote does not break an earlier leader's read lease (Raft thesis 6.4.1).
 
-    The leader's own rule decides whether it would serve a read from its lease.
+    The vote is a violation if that leader relies on this voter and would still serve reads from its lease. The leader's
+    own code is asked whether it would.
     """
     for leader in cluster.nodes.values():
         core = leader.core
@@ -243,13 +245,13 @@ def _lease_depends_on_voter(cluster: ClusterShadow, leader: NodeShadow, voter_id
         return False
     if promises_ns[voter_id]:
         return True
-    # This voter's settings let it vote at any time, so a lease must not rely on it.
-    # A correct leader can still hold a lease from an earlier heartbeat that a quorum of other nodes acknowledged.
+    # This node is configured to vote at any time, so a correct leader never bases a lease on it. The lease is safe only
+    # if a quorum of other nodes has acknowledged one of the leader's heartbeats.
     return not quorum_promise_without_voter_ns(0)
 
 
 def _vote_blackout_ns(limits: Limits) -> int:
-    """Returns how long a node with these limits promises not to vote after it has heard from a leader."""
+    """Returns how long a node with these Raft settings refuses to vote after it has heard from a leader."""
     return limits.election_min if limits.sticky and limits.lease_drift else 0
 
 

@@ -87,7 +87,10 @@ def check_new_entries(cluster: ClusterShadow, node: NodeShadow, first_index: int
 
 
 def _check_new_log_base(cluster: ClusterShadow, node: NodeShadow, base: int, *, replaces_log: bool) -> None:
-    """Checks that a log loses only committed entries when it is compacted, or replaced by a leader's snapshot."""
+    """Checks the new start index of a log after compaction, or after the node has installed a leader's snapshot.
+
+    The log may drop only entries that are committed.
+    """
     committed = cluster.committed_digests
     if base < node.log_base:
         raise_violation("monotonic", node, f"moves the start of its log back from index {node.log_base} to {base}")
@@ -142,12 +145,12 @@ def check_durable_snapshot(cluster: ClusterShadow, node: NodeShadow, event: Snap
     node.snapshot_index = index
     committed = cluster.committed_digests
     if index < len(committed) and (index >= len(node.disk_digests) or node.disk_digests[index] != committed[index]):
-        # The snapshot covers entries that are missing from this disk's log, so the disk now counts as storing them.
+        # A snapshot stands in for all entries up to its index. So count them as stored on this node's disk.
         node.disk_digests = committed[: index + 1]
         node.disk_entries = cluster.entries[1 : index + 1]
     if event.data is not None and node.core.applied == index:
         check_restored_state(cluster, node)
-        # This commit index comes from the leader's snapshot, so it is not checked like a commit by the node itself.
+        # Adopt the snapshot's index as the node's commit index. The leader committed it, so it needs no check here.
         node.commit = max(node.commit, index)
         if not event.snapshot.configured[0]:
             # A joining node starts without a configuration, and learns the initial one from the snapshot.

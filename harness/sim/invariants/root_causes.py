@@ -33,7 +33,8 @@ ONE_HALF_OF_JOINT = Cause("one-half", "a majority of one half of the joint confi
 IGNORED_HIGHER_TERM = Cause("ignores-higher-term", "it must adopt a higher term")
 COUNTED_EARLIER_TERM = Cause("earlier-term", "only entries of its own term may be committed by counting replicas")
 STATE_PART_DESCRIPTIONS = {"key": "keys", "client": "client sessions"}
-# Each guess about wrongly applied entries replays the whole log, so guesses are made only for this many new entries.
+# The mistake behind a wrong state is guessed only if the node applied at most this many entries in one step. Each guess
+# is expensive, because it replays the whole log.
 MAX_REPLAYED_STEP_ENTRIES = 6
 MAX_LISTED_STATE_PARTS = 3
 
@@ -42,7 +43,7 @@ StateParts = dict[tuple[str, str], object]
 
 
 def explain_missing_quorum(leader: NodeShadow, holders: Sequence[str], *configurations: Configuration) -> Cause:
-    """Guesses why a leader mistook the replicas on `holders` for a quorum of one of these configurations."""
+    """Guesses why a leader committed an entry that is not on a quorum. `holders` are the nodes that store the entry."""
     candidate_groups = [voter_groups(configuration) for configuration in configurations]
     for groups in candidate_groups:
         is_non_voter = any(leader.id not in group for group in groups)
@@ -68,7 +69,7 @@ def _is_quorum_with_non_voters(groups: VoterGroups, holders: Sequence[str], non_
 
 
 def _is_half_of_joint_quorum(groups: VoterGroups, nodes: Sequence[str]) -> bool:
-    """Returns whether the configuration is joint and these nodes include a majority of one of its two groups."""
+    """Returns whether, during joint consensus, the nodes are a majority of the old or of the new voters."""
     return len(groups) > 1 and any(is_quorum((group,), nodes) for group in groups)
 
 
@@ -126,7 +127,7 @@ def explain_stale_read(cluster: ClusterShadow, node: NodeShadow) -> Cause:
 
 
 def explain_obeyed_stale_message(event: Arrived, term: int) -> Cause:
-    """Names the types of the messages from before `term` that a node may have acted on."""
+    """Guesses which messages from an earlier term the node has wrongly acted on, and names their types."""
     message_types = sorted({type(message).__name__ for message in event.messages if message.term < term})
     if not message_types:
         return UNKNOWN_CAUSE

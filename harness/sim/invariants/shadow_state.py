@@ -60,7 +60,8 @@ class ObservedHost(Protocol):
     id: str
     core: Core
     up: bool
-    persisted: int  # The number of the last disk write for which the host has sent all waiting messages.
+    # Disk writes are numbered. The host has sent all messages that waited for the writes up to this number.
+    persisted: int
 
     @property
     def clock(self) -> SimulatedClock:
@@ -77,7 +78,7 @@ class NodeShadow:
     log: Log
     # The node's own list of log hashes, starting at its compaction point. The node modifies this list in place.
     core_digests: Sequence[bytes]
-    # The hash of the log at each index from 0, as of the last disk write that the node has requested.
+    # Item i is the hash of the node's log up to index i. This includes writes that are not yet durable.
     digests: list[bytes] = field(default_factory=lambda: [EMPTY_LOG_DIGEST])
     up: bool = True
 
@@ -107,8 +108,9 @@ class NodeShadow:
     disk_term: int = 0
     disk_vote: str = ""
 
-    # The following fields track the disk writes (`Persist` requests) of the node's current process.
-    # For each pending write, the dicts hold the log hashes it writes, the index it truncates at, and its start time.
+    # The following fields track the disk writes (`Persist` requests) of the node's current process. The three dicts are
+    # keyed by the number of a pending write. They hold the hashes of the entries that it writes, the index at which it
+    # truncates the log, and the time at which it was requested.
     durable_persist: int = 0
     pending_writes: dict[int, Sequence[bytes]] = field(default_factory=dict)
     pending_truncations: dict[int, int] = field(default_factory=dict)
@@ -124,7 +126,8 @@ class NodeShadow:
 
     # The following fields track the node's current candidacy.
     pre_vote_round: int = 0
-    pre_vote_grants: dict[str, tuple[int, int]] = field(default_factory=dict)  # Maps each voter to (term, round).
+    # Maps each node that granted a pre-vote to the term and the election attempt (round) of that pre-vote.
+    pre_vote_grants: dict[str, tuple[int, int]] = field(default_factory=dict)
     vote_grants: dict[str, int] = field(default_factory=dict)  # Maps each voter to the term of its vote.
     has_duplicate_grant: bool = False
     timeout_now_terms: set[int] = field(default_factory=set)  # In these terms, the leader sent this node TimeoutNow.
@@ -248,14 +251,14 @@ class ClusterShadow:
         ]
 
     def full_log_digests(self, node: NodeShadow, log: Log) -> list[bytes]:
-        """Returns the digests of a log from index 0 on. The committed log supplies the part that was compacted."""
+        """Returns the log's hash at every index from 0. Compacted entries are filled in from the committed log."""
         base = log.base
         if base >= len(self.committed_digests) or log.chain[0] != self.committed_digests[base]:
             raise_violation("state-machine-safety", node, f"has a log that starts after uncommitted index {base}")
         return [*self.committed_digests[:base], *log.chain]
 
     def full_log_entries(self, node: NodeShadow) -> list[Entry]:
-        """Returns all entries of a running node's log. The committed log supplies the part that was compacted."""
+        """Returns all entries of a running node's log. Compacted entries are filled in from the committed log."""
         log = node.core.log
         return [*self.entries[1 : log.base + 1], *log.entries_from(log.base + 1)]
 
@@ -282,9 +285,10 @@ def voter_groups(configuration: Configuration) -> VoterGroups:
 
 
 def highest_value_reached_by_quorum(groups: VoterGroups, values: Mapping[str, int]) -> int:
-    """Returns the highest value that a majority of each group has reached. Missing nodes count as 0.
+    """Returns the highest value that a quorum has reached, such as the highest log index that is on a majority.
 
-    The checker does not use the node's quorum function, because a planted bug may have replaced it.
+    `groups` has one set of voters, or two during joint consensus. Nodes without a value count as 0. This deliberately
+    duplicates the node's own quorum code, because that code may contain a planted bug.
     """
     majority_values = []
     for group in groups:
@@ -294,5 +298,5 @@ def highest_value_reached_by_quorum(groups: VoterGroups, values: Mapping[str, in
 
 
 def is_quorum(groups: VoterGroups, nodes: Iterable[str]) -> bool:
-    """Returns whether these nodes include a majority of each group."""
+    """Returns whether the nodes form a majority of the voters. During joint consensus, both groups need one."""
     return highest_value_reached_by_quorum(groups, dict.fromkeys(nodes, 1)) == 1

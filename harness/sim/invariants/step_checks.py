@@ -218,7 +218,7 @@ class InvariantChecker(StepObserver):
         durability.check_commits_survived_restart(self.shadow, node)
 
     def on_disk_replaced(self, host: ObservedHost) -> None:
-        """Forgets the node, because it returns as a new member that is not bound by its earlier messages."""
+        """Forgets a node whose disk was wiped. It rejoins as a new member, so its earlier promises no longer apply."""
         self._nodes.pop(host.id, None)
 
     def run_full_check(self) -> None:

@@ -60,7 +60,7 @@ def _check_log_matching(nodes: list[NodeShadow], logs: LogsByNode) -> None:
     checked_logs: list[list[Entry]] = []
     for node, log in sorted(all_logs, key=lambda node_and_log: -len(node_and_log[1])):
         if any(log == longer_log[: len(log)] for longer_log in checked_logs):
-            continue  # A prefix of a log that was already checked cannot contain anything new.
+            continue  # Skip this log, because it is a prefix of a log that was already checked.
         checked_logs.append(log)
         previous_term = 0
         for index, entry in enumerate(log, 1):
@@ -108,7 +108,7 @@ def _find_first_mismatch(log: list[Entry], expected: list[Entry]) -> int:
 def _check_follower_progress(cluster: ClusterShadow, leaders: list[NodeShadow], logs: LogsByNode) -> None:
     """Checks each leader's matchIndex and nextIndex against its followers' disks.
 
-    A follower whose disk is in a later term is exempt, because a newer leader may have overwritten its log.
+    A follower in a later term is skipped, because a newer leader may have overwritten its log.
     """
     for leader in leaders:
         for peer, progress in leader.core.progress.items():
