@@ -58,7 +58,10 @@ _MAX_OPS_FOR_DIRECT_SWEEP = 20
 
 
 class AlgorithmResult(NamedTuple):
-    """An outcome and the algorithm that produced it. `out_of_memory` is true if any attempt ran out of memory."""
+    """The result of checking one object, with the name of the algorithm that produced it.
+
+    `out_of_memory` is true if any algorithm ran out of memory on this object.
+    """
 
     outcome: Outcome
     algorithm: str
@@ -83,7 +86,10 @@ class MeteredOperations(Sequence[Op]):
 
 
 def build_problem(model: Model, operations: Sequence[Op], meter: BudgetMeter | None = None) -> Problem:
-    """Builds the search problem, merging model states that no operation tells apart. Raises `OutOfBudgetError`."""
+    """Prepares the operations on one object for the linearizability algorithms.
+
+    To shrink the search, model states are merged if these operations cannot tell them apart. Raises `OutOfBudgetError`.
+    """
     metered = operations
     if meter is not None:
         metered = MeteredOperations(operations, meter)
@@ -96,7 +102,7 @@ def quick_algorithms(problem: Problem, meter: BudgetMeter, *, witness: bool = Tr
     If `witness` is true, a `Valid` outcome includes its linearization.
     """
     yield from _iter_data_type_algorithms(problem, meter)
-    # Each element of a set is a separate object, so a history of a set has very many tiny problems.
+    # A set is checked element by element. That gives very many tiny searches, so the costly setup below is skipped.
     if isinstance(problem.model, ElementSet) and len(problem.input_operations) <= _MAX_OPS_FOR_DIRECT_SWEEP:
         yield "sweep", lambda: Sweep(problem, meter, 1 << 8).decide()
     search = _prepare_search(problem, meter, witness=witness)
@@ -117,9 +123,10 @@ def _iter_data_type_algorithms(problem: Problem, meter: BudgetMeter) -> Algorith
 
 
 def thorough_algorithms(problem: Problem, meter: BudgetMeter, *, witness: bool = True) -> Algorithms:
-    """Yields the full searches, in the order that was fastest in benchmarks.
+    """Yields the expensive linearizability searches, in the order that was fastest in benchmarks.
 
-    Searches that find an order quickly alternate with searches that refute quickly, and their limits grow each time.
+    Some searches are good at proving a history valid, and others at proving it invalid. The two kinds alternate, and
+    their size limits grow each time.
     """
     search = _prepare_search(problem, meter, witness=witness)
     yield "settling", search.check_info_ops
@@ -131,8 +138,8 @@ def thorough_algorithms(problem: Problem, meter: BudgetMeter, *, witness: bool =
     if search.has_info_ops:
         yield "relaxed sweep", lambda: search.run_sweep(meter, 1 << 11, relaxed=True)
     else:
-        # Breadth-first search stops at the first impossible event, where depth-first search keeps backtracking.
-        # On 100,000 cas operations by 20 clients with one stale read, the two searches took 0.2 s and 1.4 s.
+        # Breadth-first search goes first: it stops at a violation, whereas depth-first search keeps backtracking.
+        # With one stale read in 100,000 cas operations by 20 clients, breadth-first took 0.2 s and depth-first 1.4 s.
         yield "sweep", lambda: search.run_sweep(meter, 1 << 12)
     yield "depth first", lambda: search.run_depth_first(meter, node_limit, oldest_first=True, patience=1 << 17)
     yield "depth first", lambda: search.run_depth_first(meter, node_limit, patience=1 << 17)

@@ -183,8 +183,8 @@ def reject_if_counter_results_are_ambiguous(
 ) -> None:
     """Raises `ModelError` if a counter's history is valid only because the results of its adds were ignored.
 
-    Results that equal the amount added are ignored, because Jepsen repeats the argument in each completion. But a
-    recorder with a separate field for results has no reason to do that, so its results may be the counter's new value.
+    Suppose that add(1) returned 1. The checker normally ignores this result, because Jepsen copies the argument into
+    each completion. But if the history has a separate field for results, the 1 may be the counter's new value.
     """
     if verdict.verdict != VALID or verdict.model != "counter" or not history.has_separate_results:
         return
@@ -201,7 +201,7 @@ def _list_competing_models(history: History, verdict: Verdict) -> Sequence[str]:
     if verdict.verdict == INVALID:
         return list_alternative_models(verdict.model, history)
     stricter = _STRICTER_MODELS.get(verdict.model, ())
-    # After a timeout, a Jepsen client gets a new process ID, so the ID no longer identifies a lock's holder.
+    # The stricter lock model identifies the holder by process ID. That fails after a timeout, which changes the ID.
     if verdict.verdict == UNKNOWN or not stricter or any(op.type == INFO for op in history):
         return ()
     return stricter
@@ -238,11 +238,13 @@ def _split_name_into_words(name: str) -> Iterator[str]:
 
 
 def _may_identify_objects(history: History, name: str, verdict: Verdict) -> bool:
-    """Checks whether an extra field of the operations could plausibly be their key.
+    """Checks whether an ignored field, such as "account", could be the real key of the operations.
 
-    If the history is valid, the field's name must look like that of a key. The reason is that splitting a valid history
-    by an arbitrary field nearly always makes it invalid. If the history is invalid, it is enough that the field's
-    values repeat, because splitting rarely makes an invalid history valid by accident.
+    Splitting a valid history by an arbitrary field nearly always makes it invalid. So for a valid history, the field's
+    name must look like the name of a key.
+
+    Splitting an invalid history rarely makes it valid by accident. So there it is enough that the field's values
+    repeat.
     """
     words = set(_split_name_into_words(name))
     has_key_like_name = not words.isdisjoint(_OBJECT_WORDS)
@@ -263,7 +265,10 @@ def _add_field_to_keys(history: History, name: str) -> History:
 
 
 def _find_ops_with_failure_status(history: History, name: str) -> list[Op]:
-    """Returns the successful operations whose field suggests that they failed, such as `"success": false`."""
+    """Returns the operations that are marked `ok` although their field `name` reports a failure.
+
+    An example is an operation with `"success": false`.
+    """
     if normalize_cell(name) in _ERROR_FIELDS:
         return [op for op in history if op.type == OK and is_error_field_set(_get_field_value(op, name))]
     if normalize_cell(name) in _STATUS_FIELDS or is_http_status_field_name(name):

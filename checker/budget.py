@@ -117,10 +117,12 @@ def read_resident_set_bytes() -> int:
 
 
 class BudgetMeter:
-    """Tracks the use of a budget, or of a share of one, and raises `OutOfBudgetError` when a limit is reached.
+    """Counts the time, steps and memory that a check uses, and raises `OutOfBudgetError` when a limit is reached.
 
-    Steps spent on a share also count against its `parent`. `progress` is how far the current algorithm has got, and
-    `furthest_progress` is the furthest that any algorithm got. `on_progress` is called periodically during the work.
+    A meter may cover only a part of its `parent`'s budget. Its steps then count against the parent too.
+
+    `progress` tells how far into the history the current algorithm has got. `furthest_progress` is the maximum over all
+    algorithms. `on_progress` is called periodically during the work.
     """
 
     def __init__(self, budget: Budget, name: str = "the budget", parent: BudgetMeter | None = None) -> None:
@@ -145,7 +147,7 @@ class BudgetMeter:
 
     @property
     def progress(self) -> tuple[int, int]:
-        """The position of the event that the current algorithm has reached, and the position of the last event."""
+        """The running algorithm's place in the history, as (index of the current event, index of the last event)."""
         return self._progress
 
     @progress.setter

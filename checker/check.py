@@ -140,15 +140,12 @@ class _InterpretationVerdict(msgspec.Struct):
         self.verdict.witness = [{"key": key, "order": [op.as_dict() for op in order]} for key, order in orders.items()]
 
     def violation_position(self) -> int:
-        """Returns a number that grows with the position of the explained violation in the history."""
+        """Returns a sort key for how late in the history the violation occurs. A later violation has a larger key."""
         impossible = self.verdict.first_impossible or {}
         return int(impossible.get("return_index") or impossible.get("return_time") or self.verdict.prefix_length)
 
     def has_in_core(self, op: Mapping[str, Any] | None) -> bool:
-        """Checks whether an operation is among the few that prove the violation (`Verdict.core`).
-
-        The operation is given in the form of `Op.as_dict`.
-        """
+        """Checks whether `op` is one of the operations that prove the violation. `op` is a result of `Op.as_dict`."""
         if op is None:
             return False
         names = ("process", "f", "key", "value", "invoke_index", "invoke_time")
@@ -165,15 +162,16 @@ class _InterpretationSearch:
         self._meter = meter
         self._workers = workers
         self._progress = progress
-        # Caches the verdicts on histories whose ambiguous results were removed, keyed by id() of the interpretation.
+        # Caches the verdicts of `_check_relaxed_interpretation`. The key is the id() of its argument.
         self._relaxed_attempts: dict[int, _InterpretationVerdict] = {}
 
     def find_best_attempt(self, interpretations: Sequence[Interpretation]) -> _InterpretationVerdict:
-        """Checks the history under each interpretation of its results, and returns the best outcome.
+        """Checks the history once for each possible meaning of its results, and returns the best verdict.
 
-        That is the first valid one, or else an undecided one, or else the most plausible invalid one. Raises
-        `ModelError` if the history is valid only under an unusual interpretation (`is_fallback`), so that the user has
-        to choose.
+        A valid verdict is best, then an undecided one, then the most plausible invalid one.
+
+        Raises `ModelError` if the history is valid only under an unusual meaning (`is_fallback`). The user must then
+        choose the meaning.
         """
         if len(interpretations) == 1:
             return self._check_interpretation(interpretations[0], self._meter)
@@ -195,10 +193,10 @@ class _InterpretationSearch:
         return self._pick_most_plausible_attempt(attempts)
 
     def _check_until_valid(self, interpretations: Sequence[Interpretation]) -> list[_InterpretationVerdict]:
-        """Checks the interpretations until one is valid.
+        """Tries the possible meanings of the history's results, until one of them makes the history valid.
 
-        A wrong interpretation is usually refuted at once. So each gets a small share of the budget first, and the
-        undecided ones then share the rest.
+        A wrong meaning usually fails at once. So each meaning first gets a small share of the budget. The undecided
+        ones then share the rest.
         """
         attempts: dict[int, _InterpretationVerdict] = {}
         undecided = list(range(len(interpretations)))
@@ -233,7 +231,7 @@ class _InterpretationSearch:
             attempt.explain(self._meter)
         furthest = max(attempts, key=_InterpretationVerdict.violation_position)
         if furthest.interpretation.is_fallback:
-            # A stricter interpretation may notice the same violation earlier, and then explains it more simply.
+            # Prefer a verdict that blames one of the same operations. It may come earlier and be simpler to explain.
             for attempt in attempts:
                 if furthest.has_in_core(attempt.verdict.first_impossible):
                     return attempt
@@ -261,12 +259,12 @@ class _InterpretationSearch:
         )
 
     def _check_relaxed_interpretation(self, relaxed: Interpretation) -> _InterpretationVerdict:
-        """Checks a weaker form of the history that ignores the results of updates, or the version numbers.
+        """Checks the history while ignoring its ambiguous parts: the results of updates, or the version numbers.
 
-        The verdict is cached, since several interpretations may share one relaxed interpretation.
+        The verdict is cached, because several interpretations of the history may need this same check.
         """
         if id(relaxed) not in self._relaxed_attempts:
-            # Without the results of updates the search has more choices and can be slow, so its budget is limited.
+            # Ignoring results allows more orders, which can make the search slow. So it gets only part of the budget.
             self._relaxed_attempts[id(relaxed)] = self._check_interpretation(
                 relaxed, self._make_budget_share(_RELAXED_SHARES)
             )
@@ -278,7 +276,8 @@ class _InterpretationSearch:
         _mark_keys_interrupted(key_checks)
         verdict = _merge_key_verdicts(history, model, key_checks)
         verdict.seconds = round(self._meter.elapsed_seconds(), 6)
-        if meter is not self._meter:  # This was one of several interpretations, and another may still be valid.
+        # A violation is not final here: another meaning of the results may still make the history valid.
+        if meter is not self._meter:
             return Verdict(verdict=UNKNOWN, reason="interrupted", model=model.name, operations=verdict.operations)
         with contextlib.suppress(KeyboardInterrupt):
             explain_budget = Budget(seconds=_EXPLAIN_SECONDS, bytes=meter.budget.bytes)
@@ -333,7 +332,7 @@ def _collect_warnings(keyed: History, normalized: History, attempt: _Interpretat
     interpretation = attempt.interpretation
     history = interpretation.history
     if interpretation.relaxed and isinstance(interpretation.model, ResultCheckingModel):
-        # Use the copy of the history in which a call that returned false is marked as failed, not as `ok`.
+        # For the warnings, a call that returned false counts as failed. This copy of the history marks it so.
         history = interpretation.relaxed.history
     warnings += collect_history_warnings(history, attempt.model)
 
@@ -346,9 +345,9 @@ def _collect_warnings(keyed: History, normalized: History, attempt: _Interpretat
 
 
 def _report_merged_keys(history: History, model: Model, meter: BudgetMeter, verdict: Verdict) -> None:
-    """Adds a warning if an operation without a key caused all keys to be checked as one object.
+    """Warns the user if all keys had to be checked together, because some operation has no key.
 
-    Raises `ModelError` if the history is invalid only for that reason.
+    Raises `ModelError` if the history is invalid only because its keys were checked together.
     """
     keyless_function = find_keyless_function(history, model)
     if not keyless_function:
@@ -368,7 +367,7 @@ def _report_merged_keys(history: History, model: Model, meter: BudgetMeter, verd
 
 
 def _check_whole_history(history: History, model: Model, meter: BudgetMeter) -> Verdict | None:
-    """Returns the verdict of a model that checks whole histories by itself, or None for any other model."""
+    """Runs the model's own checking algorithm, such as the bank's. Returns None if the model has none."""
     try:
         verdict = model.judge(history, meter)
     except OutOfBudgetError as error:
@@ -378,8 +377,8 @@ def _check_whole_history(history: History, model: Model, meter: BudgetMeter) -> 
     if verdict.verdict != VALID:
         verdict.reason = verdict.reason or verdict.explanation
     if verdict.verdict == INVALID:
-        # The violated rule is named after the first forbidden anomaly, such as Elle's "G1c".
-        # A model with only one rule, such as the bank, lists no anomalies, so the model's name is used.
+        # `rule` names what was violated. It is the first forbidden anomaly, such as Elle's "G1c".
+        # If the verdict lists no anomalies, as for the bank workload, `rule` is the model's name.
         verdict.rule = next((kind for kind, row in verdict.anomalies.items() if row["forbidden"]), model.name)
         verdict.warnings = [*verdict.warnings, *collect_type_mismatch_warnings(history)]
     return verdict
@@ -407,7 +406,10 @@ def find_linearization_witness(
 def _find_linearizations(
     model: Model, objects: Mapping[Hashable, Sequence[Op]], meter: BudgetMeter
 ) -> dict[Hashable, tuple[Op, ...]] | None:
-    """Returns a verified linearization of every object, or None if any object is invalid or undecided."""
+    """Finds a linearization for each key, and verifies it by replaying it against the model.
+
+    Returns None if any key is invalid or undecided.
+    """
     orders: dict[Hashable, tuple[Op, ...]] = {}
     for key, operations in objects.items():
         outcome = algorithms.check_object_linearizability(model, operations, meter)

@@ -116,10 +116,10 @@ def check_file(
 def update_verdict_from_original_history(
     verdict: Verdict, original: History, budget: Budget, init: Any, options: Mapping[str, Any] | None
 ) -> None:
-    """Completes the verdict on a history that was converted from another format, using the original history.
+    """Adds to `verdict` what was lost when the history was converted from its original file format.
 
-    This adds the parts of the original that were ignored. Raises `ModelError` if the verdict depends on a guess about
-    what the original's results mean.
+    The verdict then also lists the ignored parts of `original`. Raises `ModelError` if the verdict depends on a guess
+    about what the results in `original` mean.
     """
     # Line numbers in the converted copy would not match the user's original file.
     ignored_in_copy = [msgspec.structs.replace(ignored, line=None) for ignored in verdict.ignored]
@@ -154,7 +154,10 @@ def read_history(
 def _choose_model(
     history: History, name: str | None, init: Any, options: Mapping[str, Any] | None
 ) -> tuple[History, Model]:
-    """Returns the history with the model's spelling of functions, and the model, which is guessed if `name` is None."""
+    """Loads the model `name`, or guesses a model from the history if `name` is None.
+
+    Returns (history, model). The history's functions are renamed to the names that the model uses.
+    """
     if name is None:
         history = _normalize_function_names(history, None)
         return history, resolve_model(infer_model_name(history), init, options)
@@ -186,7 +189,10 @@ def resolve_model(name: str, init: Any = None, options: Mapping[str, Any] | None
 
 
 def _require_same_verdict_by_time(history: History, model: Model, meter: BudgetMeter, verdict: Verdict) -> None:
-    """Raises `HistoryError` if the timestamps could be the true order of the events and give the opposite verdict."""
+    """Checks the history again, sorted by its timestamps, and raises `HistoryError` if the verdict flips.
+
+    This applies only if the events have no index numbers, so that their true order is in doubt.
+    """
     if not timestamp_order.can_order_by_time(history.columns):
         return
     verdict_by_time = check(timestamp_order.reorder_by_time(history), model, meter.make_sub_meter().budget).verdict

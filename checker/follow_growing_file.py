@@ -49,7 +49,11 @@ _END_OF_BATCH = (0, b"")
 
 
 class FollowProgress(NamedTuple):
-    """The number of operations invoked so far, and the number of events that wait for an older operation to end."""
+    """The progress of checking a growing history file.
+
+    `operations` counts the operations invoked so far. `lag` counts the events that cannot be checked yet, because an
+    earlier operation is still running.
+    """
 
     operations: int
     lag: int
@@ -68,7 +72,8 @@ class FollowOptions(NamedTuple):
     idle_seconds: float = 5.0
     parent_pid: int | None = None
     allow_torn_tail: bool = False
-    # True if each value is a [key, value] pair. The check restarts with this set if a violation suggests such pairs.
+    # True if the values are [key, value] pairs, as in Jepsen's independent-key tests.
+    # The check starts with False. It restarts with True if it finds a violation and the values look like such pairs.
     keyed: bool = False
 
 
@@ -114,7 +119,10 @@ def follow_file(
 
 
 def _should_restart_with_keys(options: FollowOptions, line_count: int) -> bool:
-    """Checks whether the first lines of the file have [key, value] pairs that were mistaken for plain values."""
+    """Checks whether the check must restart because the file's values turn out to be [key, value] pairs.
+
+    Only the first lines of the file are examined.
+    """
     if options.keyed:
         return False
     with options.path.open("rb") as file:
@@ -124,7 +132,10 @@ def _should_restart_with_keys(options: FollowOptions, line_count: int) -> bool:
 
 
 def _conclude_after_file_replaced(feeder: _LineFeeder, line_count: int) -> Verdict:
-    """Returns the violation in the lines read before the file was truncated or replaced, or raises `HistoryError`."""
+    """Ends the check after the followed file was truncated or replaced.
+
+    Returns an invalid verdict if the lines read so far prove a violation. Otherwise raises `HistoryError`.
+    """
     message = f"the file was truncated or replaced after {line_count} lines: --follow needs a file that only grows"
     with contextlib.suppress(HistoryError, ModelError):
         verdict = feeder.finish()
@@ -197,9 +208,10 @@ class _LineFeeder:
         return None
 
     def _track_result(self, event: dict[str, Any]) -> bool:
-        """Pairs a completion with its invocation. Returns True if its result is more than a copy of the argument.
+        """Returns True if the event is a successful completion whose value is more than a copy of the argument.
 
-        Models that have the same functions can differ in their results, so guessing waits for the first real result.
+        For that comparison, the argument of each invocation is remembered. The model is guessed only after the first
+        such result, because two models may have the same functions and differ in their results.
         """
         process = str(get_event_process(event))
         value = event.get("value")
@@ -313,7 +325,10 @@ class _GrowingFile:
             time.sleep(_POLL_SECONDS if parent_pid is None else _POLL_SECONDS_FOR_RUN)
 
     def _split_block(self, block: bytes) -> Iterator[tuple[int, bytes]]:
-        """Yields the non-blank lines that a block completes, and keeps the rest in `partial_line`."""
+        """Splits newly read bytes into lines, and yields (line number, text) for each non-blank one.
+
+        An unfinished last line is kept in `partial_line` until more bytes arrive.
+        """
         self._last_bytes_read = (self._last_bytes_read + block)[-_COMPARED_BYTES:]
         if len(self.partial_line) + len(block.partition(b"\n")[0]) > input_limits.MAX_LINE_BYTES:
             raise input_limits.make_line_too_long_error(self.line_count + 1)

@@ -185,7 +185,10 @@ class EventPairer:
         return [_make_operation(process, invocation, None, INFO, {}) for process, invocation in still_open]
 
     def _validate_index(self, event: Mapping[str, Any], line: int | None) -> int | None:
-        """Returns the event's index, or the previous index if the event has none."""
+        """Raises `HistoryError` unless the event's index is an integer above the previous event's index.
+
+        Returns the latest index seen. An event need not have one.
+        """
         index = event.get("i", event.get("index"))
         if index is None:
             return self._last_index
@@ -332,10 +335,9 @@ class HistoryBuilder:
 
 
 def renumber_ops_stored_outside_columns(inexact_ops: Mapping[int, Op], rows: Integers) -> dict[int, Op]:
-    """Renumbers the operations that are stored outside the columns, after the rows were selected or reordered.
+    """Updates the row numbers in `inexact_ops` to match `columns.take(rows)`, which filters or reorders a history.
 
-    These are the operations that integer columns cannot represent exactly. The new row numbers are those of
-    `columns.take(rows)`.
+    `inexact_ops` maps a row number to an operation that does not fit into integer columns.
     """
     return {new_row: inexact_ops[row] for new_row, row in enumerate(rows.tolist()) if row in inexact_ops}
 
@@ -396,7 +398,10 @@ class History:
 
     @property
     def kept(self) -> Mapping[int, Op]:
-        """The operations that `columns` cannot represent exactly, such as those with fractional times, by row."""
+        """Maps a row number to its full `Op`, for the operations that do not fit into integer columns.
+
+        An example is an operation with a fractional timestamp.
+        """
         # Accessing `columns` builds them, and also collects the operations that they cannot represent exactly.
         assert self.columns is not None
         return self._inexact_ops
@@ -462,7 +467,7 @@ class History:
         ).with_notes_of(self)
 
     def with_notes_of(self, original: History) -> History:
-        """Copies the parser's warnings and ignored input from the history that this one came from. Returns self."""
+        """Copies the parser's warnings and its list of ignored input from `original` to this history. Returns self."""
         self.warnings = list(original.warnings)
         self.ignored = list(original.ignored)
         self.has_separate_results = original.has_separate_results
@@ -516,9 +521,10 @@ class History:
 
     @staticmethod
     def placed(operations: Sequence[Op], spans: Sequence[tuple[int, int | None]]) -> History:
-        """Creates a history from operations and a closed interval (start, end) for each, on any time scale.
+        """Creates a history from operations and their (start, end) times. The times may be in any unit.
 
-        `end` is None if the operation never returned. Raises `HistoryError` if an interval ends before it starts.
+        `end` is None if the operation never returned. Operations that share an endpoint count as concurrent. Raises
+        `HistoryError` if an operation ends before it starts.
         """
         for op, (start, end) in zip(operations, spans, strict=True):
             if end is not None and end < start:
@@ -595,8 +601,8 @@ def _encode_operation(op: Op, builder: ColumnsBuilder) -> tuple[tuple[int, ...],
     row = (
         process,
         builder.intern_function(op.f),
-        # The key is unfrozen first, because the table returns each value in the form in which it first saw it.
-        # Otherwise a later list that equals this key would come back as a tuple.
+        # Convert a tuple key back to a list, because the value table keeps the first form of each value that it sees.
+        # If it kept the tuple, a later value [1, 2] that equals this key would be read back as (1, 2).
         intern(thaw(op.key)),
         intern(op.value),
         intern(op.result),

@@ -110,10 +110,10 @@ def is_user_model_without_partition(model: Model) -> bool:
 
 
 def find_keyless_function(history: History, model: Model) -> str | None:
-    """Returns the function of an operation that forces all keys to be checked together, or None if there is none.
+    """Returns the function name of the first operation without a key, if all keys must be checked together.
 
-    If some operations have a key and others do not, and the model does not define `partition`, then an operation
-    without a key is assumed to affect all keys.
+    That is necessary if other operations do have keys, and a user-defined model does not define `partition`. The
+    keyless operation, such as a "clear", may then affect every key. Returns None in all other cases.
     """
     if not is_user_model_without_partition(model) or not has_keyed_and_unkeyed_operations(history):
         return None

@@ -62,7 +62,7 @@ class _StreamedObject:
         self.stored_bytes = 0
         self.offline_reason: str | None = None  # set once the object is no longer checked online
         self.impossible_op: Op | None = None
-        # The states that the object could have been in during the operation that cannot be linearized.
+        # For the violation report: the values that the object could have had while `impossible_op` was running.
         self.possible_states: list[str] = []
         self._model = model
         self._meter = meter
@@ -141,7 +141,10 @@ class _StreamedObject:
             self.stop_online_check(describe_exception(error))
 
     def _recheck_if_due(self) -> None:
-        """Checks the stored operations on a small budget. Open operations may or may not have taken effect."""
+        """From time to time, runs the offline checker on this key's operations so far, with a small budget.
+
+        Operations that are still running count as indeterminate.
+        """
         if self.stored_ops is None or len(self.stored_ops) < self._next_recheck_at:
             return
         self._next_recheck_at = len(self.stored_ops) * 5 // 4 + _RECHECK_AFTER_OPS
@@ -214,7 +217,7 @@ class Checker:
     def lag(self) -> int:
         """The number of events that were fed but are not fully checked, because an earlier operation is still open."""
         position = self._pairer.position
-        # Objects without an open operation are fully checked, so at most one object per client needs to be examined.
+        # Only keys with a running operation can lag behind. There is at most one such key per client.
         checked_until = (self._objects[key].checked_until(position) for key in self._open_keys.values())
         return position - min(checked_until, default=position)
 
@@ -228,7 +231,7 @@ class Checker:
             return self.verdict
         position = self._pairer.position
         completed = self._pairer.add_event(event, line)
-        # The position is unchanged only for a nemesis event, which the pairer skips.
+        # `add_event` skips nemesis events without advancing its position. Count them as ignored input.
         if self._pairer.position == position:
             self._ignored.add(IgnoredKind.EVENT, NEMESIS_EVENTS, line)
             return None
@@ -307,10 +310,11 @@ class Checker:
         self.operations += 1
 
     def _evict_stored_ops(self) -> None:
-        """Keeps the stored operations within their memory limit.
+        """Discards the stored operations of some keys if they exceed the memory limit.
 
-        Objects that are checked online are evicted first, since they need their operations only for an explanation.
-        Among these, the largest go first. More is freed than necessary, so that not every operation causes a sort.
+        Keys that are checked incrementally go first, because they need their operations only to explain a violation.
+        Among them, the largest go first. Extra memory is freed, so that the next operation does not trigger another
+        sort.
         """
         if self._max_stored_bytes is None or self._stored_bytes <= self._max_stored_bytes:
             return
@@ -362,7 +366,10 @@ class Checker:
 
 
 def _check_remaining_objects(model: Model, budget: Budget, objects: Sequence[_StreamedObject]) -> Verdict:
-    """Checks the objects that were not checked online, and returns the overall verdict. All others must be valid."""
+    """Runs the offline checker on the keys that could not be checked incrementally, and returns the overall verdict.
+
+    All other keys must already be known to be valid.
+    """
     offline = [streamed for streamed in objects if streamed.offline_reason]
     rows = {streamed.key: streamed.summary_row(VALID) for streamed in objects if not streamed.offline_reason}
     for streamed in offline:
@@ -383,7 +390,10 @@ def _check_remaining_objects(model: Model, budget: Budget, objects: Sequence[_St
 
 
 def _merge_per_key_rows(model: Model, offline_verdict: Verdict, rows: Sequence[Mapping[str, Any]]) -> Verdict:
-    """Returns the worst verdict among the rows, with the warnings and ignored parts of `offline_verdict`."""
+    """Combines the per-key results in `rows` into one verdict, which is the worst of them.
+
+    The warnings and the list of ignored input are copied from `offline_verdict`.
+    """
     overall = worst_verdict(row["verdict"] for row in rows)
     decisive = [row for row in rows if row["verdict"] == overall]
     verdict = Verdict(

@@ -10,8 +10,9 @@ import io
 import re
 import sys
 
-# Matches control characters other than tab and newline, bidirectional text marks, the Unicode line and paragraph
-# separators, and lone surrogates, which Python uses to represent undecodable bytes.
+# Matches the characters that are unsafe to print, such as control characters other than tab and newline.
+# Bidirectional text marks and the Unicode line and paragraph separators are unsafe because they rearrange text.
+# Lone surrogates are unsafe because they cannot be encoded. Python uses them to represent undecodable bytes.
 CONTROLS = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f\u200e\u200f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
 
 _CODEC_ERROR_HANDLER = "splitbrain.codes"

@@ -1,8 +1,8 @@
-"""Detects timestamps that contradict the order of the events, and reorders a history by its timestamps.
+"""Detects timestamps that contradict the order of the events, and can sort a history by its timestamps.
 
-If the recorder numbered the events, their order is trusted and the user gets a warning, because clocks differ between
-machines. Events without numbers may have been written down afterwards, in pairs or client by client. In that case only
-their timestamps show what happened.
+If the events have index numbers, that order is trusted, because clocks differ between machines. The user only gets a
+warning. Events without index numbers may have been logged out of order, for example one client after another. Then only
+their timestamps show the real order.
 """
 
 from __future__ import annotations

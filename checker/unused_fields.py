@@ -26,9 +26,12 @@ def find_unused_fields(history: History, model: Model) -> list[Ignored]:
 
 
 def count_unused_fields(tally: IgnoredTally, op: Op, model: Model, count: int = 1) -> None:
-    """Adds the unused fields of an operation to `tally`, on behalf of `count` operations with the same fields."""
+    """Records in `tally` each field of `op` that the model ignores.
+
+    `count` is the number of operations that have the same fields as `op`.
+    """
     for name in set(_optional_fields(op)) - get_declared_fields(model):
-        if name == "value":  # A failed or indeterminate completion carried a value; see `Op.result_fields`.
+        if name == "value":  # This is the `value` of a fail or info event, so it is reported as an ignored result.
             tally.add(IgnoredKind.RESULT, "failed or indeterminate operations", op.line, count)
         else:
             tally.add(IgnoredKind.FIELD, name, op.line, count)
@@ -38,7 +41,7 @@ def _optional_fields(op: Op) -> Iterator[str]:
     yield from op.fields or ()
     yield from op.result_fields or ()
     if op.workload:
-        # Splitbrain's own runs always record the remaining fields, so these are not reported as unused.
+        # Only Splitbrain's own runs set `workload`. They always record the fields below, so no warning is needed.
         return
     if op.type == OK and op.error is not None:
         yield "error"

@@ -77,22 +77,22 @@ def freeze(value: Any) -> Hashable:
     return value  # type: ignore[no-any-return]
 
 
-def is_frozen_list(frozen: Hashable) -> TypeGuard[tuple[Hashable, ...]]:
+def is_frozen_list(frozen_value: Hashable) -> TypeGuard[tuple[Hashable, ...]]:
     """Checks whether a frozen value is a list. Frozen maps and sets are tuples too, but start with a `Shape` tag."""
-    return isinstance(frozen, tuple) and not (frozen and isinstance(frozen[0], Shape))
+    return isinstance(frozen_value, tuple) and not (frozen_value and isinstance(frozen_value[0], Shape))
 
 
-def thaw(frozen: Hashable) -> Any:
+def thaw(frozen_value: Hashable) -> Any:
     """Reverses `freeze`. The elements of sets and the compound keys of maps stay frozen, so they remain hashable."""
-    if isinstance(frozen, Truth):
-        return frozen is Truth.TRUE
-    if not isinstance(frozen, tuple):
-        return frozen
-    if frozen and frozen[0] is Shape.MAP:
-        return {_thaw_map_key(key): thaw(value) for key, value in frozen[1]}
-    if frozen and frozen[0] is Shape.SET:
-        return frozenset(frozen[1])
-    return [thaw(item) for item in frozen]
+    if isinstance(frozen_value, Truth):
+        return frozen_value is Truth.TRUE
+    if not isinstance(frozen_value, tuple):
+        return frozen_value
+    if frozen_value and frozen_value[0] is Shape.MAP:
+        return {_thaw_map_key(key): thaw(value) for key, value in frozen_value[1]}
+    if frozen_value and frozen_value[0] is Shape.SET:
+        return frozenset(frozen_value[1])
+    return [thaw(item) for item in frozen_value]
 
 
 def _thaw_map_key(key: Hashable) -> Any:
@@ -101,13 +101,13 @@ def _thaw_map_key(key: Hashable) -> Any:
     return thaw(key)
 
 
-def format_ignoring_type(frozen: Hashable) -> str:
+def format_ignoring_type(frozen_value: Hashable) -> str:
     """Returns the text of a frozen value regardless of its type: 1, 1.0 and "1" all give "1", and :x gives "x"."""
-    if isinstance(frozen, Truth):
-        return frozen.value
-    if isinstance(frozen, float) and frozen.is_integer():
-        return str(int(frozen))
-    return str(frozen).removeprefix(":")
+    if isinstance(frozen_value, Truth):
+        return frozen_value.value
+    if isinstance(frozen_value, float) and frozen_value.is_integer():
+        return str(int(frozen_value))
+    return str(frozen_value).removeprefix(":")
 
 
 def truncate_text(text: str) -> str:
@@ -123,10 +123,10 @@ def short_repr(value: Any) -> str:
 
 
 def match_names_to_history_keys(mapping: Mapping[Any, Any], keys: Collection[Hashable]) -> dict[Any, Any]:
-    """Returns a copy of `mapping` whose names are replaced by the keys of a history that they refer to.
+    """Returns a copy of a JSON object in which each name is replaced by the matching key of a history.
 
-    The names in a JSON object are always strings, so `{"1": 5}` may refer to the key 1. A name that is not among `keys`
-    is replaced if exactly one key has the same `format_ignoring_type`.
+    JSON names are always strings, so `{"1": 5}` may mean the integer key 1. A name that is not in `keys` is replaced if
+    exactly one key has the same text.
     """
     keys_by_text: dict[str, list[Hashable]] = {}
     for key in keys:
@@ -157,8 +157,8 @@ class ValueTable:
         # The next two sequences are indexed by code. They hold the stored value and the form in which it is stored.
         self._stored: list[Any] = [None]
         self._storage_forms = bytearray(1)
-        # The codes of two-element lists that could not be packed into one integer.
-        # Transactions contain very many such lists, so their elements are interned only on demand.
+        # The IDs (codes) of the two-element lists whose elements have no IDs of their own yet.
+        # Transactions contain very many such lists, so their elements get IDs only when `element_codes` needs them.
         self._pending_nested: list[int] = []
         self._nested_elements: dict[int, tuple[int, int]] = {}
         self._cached_element_codes: tuple[Integers, Integers] | None = None
@@ -221,16 +221,17 @@ class ValueTable:
         return self._codes, freeze(value)
 
     def may_contain(self, value: Any) -> bool:
-        """Returns False only if the value certainly does not occur in the table, not even inside another value."""
+        """Checks whether the value may occur in the table, even inside a list. False positives are possible."""
         return self.find_code(value) is not None or bool(self._list_codes) or tuple in set(map(type, self._codes))
 
     def frozen_value(self, code: int) -> Hashable:
         return freeze(self[code])
 
     def element_codes(self) -> tuple[Integers, Integers]:
-        """Returns two arrays that map the code of each two-element list to the codes of its first and second element.
+        """Returns two arrays that unpack the two-element lists in this table, such as the [expected, new] of a cas.
 
-        This lets array code take apart the argument [expected, new] of a cas. Both arrays hold -1 for all other values.
+        Both are indexed by a value's ID (code). They hold the IDs of its first and its second element, or -1 if the
+        value is no such list.
         """
         if self._cached_element_codes is not None and len(self._cached_element_codes[0]) == len(self):
             return self._cached_element_codes
@@ -293,7 +294,10 @@ def _pack_list(value: Sequence[Any]) -> bytes | None:
 
 
 def _canonicalize_value(value: Any) -> Any:
-    """Returns the form that a value shares with all equal values. Raises `TypeError` for maps, sets and non-JSON."""
+    """Normalizes a value so that equal values look the same: 1.0 becomes 1, and a tuple becomes a list.
+
+    Raises `TypeError` for maps, sets, and values that JSON cannot represent.
+    """
     if isinstance(value, Truth):
         return value is Truth.TRUE
     if isinstance(value, list | tuple):

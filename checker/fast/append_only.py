@@ -66,7 +66,7 @@ def _build_levels(
     occurrences: Counter[Hashable] = Counter()
     for read in sorted(reads, key=lambda index: (len(reads[index]), problem.invoked[index])):
         content = reads[read]
-        # The elements that this read has beyond the previous one, grouped into sets whose internal order is free.
+        # The elements that this read has and the previous read lacks. Elements in one set may be inserted in any order.
         additions: list[set[Hashable]] = []
         if is_set:
             if len(set(content)) < len(content):
@@ -98,13 +98,14 @@ def _build_levels(
 
 
 def _linearize_levels(problem: Problem, levels: list[list[int]]) -> Valid | Invalid:
-    """Concatenates the ordered groups of operations into a linearization.
+    """Builds a linearization by joining `levels`, which are groups of operations that must take effect in turn.
 
-    If that order contradicts real time, returns two operations that show the contradiction.
+    Returns Invalid if an operation returned before an operation of an earlier group was invoked.
     """
     invoked, returned = problem.invoked, problem.returned
     order: list[int] = []
-    last_invoked: int | None = None  # The operation that was invoked last among all earlier groups.
+    # The index of the most recently invoked operation in the groups that were processed so far.
+    last_invoked: int | None = None
     for level in levels:
         level.sort(key=invoked.__getitem__)
         if last_invoked is not None:

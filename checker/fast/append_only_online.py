@@ -46,7 +46,8 @@ class _InvokedAppend(msgspec.Struct):
     returned: int | None = None
     # The element's position in the list, counted from 1. It is 0 until a read has returned the element.
     chain_length: int = 0
-    first_reader: Op | None = None  # The first read that contained the element, kept in case the append fails.
+    # The first read that returned this element. If the append later fails, this read is the violation.
+    first_reader: Op | None = None
 
 
 class OnlineListChecker:
@@ -56,17 +57,17 @@ class OnlineListChecker:
         self._model = model
         self.chain: list[Hashable] = list(model.init)
         self._appends: dict[Hashable, _InvokedAppend] = {}
-        # The position of the latest invocation among the appends whose elements have been read.
+        # Of the appends that some read has seen, the event index at which the last one was invoked.
         self._latest_chain_invocation = -1
         self._longest_read = len(model.init)
-        # The appends that had not been read when they returned, in the order of their returns.
+        # A queue of acknowledged appends, oldest first. An append is added if no read has seen its element yet.
         self._unread_appends: deque[_InvokedAppend] = deque()
-        # These parallel lists hold the list position and the return of completed appends whose elements were read.
-        # Both are increasing, so a binary search finds the earliest return among the appends that a read lacks.
+        # These two lists describe acknowledged appends that some read has seen: list position and return position.
+        # Both lists are sorted, so a binary search can tell whether a read missed an acknowledged append.
         self._chain_lengths: list[int] = []
         self._chain_returns: list[int] = []
-        # The next two dictionaries identify an open operation by the position of its invocation.
-        # For each open read, this holds the length of the longest read that had returned before it was invoked.
+        # The keys of the next two dictionaries are the event indices at which operations were invoked.
+        # Each running read must return at least this many elements, because an earlier read already did.
         self._min_read_lengths: dict[int, int] = {}
         self._open_ops: dict[int, None] = {}
 
@@ -123,14 +124,15 @@ class OnlineListChecker:
             if not self._extend_chain(element, op):
                 return False
 
-        # An append that no read has seen must be ordered after this read, and after every append that was seen.
+        # If no read has seen an append, it must come last. So it cannot have returned before this read began.
+        # Nor can it have returned before an append began whose element some read has seen.
         unread = self._unread_appends
         while unread and unread[0].chain_length:
             unread.popleft()
         if unread and (unread[0].returned or 0) < max(op.invoked, self._latest_chain_invocation):
             return False
 
-        # An append whose element another read has shown, but this read lacks, must come after this read.
+        # This read is stale if it lacks an element whose append had returned before the read began.
         first_missing = bisect_right(self._chain_lengths, length)
         if first_missing < len(self._chain_returns) and self._chain_returns[first_missing] < op.invoked:
             return False
@@ -158,9 +160,9 @@ class OnlineListChecker:
         return True
 
     def _discard_old_returns(self) -> None:
-        """Frees memory by forgetting the appends that returned before every open operation was invoked.
+        """Frees memory by forgetting old appends, which returned before the oldest running operation began.
 
-        Only the last such append is kept. A read that contains its element also contains those of the earlier ones.
+        The newest of them is kept. A read that contains its element also contains the elements of the older ones.
         """
         oldest_invocation = next(iter(self._open_ops), None)
         if oldest_invocation is None:

@@ -76,9 +76,9 @@ def check_counter_history(problem: Problem, meter: BudgetMeter) -> Outcome:
 
 
 def _check_counter_with_add_results(problem: Problem, model: ResultCheckingModel) -> Outcome:
-    """Checks a counter whose adds all have the same amount and return the old or the new value.
+    """Checks a counter whose adds all have the same amount and return the counter's old or new value.
 
-    Such a counter passes through each sum only once, so the result of an add determines the sum to which it applies.
+    Such a counter never has the same value twice. So the result of an add fixes its place in the order.
     """
     amounts = {op.value for op in problem.operations if op.f == "add"}
     if len(amounts) != 1 or 0 in amounts:
@@ -98,8 +98,11 @@ def _check_counter_with_add_results(problem: Problem, model: ResultCheckingModel
 
 
 def _find_first_read_out_of_bounds(problem: Problem, initial: int) -> int | None:
-    """Returns the first read whose result is below or above every sum that the adds so far allow, or None."""
-    # These are the sums of the positive and of the negative amounts, over the adds invoked and returned so far.
+    """Returns the index of the first read whose result is impossibly low or high, or None.
+
+    For example, a read of 3 is too high if only two increments were invoked before it returned.
+    """
+    # Running totals of the amounts added: for invoked and for returned adds, each split by the sign of the amount.
     invoked_positive = invoked_negative = returned_positive = returned_negative = 0
     returned_at_invocation: dict[int, tuple[int, int]] = {}
     for _, is_return, index in problem.iter_with_budget(problem.events):
@@ -127,8 +130,10 @@ def _find_first_read_out_of_bounds(problem: Problem, initial: int) -> int | None
 def _check_counter_with_equal_adds(problem: Problem, amount: int, add_by_old_sum: Mapping[int, int]) -> Valid | Invalid:
     """Checks a counter whose nonzero adds all have the same amount.
 
-    An add is linearized only when a return forces it, and then the open add that returns first is chosen. If the
-    current sum is a key of `add_by_old_sum`, only the add that it maps to can be next.
+    Adds take effect as late as possible. When one is needed, the running add that returns first is chosen.
+
+    `add_by_old_sum` lists the adds with a known result. It maps a value of the counter to the only add that can apply
+    to that value.
     """
     total = problem.model.init
     order: list[int] = []
@@ -191,9 +196,11 @@ class _CounterSweep:
         for _, _, index in problem.events:
             if problem.returned[index] == NEVER:
                 self._info_adds.setdefault(problem.operations[index].value, []).append(index)
-        # The amounts of the indeterminate adds, in the order of a configuration's `used` counters.
+        # The distinct amounts of the indeterminate adds.
+        # Each search state has one usage count per amount, in this order.
         self._info_amounts = list(self._info_adds)
-        self._available = dict.fromkeys(self._info_amounts, 0)  # The number of info adds invoked so far, by amount.
+        # Maps each amount to the number of indeterminate adds of that amount that were invoked so far.
+        self._available = dict.fromkeys(self._info_amounts, 0)
         self._frontier: _Frontier = {(initial, 0, 0, (0,) * len(self._info_amounts)): None}
 
     def run(self) -> Valid | Invalid | GaveUp:
@@ -244,7 +251,10 @@ class _CounterSweep:
         self._frontier = frontier
 
     def _finish_return(self, index: int, reached: _Frontier) -> None:
-        """Finishes a return event: the search states in `reached` become current, except for redundant ones."""
+        """Closes the operation `index` after its return, and continues the search from the states in `reached`.
+
+        Redundant search states are dropped.
+        """
         bit = self._bits.pop(index)
         self._open_reads.pop(index, None)
         op = self._problem.operations[index]
@@ -256,7 +266,7 @@ class _CounterSweep:
             other_reads = reads_by_adds.setdefault((adds & ~bit, used), [])
             open_reads = reads & ~bit
             if len(reached) > 1 and any(open_reads & ~other == 0 for other in other_reads):
-                # This configuration is redundant: another one has linearized the same adds and at least the same reads.
+                # Skip this search state. Another one has applied the same adds, and has satisfied all of its reads too.
                 continue
             other_reads.append(open_reads)
             frontier[total, adds & ~bit, open_reads, used] = trail
@@ -270,9 +280,9 @@ class _CounterSweep:
     def _extend_until_linearized(
         self, target: int, start: _Configuration, start_trail: Trail | None, reached: _Frontier
     ) -> None:
-        """Finds the ways to continue the partial linearization `start` until the operation `target` is linearized.
+        """Finds all ways in which the operation `target` can take effect, starting from the search state `start`.
 
-        The resulting search states are added to `reached`.
+        Other concurrent operations may take effect first. The resulting search states are added to `reached`.
         """
         op = self._problem.operations[target]
         is_add = op.f == "add"
@@ -292,7 +302,7 @@ class _CounterSweep:
             if not wanted_sums:
                 continue
             if self._is_monotonic:
-                # The sum cannot decrease, so the read with the smallest result must be linearized next.
+                # This counter only grows, so the read with the smallest result must take effect next.
                 wanted_sums = {min(wanted_sums)}
             pools = self._group_available_adds_by_amount(adds | target_bit, used)
             for wanted_sum in wanted_sums:
@@ -353,7 +363,7 @@ class _AddPool(NamedTuple):
     amount: int
     indices: list[int]  # The completed adds in the order of their returns, followed by the info adds.
     completed_count: int
-    # The index of the counter of used indeterminate adds with this amount, or -1 if there are no such adds.
+    # The index in `used` that counts the indeterminate adds of this amount, or -1 if there are none.
     info_group: int
 
 
@@ -370,11 +380,13 @@ class _ReachableSums(NamedTuple):
     bitset: int = 1  # Bit s is set if the sum `minimum + s` is reachable. 0 means that the range is too large.
 
     def with_pool(self, pool: _AddPool) -> _ReachableSums:
-        """Returns the sums that can be formed if the adds in `pool`, which all have the same amount, may be used too.
+        """Returns a copy that also has the sums which the adds in `pool` make possible.
 
-        For example, three adds of 5 contribute 0, 5, 10 or 15 to each existing sum. The sums are bits of an integer, so
-        adding an amount is a shift. Bundles of 1, 2, 4, ... adds give the same sums with fewer shifts. Bit 0 stands for
-        `minimum`, which includes all negative adds, so a negative amount shifts by its absolute value.
+        All adds of a pool have one amount. For example, three adds of 5 raise each existing sum by 0, 5, 10 or 15.
+
+        Each sum is one bit of an integer, so adding an amount is a shift. Bundles of 1, 2, 4, ... adds give the same
+        sums with fewer shifts. Bit 0 stands for `minimum`, which already includes all negative adds. So a negative
+        amount shifts by its absolute value.
         """
         minimum = self.minimum + min(0, pool.amount) * len(pool.indices)
         maximum = self.maximum + max(0, pool.amount) * len(pool.indices)
@@ -404,11 +416,12 @@ class _ReachableSums(NamedTuple):
 def _iter_add_subsets_with_sum(
     target_sum: int, pools: list[_AddPool], used: tuple[int, ...], meter: BudgetMeter, *, grows: bool
 ) -> Iterator[tuple[tuple[int, ...], list[int]]]:
-    """Yields the subsets of the available adds whose amounts sum to `target_sum`.
+    """Yields the combinations of adds whose amounts sum to `target_sum`.
 
-    Each pool holds adds of one amount, and a subset always takes the first adds of a pool. A subset is yielded as a
-    pair: the new counts of used indeterminate adds, and the indices of its adds. `grows` means that no amount is
-    negative. Raises `OutOfBudgetError`.
+    Each pool holds adds of one amount, and a combination always takes the first adds of a pool. Each result is a pair:
+    the updated counts of used indeterminate adds, and the indices of the chosen adds.
+
+    `grows` means that no amount is negative. Raises `OutOfBudgetError`.
     """
     # `reachable_sums[i]` holds the sums that the adds in `pools[i:]` can form.
     reachable_sums = [_ReachableSums()]
@@ -446,7 +459,10 @@ def _iter_add_subsets_with_sum(
 
 
 def _add_counts_matching_total(total: int, amount: int, max_count: int) -> list[int]:
-    """Returns `[count]` if `count` adds of `amount` sum to `total` and `count <= max_count`, and `[]` if none does."""
+    """Computes how many adds of `amount` make up `total`, and returns that count in a one-element list.
+
+    The list is empty if no count from 0 to `max_count` fits.
+    """
     count, remainder = divmod(total, amount)
     if remainder or not 0 <= count <= max_count:
         return []

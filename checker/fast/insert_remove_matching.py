@@ -41,7 +41,11 @@ class Element(msgspec.Struct, gc=False):
 
 
 class Matching(msgspec.Struct):
-    """The operations on a queue or stack: matched insert/remove pairs, empty removals, and indeterminate removals."""
+    """The operations on a queue or stack, sorted into three groups.
+
+    `elements` pairs each insertion with the removal of the same element. `empty_takes` are the removals that found
+    nothing. `info_takes` are the removals whose outcome is unknown.
+    """
 
     elements: list[Element]
     empty_takes: list[int]
@@ -55,7 +59,7 @@ class Matching(msgspec.Struct):
 
 
 def list_insert_and_remove_op_indices(elements: Iterable[Element]) -> list[int]:
-    """Returns the indices of the put and the take of each element."""
+    """Returns the indices of the operations that inserted or removed these elements."""
     indices = []
     for element in elements:
         indices.append(element.put)
@@ -112,9 +116,10 @@ def match_removals_with_insertions(problem: Problem, model: ElementContainer) ->
 
 
 def _check_duplicate_take(problem: Problem, model: ElementContainer, takes: list[int]) -> Invalid | GaveUp:
-    """Handles two takes of the same value, which are a violation unless the value was put more than once.
+    """Decides whether it is a violation that the same value was removed twice from a queue or stack.
 
-    The whole history is scanned, because a second put may come later than the caller has read.
+    It is, unless the value was also inserted more than once. The whole history is scanned for a second insertion,
+    because the caller may not have reached that operation yet.
     """
     value = freeze(problem.operations[takes[0]].result)
     indexed_ops = problem.iter_with_budget(enumerate(problem.operations))
@@ -127,11 +132,10 @@ def _check_duplicate_take(problem: Problem, model: ElementContainer, takes: list
 def assign_elements_to_indeterminate_removals(
     problem: Problem, matching: Matching, deadlines: dict[int, int]
 ) -> Matching:
-    """Decides which elements were removed by the indeterminate dequeues or pops.
+    """Decides which element each indeterminate dequeue or pop removed.
 
-    The element that must be gone first is assigned to the operation that was invoked first, and so on.
-
-    `deadlines` maps the put of each element that needs a take to the position by which the element must be gone.
+    The element with the earliest deadline goes to the removal that was invoked first, and so on. `deadlines` maps the
+    index of an insertion to the position by which its element must be gone.
     """
     needing_take = [element for element in matching.elements if element.put in deadlines]
     needing_take.sort(key=lambda element: deadlines[element.put])
@@ -143,10 +147,10 @@ def assign_elements_to_indeterminate_removals(
 
 
 def find_times_for_empty_removals(problem: Problem, matching: Matching) -> dict[int, int] | Invalid:
-    """Finds, for each dequeue or pop that returned nothing, the first moment at which the container could be empty.
+    """Chooses a linearization point for each dequeue or pop that found the container empty.
 
-    The moment must lie between that operation's invocation and its return. If some element was certainly present at
-    every such moment, returns Invalid with the operation and those elements.
+    The point is the first moment during that operation at which the container could be empty. Returns Invalid if there
+    is no such moment. The evidence is the operation, and the elements that kept the container non-empty.
     """
     spans = _SpanUnion(matching.elements)
     gaps: dict[int, int] = {}

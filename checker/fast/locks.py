@@ -32,11 +32,15 @@ class _CriticalSection(msgspec.Struct):
 
     ops: list[int]
     earliest_return: int  # This is the position at which the first acquire returned.
-    latest_invocation: int = NEVER  # The invocation of the release that frees the lock; NEVER if there is none.
+    # The event index at which the final release was invoked, or NEVER if the lock was not released.
+    latest_invocation: int = NEVER
 
     @property
     def zone_key(self) -> tuple[int, bool]:
-        """A sort key that puts critical sections into a valid order, if any; see `unique_value_registers.py`."""
+        """Returns the key for sorting critical sections by time. If any order of them is legal, the sorted order is.
+
+        `unique_value_registers.py` has the proof.
+        """
         return min(self.earliest_return, self.latest_invocation), self.earliest_return < self.latest_invocation
 
 
@@ -106,7 +110,10 @@ def _split_into_critical_sections(
 
 
 def _linearize_critical_sections(problem: Problem, sections: list[_CriticalSection]) -> Valid | Invalid:
-    """Concatenates the sorted sections, or returns the first and last operations of two sections that conflict."""
+    """Builds a linearization by joining the lock's critical sections, which must be sorted by time.
+
+    Returns Invalid if two sections overlap. The evidence is the first and the last operation of both.
+    """
     released_last: _CriticalSection | None = None
     for section in sections:
         if released_last is not None and section.earliest_return < released_last.latest_invocation:

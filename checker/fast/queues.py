@@ -73,8 +73,8 @@ def check_fifo_queue_history(problem: Problem) -> Outcome:
     if isinstance(outcome, Valid):
         return outcome
     if not matching.empty_takes:
-        # Too few indeterminate dequeues were invoked in time for all elements that need one. The two conflicting
-        # operations do not prove that on their own, so they are not reported as evidence.
+        # More elements vanished from the queue than the indeterminate dequeues could have removed in time.
+        # No evidence is reported, because the operations in `outcome` do not prove the violation on their own.
         return Invalid()
     return GaveUp("indeterminate dequeues may have removed the missing elements")
 
@@ -102,7 +102,7 @@ def _find_dequeue_deadlines(problem: Problem, matching: Matching) -> dict[int, i
 
 
 def _linearize_queue_operations(problem: Problem, matching: Matching) -> Valid | Invalid:
-    """Returns a linearization of the matched operations, or operations that contradict each other."""
+    """Builds a linearization of a FIFO queue's history, or returns Invalid with the operations that conflict."""
     empty_take_gaps = find_times_for_empty_removals(problem, matching)
     if isinstance(empty_take_gaps, Invalid):
         return empty_take_gaps
@@ -156,17 +156,19 @@ def _order_elements_fifo(elements: list[Element]) -> list[Element] | tuple[Eleme
 
 
 def check_unordered_queue_history(problem: Problem) -> Outcome:
-    """Checks an unordered queue. Gives up if an element was enqueued twice.
+    """Checks a queue that may return its elements in any order. Gives up if an element was enqueued twice.
 
-    The elements are independent of each other. So a history is invalid if and only if an element is dequeued without
-    having been enqueued, or twice, or before it was enqueued, or if an empty dequeue has no free gap in its interval.
+    The elements are independent of each other. So a history is invalid in exactly these cases:
 
-    Otherwise a linearization is constructed as follows. Each empty dequeue is placed in a free gap of its interval. An
-    element with a span is enqueued as late and dequeued as early as possible, so no free gap lies in between. Any other
-    element is enqueued and dequeued at the same point. The queue is then empty in each chosen gap.
+    - An element is dequeued twice, or before it was enqueued, or without having been enqueued.
+    - A dequeue finds the queue empty, although it certainly held some element throughout that dequeue.
 
-    An info dequeue can only help by removing an element that an empty dequeue would otherwise have found. So a history
-    that is valid without its info dequeues is valid, and one that is not is left to the search.
+    Otherwise a linearization is built. Each empty dequeue takes effect at a moment when the queue may be empty. If an
+    element's enqueue and dequeue overlap, both take effect at the same point. Any other element is enqueued as late and
+    dequeued as early as possible. The queue is then really empty at each chosen moment.
+
+    An indeterminate dequeue matters only if it removed an element that an empty dequeue would have found. So a history
+    that is valid without its indeterminate dequeues is valid. Any other such history is left to the general search.
     """
     if not isinstance(problem.model, UnorderedQueue):
         return GaveUp("the object is not an unordered queue")
@@ -178,8 +180,8 @@ def check_unordered_queue_history(problem: Problem) -> Outcome:
         if matching.info_takes:
             return GaveUp("indeterminate dequeues may have removed the missing elements")
         return empty_take_gaps
-    # Positions are doubled, so that an odd number can stand for the moment between two events.
-    # If an element's enqueue and dequeue get the same number, the enqueue sorts first.
+    # Event i gets the time 2 * i, so that 2 * i + 1 can stand for the moment between two events.
+    # If an element is enqueued and dequeued at the same time, the enqueue sorts first.
     points = [(2 * gap + 1, take, _EMPTY_TAKE, take) for take, gap in empty_take_gaps.items()]
     for element in matching.elements:
         if element.put_end < element.take_start:

@@ -108,7 +108,7 @@ def _guess_pop_deadlines(matching: Matching) -> dict[int, int]:
 
 
 def _linearize_stack_operations(problem: Problem, matching: Matching) -> Valid | Invalid:
-    """Returns a linearization of the matched operations, or operations that contradict each other."""
+    """Builds a linearization of a stack's history, or returns Invalid with the operations that conflict."""
     empty_take_gaps = find_times_for_empty_removals(problem, matching)
     if isinstance(empty_take_gaps, Invalid):
         return empty_take_gaps
@@ -119,11 +119,12 @@ def _linearize_stack_operations(problem: Problem, matching: Matching) -> Valid |
 
 
 def _build_witness(matching: Matching, stack_ops: list[_StackOp], empty_take_gaps: dict[int, int]) -> list[int]:
-    """Builds the full linearization from the ordered pushes and pops in `stack_ops`.
+    """Completes a stack's linearization, given the order of the pushes and pops in `stack_ops`.
 
-    This adds the pops that found the stack empty, and the elements whose push and pop overlap. Each operation takes
-    effect as early as its invocation and its predecessor allow. Positions are doubled, so that an odd number can stand
-    for the moment between two events.
+    Two kinds of operations are still missing: pops that found the stack empty, and push/pop pairs that overlap in time.
+
+    Each operation takes effect as early as possible. Event i gets the time 2 * i, so that 2 * i + 1 can stand for the
+    moment between two events.
     """
     points: list[tuple[int, int, int]] = []  # (point, sequence number that breaks ties, operation index)
     empty_pops = sorted(((gap, take) for take, gap in empty_take_gaps.items()), reverse=True)
@@ -148,7 +149,7 @@ def _build_witness(matching: Matching, stack_ops: list[_StackOp], empty_take_gap
         points.append((point, len(points), take))
     for element in matching.elements:
         if element.put_end >= element.take_start:
-            # This branch handles elements whose push and pop overlap, so the pop exists.
+            # This element's push overlaps its pop, so it must have a pop.
             assert element.take is not None
             point = 2 * max(element.put_start, element.take_start)
             points.append((point, len(points), element.put))
@@ -156,7 +157,8 @@ def _build_witness(matching: Matching, stack_ops: list[_StackOp], empty_take_gap
     return [index for _, _, index in sorted(points)]
 
 
-# ---- Ordering the elements whose push returned before their pop began. Inputs are sorted by the push's return.
+# ---- Finding a last-in, first-out order of the elements
+# Each element's push returned before its pop began. The elements are sorted by the return of their push.
 
 
 def _order_elements_lifo(elements: Sequence[Element]) -> list[_StackOp] | tuple[Element, ...]:
@@ -200,9 +202,9 @@ def _order_few_elements_lifo(elements: list[Element], order: list[_StackOp]) -> 
 
 
 def _find_lifo_counterexample(elements: list[Element]) -> tuple[Element, ...]:
-    """Reduces elements that have no valid LIFO order to a small counterexample.
+    """Returns a small subset of the elements that already violates last-in, first-out order.
 
-    The counterexample comes from the first group of overlapping elements in which no element can be at the bottom.
+    It comes from the first group of elements that overlap in time and of which none can be the bottom of the stack.
     """
     for component in _split_into_components(elements):
         if len(component) == len(elements):
@@ -278,9 +280,9 @@ class _RemainingElements:
         return open_pushes
 
     def find_components(self, first_rank: int, end_gap: int) -> list[_Component]:
-        """Splits the remaining elements into groups, at the moments at which the stack may be empty.
+        """Splits the remaining elements into independent groups, wherever the stack may be empty.
 
-        Only the elements from index `first_rank` on, and the time before the gap `end_gap`, are considered.
+        This covers only the elements from index `first_rank` on, and only the time before `end_gap`.
         """
         components = []
         while self._start_gaps[first_rank] < end_gap:
@@ -312,7 +314,7 @@ class _RemainingElements:
         return members
 
     def find_bottom(self, component: _Component) -> int | None:
-        """Returns the index of an element that can lie below all others of its group, or None if there is none."""
+        """Returns the index of an element that can be the bottom of the stack for this group, or None."""
         first_rank, end_gap = component
         for rank in self._open_pushes[first_rank]:
             is_member = self._is_remaining[rank] and self._end_gaps[rank] <= end_gap
@@ -383,7 +385,7 @@ class _SpanCountTree:
         while ancestor > 1:
             ancestor >>= 1
             ancestor_offset += offsets[ancestor]
-        # Move right until a subtree contains a zero.
+        # Move right through the segment tree, to the first subtree that contains a count of zero.
         while minima[node] + ancestor_offset:
             while node & 1:  # The next subtree after a right child is the right sibling of one of its ancestors.
                 node >>= 1

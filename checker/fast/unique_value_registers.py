@@ -45,8 +45,8 @@ _BEFORE_HISTORY = -1
 
 # The loops below return one of these status codes.
 _CONSISTENT = 0
-_INCONSISTENT = 1  # The history is invalid, and the loop has filled `evidence`.
-_SEVERAL_PRODUCERS = 2  # A value has several writers, so the zone algorithm does not apply.
+_INCONSISTENT = 1  # The history is invalid. The `evidence` array holds the operations that prove it.
+_SEVERAL_PRODUCERS = 2  # A value was written more than once, so this algorithm cannot decide the history.
 
 
 class Blocks(NamedTuple):
@@ -61,9 +61,10 @@ class Blocks(NamedTuple):
     producer: Column  # The operation that produces the value, or `_INITIAL_PRODUCER`.
     consumer: Column  # The cas that replaces the value.
     first_reader: Column  # The reader of the value that returned first.
-    last_reader: Column  # The reader of the value that was invoked last.
+    last_reader: Column  # Of the reads that returned the value, the one that was invoked last.
     block: Column
-    link: Column  # The number of cas operations between the original write and this value.
+    # The value's depth in its cas chain. For write(1), cas(1, 2), value 1 has depth 0 and value 2 has depth 1.
+    link: Column
     # The next columns have one entry per block (a write and all that depends on it). Block 0 is the initial value's.
     earliest_return: Column
     latest_invocation: Column
@@ -135,11 +136,11 @@ def follow_cas_chains(arrays: ProblemArrays, blocks: Blocks, initial_value: int,
             blocks.block[value] = block
             blocks.link[value] = link
             consumer = blocks.consumer[value]
-            # The readers of the value come first, and then the cas that replaces it.
+            # All reads of a value must take effect before the cas that overwrites the value.
             for first, last in ((blocks.first_reader[value], blocks.last_reader[value]), (consumer, consumer)):
                 if first == NONE:
                     continue
-                # The block is invalid if this operation returned before an earlier part of the cas chain was invoked.
+                # It is a violation if this operation returned before an operation that must precede it was invoked.
                 if returned[first] < latest_invocation:
                     evidence[0] = latest_invocation_op
                     evidence[1] = first
@@ -173,10 +174,10 @@ def check_register_with_unique_values(arrays: ProblemArrays, *, witness: bool = 
     blocks = group_operations_by_cas_chain(arrays)
     if not isinstance(blocks, Blocks):
         return blocks
-    # Sort the blocks by their earliest return or their latest invocation, whichever comes first.
+    # Sort the blocks (a write with its reads and cas operations) by min(earliest return, latest invocation).
     # On a tie, a block whose operations all overlap (a "backward zone" in Gibbons & Korach) goes first.
-    # If any valid order of the blocks exists, this sorted order is valid.
-    # Proof: if block i must precede block j, then j can sort first only if j must also precede i.
+    # If any order of the blocks respects real time, this sorted order does too.
+    # The reason is that two blocks can be sorted the wrong way round only if each must precede the other.
     # So it is enough to check that no operation returned before an operation of an earlier block was invoked.
     zone_starts = np.minimum(blocks.earliest_return, blocks.latest_invocation)
     is_forward_zone = blocks.earliest_return < blocks.latest_invocation
@@ -250,7 +251,7 @@ def _insert_noops(arrays: ProblemArrays, order: Int64Array, noops: Int64Array) -
     comes after x. No-ops at the same index are sorted by invocation, and a later no-op never gets an earlier index.
     """
     by_return = np.argsort(arrays.returned[order], kind="stable")
-    # prefix_lengths[k] is the length of the shortest prefix of `order` that contains the first k operations to return.
+    # The first k operations to return all lie within `order[: prefix_lengths[k]]`, and within no shorter prefix.
     prefix_lengths = np.concatenate([[0], np.maximum.accumulate(by_return + 1)])
     earlier_return_counts = np.searchsorted(arrays.returned[order][by_return], arrays.invoked[noops])
     indices = np.concatenate([order, noops])

@@ -98,7 +98,7 @@ class KeyCheck(msgspec.Struct):
 
 
 def check_key(model: Model, operations: Sequence[Op], meter: BudgetMeter, *, hard: bool) -> KeyResult:
-    """Checks one object with the quick algorithms, or with the thorough ones if `hard` is true."""
+    """Checks the linearizability of one key. `hard` selects the expensive searches instead of the quick algorithms."""
     seconds_before = meter.elapsed_seconds()
     steps_before = meter.steps
     meter.furthest_progress = (0, 0)
@@ -116,7 +116,7 @@ def check_key(model: Model, operations: Sequence[Op], meter: BudgetMeter, *, har
         raised_exception = True
     outcome = result.outcome
     if isinstance(outcome, Valid):
-        outcome = Valid(())  # The witness is dropped because it would use memory, and take time to send from a worker.
+        outcome = Valid(())  # Drop the linearization: it would use memory, and take time to send from a worker process.
     return KeyResult(
         outcome,
         result.algorithm,
@@ -153,7 +153,7 @@ def describe_most_concurrent_window(operations: Sequence[Op], position: int) -> 
         invoked = operations.columns.invoked
     else:
         invoked = np.array([op.invoked for op in operations], np.int64)
-    # Windows consist of completed operations only, since an indeterminate operation stays open forever.
+    # Indeterminate operations are left out. They never end, so they would merge all later periods into one.
     is_completed = returned != NEVER
     starts, ends = invoked[is_completed], returned[is_completed]
     latest_earlier_end = np.concatenate([[-1], np.maximum.accumulate(ends)])[:-1]
@@ -162,7 +162,7 @@ def describe_most_concurrent_window(operations: Sequence[Op], position: int) -> 
     if not len(window_starts):
         return ""
 
-    # `stop` is the index of the first operation after the last of these windows.
+    # Ignore the busy periods that begin after `position`. `stop` is the index of their first operation.
     stop = len(starts)
     later_window_starts = np.flatnonzero(opens_window & (starts > position))
     if len(later_window_starts):
@@ -172,7 +172,8 @@ def describe_most_concurrent_window(operations: Sequence[Op], position: int) -> 
     sizes = np.diff(np.append(window_starts, stop))
     window_ends = np.maximum.reduceat(ends[:stop], window_starts)
 
-    hardest = int(np.lexsort((sizes, peak_concurrency))[-1])  # Ties go to the larger window, then to the later one.
+    # Pick the period with the highest concurrency. On a tie, pick the one with more operations, then the later one.
+    hardest = int(np.lexsort((sizes, peak_concurrency))[-1])
     first_event = int(starts[window_starts[hardest]])
     last_event = int(window_ends[hardest])
     description = (

@@ -71,11 +71,13 @@ class KeyScheduler:
 
     def _run_full_search_pass(self) -> None:
         if self._meter.seconds_left() == 0:
-            return  # A second pass would only overwrite the more informative reasons from the first pass.
+            # No time is left. Trying again would only replace each key's reason for "unknown" with a less useful one.
+            return
         self._check_each_object_once(self._undecided_checks(), hard=True)
         if len(self._checks) > 1 and self._worker_count > 1:
-            # Workers split the memory budget. An object that ran out of memory is retried with the whole budget,
-            # because using more workers must never leave more objects undecided.
+            # Each worker had only a share of the memory.
+            # So retry the keys that ran out of it, with the whole memory budget.
+            # Without this retry, adding workers could leave more keys undecided.
             retries = [check for check in self._undecided_checks() if check.result.out_of_memory]
             self._check_in_process(retries, self._divide_budget(len(retries)), hard=True, until_seconds=math.inf)
 
@@ -95,9 +97,10 @@ class KeyScheduler:
     def _check_in_process(
         self, checks: Sequence[KeyCheck], make_share: Callable[[int], BudgetMeter], *, hard: bool, until_seconds: float
     ) -> Sequence[KeyCheck]:
-        """Checks objects in this process, and returns those that are left for workers.
+        """Checks the objects one by one in this process. Returns the ones that should go to worker processes instead.
 
-        Objects are left only once `until_seconds` have elapsed, and only if there are several and workers can be used.
+        It hands over once `until_seconds` have elapsed, provided that several objects remain and workers can be
+        started.
         """
         can_use_workers: bool | None = None
         for index, check in enumerate(checks):
@@ -137,7 +140,7 @@ class KeyScheduler:
         return make_share
 
     def _record_key_result(self, check: KeyCheck, *, hard: bool) -> None:
-        """Counts an object as finished if it is decided, or if this was the last pass."""
+        """Marks a key as finished if it has a verdict, or if the expensive searches (`hard`) were already tried."""
         if hard or check.verdict != UNKNOWN:
             self._mark_finished([check])
 

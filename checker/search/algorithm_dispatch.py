@@ -33,10 +33,12 @@ _MAX_RELAXED_CONFIGURATIONS = 1 << 9
 
 
 class ObjectSearch:
-    """Runs the search algorithms on one object, after resolving as many of its indeterminate operations as possible.
+    """Runs the linearizability searches on one object (usually one key).
 
-    With `witness`, a valid outcome includes a linearization. With `large`, the compiled searches are used. A caller may
-    clear `compiled` to force the plain Python searches.
+    It first works out, where possible, whether each indeterminate operation took effect.
+
+    If `witness` is true, a valid outcome includes a linearization. If `large` is true, the numba-compiled searches are
+    used. A caller may set `compiled` to None to force the plain Python searches.
     """
 
     def __init__(self, problem: Problem, meter: BudgetMeter, *, witness: bool = True, large: bool = False) -> None:

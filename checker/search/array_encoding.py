@@ -67,7 +67,8 @@ class ProblemArrays(NamedTuple):
     initial_state: int
     state_count: int  # This count is meaningful only if `has_assignment_form` is true.
     rows: Int64Array  # Each operation's row in the history's columns, or its index in the source `Problem`.
-    # Each operation's column in the `TransitionTable`, or None if `requires` and `produces` make a table unnecessary.
+    # For each operation, its column in the table of state transitions.
+    # None for register-like models, which need no table.
     table_classes: Int64Array | None = None
 
     @property
@@ -83,7 +84,7 @@ class ProblemArrays(NamedTuple):
         """
         if self.table_classes is not None:
             return self.table_classes
-        # Writes get the lowest class numbers, followed by reads and then by compare-and-sets.
+        # Number the distinct operations: first the writes, then the reads, then the compare-and-sets.
         sparse_classes = np.where(self.requires == NONE, self.produces + 1, self.state_count + 1 + self.requires)
         cas_ops = np.flatnonzero((self.requires != NONE) & (self.produces != NONE))
         state_pairs = self.requires[cas_ops] * self.state_count + self.produces[cas_ops]
@@ -96,9 +97,9 @@ class ProblemArrays(NamedTuple):
         return dense_classes
 
     def select(self, indices: Int64Array, returned: Int64Array) -> ProblemArrays:
-        """Returns the problem that consists of the operations at `indices`. States keep their numbers.
+        """Returns a copy with only the operations at `indices`. The model's states keep their numbers.
 
-        `returned` replaces the return positions. It is indexed like this problem, not like the selection.
+        The copy gets the return positions `returned[indices]`.
         """
         assert self.has_assignment_form
         return self._replace(
@@ -152,7 +153,7 @@ def encode_columns_by_state_effects(model: Model, columns: Columns) -> ProblemAr
     requires, produces = assignment.requires[rows], assignment.produces[rows]
     initial_state, state_count = assignment.initial, assignment.states
     if state_count > _MAX_STATES_PER_OP * len(rows):
-        # Values are numbered across all keys, and this key uses few of them, so renumbering saves memory.
+        # The state numbers cover the values of all keys. Renumber the few that this key uses, to save memory.
         initial_state, state_count = renumber_states(requires, produces, initial_state)
     invoked, returned = columns.invoked[rows], columns.returned[rows]
     return build_arrays_from_state_effects(
@@ -161,7 +162,10 @@ def encode_columns_by_state_effects(model: Model, columns: Columns) -> ProblemAr
 
 
 def renumber_states(requires: Int64Array, produces: Int64Array, initial_state: int) -> tuple[int, int]:
-    """Renumbers the states that occur from 0 without gaps, in place. Returns the new initial state and state count."""
+    """Renumbers the states in `requires` and `produces` as 0, 1, 2, ..., in place.
+
+    Returns the new number of the initial state, and the number of states.
+    """
     used_states = np.unique(np.concatenate([[initial_state], requires, produces]))
     used_states = used_states[used_states != NONE]
     for column in (requires, produces):
@@ -216,7 +220,8 @@ def _group_equal_rows(columns: list[Int64Array]) -> tuple[Int64Array, Int64Array
     row_keys = np.zeros(len(columns[0]), np.int64)
     for column in columns:
         radix = int(column.max(initial=0)) + 1
-        if int(row_keys.max(initial=0)) >= (1 << 62) // radix:  # Compact the keys before they overflow.
+        # Each row's columns are combined into one integer. Renumber these integers before they overflow 64 bits.
+        if int(row_keys.max(initial=0)) >= (1 << 62) // radix:
             row_keys = np.unique(row_keys, return_inverse=True)[1]
         row_keys = row_keys * radix + column
     _, first_rows, groups = np.unique(row_keys, return_index=True, return_inverse=True)
@@ -257,10 +262,12 @@ def convert_problem_lists_to_arrays(problem: Problem) -> ProblemArrays:
 def encode_problem_as_arrays(
     problem: Problem, *, large: bool = True
 ) -> tuple[ProblemArrays, Transitions | None, Callable[[Int64Array], tuple[Op, ...]]]:
-    """Converts the operations on one object to NumPy arrays for the compiled searches, in the cheapest possible way.
+    """Converts the operations on one object to NumPy arrays for the compiled searches.
 
-    Returns the arrays, the model's transitions (None in assignment form), and a function that maps `rows` back to
-    operations. `large` means that grouping equal rows is cheaper than creating an `Op` for every row.
+    Returns three things: the arrays, the model's state transitions, and a function that turns row numbers back into
+    operations. The transitions are None for a register-like model.
+
+    If `large` is true, equal rows are grouped first. For a large history that is cheaper than creating every `Op`.
     """
     operations = problem.input_operations
     if isinstance(operations, SelectedOperations):

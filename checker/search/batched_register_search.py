@@ -76,7 +76,7 @@ def find_valid_objects(model: Model, objects: Sequence[SelectedOperations], mete
                 objects_passed = search_meter.progress[0] // positions_per_object
             searched_objects = np.unique(object_of_op)
             is_valid[searched_objects[searched_objects < objects_passed]] = True
-            # The comparison is strict in order to skip the object at which the search stopped.
+            # Resume the search after the object at which it got stuck. That object stays undecided.
             is_remaining = object_of_op > objects_passed
         batch = batch.select(np.flatnonzero(is_remaining), batch.returned)
         restarts += 1
@@ -95,7 +95,7 @@ def _build_batch(model: Model, objects: Sequence[SelectedOperations]) -> tuple[P
     object_of_op = object_of_row[arrays.rows]
     all_objects = np.arange(len(objects))
 
-    # In each array below, the initial writes of all objects come first, followed by the real operations.
+    # Each array below starts with one artificial write of the initial value per object. The real operations follow.
     state_offsets = object_of_op * arrays.state_count
     requires = np.where(arrays.requires == NONE, NONE, state_offsets + arrays.requires)
     produces = np.where(arrays.produces == NONE, NONE, state_offsets + arrays.produces)

@@ -45,7 +45,7 @@ _SUCCESS = 0  # The search found a linearization or, in `_descend_to_next_succes
 _EXHAUSTED = 1  # The search has no moves left to try.
 # The caller must ask the model for the state transition `cursor[_MISSING_KEY]`, and then resume.
 _MISSING_TRANSITION = 2
-_OUT_OF_NODES = 3  # The node table is full, or too many nodes were visited without progress.
+_OUT_OF_NODES = 3  # The array of visited search nodes is full, or the search has made no progress for too long.
 _PAUSED = 4  # The search paused so that the caller can check the budget.
 
 _READER = int(OpKind.READER)
@@ -64,7 +64,7 @@ _HASH_BYTES_PER_NODE = 20
 
 # Each search node counts the indeterminate operations that it has linearized, in 16-bit counters.
 # Four counters are packed into one 64-bit word.
-# The top bit of each counter stays zero, so that one subtraction compares all four.
+# A counter uses only 15 bits. The spare top bit lets one subtraction compare four counters at once.
 _COUNTERS_PER_WORD = 4
 _COUNTER_BITS = 16
 _MAX_COUNTER = (1 << 15) - 1
@@ -82,10 +82,10 @@ _OPERATION_COLUMNS = 5
 _GROUP_CLASS = 0
 _IS_OBSERVER = 1  # 1 if the operations depend on the current state, as a cas does, and 0 if they are plain writes.
 _AVAILABLE = 2  # How many of these indeterminate operations were invoked before the current event.
-_USED = 3  # How many of these indeterminate operations are linearized on the current search path.
+_USED = 3  # How many indeterminate operations of this group the current search path has linearized.
 _GROUP_COLUMNS = 4
 
-# Columns of `_NodeStore.nodes`.
+# Column indices of `_NodeStore.nodes`, an array with one row per visited node of the depth-first search.
 _NODE_EVENT = 0
 _NODE_STATE = 1
 _NODE_DONE = 2
@@ -113,7 +113,8 @@ _MAX_STALLED_NODES = 11  # How many nodes may be visited without reaching a furt
 _STEPS = 12
 _PAUSE_AT_STEPS = 13
 _MISSING_KEY = 14  # Identifies the state transition that the model must compute next.
-_SLOT_OPS = 15  # The start of a list that maps each bit of the masks to its open operation.
+# From this index on, `cursor` holds one entry per bit of the masks: the open operation that owns the bit.
+_SLOT_OPS = 15
 _OPEN_UPDATES = _SLOT_OPS + SLOT_COUNT  # The start of the list of open updates, in invocation order.
 _CURSOR_SIZE = _OPEN_UPDATES + SLOT_COUNT + 1
 
@@ -123,7 +124,10 @@ _CLOSES = -1
 
 
 class _NodeStore(NamedTuple):
-    """Holds the current search path, and the visited search nodes in a hash table keyed by (event, state, done)."""
+    """Holds the memory of the depth-first search: its current path, and a hash table of the visited nodes.
+
+    A node's hash key is its event, its model state, and its mask of linearized operations.
+    """
 
     nodes: Int64Array
     buckets: Int32Array  # Each hash bucket holds the index of its newest search node, or -1 if it is empty.
@@ -229,10 +233,10 @@ def _advance_past_linearized_returns(
     order: Int64Array,
     order_length: int,
 ) -> int:
-    """Advances the search as far as it can go without a choice.
+    """Moves the search forward through the history until it has to choose between operations.
 
-    This linearizes the open reads that match the current state (reduction 1), and skips the returns of operations that
-    are already linearized. Unless `order` is empty, the reads are written to it from index `order_length` on.
+    On the way, it linearizes each open read that matches the current state. It also skips the returns of operations
+    that are already linearized. Unless `order` is empty, the reads are written to it from index `order_length` on.
 
     Returns the new length of the order, or UNKNOWN if the model must first compute a state transition.
     """
@@ -275,7 +279,10 @@ def _look_up_transition(steps: StepArrays, cursor: Int64Array, state: int, op_cl
 
 @jit_kernel
 def _find_bucket(nodes: Int64Array, buckets: Int32Array, node: int) -> int:
-    """Returns the bucket for the node's key (event, state, done), or the free bucket in which that key belongs."""
+    """Looks up a search node in the hash table of visited nodes, with linear probing.
+
+    Returns the bucket that holds the node's key, or else the empty bucket in which that key belongs.
+    """
     size = len(buckets)
     event, state, done = nodes[node, _NODE_EVENT], nodes[node, _NODE_STATE], nodes[node, _NODE_DONE]
     bucket = hash_int(hash_int(hash_int(event) + state) + done) & (size - 1)
@@ -311,7 +318,7 @@ def _record_visited_node(store: _NodeStore, groups: Int64Array, cursor: Int64Arr
     while other >= 0 and comparisons < _MAX_COMPARISONS:
         is_dominated = True
         for word in range(_NODE_USED, nodes.shape[1]):
-            # One subtraction compares four packed counters: a top bit is cleared where `other` has the larger one.
+            # Compare four packed counters with one subtraction. The test is true if any counter of `other` is larger.
             if ((nodes[new, word] | _COUNTER_TOP_BITS) - nodes[other, word]) & _COUNTER_TOP_BITS != _COUNTER_TOP_BITS:
                 is_dominated = False
         if is_dominated:
@@ -388,7 +395,8 @@ def _try_candidate_move(
                 and operations[other, _RETURN_EVENT] < operations[index, _RETURN_EVENT]
                 and cursor[_DONE] & int64(1) << operations[other, _SLOT] == 0
             ):
-                return NONE  # An interchangeable update that returns earlier must be linearized first (reduction 4).
+                # Of two equivalent updates, such as two write(1), the one that returns first must be linearized first.
+                return NONE
     return next_state
 
 
@@ -396,9 +404,10 @@ def _try_candidate_move(
 def _move_passes_next_return(
     operations: Int32Array, returning_op: int, steps: StepArrays, cursor: Int64Array, next_state: int, move: int
 ) -> int:
-    """Returns 1 if the move that leads to `next_state` lets the search get past the next return event, and 0 otherwise.
+    """Checks whether linearizing the operation `move` also satisfies the operation that returns next.
 
-    Returns UNKNOWN if the table lacks a transition.
+    It does if `move` is that operation, or if that operation is a read which is legal in `next_state`. Returns 1 or 0,
+    or UNKNOWN if the model must first compute a state transition.
     """
     if operations[returning_op, _KIND] != _READER:
         return int(move == returning_op)
@@ -427,10 +436,10 @@ def _descend_to_next_successor(
     order: Int64Array,
     rounds: int,
 ) -> int:
-    """Moves to the next unvisited successor of the current node. Returns `_EXHAUSTED` if there is none.
+    """Takes one step down in the depth-first search, to an unvisited child node. Returns `_EXHAUSTED` if none is left.
 
-    If `rounds` is 1, the candidates are tried in order. If it is 2, the first round tries only the moves that get past
-    the next return, and the second round tries the others.
+    If `rounds` is 1, the candidate operations are tried in order. If it is 2, the search first tries those that satisfy
+    the operation that returns next, and then the others.
     """
     operations, events, path = event_table.operations, event_table.events, store.path
     depth = cursor[_DEPTH]
@@ -488,7 +497,10 @@ def _run_search_loop(
     order: Int64Array,
     rounds: int,
 ) -> int:
-    """Searches until the problem is decided or the caller has to act, and returns a status. A new call resumes."""
+    """Runs the main loop of the depth-first search, and returns a status code.
+
+    It returns early if it needs more memory, a state transition or a budget check. Calling it again resumes the search.
+    """
     nodes, path = store.nodes, store.path
     if cursor[_NODE_COUNT] == 0:
         # Start from scratch, because an earlier call may have stopped halfway through this initialization.
@@ -576,8 +588,9 @@ def run_compiled_depth_first_search(
     patience: int | None = None,
     witness: bool = False,
 ) -> OrderFound | Refuted | GaveUp:
-    """Searches depth-first for a linearization. Gives up after `limit` nodes, or after `patience` nodes without
-    progress.
+    """Searches depth-first for a linearization, in code compiled with numba.
+
+    Gives up after visiting `limit` nodes in total, or `patience` nodes without getting further in the history.
 
     The operations must be in invocation order. `depth_first.run_depth_first_search` explains `oldest_first`. Raises
     `OutOfBudgetError`.
@@ -631,7 +644,10 @@ def run_compiled_depth_first_search(
 
 
 def _find_blocking_op(event_table: _EventTable, furthest_event: int) -> tuple[int, ...]:
-    """Returns the operation at whose return the search got stuck, if any. It is the first suspect for the violation."""
+    """Returns the index of the operation that the search could not linearize, as a tuple with zero or one entries.
+
+    That operation is the first suspect for the violation.
+    """
     if furthest_event >= len(event_table.events):
         return ()
     index, is_return = divmod(int(event_table.events[furthest_event]), 2)

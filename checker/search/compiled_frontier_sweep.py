@@ -103,8 +103,8 @@ class CompiledSweep:
         if self._width:
             return GaveUp(f"a beam of {self._width} configurations found no order")
         if self._relaxed:
-            # This search could reuse indeterminate operations, so an exact search might fail earlier.
-            # The operation at which it failed is therefore not reported as evidence.
+            # This approximate search can reuse indeterminate operations, and so get past the real violation.
+            # So the operation at which it got stuck is not reported as evidence.
             return Refuted()
         return Refuted((result.impossible_op,))
 
@@ -162,7 +162,7 @@ class CompiledSweep:
         )
 
     def _add_group_columns(self) -> None:
-        """Doubles the room for counting indeterminate operations, with one counter per group of equivalent ones."""
+        """Grows the search's arrays so that they can count twice as many distinct indeterminate operations."""
         moves = self._memory.moves
         group_count = moves.shape[1] - SLOT_COUNT
         new_group_count = max(_MIN_NEW_GROUPS, group_count)
@@ -189,7 +189,11 @@ class CompiledSweep:
         return capacity, len(self._memory.rows) - 2 * capacity
 
     def _resize_buffers(self, capacity: int, queue_capacity: int, row_words: int) -> None:
-        """Reallocates the search's arrays. The search states are kept, but the current event starts over."""
+        """Reallocates the search's arrays with new sizes.
+
+        The search states from before the current event are kept. The work on the current event is lost and will be
+        redone.
+        """
         scalars = self._memory.scalars
         frontier = self._memory.rows[: scalars[kernel.FRONTIER_SIZE]].copy()
         # The old arrays are released first, so that the old and the new ones are never in memory together.
@@ -206,10 +210,13 @@ class CompiledSweep:
         scalars[kernel.GENERATION] = 0
 
     def copy_with_reader(self, index: int, state: int) -> CompiledSweep:
-        """Returns a copy of this search in which the future operation at `index` is replaced by a read of `state`."""
+        """Returns a copy of this search in which the operation at `index` is replaced by a read that expects `state`.
+
+        The search must not have reached that operation yet.
+        """
         inputs = self._input
         memory = copy.deepcopy(self._memory)
-        # The new reader gets an operation class that no other operation has.
+        # Give the artificial read a new class number, so that it counts as different from all other operations.
         classes = inputs.classes.copy()
         classes[index] = len(memory.steps.requires)
         kinds = inputs.kinds.copy()
@@ -227,15 +234,18 @@ class CompiledSweep:
 
 
 def count_events_before(arrays: ProblemArrays, position: int, *, end: bool = False) -> int:
-    """Returns the number of events before an invocation at `position` or, with `end`, before a return at `position`."""
+    """Returns the number of invocations and returns that come before `position` in the history.
+
+    If `end` is true, the invocations exactly at `position` count too, because they sort before a return there.
+    """
     return int(np.count_nonzero(arrays.invoked < position + end) + np.count_nonzero(arrays.returned < position))
 
 
 def can_observe_state(sweep: CompiledSweep, index: int, state: int) -> bool:
-    """Checks whether some linearization passes through `state` while the operation at `index` is open.
+    """Checks whether the object could have had the value `state` while the operation at `index` was running.
 
-    The operation must have a return, and the sweep must not have processed its invocation yet. A copy of the sweep
-    treats the operation as a reader of `state` and runs through its return. The sweep itself does not advance.
+    For this, a copy of the search replaces the operation with a read of `state`, and runs until that read returns. The
+    original search does not advance. It must not have reached the operation yet, and the operation must have a return.
     """
     return_event = count_events_before(sweep.arrays, int(sweep.arrays.returned[index]), end=True)
     result = sweep.copy_with_reader(index, state).run(upto=return_event + 1)

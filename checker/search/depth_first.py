@@ -41,7 +41,7 @@ _Move = tuple[_Node, list[int]]
 
 
 class _ReturnTable:
-    """Precomputes, for each return in order, which operations are open and which info operations have been invoked.
+    """Lists the operations that the depth-first search can choose from at each return event of the history.
 
     Each open operation has a bit in `bits`, which is reused after its return. These lists have one entry per return:
 
@@ -130,7 +130,7 @@ def run_depth_first_search(
         if move is None:
             path.pop()
             if not path:
-                # The evidence is the operation with the first return that no search path got past.
+                # Blame the operation at the furthest return that the search reached. No order could linearize it.
                 return Invalid(problem.operations_at([table.returning_ops[furthest]]))
             continue
         node, linearized = move
@@ -152,7 +152,7 @@ class _VisitedNodes:
     """Remembers the nodes that the depth-first search has visited, so that it can skip redundant ones.
 
     A new node is redundant (dominated) if a visited node is the same except that it has used at most as many
-    indeterminate operations of each class (reduction 2). The visited node can then do everything that the new one can.
+    indeterminate operations of each class. The visited node can then do everything that the new one can.
     Either it has already failed, or it lies on the current path and its remaining branches will find the same
     linearization.
     """
@@ -187,8 +187,8 @@ def _iter_successor_moves(problem: Problem, table: _ReturnTable, node: _Node) ->
         return
     step = problem.transitions.step
     for index, bit, op_class, earlier_bits in table.updates[passed]:
-        # Among interchangeable open updates, the one that returns first is linearized first (reduction 4).
-        # No solution is lost, because two such updates can be swapped in any linearization that has the other order.
+        # Of two equivalent updates, such as two write(1), the one that returns first is linearized first.
+        # This loses no solution, because two equivalent updates can swap places in any linearization.
         if done & bit or earlier_bits & ~done:
             continue
         next_state = step(state, op_class)
@@ -198,7 +198,7 @@ def _iter_successor_moves(problem: Problem, table: _ReturnTable, node: _Node) ->
             )
             yield successor, [index, *readers]
     for group, (op_class, indices) in enumerate(table.info_ops):
-        # Interchangeable indeterminate operations are only counted, not told apart (reduction 2).
+        # Equivalent indeterminate operations, such as several timed-out write(1), are only counted.
         # An indeterminate operation is skipped if it changes nothing, or if no operation could observe the change.
         if used[group] < table.available[passed][group]:
             next_state = step(state, op_class)
@@ -213,10 +213,10 @@ def _iter_successor_moves(problem: Problem, table: _ReturnTable, node: _Node) ->
 
 
 def _can_any_op_observe_state(problem: Problem, table: _ReturnTable, passed: int, state: int, done: int) -> bool:
-    """Checks whether an operation that depends on the state could be linearized next in `state`.
+    """Checks whether any operation that depends on the state, such as a read or a cas, is legal next in `state`.
 
-    Only operations that have been invoked can be next, because the sequence ends in the operation that returns. If the
-    next operation is a blind write, it overwrites `state` before anything has observed it.
+    Only the operations invoked so far are considered, because the search must linearize the returning operation before
+    any later one. Plain writes do not count, because they would overwrite `state` unseen.
     """
     step = problem.transitions.step
     if any(not done & bit and step(state, op_class) != ILLEGAL for bit, op_class in table.observers[passed]):
@@ -226,10 +226,10 @@ def _can_any_op_observe_state(problem: Problem, table: _ReturnTable, passed: int
 
 
 def _advance_past_linearized_returns(problem: Problem, table: _ReturnTable, node: _Node) -> _Move:
-    """Advances the search as far as it can go without a choice.
+    """Moves the search forward through the history until it has to choose between operations.
 
-    This linearizes the open reads that match the current state, and skips the returns of operations that are already
-    linearized. Linearizing a read early loses no solution, because a read does not change the state (reduction 1).
+    On the way, it linearizes each open read that matches the current state. It also skips the returns of operations
+    that are already linearized. Linearizing a read early loses no solution, because a read does not change the state.
     """
     passed, state, done, used = node
     step = problem.transitions.step

@@ -52,7 +52,7 @@ def infer_operation_effects(arrays: ProblemArrays, transitions: Transitions, met
     is_assignment = (is_reader | has_one_result) & ((legal_count <= 1) | is_always_legal)
     if not is_assignment.all():
         return arrays._replace(kinds=kinds)
-    # Operations that are never legal are made to require an extra state that nothing produces.
+    # Some operations are illegal in every state. To encode that, they require a dummy state that never occurs.
     unreachable_state = state_count
     only_legal_state = np.where(legal_count == 1, is_legal.argmax(axis=0), unreachable_state)
     requires = np.where(is_always_legal, NONE, only_legal_state)

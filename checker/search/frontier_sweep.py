@@ -53,14 +53,14 @@ Trail = tuple["Trail | None", int]
 class Reductions(NamedTuple):
     """Switches the pruning rules (reductions) of the sweep on or off. No switch may change a verdict."""
 
-    # Skip the orders in which a write is overwritten before any operation sees it (reduction 3).
+    # Skip the orders in which a write is overwritten before any operation sees it.
     hidden_writes: bool = True
-    # Among interchangeable updates, linearize the one that returns first before the others (reduction 4).
+    # Of two equivalent updates, such as two write(1), linearize the one that returns first before the other.
     earliest_first: bool = True
-    # Among otherwise equal search paths, keep only those that used the fewest indeterminate operations (reduction 2).
+    # If two search paths differ only in the indeterminate operations used, keep the one that used fewer.
     fewest_used: bool = True
     dominance: bool = True  # Drop a search state if another search state allows all of the same continuations.
-    # Merge the model states that no remaining operation can observe (reduction 7, only in the compiled search).
+    # Treat all values that no remaining operation expects as one value. Only the compiled search does this.
     merging: bool = True
 
 
@@ -106,7 +106,8 @@ class Sweep:
         self.width = width
         self.relaxed = relaxed
         self.reductions = reductions
-        # The classes of interchangeable indeterminate operations, in the order of a configuration's `used` counters.
+        # The distinct kinds of indeterminate operations, such as "write 3".
+        # Each search state has one usage count per kind, in this order.
         self.info_classes = list(problem.info_ops_by_class)
         # For each class of interchangeable operations, the number of indeterminate ones invoked so far.
         self.available = dict.fromkeys(self.info_classes, 0)
@@ -179,8 +180,8 @@ class Sweep:
             if kind == OpKind.BLIND:
                 self.blind_bits |= bit
             return
-        # Linearize the new read at once wherever its result matches the state (reduction 1).
-        # Doing so is safe, because a read never changes the state.
+        # Linearize the new read at once in every search state that matches its result.
+        # Linearizing a read early is safe, because a read never changes the state.
         self.meter.spend(len(self.frontier) // _CONFIGURATIONS_PER_STEP)
         self.readers[index] = bit
         op_class = self.problem.classes[index]
@@ -219,17 +220,17 @@ class Sweep:
         return frontier
 
     def _dominates(self, strong: _Configuration, weak: _Configuration) -> bool:
-        """Checks whether the search state `strong` allows every continuation that the search state `weak` allows.
+        """Checks whether the search state `strong` makes the search state `weak` redundant.
 
-        If so, `weak` is redundant. Both must have the same model state.
+        It does if every order of the remaining operations that is legal after `weak` is also legal after `strong`. Both
+        must have the same model state. To *hide* a write means to place it just before another write, so that nothing
+        sees it. Three conditions must hold:
 
-        That is the case if three conditions hold:
-
-        - Each open operation that only one of the two has linearized is either a reader that `strong` has linearized,
-          or a blind write that `strong` has not linearized but can hide. `strong` can then still choose between hiding
-          that write and using it (reduction 3).
+        - If only one of the two has linearized an open operation, there are two allowed cases. It is a read that
+          `strong` has linearized. Or it is a blind write that `strong` has not linearized but can hide, so that
+          `strong` can still choose between hiding and using it.
         - `strong` can hide every outstanding write that `weak` can hide.
-        - `strong` has used no more info operations of any class, so it can repeat whatever `weak` does (reduction 2).
+        - `strong` has used no more info operations of any class, so it can repeat whatever `weak` does.
         """
         _, done, hideable, used = strong
         _, weak_done, weak_hideable, weak_used = weak
@@ -251,12 +252,16 @@ class _Path(NamedTuple):
     """A search state that is still being extended, because the returning operation is not linearized yet."""
 
     configuration: _Configuration
-    is_unobserved: bool  # The last operation was a blind write or an info operation, and nothing has observed it yet.
+    # True if the path ends with a plain write or an indeterminate operation whose effect nothing has seen yet.
+    is_unobserved: bool
     trail: Trail | None
 
 
 class _Closure:
-    """Finds all ways to linearize an operation at its return, possibly after some of the other open operations."""
+    """Handles one return event: finds all ways in which the returning operation can have taken effect.
+
+    Any of the concurrent operations may have taken effect before it.
+    """
 
     def __init__(self, sweep: Sweep, target: int) -> None:
         self.sweep = sweep
@@ -284,8 +289,8 @@ class _Closure:
                 self._record_reached_configuration(configuration, trail)
                 continue
             if hideable & bit:
-                # The returning write can be placed just before a concurrent write that is already linearized.
-                # There it is overwritten at once, so the state stays the same.
+                # The returning write may have taken effect just before a concurrent write that is already linearized.
+                # That other write overwrote it at once, so the state stays the same.
                 self._record_reached_configuration((state, done | bit, hideable, used), (trail, ~self.target))
             self._enqueue_path(_Path(configuration, is_unobserved=False, trail=trail))
         max_beam_paths = BEAM_PATHS_PER_CONFIGURATION * sweep.width
@@ -325,11 +330,10 @@ class _Closure:
         self._queue.append(path)
 
     def _extend_by_open_updates(self, path: _Path) -> None:
-        """Tries each open update as the next operation of a partial linearization, except those that are pruned.
+        """Tries each running update as the next operation of a partial linearization.
 
-        One pruning rule concerns blind writes, which ignore the old state. A blind write is not tried directly after a
-        write that no operation has observed, because it would only overwrite that write. The first write's bit in
-        `hideable` already covers that order (reduction 3).
+        A plain write is skipped if the path ends with a write that nothing has seen, because it would only overwrite
+        that write. The search covers that order separately, with the `hideable` mask.
         """
         sweep = self.sweep
         problem = sweep.problem
@@ -371,9 +375,9 @@ class _Closure:
             next_state = problem.transitions.step(state, op_class)
             index = problem.info_ops_by_class[op_class][used[group]]
             is_blind = hides_writes and problem.kinds[index] == OpKind.BLIND
-            # An indeterminate operation that leaves the state unchanged is needed only to overwrite another write.
-            # Example: in state 1, write(2) and cas(1, 3) are concurrent with an indeterminate write(1).
-            # If a later read returns 3, the history may need the order write(2), write(1), cas(1, 3), read.
+            # Skip an indeterminate operation that leaves the state unchanged, unless it can undo a concurrent write.
+            # Example: a register holds 1, and write(2), cas(1, 3) and an indeterminate write(1) are concurrent.
+            # If a later read returns 3, the only valid order may be write(2), write(1), cas(1, 3), read.
             hides_a_write = is_blind and bool(sweep.blind_bits & ~(done | hideable))
             if next_state == ILLEGAL or (next_state == state and not hides_a_write):
                 continue
@@ -382,7 +386,7 @@ class _Closure:
             ):
                 continue
             if any(not bit & (done | hideable) for bit in self._updates_by_class.get(op_class, {}).values()):
-                # An equivalent update with a return goes first, as an indeterminate one can wait (reduction 4).
+                # Use an equivalent update that does return instead. The indeterminate one can still take effect later.
                 continue
             next_used = used
             if not sweep.relaxed:
@@ -395,10 +399,10 @@ class _Closure:
             )
 
     def _record_extended_path(self, path: _Path) -> None:
-        """Linearizes the open reads that match the path's new state (reduction 1), and then stores the path.
+        """Stores a partial linearization that has just grown by one operation.
 
-        The path is complete if the returning operation is now linearized. Otherwise it is queued to be extended
-        further.
+        First, every open read that matches the new state is linearized too. The path is complete if it now contains the
+        returning operation. Otherwise it is queued to grow further.
         """
         (state, done_before, hideable, used), is_unobserved, trail = path
         done = done_before
@@ -413,13 +417,13 @@ class _Closure:
             self._enqueue_path(_Path((state, done, hideable, used), is_unobserved and done == done_before, trail))
 
     def _must_wait_for_earlier_update(self, index: int, bit: int, done: int, hideable: int) -> bool:
-        """Checks whether an equivalent open update returns earlier than this one, and so must be linearized first.
+        """Checks whether this update must wait for an equivalent concurrent update that returns earlier.
 
-        For example, of two concurrent write(1) operations, the search uses the one that returns first (reduction 4).
+        For example, of two concurrent write(1) operations, the search uses the one that returns first.
         This loses nothing as long as the two can swap places in any linearization.
 
-        The swap can fail if the earlier update is in `hideable`, because its place may then lie in the past. In that
-        case both orders are tried, unless this update is in `hideable` too.
+        There is one exception. A write in `hideable` can be inserted into the past, just before another write, so a
+        swap may be impossible. If only the earlier update is in `hideable`, both orders are tried.
         """
         returned = self.sweep.problem.returned
         return any(
@@ -428,10 +432,10 @@ class _Closure:
         )
 
     def _can_any_op_observe_state(self, state: int, done: int) -> bool:
-        """Checks whether an operation that depends on the state, such as a read or a cas, could come next in `state`.
+        """Checks whether any operation that depends on the state, such as a read or a cas, is legal next in `state`.
 
-        If none could, there is no need to try a write that leads to `state` now. That write can instead be placed
-        directly before the next write (reduction 3) or, if it is indeterminate, be left out.
+        If none is, nothing would see a write of `state`, so the search skips that write for now. The write can still be
+        inserted just before the next write. An indeterminate write can also be left out.
         """
         if (state, done) not in self._has_observer_cache:
             sweep = self.sweep
@@ -451,10 +455,10 @@ class _Closure:
 
 
 def reconstruct_linearization(problem: Problem, trail: Trail | None) -> list[int]:
-    """Converts the search's linked list of linearized operations, which is newest first, to a list in linear order.
+    """Returns the linearization that the search found, as a list of operation indices.
 
-    An entry `~index` marks a write that was overwritten before any operation saw it. That write is inserted just before
-    the latest blind write.
+    `trail` is a linked list of these indices in reverse order. A negative entry `~index` marks a write that was
+    overwritten before anything saw it. That write is inserted just before the most recent plain write.
     """
     entries = []
     while trail is not None:

@@ -36,47 +36,53 @@ OUT_OF_GROUPS = 7  # The `moves` array has no free column for a new group of int
 COUNTER_OVERFLOW = 8  # A search state would use more than MAX_COUNTER interchangeable indeterminate operations.
 
 # Row indices of the array `SweepInput.by_class`, which has one column per class of interchangeable operations.
-OPEN_UPDATES = 0  # The bit mask of the open updates that belong to this operation class.
-GROUP_MOVE = 1  # The column of the `moves` array that counts the indeterminate operations of this class, or NONE.
+OPEN_UPDATES = 0  # The bit mask of the running updates of one kind, such as all running write(3).
+# The column of `moves` that stands for the indeterminate operations of one kind, or NONE if there are none.
+GROUP_MOVE = 1
 BY_CLASS_ROWS = 2
 
 # Column indices of the array `SweepMemory.rows`, in which each row is one search state (configuration).
 STATE = 0
 DONE = 1  # The bit mask of the open operations that are linearized.
-HIDEABLE = 2  # The bit mask of the open writes that can be placed just before a write that is already linearized.
+# The bit mask of the running writes that may already have been overwritten, unseen, by a concurrent write.
+HIDEABLE = 2
 UNOBSERVED = 3  # In a queued path: 1 if nothing has observed the effect of the last operation yet.
 NEXT = 4  # The index of the next row in a linked list of rows.
-USED = 5  # The first of the columns that count how many indeterminate operations have been linearized.
-# To save memory, pruning reuses two columns that are no longer needed at that stage.
+USED = 5  # From this column on, a row counts the indeterminate operations that its search state has linearized.
+# To save memory, two columns get a second meaning while redundant search states are being removed.
 _IS_DOMINATED = UNOBSERVED
 _TOTAL_USED = NEXT
 
 # Row indices of the array `SweepMemory.moves`, which has one column per candidate for the next operation.
 CLASS = 0  # The number that the operation shares with all interchangeable ones, or NONE if the column is unused.
 RETURN = 1  # The position of an open operation's return.
-GOES_AFTER = 2  # The bit mask of the equivalent open updates that return earlier and so go first (reduction 4).
-KIND = 3  # The `OpKind` of a group of interchangeable indeterminate operations.
-AVAILABLE = 4  # How many of these indeterminate operations were invoked, minus those that all search states have used.
+# The bit mask of the updates that must be linearized before this one: equivalent ones that return earlier.
+GOES_AFTER = 2
+KIND = 3  # For indeterminate operations: whether they are plain writes or other updates, as an `OpKind`.
+# How many indeterminate operations of this kind were invoked, not counting those that every search state has used.
+AVAILABLE = 4
 MOVE_ROWS = 5
 
 NO_MOVE = -1
 
-# Row indices of the array `SweepMemory.states`, which is used only for register-like models (assignment form).
-# The array has one column per model state.
-# An extra last column stands for all states that no remaining operation requires (reduction 7).
+# Row indices of the array `SweepMemory.states`, which tracks the operations that expect each value of a register.
+# The array has one column per model state, and is used only for register-like models.
+# An extra last column stands for all values that no remaining operation expects.
 REQUIRED_BY_OPEN = 0  # The bit mask of the open operations that require the state.
-REQUIRED_BY_INFO = 1  # The number of invoked info operations that require the state.
-REQUIRED_BY_FUTURE = 2  # The number of operations that require the state and have not been invoked yet.
+# How many of the indeterminate operations invoked so far expect this value, as cas(1, 2) expects 1.
+REQUIRED_BY_INFO = 1
+REQUIRED_BY_FUTURE = 2  # How many operations later in the history expect this value, as a read of 1 expects 1.
 STATE_ROWS = 3
 
 # Indices into the array `SweepMemory.scalars` for the settings that the Python caller provides.
 HAS_ASSIGNMENT_FORM = 0
-HIDDEN_WRITES = 1  # This entry and the next four switch pruning rules on or off; see `frontier_sweep.Reductions`.
+# This entry and the next four are on/off flags for the search optimizations in `frontier_sweep.Reductions`.
+HIDDEN_WRITES = 1
 EARLIEST_FIRST = 2
 FEWEST_USED = 3
 DOMINANCE = 4
 MERGING = 5
-RELAXED = 6  # Whether info operations may be used any number of times.
+RELAXED = 6  # 1 for an approximate search, in which one indeterminate operation may take effect any number of times.
 BEAM_WIDTH = 7  # The number of search states that a beam search keeps, or 0 for an exhaustive search.
 CAPACITY = 8  # The maximum number of search states that can be held between two events.
 # Entries of `SweepMemory.scalars` that hold the progress of the sweep.
@@ -103,7 +109,8 @@ NOT_STARTED = 0
 _EXTENDING = 1
 _PRUNING = 2
 
-# Row indices of `SweepMemory.hash_tables`. Each entry packs the current GENERATION and a row number.
+# Row indices of `SweepMemory.hash_tables`, which holds the two hash tables that detect duplicate search states.
+# An entry holds a row number and a GENERATION number. Entries from an older generation count as empty.
 _REACHED_TABLE = 0
 _QUEUE_TABLE = 1
 HASH_TABLE_COUNT = 2
@@ -146,7 +153,7 @@ class SweepMemory(NamedTuple):
 
 
 class SweepInput(NamedTuple):
-    """Holds the arrays that only the event handlers need: the operations, and two indexes of those that are open."""
+    """Holds the input arrays of the compiled breadth-first search, and lookup tables of running operations."""
 
     events: Int32Array  # `array_encoding.encode_events` describes the encoding.
     classes: Int64Array
@@ -226,7 +233,7 @@ def _process_invocation(inputs: SweepInput, memory: SweepMemory, index: int) -> 
 
 @jit_inner_kernel
 def _linearize_new_reader(memory: SweepMemory, slot: int) -> bool:
-    """Linearizes a newly invoked read in every search state that matches its result (reduction 1).
+    """Linearizes a newly invoked read at once, in every search state that matches the read's result.
 
     This loses no linearization, because a read does not change the state. Returns False, and changes nothing, if the
     model must first compute a state transition.
@@ -246,9 +253,9 @@ def _linearize_new_reader(memory: SweepMemory, slot: int) -> bool:
 
 @jit_inner_kernel
 def _order_within_class(by_class: Int64Array, moves: Int64Array, op_class: int, slot: int) -> None:
-    """Records which of several interchangeable open updates must be linearized first, after a new one was invoked.
+    """Records the order in which a newly invoked update and its equivalent running updates must be linearized.
 
-    The update that returns first goes first, and indeterminate operations go last (reduction 4).
+    For example, of two concurrent write(1), the one that returns first goes first. Indeterminate operations go last.
     """
     bit = 1 << slot
     others = by_class[OPEN_UPDATES, op_class]
@@ -291,7 +298,7 @@ def _process_info_op(inputs: SweepInput, memory: SweepMemory, index: int) -> int
     """Processes the invocation of an indeterminate operation.
 
     Interchangeable indeterminate operations, such as several timed-out write(1), form a group and are only counted.
-    They need no bit in the masks of open operations (reduction 2).
+    They need no bit in the masks of open operations.
     """
     moves, requires = memory.moves, memory.steps.requires
     op_class = inputs.classes[index]
@@ -406,7 +413,7 @@ def _start_closure(memory: SweepMemory, target: int) -> bool:
         if not done & bit:
             if not _enqueue_path(memory, state, done, hideable, 0, row, NO_MOVE):
                 return False
-            # The returning write may also be placed just before a concurrent write that overwrites it (reduction 3).
+            # The returning write may also have taken effect just before a concurrent write, which overwrote it.
             if not hideable & bit:
                 continue
         if not _record_reached_configuration(memory, state, done | bit, hideable, bit, row, NO_MOVE):
@@ -440,7 +447,7 @@ def _extend_path(memory: SweepMemory, row: int, target: int) -> int:
     scalars, rows, moves = memory.scalars, memory.rows, memory.moves
     candidates = scalars[OPEN] & ~rows[row, DONE] & ~scalars[READERS]
     if rows[row, UNOBSERVED]:
-        # Do not overwrite a write that nothing has seen: the HIDEABLE mask covers that order (reduction 3).
+        # Skip plain writes after a write that nothing has seen. The search covers that order separately (HIDEABLE).
         candidates &= ~scalars[BLIND_WRITES]
     updates = _filter_legal_slots(memory, rows[row, STATE], candidates)
     if updates == UNKNOWN:
@@ -478,10 +485,10 @@ def _try_move(memory: SweepMemory, row: int, move: int, target: int) -> int:
         bit = 1 << move
         is_blind = scalars[BLIND_WRITES] & bit != 0
         is_unobserved = is_blind
-    # Of two interchangeable updates, the one that returns earlier goes first (reduction 4).
-    # An indeterminate operation never returns, so it goes last.
-    # This rule is safe only if the two updates could swap places in a linearization.
-    # The swap can fail if only the earlier update is in HIDEABLE, because its place may then lie in the past.
+    # Of two equivalent updates, such as two write(1), the one that returns earlier is linearized first.
+    # An indeterminate operation never returns, so it is linearized after its equivalents.
+    # Fixing the order of two updates is safe only if they could swap places in any linearization.
+    # A swap can fail if only the earlier update can be inserted into the past (HIDEABLE). Then try both orders.
     must_go_first = moves[GOES_AFTER, move] & ~done
     if not hideable & bit:
         must_go_first &= ~hideable
@@ -497,9 +504,9 @@ def _try_move(memory: SweepMemory, row: int, move: int, target: int) -> int:
     if is_blind:
         next_hideable |= scalars[BLIND_WRITES] & ~next_done
     if is_info and next_state == state and next_hideable == hideable:
-        # An indeterminate operation that leaves the state unchanged is needed only to overwrite another write.
-        # Example: in state 1, write(2) and cas(1, 3) are concurrent with an indeterminate write(1).
-        # If a later read returns 3, the history may need the order write(2), write(1), cas(1, 3), read.
+        # Skip an indeterminate operation that leaves the state unchanged, unless it can undo a concurrent write.
+        # Example: a register holds 1, and write(2), cas(1, 3) and an indeterminate write(1) are concurrent.
+        # If a later read returns 3, the only valid order may be write(2), write(1), cas(1, 3), read.
         return CONTINUE
     if is_unobserved and move != target:
         has_observer = _can_any_op_observe_state(memory, next_state, done)
@@ -509,7 +516,7 @@ def _try_move(memory: SweepMemory, row: int, move: int, target: int) -> int:
             return CONTINUE
     if is_info and _get_used_info_op_count(rows, row, move - SLOT_COUNT) == MAX_COUNTER:
         return COUNTER_OVERFLOW
-    # Open reads that match the new state are linearized at once (reduction 1).
+    # Linearize at once every running read that matches the new state.
     readers = _filter_legal_slots(memory, next_state, scalars[READERS] & ~next_done)
     if readers == UNKNOWN:
         return MISSING_TRANSITION
@@ -531,7 +538,7 @@ def _can_any_op_observe_state(memory: SweepMemory, state: int, done: int) -> int
     """Returns 1 if an operation that depends on the state, such as a read or a cas, could come next in `state`.
 
     If none could, the result is 0, and there is no need to try a write that leads to `state` now. That write can
-    instead be placed directly before the next write (reduction 3) or, if it is indeterminate, be left out. Returns
+    instead be placed directly before the next write or, if it is indeterminate, be left out. Returns
     UNKNOWN if the model must first compute a state transition.
     """
     scalars, moves = memory.scalars, memory.moves
@@ -581,21 +588,25 @@ def _filter_legal_slots(memory: SweepMemory, state: int, slots: int) -> int:
     return legal
 
 
-# ---- Storing search states. Each new one is the row `parent` plus one more linearized operation, `move`.
+# ---- Storing search states
+# A new search state extends an existing one (the row `parent`) by one operation (`move`).
 
 
 @jit_inner_kernel
 def _record_reached_configuration(
     memory: SweepMemory, state: int, done: int, hideable: int, target_bit: int, parent: int, move: int
 ) -> bool:
-    """Stores a search state that is possible after the return, unless already known. Returns False if full."""
+    """Stores a search state in which the returning operation has taken effect. Duplicates are skipped.
+
+    Returns False if the array of search states is full.
+    """
     scalars, rows, hash_tables = memory.scalars, memory.rows, memory.hash_tables
     if scalars[REACHED_COUNT] == scalars[CAPACITY]:
         return False
     row = scalars[CAPACITY] + scalars[REACHED_COUNT]
     done &= ~target_bit
-    # In a register-like model, a value matters only while some remaining operation expects to see it.
-    # So all values that no remaining operation expects are merged into one state (reduction 7).
+    # A register's value matters only while some remaining operation expects to see it.
+    # So all values that no remaining operation expects are treated as one, which shrinks the search.
     if scalars[MERGING] and not _is_state_still_required(memory.states, state, done):
         state = memory.states.shape[1] - 1
     _write_row(scalars, rows, row, state, done, hideable & ~target_bit, 0, parent, move)
@@ -644,7 +655,7 @@ def _is_redundant_path(scalars: Int64Array, rows: Int64Array, other: int, row: i
     """Checks whether the search path `row` is made redundant by a path in the linked list that starts at `other`.
 
     The paths in the list differ from `row` only in how many indeterminate operations they have used. A path that has
-    used at most as many in every group makes `row` redundant. If that pruning rule (reduction 2) is switched off, only
+    used at most as many in every group makes `row` redundant. If that pruning rule is switched off, only
     an identical path does.
     """
     while other != NONE:
@@ -693,10 +704,10 @@ def _write_row(
     parent: int,
     move: int,
 ) -> None:
-    """Stores a search state in `rows[row]`.
+    """Stores in `rows[row]` the search state that results from linearizing `move` after the search state `parent`.
 
-    The counts of linearized indeterminate operations are copied from the row `parent`. If `move` is such an operation,
-    its count is incremented, except in a relaxed search.
+    The new row inherits the parent's counts of used indeterminate operations. If `move` is indeterminate, its count
+    grows by one, unless the search may reuse such operations (RELAXED).
     """
     rows[row, STATE] = state
     rows[row, DONE] = done
@@ -735,20 +746,21 @@ def _get_used_info_op_count(rows: Int64Array, row: int, group: int) -> int:
 
 @jit_inner_kernel
 def _add_to_used_info_op_count(rows: Int64Array, row: int, group: int, count: int) -> None:
-    """Adds `count` to the number of indeterminate operations from `group` that a search state has linearized.
+    """Records that the search state `row` has linearized `count` more indeterminate operations of the kind `group`.
 
-    The caller must ensure that the result fits into the counter.
+    The caller must ensure that the 16-bit counter does not overflow.
     """
     rows[row, USED + group // COUNTERS_PER_WORD] += count << (group % COUNTERS_PER_WORD * _COUNTER_BITS)
 
 
 @jit_inner_kernel
 def _has_used_no_more_info_ops(rows: Int64Array, row: int, other: int) -> bool:
-    """Checks whether search state `row` has used at most as many indeterminate operations as `other`, in every group.
+    """Compares two search states by how many indeterminate operations of each kind they have linearized.
+
+    Returns True if no count of `row` exceeds that of `other`.
 
     One subtraction compares the four counters in a 64-bit word. The top bit of each of `other`'s counters is set first,
-    so a borrow never spills into the next counter. Afterwards the top bit is still set exactly where `row`'s counter
-    was not the larger one.
+    so a borrow never spills into the next counter. That bit is cleared exactly where `row` has the larger count.
     """
     top_bits = uint64(_COUNTER_TOP_BITS)
     for word in range(USED, rows.shape[1]):
@@ -777,10 +789,10 @@ def _dominates(scalars: Int64Array, rows: Int64Array, strong: int, weak: int) ->
 def _drop_dominated_configurations(
     scalars: Int64Array, rows: Int64Array, hash_tables: Int64Array, max_steps: int
 ) -> bool:
-    """Removes redundant search states (configurations): those whose continuations another one allows too.
+    """Removes redundant search states. One is redundant if another allows all the same future orders of operations.
 
-    The configurations are linked into one list per state and compared within that list. Returns False if it is time to
-    check the budget; the next call then resumes at CURSOR.
+    Only search states with the same model state are compared; they share a linked list. Returns False if it is time to
+    check the budget. The next call then resumes at CURSOR.
     """
     if scalars[REACHED_COUNT] < 2:
         return True
@@ -846,7 +858,7 @@ def _truncate_to_beam(scalars: Int64Array, rows: Int64Array, group_count: int) -
         rows[row, _TOTAL_USED] = 0
         for group in range(group_count):
             rows[row, _TOTAL_USED] += _get_used_info_op_count(rows, row, group)
-    # Find the smallest cutoff such that at least BEAM_WIDTH rows have used at most that many operations.
+    # Find the smallest limit on used indeterminate operations that still keeps BEAM_WIDTH search states.
     cutoff = 0
     while _count_rows_up_to(rows, start, end, cutoff) < scalars[BEAM_WIDTH]:
         cutoff += 1

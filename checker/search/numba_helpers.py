@@ -34,7 +34,7 @@ _Function = TypeVar("_Function", bound=Callable[..., object])
 def _can_cache_on_disk() -> bool:
     """Checks whether numba can write its cache next to the modules, in the user's cache or in NUMBA_CACHE_DIR."""
     try:
-        # This probes numba's cache directory. Any function of this file would serve.
+        # Enabling the cache for any function of this file makes numba raise if it has no writable cache directory.
         njit(cache=True)(_can_cache_on_disk)
     except RuntimeError as error:
         warnings.warn(

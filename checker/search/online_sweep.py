@@ -40,7 +40,10 @@ class CannotCheckOnlineError(Exception):
 
 
 def reject_result_needing_whole_history(model: Model, op: Op) -> None:
-    """Raises `CannotCheckOnlineError` if interpreting the operation's result needs the whole history."""
+    """Raises `CannotCheckOnlineError` if the operation's result is ambiguous until the whole history is known.
+
+    For example, an add may return either the old or the new value.
+    """
     if has_result_needing_interpretation(model, op):
         raise CannotCheckOnlineError(f"the meaning of the results of {op.f} depends on the whole history")
 
@@ -82,7 +85,7 @@ class OnlineSweep:
         self._model = model
         self._meter = meter
         self._limit = limit
-        # The next three collections identify an operation by the position of its invocation.
+        # In the next three collections, an operation's ID is the event index of its invocation.
         # These operations have been invoked, but their completion has not arrived yet.
         self._running_ops: dict[int, Op] = {}
         self._presumed_info_ops: set[int] = set()
@@ -182,8 +185,8 @@ class OnlineSweep:
     def _trim_frontier(self) -> None:
         """Frees memory that the search no longer needs.
 
-        This discards the recorded orders of past operations, and the indeterminate operations that every search state
-        has already linearized.
+        It forgets the order in which past operations were linearized. It also forgets each indeterminate operation that
+        all search states have already linearized.
         """
         sweep = self._sweep
         used_by_all = list(map(min, zip(*(used for *_, used in sweep.frontier), strict=True)))

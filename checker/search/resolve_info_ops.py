@@ -34,12 +34,14 @@ from .problem_encoding import NEVER
 
 
 class _Observations(NamedTuple):
-    """Records, for each state, which operation was the first to return after observing that state, and when.
+    """Records, for each value of a register, the first operation that returned after seeing that value.
 
-    Both arrays have an extra last entry, so that they can be indexed with NONE (-1).
+    `first_observer` holds the operation's index, and `first_return` the position of its return. Both arrays have an
+    extra last entry, so that they can be indexed with NONE (-1).
     """
 
-    first_return: Int64Array  # NEVER if no completed operation requires the state.
+    # The event index at which the value was first seen, or NEVER if no completed operation saw it.
+    first_return: Int64Array
     first_observer: Int64Array
 
 
@@ -60,14 +62,14 @@ def resolve_indeterminate_operations(arrays: ProblemArrays) -> ProblemArrays | R
     producer_counts[arrays.initial_state] += 1
     dropped: list[Int64Array] = []
     while len(info_ops):
-        # Drop the indeterminate operations whose effect nothing can observe (reduction 5).
+        # Drop the indeterminate operations whose effect nothing can observe.
         is_observable = _observable_states(arrays, observations, info_ops)[arrays.produces[info_ops]]
         dropped.append(info_ops[~is_observable])
         np.subtract.at(producer_counts, arrays.produces[info_ops[~is_observable]], 1)
         info_ops = info_ops[is_observable]
 
         # An indeterminate operation must have taken effect if it is the only writer of a value that was read.
-        # It is then treated as if it had returned when the first reader of that value did (reduction 6).
+        # Such a write is treated as completed, at the moment when the first read of its value returned.
         produced = arrays.produces[info_ops]
         is_forced = (producer_counts[produced] == 1) & (observations.first_return[produced] != NEVER)
         if not is_forced.any():
@@ -89,7 +91,7 @@ def resolve_indeterminate_operations(arrays: ProblemArrays) -> ProblemArrays | R
 def _record_observations(
     observations: _Observations, arrays: ProblemArrays, returned: Int64Array, completed_ops: Int64Array
 ) -> None:
-    """Records which states these operations observed, and the earliest return that shows each state."""
+    """Updates `observations` with the values that `completed_ops` saw, keeping the earliest return for each value."""
     observers = completed_ops[arrays.requires[completed_ops] >= 0]
     required = arrays.requires[observers]
     np.minimum.at(observations.first_return, required, returned[observers])
@@ -98,10 +100,10 @@ def _record_observations(
 
 
 def _observable_states(arrays: ProblemArrays, observations: _Observations, info_ops: Int64Array) -> BoolArray:
-    """Returns a mask of the states that matter to the completed operations (the set A in the module's docstring).
+    """Returns a mask of the register values that could affect the result of some completed operation.
 
-    A state matters if a completed operation observed it, or if indeterminate operations could lead from it to such a
-    state. For example, if a read returned 2 and a cas(1, 2) timed out, both 1 and 2 matter.
+    These are the values that a completed operation saw, and those from which indeterminate operations could lead to
+    one. For example, if a read returned 2 and a cas(1, 2) timed out, both 1 and 2 are in the mask.
     """
     is_observable: BoolArray = observations.first_return != NEVER
     conditional_ops = info_ops[arrays.requires[info_ops] >= 0]

@@ -28,13 +28,13 @@ class GuaranteeResult(NamedTuple):
 HOLDS = GuaranteeResult(holds=True)
 
 
-def make_violated_guarantee_result(because: str, *evidence: Op) -> GuaranteeResult:
-    return GuaranteeResult(holds=False, because=because, evidence=evidence)
+def make_violated_guarantee_result(reason: str, *evidence: Op) -> GuaranteeResult:
+    return GuaranteeResult(holds=False, because=reason, evidence=evidence)
 
 
-def make_all_guarantees_undecided(because: str) -> dict[str, GuaranteeResult]:
+def make_all_guarantees_undecided(reason: str) -> dict[str, GuaranteeResult]:
     """Returns an undecided result for every guarantee, all with the same reason."""
-    return dict.fromkeys(GUARANTEES, GuaranteeResult(holds=None, because=because))
+    return dict.fromkeys(GUARANTEES, GuaranteeResult(holds=None, because=reason))
 
 
 def split_into_sessions(operations: Iterable[Op]) -> list[list[Op]]:

@@ -58,29 +58,34 @@ class ObjectGuarantees(NamedTuple):
     stale: StaleReads | None
 
 
-def check_object_session_guarantees(model: Model, operations: Sequence[Op], lost: int = NEVER) -> ObjectGuarantees:
+def check_object_session_guarantees(
+    model: Model, operations: Sequence[Op], data_loss_position: int = NEVER
+) -> ObjectGuarantees:
     """Checks the session guarantees of one object and finds its stale reads.
 
-    From the position `lost` on, reads lack an update that was lost for good. They will never catch up, so they do not
-    count as stale.
+    `data_loss_position` is the event index at which an update was permanently lost, if one was. Later reads do not
+    count as stale, because they show data loss and not a delay.
     """
     if not isinstance(model, AppendList):
-        return ObjectGuarantees(*register_guarantees.check_register_session_guarantees(model, operations, lost))
+        return ObjectGuarantees(
+            *register_guarantees.check_register_session_guarantees(model, operations, data_loss_position)
+        )
     relevant_ops = [op for op in operations if can_affect_verdict(model, op)]
     results = list_guarantees.check_list_session_guarantees(model.init, relevant_ops)
     stale_reads = None
     is_decided = any(result.holds is not None for result in results.values())
     if is_decided and not model.init:
-        stale_reads = staleness.find_stale_list_reads(relevant_ops, lost)
+        stale_reads = staleness.find_stale_list_reads(relevant_ops, data_loss_position)
     return ObjectGuarantees(results, stale_reads)
 
 
 def summarize_guarantees(
     model: Model, invalid_objects: Mapping[Hashable, Sequence[Op]], *, undecided_keys: int, lost: Mapping[Hashable, int]
 ) -> dict[str, Any]:
-    """Returns `Verdict.promises` for an invalid history. Linearizable objects satisfy every guarantee and are skipped.
+    """Builds the report on which session guarantees still held in a non-linearizable history (`Verdict.promises`).
 
-    `lost` gives, by key, the position from which reads lack an update that was lost for good. The result has:
+    Only the invalid objects are examined, because a linearizable object satisfies every guarantee. `lost` maps a key to
+    the event index at which one of its updates was permanently lost. The report has these fields:
 
     - `sessions`: the definition of a session.
     - `guarantees`: for each guarantee, `holds` (true, false, or null if undecided), `because`, and the `operations`

@@ -37,7 +37,7 @@ class _IndexedRead(NamedTuple):
     indices: dict[Hashable, int]
 
     def respects_order(self, first: Hashable, second: Hashable) -> bool:
-        """Checks that the list either lacks `second`, or contains `first` before it."""
+        """Returns True if this read shows `first` before `second`, or does not contain `second` at all."""
         second_index = self.indices.get(second)
         return second_index is None or self.indices.get(first, second_index) < second_index
 
@@ -75,9 +75,9 @@ def get_elements_returned_by_read(op: Op) -> Elements:
 
 
 def select_representative_list_reads(operations: Sequence[Op], reads: ElementsByRead) -> list[Op]:
-    """Selects the reads that are needed to see every order in which list elements were returned.
+    """Returns enough of the list reads to show every order of elements that any read saw.
 
-    If all reads are prefixes of the longest one, the longest read is enough. Otherwise all reads are returned, the
+    If all reads are prefixes of the longest one, that read alone is enough. Otherwise all reads are returned, the
     shortest first.
     """
     by_length = sorted((op for op in operations if op.invoked in reads), key=lambda op: len(reads[op.invoked]))
@@ -126,9 +126,10 @@ def _monotonic_reads_violations(sessions: Sequence[Sequence[Op]], reads: Element
 def _monotonic_writes_violations(
     sessions: Sequence[Sequence[Op]], representatives: Sequence[_IndexedRead]
 ) -> Iterator[GuaranteeResult]:
-    """Finds reads in which a session's append is not preceded by the previous append of that session.
+    """Finds violations of monotonic writes: reads that show a client's appends out of order.
 
-    By induction, it is enough to compare consecutive appends.
+    For example, a client appends 1 and then 2. Any read that contains 2 must then contain 1 before it. By induction, it
+    is enough to compare consecutive appends.
     """
     for session in sessions:
         appends = [op for op in session if op.f == "append"]

@@ -59,9 +59,10 @@ from .version_block_order import can_order_version_blocks
 
 
 class _BlockSpans(NamedTuple):
-    """Holds time bounds for each block, which is a write together with the cas operations that built on it.
+    """Holds time bounds for each block. A block is a write followed by a chain of cas operations.
 
-    The block's write had taken effect by the position `ends`. Its last update was invoked at the position `starts`.
+    For block i, the write had taken effect by the event index `ends[i]`. The last update of the chain was invoked at
+    the event index `starts[i]`.
     """
 
     ends: Int64Array
@@ -74,17 +75,18 @@ class _Versions(NamedTuple):
     A version is identified by the index of the update that wrote it. The initial value has the last index.
     """
 
-    # The next four arrays are indexed by version.
-    is_version: BoolArray  # false for reads, and for updates that are not known to have taken effect
+    # The next four arrays have one entry per operation, plus a last one for the register's initial value.
+    is_version: BoolArray  # True for the initial value, and for each update that is known to have taken effect.
     block: Int64Array  # Versions that are linked by cas operations share a block number. The initial value has block 0.
     index_in_block: Int64Array
     end: Int64Array  # the position by which the version had certainly taken effect
-    # The next array is indexed by state, and is meaningful only for the states that some operation observed.
+    # Maps a register value to the index of the update that wrote it. Only values that were observed have a valid entry.
     by_state: Int64Array
     # The next two fields have one entry per block (a write and the cas operations that built on it).
     spans: _BlockSpans
-    rank: Int64Array  # Each block's index when the blocks are sorted by time; see the module's docstring.
-    # True if the updates, regardless of any guarantee, have an order that respects real time.
+    # Each block's place when the blocks are sorted by time. It is a first guess at the order of the writes.
+    rank: Int64Array
+    # True if the writes and cas operations can be put into an order that respects real time.
     respects_real_time: bool
 
 
@@ -106,7 +108,7 @@ class _RegisterHistory(NamedTuple):
     operations_at: Callable[[Int64Array], Sequence[Op]]
 
     def describe_access(self, index: int, *, is_write: bool) -> tuple[Op, str]:
-        """Returns an operation, and a description of the value that it wrote or that it observed."""
+        """Returns the operation at `index`, and the text of the value that it wrote (if `is_write`) or read."""
         op = self.operations_at(self.ops.rows[[index]])[0]
         effect = self.model.effect(op)
         assert effect is not None
@@ -118,15 +120,16 @@ class _RegisterHistory(NamedTuple):
 def check_register_session_guarantees(
     model: Model, operations: Sequence[Op], before_position: int = NEVER
 ) -> tuple[dict[str, GuaranteeResult], StaleReads | None]:
-    """Returns the result for each guarantee, and the stale reads among those invoked before `before_position`.
+    """Checks the four session guarantees on a register, and finds its stale reads.
 
-    The stale reads are None if they cannot be determined.
+    Returns (result by guarantee, stale reads). Only reads invoked before the event index `before_position` can count as
+    stale. The stale reads are None if they cannot be determined.
     """
     register = _encode_register(model, operations)
     if register is None:
         return make_all_guarantees_undecided("some operation is not a plain read, write or cas"), None
     ops = register.ops
-    # Stale reads are allowed here, so real time is ignored by treating all operations as invoked at the start.
+    # Session guarantees allow stale reads. So ignore real time, by pretending that every operation began at time 0.
     resolved = resolve_info_ops.resolve_indeterminate_operations(
         ops._replace(rows=np.arange(len(ops.rows)), invoked=np.zeros_like(ops.invoked))
     )
@@ -145,7 +148,7 @@ def check_register_session_guarantees(
 
 
 def _encode_register(model: Model, operations: Sequence[Op]) -> _RegisterHistory | None:
-    """Converts the operations to arrays. Returns None if any does more than observe one value and write one value."""
+    """Converts a register's operations to arrays. Returns None unless each one is a plain read, write or cas."""
     if isinstance(operations, SelectedOperations):
         columns = operations.columns
         ops = array_encoding.encode_columns_by_state_effects(model, columns)
@@ -175,14 +178,18 @@ def _to_column(numbers: Sequence[int | None]) -> Int64Array:
 
 
 def _describe_ambiguous_value(register: _RegisterHistory, resolved: ProblemArrays) -> str | None:
-    """Describes an observed value that lacks a unique writer or was replaced by two cas operations, if there is one."""
+    """Returns a message if the order of a register's values cannot be reconstructed, and None otherwise.
+
+    That happens if a value was read but not written exactly once, or if two cas operations replaced the same value.
+    """
     writer_counts = np.bincount(resolved.produces[resolved.produces != NONE], minlength=resolved.state_count)
     writer_counts[resolved.initial_state] += 1
     observers = np.flatnonzero(resolved.requires != NONE)
     ambiguous = observers[writer_counts[resolved.requires[observers]] != 1]
     if len(ambiguous):
         is_indeterminate = register.ops.returned[resolved.rows[ambiguous]] == NEVER
-        example = ambiguous[np.argmin(is_indeterminate)]  # A completed operation is the better example.
+        # For the message, prefer a completed operation to an indeterminate one.
+        example = ambiguous[np.argmin(is_indeterminate)]
         _, value = register.describe_access(int(resolved.rows[example]), is_write=False)
         if writer_counts[resolved.requires[example]]:
             return f"{value} was read, and several operations wrote it"
@@ -239,15 +246,16 @@ def _build_versions(ops: ProblemArrays, resolved: ProblemArrays, blocks: unique_
 def _tighten_effect_deadlines(
     ops: ProblemArrays, updates: Int64Array, block: Int64Array, end: Int64Array
 ) -> tuple[Int64Array, bool]:
-    """Tightens the time by which each update must have taken effect, using the cas operations that built on it.
+    """Tightens the deadline by which each update must have taken effect, using the cas operations after it.
 
-    For example, if cas(1, 2) had taken effect by position 10, then so had write(1). `updates` must be sorted by block
-    (chain of cas operations), and by position in the block.
+    For example, if cas(1, 2) had taken effect by event 10, then so had write(1). `updates` must be sorted by cas chain
+    (`block`), and in chain order within each.
 
-    Returns the new values of `end`, and whether every chain respects real time. A chain does not if one of its updates
-    had taken effect before that update, or an earlier one in the chain, was invoked.
+    Returns the new deadlines, and whether all chains respect real time. A chain violates real time if an update had
+    taken effect before it, or an earlier update of the chain, was invoked.
     """
-    # A large offset per cas chain lets one NumPy pass compute the running minimum or maximum within each chain.
+    # NumPy cannot restart a running minimum or maximum at each cas chain.
+    # Adding a large offset per chain has that effect.
     limit = 2 + int(max(ops.invoked.max(initial=0), ops.returned[ops.returned != NEVER].max(initial=0)))
     offset = block[updates] * limit
     latest_invocation = np.maximum.accumulate(ops.invoked[updates] + offset) - offset
@@ -259,14 +267,14 @@ def _tighten_effect_deadlines(
 
 
 def _can_order_blocks(spans: _BlockSpans, rank: Int64Array, edges: Int64Array) -> bool:
-    """Checks whether the groups of writes (blocks) have an order that respects both real time and `edges`.
+    """Checks whether the writes can be ordered so that they respect both real time and the constraints in `edges`.
 
-    `edges` has one row (earlier block, later block) per constraint. `rank` is a first guess at the order. Only the
-    ranges of blocks in which a constraint contradicts that guess need a topological sort; the module's docstring
-    explains why.
+    A write and the cas operations that follow it move together, as one block. Each row of `edges` is (earlier block,
+    later block). `rank` is a first guess at the order. A topological sort is needed only where a constraint contradicts
+    that guess; the module's docstring explains why.
     """
     backward_edges = edges[rank[edges[:, 0]] > rank[edges[:, 1]]]
-    # Find where the guessed order (`rank`) puts a write after another one that it precedes in real time.
+    # Find the writes for which the guessed order (`rank`) contradicts real time.
     by_end = np.argsort(spans.ends, kind="stable")
     running_max_rank = np.concatenate([[-1], np.maximum.accumulate(rank[by_end])])
     max_predecessor_rank = running_max_rank[np.searchsorted(spans.ends[by_end], spans.starts)]
@@ -288,7 +296,7 @@ def _can_order_blocks(spans: _BlockSpans, rank: Int64Array, edges: Int64Array) -
 
 
 class _SessionAccesses:
-    """Lists the reads and writes of versions, session by session. A cas is a read followed by a write."""
+    """Lists each client session's reads and writes of a register. A cas counts as a read followed by a write."""
 
     def __init__(self, register: _RegisterHistory, versions: _Versions) -> None:
         self._register = register
@@ -309,16 +317,17 @@ class _SessionAccesses:
         self._session = session[self._op_index]
 
     def check_guarantees(self) -> dict[str, GuaranteeResult]:
-        """Returns the result for each guarantee.
+        """Checks the four session guarantees, and returns the result for each by name.
 
-        Comparing each access with its nearest relevant neighbor is enough, since the order of versions is transitive.
+        Each read or write is compared only with the closest relevant one in its session. That is enough, because the
+        order of the writes is transitive.
         """
         reads = np.flatnonzero(~self._is_write)
         writes = np.flatnonzero(self._is_write)
         previous_write = np.maximum.accumulate(np.where(self._is_write, np.arange(len(self._op_index)), -1))[reads]
         next_write = np.append(writes, -1)[np.searchsorted(writes, reads)]
         spans = self._versions.spans
-        # The monotonic-writes guarantee is checked without real time, except that the initial value still comes first.
+        # Monotonic writes ignores real time. So treat all writes as concurrent, and only keep the initial value first.
         is_initial = np.arange(len(spans.ends)) == 0
         timeless_spans = _BlockSpans(
             ends=np.where(is_initial, BEFORE_ALL - 1, NEVER), starts=np.where(is_initial, BEFORE_ALL - 1, BEFORE_ALL)
@@ -334,10 +343,10 @@ class _SessionAccesses:
         }
 
     def _check_access_pair_order(self, earlier: Int64Array, later: Int64Array, spans: _BlockSpans) -> GuaranteeResult:
-        """Checks that in each pair of a session's reads or writes, the second value is not older than the first.
+        """Checks that no client session goes back to an older value between `earlier[i]` and `later[i]`, for any i.
 
-        The pairs are `(earlier[i], later[i])`. A pair is skipped if one of its members is missing (-1), or if they
-        belong to different sessions.
+        Both arrays hold indices of reads or writes. A pair is skipped if one index is -1, or if the two belong to
+        different sessions.
         """
         is_relevant = (earlier >= 0) & (later >= 0)
         is_relevant &= self._session[earlier] == self._session[later]
@@ -366,7 +375,10 @@ class _SessionAccesses:
         return make_violated_guarantee_result("no order of the updates satisfies it for all clients at once")
 
     def _describe_access(self, access: int) -> tuple[Op, str, str]:
-        """Returns the operation of an access, the value that it read or wrote, and a phrase that describes it."""
+        """Describes one read or write for a report.
+
+        Returns (operation, value, phrase), with a phrase like "read 3 (...)".
+        """
         is_write = bool(self._is_write[access])
         op, value = self._register.describe_access(int(self._op_index[access]), is_write=is_write)
         if is_write:
@@ -379,21 +391,24 @@ class _SessionAccesses:
 def _assign_sessions(process: Int64Array, is_indeterminate: BoolArray) -> Int64Array:
     """Returns a session id for each operation. This is `split_into_sessions` on arrays."""
     by_process = np.argsort(process, kind="stable")
-    # This count is constant within a session, and grows after each indeterminate operation.
+    # Count the earlier indeterminate operations. Each of them ends a session, so the count tells sessions apart.
     earlier_indeterminate = np.zeros(len(process), np.int64)
     earlier_indeterminate[by_process] = np.cumsum(is_indeterminate[by_process]) - is_indeterminate[by_process]
     return np.unique(process, return_inverse=True)[1] * (len(process) + 1) + earlier_indeterminate
 
 
 def _find_stale_reads(register: _RegisterHistory, versions: _Versions, before_position: int) -> StaleReads:
-    """Finds the stale reads that were invoked before `before_position`, and measures the stalest of them."""
+    """Finds a register's stale reads, and measures how stale the worst of them were.
+
+    Only reads that were invoked before the event index `before_position` are considered.
+    """
     ops, metadata = register.ops, register.metadata
     updates = np.flatnonzero(versions.is_version[: len(ops.rows)])
-    # For each i, the index of the update that was the first to have certainly taken effect among `updates[i:]`.
+    # Among `updates[i:]`, the one with the earliest deadline for taking effect is `updates[earliest_from[i]]`.
     earliest_from = len(updates) - 1 - _running_argmin(versions.end[updates][::-1])[::-1]
 
-    # A version is certainly replaced by the updates that were invoked after it had taken effect. A read is stale if
-    # one of these had itself taken effect before the read was invoked.
+    # A value is certainly overwritten by any update that began after the value had been written.
+    # A read is stale if an update had certainly overwritten its value before the read began.
     reads = np.flatnonzero((ops.requires != NONE) & (ops.produces == NONE) & (ops.returned != NEVER))
     reads = reads[ops.invoked[reads] < before_position]
     read_versions = versions.by_state[ops.requires[reads]]
@@ -404,7 +419,7 @@ def _find_stale_reads(register: _RegisterHistory, versions: _Versions, before_po
     is_stale = replaced_at < ops.invoked[reads]
     reads, replaced_at = reads[is_stale], replaced_at[is_stale]
 
-    # `replaced_at` is the position of some operation's return, whose timestamp gives the age of the read.
+    # Look up the timestamp at which each stale value had been overwritten. `replaced_at` holds only event indices.
     completed = np.flatnonzero(ops.returned != NEVER)
     completed = completed[np.argsort(ops.returned[completed])]
     replaced_ns = metadata.return_time[completed[np.searchsorted(ops.returned[completed], replaced_at)]]
@@ -421,12 +436,15 @@ def _find_stale_reads(register: _RegisterHistory, versions: _Versions, before_po
 def _measure_stale_reads(
     register: _RegisterHistory, versions: _Versions, reads: Int64Array, replaced_ns: Int64Array
 ) -> list[StaleRead]:
-    """Computes bounds for the staleness of each read, whose value had certainly been replaced by `replaced_ns`."""
+    """Computes a lower and an upper bound on how stale each read was, in time and in missed updates.
+
+    `replaced_ns` holds, for each read, the time by which its value had certainly been overwritten.
+    """
     ops = register.ops
     initial = len(ops.rows)
     updates = np.flatnonzero(versions.is_version[:initial])
     update_starts, update_ends = ops.invoked[updates], versions.end[updates]
-    # The upper bounds also count indeterminate updates that no operation observed.
+    # The upper bound on staleness assumes that every indeterminate update took effect, even if nothing saw it.
     candidates = np.flatnonzero(ops.produces != NONE)
     candidate_starts = ops.invoked[candidates]
     candidate_ends = np.where(versions.is_version[candidates], versions.end[candidates], NEVER)
@@ -441,7 +459,7 @@ def _measure_stale_reads(
         is_possibly_missed = (
             (candidate_starts < (op.returned or 0)) & (candidate_ends >= written_at) & (candidate_starts != written_at)
         )
-        # The value cannot have been replaced before the first possible successor began, nor before its own write did.
+        # A value is overwritten only after its own write has begun, and after some other update has begun.
         earliest = int(candidates[is_possibly_missed][0])
         if version != initial:
             earliest = max(earliest, version)
@@ -458,6 +476,6 @@ def _measure_stale_reads(
 
 
 def _running_argmin(values: Int64Array) -> Int64Array:
-    """Returns, for each index i, the last index at which the minimum of `values[: i + 1]` occurs."""
+    """Computes a running argmin: entry i is the index of the minimum of `values[: i + 1]`. The last index wins ties."""
     running_min = np.minimum.accumulate(values)
     return np.maximum.accumulate(np.where(values == running_min, np.arange(len(values)), -1))

@@ -35,7 +35,11 @@ MAX_LISTED_EVENTS = 10_000
 
 
 class StaleRead(msgspec.Struct, frozen=True):
-    """One stale read. Milliseconds are None if the history has no timestamps. Versions count the missed updates."""
+    """A stale read, with bounds on how outdated its result was.
+
+    The `milliseconds` bounds are None if the history has no timestamps. The `versions` bounds count the updates that
+    the read missed.
+    """
 
     process: int | str
     key: Any
@@ -47,7 +51,10 @@ class StaleRead(msgspec.Struct, frozen=True):
 
 
 class StaleReads(NamedTuple):
-    """The stale reads of one object. `events` holds the indices of their invocations, where these were recorded."""
+    """Summarizes the stale reads of one key: their number, the worst ones, and the event indices of their invocations.
+
+    `events` omits the reads that were recorded without an index.
+    """
 
     read_count: int
     worst: list[StaleRead]
@@ -68,17 +75,19 @@ _NO_APPEND = _EffectiveAppend(NEVER, None, NEVER, None)
 
 
 class _StaleListRead(NamedTuple):
-    """A stale read, and the first append that it lacks although that append had certainly taken effect."""
+    """A stale read of a list, together with the oldest append that it should have seen but missed."""
 
     op: Op
     first_missed: _EffectiveAppend
 
 
 def find_stale_list_reads(operations: Sequence[Op], before_position: int = NEVER) -> StaleReads | None:
-    """Finds the reads before `before_position` that lack an element which had already been acknowledged or read.
+    """Finds the stale reads of a list. A read is stale if it lacks an element that was already acknowledged or read.
 
-    If the reads disagree on the order of the elements, a read counts as stale only if its list is a prefix of another.
-    Returns None if they disagree and are too many to compare, or if an element was read before it was appended.
+    Only reads invoked before the event index `before_position` are considered. If the reads disagree on the order of
+    the elements, a read counts as stale only if its result is a prefix of another result.
+
+    Returns None if the reads disagree and are too many to compare, or if an element was read before it was appended.
     """
     reads = [op for op in operations if op.f == "read" and op.type == OK]
     lists = {op.invoked: get_elements_returned_by_read(op) for op in reads}
@@ -124,7 +133,10 @@ def _find_stale_prefixes(
 def _find_stale_divergent_reads(
     reads: Sequence[Op], lists: ElementsByRead, appends: Sequence[_EffectiveAppend]
 ) -> list[_StaleListRead]:
-    """Finds the stale reads if the reads disagree on the order, by comparing each read with all appends."""
+    """Finds the stale reads of a list whose reads disagree on the order of the elements.
+
+    This is the slow case, because each read must be compared with all appends.
+    """
     prefixes = _find_proper_prefixes(set(lists.values()))
     earliest_end = min((append.end for append in appends), default=NEVER)
     stale = []
@@ -153,9 +165,9 @@ def _find_proper_prefixes(lists: Collection[Elements]) -> set[Elements]:
 def _find_effective_appends(
     operations: Sequence[Op], reads: Sequence[Op], lists: ElementsByRead
 ) -> dict[Hashable, _EffectiveAppend]:
-    """Maps each element to its append, for the appends that are known to have taken effect.
+    """Returns the appends that certainly took effect, keyed by their element.
 
-    That is known once the append is acknowledged or its element is read. The earlier of the two events is its `end`.
+    An append took effect if it was acknowledged or its element was read. Its `end` is the first of these two events.
     """
     first_read: dict[Hashable, Op] = {}
     for op in sorted(reads, key=lambda read: -(read.returned or 0)):
@@ -184,9 +196,9 @@ def _measure_staleness(read: _StaleListRead, appends: Sequence[_EffectiveAppend]
     missing = [append for append in appends if append.element not in present]
     certain_count = sum(1 for append in missing if append.end < op.invoked)
     possibly_missed = [append for append in missing if append.invoked < _return_position(op)]
-    # Find the earliest moment at which the list that was read could have become outdated.
-    # That moment is not before the first missing append began, nor before the list's newest append began.
-    # Appends that began after a missing append had taken effect are ignored: they show a loss, not a delay.
+    # Find the earliest moment at which the read's result could have become outdated.
+    # The result cannot have been outdated before its newest append began, or before a missing append began.
+    # Ignore the appends that began after a missing one had taken effect: they show data loss, not a delay.
     included = (append for append in appends if append.element in present and append.invoked < first_missed.end)
     earliest = min(possibly_missed, key=lambda append: append.invoked)
     newest_included = max(included, key=lambda append: append.invoked, default=None)
@@ -196,7 +208,7 @@ def _measure_staleness(read: _StaleListRead, appends: Sequence[_EffectiveAppend]
 
 
 def _find_earliest_append_per_suffix(appends: Sequence[_EffectiveAppend]) -> list[_EffectiveAppend]:
-    """Returns, for each index i, the append in `appends[i:]` that was the first known to have taken effect."""
+    """Computes a suffix minimum: entry i is the append in `appends[i:]` with the smallest `end`."""
     earliest = list(appends)
     for index in range(len(appends) - 2, -1, -1):
         if earliest[index + 1].end < earliest[index].end:

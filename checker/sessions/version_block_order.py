@@ -7,14 +7,15 @@ from heapq import heapify, heappop, heappush
 
 
 def can_order_version_blocks(ends: Sequence[int], starts: Sequence[int], edges: Sequence[tuple[int, int]]) -> bool:
-    """Checks whether groups of writes (blocks) have an order that respects both real time and `edges`.
+    """Checks whether groups of writes (blocks) can be ordered so that they respect both real time and `edges`.
 
     Block a must precede block b if `ends[a] < starts[b]`, or if (a, b) is in `edges`.
 
     This is a topological sort that never builds the real-time edges. It repeatedly removes a block that can be next.
-    Such a block has no incoming edge, and starts no later than the earliest end of all other blocks. So each round has
-    only two candidates: the block with the earliest start among those without incoming edges, and the block with the
-    earliest end.
+    Such a block has no incoming edge, and no other block ends before it starts.
+
+    So each round has only two candidates. One is the block that ends first. The other is the block that starts first
+    among those without incoming edges.
     """
     in_degree = [0] * len(ends)
     successors: dict[int, list[int]] = {}

@@ -44,8 +44,8 @@ _COMMON_NAMES = {
 class TransactionAnalysis:
     """The anomalies and dependency cycles that were found in a history of transactions.
 
-    `incomplete_reason` is set if the analysis could not be finished. `refutation` is set if the history leaves the
-    order of some writes open, and every possible order violates the consistency model.
+    `incomplete_reason` says why the analysis stopped early, if it did. `refutation` is used when the order of some
+    writes is unknown. It proves that every possible order violates the consistency model.
     """
 
     def __init__(
@@ -65,7 +65,10 @@ class TransactionAnalysis:
             self.anomalies[refutation.kind] = Anomaly(refutation.kind, 1, [example])
 
     def anomaly_counts(self) -> dict[str, int]:
-        """Returns the count of each kind of anomaly, most severe first. Cycles are counted once per component."""
+        """Returns how often each kind of anomaly occurred, most severe kind first.
+
+        Cycles of one kind count once per strongly connected component of the dependency graph.
+        """
         counts = {kind: anomaly.count for kind, anomaly in self.anomalies.items()}
         for kind, count in self.cycles.counts.items():
             counts[kind] = counts.get(kind, 0) + count
@@ -84,7 +87,7 @@ def analyze_history(
     findings = Findings(TransactionTable(history.operations))
     try:
         table = build_transaction_table(history, meter, of_lists=of_lists)
-        # Dependency inference holds about a dozen arrays per micro-operation at once, and as many per edge.
+        # Charge the memory budget in advance: inference needs about a dozen array entries per micro-operation and edge.
         meter.spend(1, 8 * (len(table.elements) + 16 * len(table.kind)))
         findings = Findings(table)
         if of_lists:
@@ -134,7 +137,7 @@ def decide_consistency(
     findings = analysis.findings
     if query.cycle_kind is None or findings.build_order_facts is None:
         return ConsistencyDecision(VALID)
-    # If the graph has no cycle, a serial execution exists, and it also orders the appends that no read saw.
+    # An acyclic dependency graph proves serializability, so the order of the unread appends need not be searched.
     # Cycles through edges that this consistency model ignores, such as real-time edges, do not matter here.
     serializable_model = consistency.SERIALIZABLE_BY_SUFFIX[query.suffix]
     if findings.is_list_append and (
@@ -264,7 +267,11 @@ def _format_counts(counts: dict[str, int]) -> str:
 def _explain_violations(
     analysis: TransactionAnalysis, violations: list[str], cycle: Cycle | None, consistency_model: str
 ) -> str:
-    """Returns a summary line, the first example of each non-cycle anomaly, and the cycle or the refutation."""
+    """Builds the text that explains why the transactions violate the consistency model.
+
+    It has a summary line and one example of each non-cycle anomaly. It ends with the dependency cycle, or with the
+    proof that every order of the writes has a cycle.
+    """
     counts = analysis.anomaly_counts()
     summary = f"Not {consistency_model}: {_format_counts({kind: counts[kind] for kind in violations})}"
     remaining_models = consistency.classify_models_by_anomalies(counts)["may_hold"]

@@ -86,7 +86,7 @@ ALIASES = {
 """Maps alternative names of models to their canonical names."""
 
 _DIRECTLY_FORBIDDEN: dict[str, tuple[str, ...]] = {
-    # Adya's histories cannot contain duplicate elements, values that were never written, or a cyclic version order.
+    # Even the weakest model forbids duplicate elements, reads of unwritten values, and cyclic version orders.
     "read-uncommitted": ("G0", "duplicate-elements", "cyclic-versions", "garbage-read"),
     "read-committed": ("G1a", "G1b", "G1c"),
     "cursor-stability": ("lost-update",),
@@ -118,7 +118,8 @@ _IMPLIED_ANOMALIES: dict[str, tuple[str, ...]] = {
     "G0": ("G1c",),
     "G-single": ("G-nonadjacent",),
     "G-nonadjacent": ("G2-item",),
-    "incompatible-order": ("G1a",),  # Of two incompatible lists, one was never committed, which is an aborted read.
+    # If two reads of a list disagree on its order, one of them saw a state that was never committed.
+    "incompatible-order": ("G1a",),
     "dirty-update": ("G1a",),
     "future-read": ("G1c",),  # A transaction that reads its own later write depends on itself.
     "lost-update": ("G2-item",),
@@ -147,11 +148,12 @@ The checker confirms such a model only by confirming the stronger one.
 
 
 class OrderQuery(NamedTuple):
-    """Describes which dependency cycles a consistency model forbids, for the search for a valid version order.
+    """Tells the search for a version order which dependency cycles to avoid.
 
-    Cycles of `cycle_kind` and of more severe kinds are forbidden. `suffix` says whether process or real-time edges
-    count too. `cycle_kind` is None if the version order does not matter. If `stronger_model` is set, the query is about
-    that model instead of the requested one.
+    Cycles of `cycle_kind` and of more severe kinds are forbidden. `cycle_kind` is None if the version order does not
+    matter. `suffix` is "-process" or "-realtime" if those edges count too.
+
+    `stronger_model` is set if the requested consistency model is checked indirectly, by checking that stronger model.
     """
 
     cycle_kind: str | None
@@ -188,9 +190,10 @@ def model_forbids_anomaly(model: str, anomaly: str) -> bool:
 
 
 def classify_models_by_anomalies(anomalies: Iterable[str]) -> Mapping[str, list[str]]:
-    """Classifies the consistency models by whether a history with these anomalies can satisfy them.
+    """Works out which consistency models a history with these anomalies violates.
 
-    `all_not` lists the models that are ruled out, `not` the weakest of those, and `may_hold` the strongest of the rest.
+    The result has three lists. `all_not` has all violated models, and `not` has only the weakest of them. `may_hold`
+    has the strongest models that are not violated.
     """
     ruled_out, weakest_ruled_out, strongest_remaining = _classify_models(frozenset(anomalies))
     return {"not": list(weakest_ruled_out), "all_not": list(ruled_out), "may_hold": list(strongest_remaining)}

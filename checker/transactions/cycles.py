@@ -99,9 +99,10 @@ class CycleReport(msgspec.Struct):
 
 
 class _CyclePattern(msgspec.Struct, frozen=True):
-    """Describes a kind of cycle as one edge of kind `first_edge`, followed by a path that obeys `rule`.
+    """Describes how to search for one kind of dependency cycle, such as G1c.
 
-    `all_edges` is the mask of all kinds of edges that can occur in the cycle.
+    The cycle starts with an edge of the type `first_edge`, and returns to its start on a path that obeys `rule`.
+    `all_edges` is the bit mask of all edge types (ww, wr, rw) that the cycle may contain.
     """
 
     all_edges: int
@@ -165,13 +166,13 @@ def _charge_budget_for_graph_pass(meter: BudgetMeter, graph: CsrGraph) -> None:
 
 
 def _kinds_without_cycle(graph: DependencyGraph, extra_edges: int) -> list[str]:
-    """Returns the cycle anomalies (G0, G1c, ...) that the graph does not have yet, but that more edges could create.
+    """Returns the kinds of cycles (G0, G1c, ...) that the dependency graph does not contain yet.
 
-    The dependency edges and the kinds of edges in the mask `extra_edges` are considered.
+    More edges, such as real-time edges, could still create them. The edge types in the bit mask `extra_edges` count
+    here in addition to ww, wr and rw.
 
-    Each anomaly is decided in linear time, from the strongly connected components of the edges that it may use. For
-    G-nonadjacent, these are the components of `_build_nonadjacent_rw_graph`. That graph also covers G-single, because a
-    single rw edge is not adjacent to itself.
+    Each kind is decided in linear time, from strongly connected components. G-nonadjacent uses the components of
+    `_build_nonadjacent_rw_graph`. That graph also covers G-single, because a single rw edge is not adjacent to itself.
     """
     if graph.is_acyclic(_DEPENDENCIES | extra_edges):
         return list(_PATTERNS)
@@ -186,9 +187,9 @@ def _kinds_without_cycle(graph: DependencyGraph, extra_edges: int) -> list[str]:
 
 
 def _build_nonadjacent_rw_graph(graph: CsrGraph, extra_edges: int) -> CsrGraph:
-    """Builds a graph whose paths are the paths of `graph` that never take two rw edges in a row.
+    """Builds a copy of the dependency graph in which no path can take two rw edges in a row.
 
-    Each node v appears twice: as v, which any edge may leave, and as `node_count + v`, which no rw edge may leave.
+    Each node v appears twice. An rw edge leads to the second copy, `node_count + v`, which has no outgoing rw edges.
     """
     count = graph.node_count
     is_rw = graph.kind == RW
@@ -205,28 +206,29 @@ def _build_nonadjacent_rw_graph(graph: CsrGraph, extra_edges: int) -> CsrGraph:
 
 
 def _kinds_closed_by_real_time(graph: DependencyGraph, candidates: list[str]) -> list[str]:
-    """Returns the kinds of cycles among `candidates` that arise when one real-time edge is added."""
+    """Returns the anomalies among `candidates` for which a cycle exists once it may include one real-time edge."""
 
     def has_path_to_the_past(kind: str) -> bool:
         starts, _ = _find_realtime_starts(graph, kind)
         return len(starts) > 0
 
-    # The last candidate is the most general kind of cycle: if it is absent, as it usually is, so are the others.
+    # The last candidate allows the most edge types. Usually even it has no cycle, and then the others have none either.
     if not candidates or not has_path_to_the_past(candidates[-1]):
         return []
     kinds = {kind for kind in candidates if kind != "G-nonadjacent" and has_path_to_the_past(kind)}
-    # A cycle with at most one rw edge has no adjacent rw edges, so finding one saves the expensive G-nonadjacent test.
+    # A G0, G1c or G-single cycle also satisfies the G-nonadjacent test. Finding one saves that expensive search.
     if "G-nonadjacent" in candidates and (kinds & {"G0", "G1c", "G-single"} or has_path_to_the_past("G-nonadjacent")):
         kinds.add("G-nonadjacent")
     return [kind for kind in candidates if kind in kinds]
 
 
 def _find_realtime_starts(graph: DependencyGraph, kind: str) -> tuple[Ints, Ints]:
-    """Finds the transactions at which a cycle with one real-time edge starts.
+    """Finds the transactions that lie on a dependency cycle with one real-time edge, just after that edge.
 
-    Such a transaction T has a path of dependencies to a transaction that had returned before T began. The path may use
-    only the edges that the anomaly `kind` allows. Returns these transactions and, for each, the index of the earliest
-    completion that its paths reach.
+    From such a transaction T, a path of dependencies leads to a transaction that returned before T began. The path uses
+    only the edge types that the anomaly `kind` allows.
+
+    Returns two arrays: these transactions, and for each the earliest completion (event index) that its paths reach.
     """
     search_graph: CsrGraph = graph
     returned = graph.completion_indices()
@@ -243,7 +245,7 @@ def _find_realtime_starts(graph: DependencyGraph, kind: str) -> tuple[Ints, Ints
     )
     run_kernel(numba_kernels.find_earliest_reachable_completions, columns, order, base_edges, earliest, earliest_via_rw)
     if kind == "G-single":
-        # A second pass is needed, because paths with an rw edge build on the results of the first pass.
+        # Run the loop again: `earliest_via_rw` is computed from `earliest`, which is complete only after one run.
         run_kernel(
             numba_kernels.find_earliest_reachable_completions, columns, order, base_edges, earliest, earliest_via_rw
         )
@@ -255,7 +257,10 @@ def _find_realtime_starts(graph: DependencyGraph, kind: str) -> tuple[Ints, Ints
 def _search_components_for_cycles(
     graph: DependencyGraph, kinds: list[str], extra_edges: int, report: CycleReport, meter: BudgetMeter
 ) -> None:
-    """Searches each strongly connected component for these kinds of cycles, which may also use `extra_edges`."""
+    """Searches each strongly connected component of the graph for the cycle anomalies in `kinds`, such as G1c.
+
+    `extra_edges` is a bit mask of further edge types, such as process edges, that the cycles may use.
+    """
     mask = max(_PATTERNS[kind].all_edges for kind in kinds) | extra_edges
     components = _group_cyclic_components(graph, mask)
     if len(components) > _MAX_COMPONENTS:
@@ -320,8 +325,9 @@ class _ComponentSearch:
         starts = np.flatnonzero(subgraph.kind == pattern.first_edge)
         component, starts = _keep_edges_on_cycles(subgraph, mask, starts)
         round_size = len(starts)
-        # The search for two adjacent rw edges (G2-item) runs in one round, because it cannot remove searched edges.
-        # An edge that was tried as the first of the two rw edges may still be needed elsewhere in a cycle.
+        # Most searches work in rounds, and delete the start edges that they have tried.
+        # The G2-item search cannot do so.
+        # A G2-item cycle has two rw edges in a row, and an rw edge that failed as the first may be needed elsewhere.
         if round_size > _MAX_STARTS_IN_ONE_ROUND and rule.mode != LEADING_RW:
             time_advance = self.invoked[subgraph.target[starts]] - self.invoked[subgraph.source[starts]]
             starts = starts[np.argsort(time_advance, kind="stable")]
@@ -366,12 +372,12 @@ class _ComponentSearch:
         rule = PathRule(BASE_ONLY, mask, initial_state=0, accepting_states=0b01)
         path, _ = self._find_return_path(start, np.zeros(self.subgraph.node_count, np.int32), rule, _MAX_EDGE_VISITS)
         cycle = self._build_cycle([int(start[0]), *path])
-        # An unrestricted shortest path never visits a node twice, so it always gives a simple cycle.
+        # `_build_cycle` rejects only paths that visit a node twice, and a plain shortest path never does.
         assert cycle is not None
         return cycle
 
     def _find_return_path(self, edges: Ints, component: Ints, rule: PathRule, max_visits: int) -> tuple[list[int], int]:
-        """Finds the shortest path that leads from the target of one of these edges back to the source of that edge."""
+        """Finds the shortest path that closes a cycle with one of `edges`. For an edge A -> B, it leads from B to A."""
         no_limits = np.full(len(edges), -1, np.int64)
         return self.path_finder.find_shortest_path(
             self.subgraph.target[edges], self.subgraph.source[edges], no_limits, component, rule, max_visits
@@ -392,7 +398,10 @@ class _ComponentSearch:
 
 
 def _keep_edges_on_cycles(graph: CsrGraph, mask: int, edges: Ints) -> tuple[Ints, Ints]:
-    """Returns the component of each node, and those of `edges` whose ends are in the same component."""
+    """Drops the edges that lie on no cycle, because their ends are in different strongly connected components.
+
+    Returns the component of each node, and the remaining edges.
+    """
     component, _ = graph.find_components(mask)
     return component, edges[component[graph.source[edges]] == component[graph.target[edges]]]
 
@@ -467,11 +476,14 @@ def classify_cycle(steps: tuple[CycleStep, ...]) -> str:
 
 
 def _find_realtime_cycle(graph: DependencyGraph, kind: str, report: CycleReport, meter: BudgetMeter) -> None:
-    """Reports a short cycle of this kind with one real-time edge, unless a more severe kind already implies it."""
+    """Searches for a short cycle of the anomaly `kind` that has one real-time edge, and adds it to `report`.
+
+    The search is skipped if `report` already has a more severe real-time cycle that implies this one.
+    """
     if any(f"{more_severe}-realtime" in report.counts for more_severe in _IMPLIED_BY.get(kind, ())):
         return
     if kind in {"G-nonadjacent", "G2-item"} and {"G0-realtime", "G1c-realtime"} & report.counts.keys():
-        # The search for these anomalies also accepts paths without rw edges, so it might only repeat a known cycle.
+        # Skip the search, because it might only find the G0 or G1c cycle again that was already reported.
         return
     _charge_budget_for_graph_pass(meter, graph)
     all_starts, returned = _find_realtime_starts(graph, kind)
@@ -487,7 +499,7 @@ def _find_realtime_cycle(graph: DependencyGraph, kind: str, report: CycleReport,
     )
     path_steps = _edges_to_steps(graph, path)
     steps = (*path_steps, CycleStep(path_steps[-1].target, path_steps[0].source, REALTIME))
-    # Real-time cycles that overlap in time lie in the same component, so they are counted once.
+    # Count cycles that overlap in time only once, because they share a strongly connected component.
     report.add(Cycle(classify_cycle(steps), steps), _count_merged_intervals(returned, invoked))
 
 

@@ -45,8 +45,11 @@ class EdgeList:
             self._edges.append((source, target, kind, mop))
 
     def add_all_pairs(self, sources: Sequence[tuple[int, int]], targets: Sequence[tuple[int, int]], kind: int) -> None:
-        """Connects every source to every target, in linear space. Sources and targets are given as (txn, mop)."""
-        # Remove duplicate target transactions, and keep the first micro-operation of each.
+        """Adds a dependency from every source to every target. Each is a pair (transaction, micro-operation).
+
+        If there are many pairs, the edges pass through helper nodes, so that their number stays linear.
+        """
+        # A transaction may occur several times in `targets`. Keep only its first occurrence.
         distinct_targets = list(dict(reversed(targets)).items())[::-1]
         if len(sources) * len(distinct_targets) >= MIN_PAIRS_FOR_AUXILIARY_NODES:
             self._connect_through_auxiliary_nodes(sources, distinct_targets, kind)
@@ -70,7 +73,8 @@ class EdgeList:
         """
         size = len(targets)
         index_of_target = {target: index for index, (target, _) in enumerate(targets)}
-        prefix = self.node_count - 1  # Helper node `prefix + i` reaches the first i targets, for 1 <= i <= size.
+        # The helper node with the number `prefix + i` has a path to each of `targets[:i]`, for 1 <= i <= size.
+        prefix = self.node_count - 1
         # Helper node `suffix + i` reaches the targets from index i on, for 0 <= i < size.
         suffix = self.node_count + size
         self.node_count += 2 * size

@@ -98,9 +98,10 @@ class GreedyScheduler:
         return False
 
     def _find_delayed_readers(self, node: int) -> list[tuple[int, int]]:
-        """Finds the readers of a transaction's writes that may be unable to run directly after it, as (key, reader).
+        """Finds the readers of this transaction's writes that may not be able to run right after it.
 
-        A reader may be delayed if it also waits for another transaction, or if it writes something itself.
+        A reader may be held up if it also waits for another transaction, or if it writes something itself. Returns
+        (key, reader) pairs.
         """
         return [
             (key, reader)
@@ -148,7 +149,9 @@ class GreedyScheduler:
         self._has_run[node] = True
         for key in self._keys_read[node]:
             self._pending_readers[key] -= 1
-            if self._pending_readers[key] <= 1:  # The last reader may itself be one of the blocked writers.
+            # Writers wait for all readers of the key.
+            # Wake them when one reader is left, since it may be a writer itself.
+            if self._pending_readers[key] <= 1:
                 self._mark_ready(self._blocked_writers[key])
                 self._blocked_writers[key] = []
         for key in self._keys_written[node]:
@@ -159,7 +162,7 @@ class GreedyScheduler:
             if not self._pending_predecessors[successor]:
                 heappush(self._ready_heap, (self._time_hints[successor], successor))
             elif self._pending_predecessors[successor] == 1:
-                # A writer that was postponed because this reader had to wait for others may now be safe to run.
+                # This transaction now waits for only one other. So retry the writers that were postponed because of it.
                 self._mark_ready([other for other in self._predecessors[successor] if self._is_risky[other]])
 
     def _mark_ready(self, nodes: list[int]) -> None:

@@ -30,7 +30,10 @@ class Anomaly(msgspec.Struct):
 
 
 def make_anomalous_read_example(table: TransactionTable, read: int, problem: str, *other_txns: int) -> AnomalyExample:
-    """Describes an anomalous read. `problem` completes the sentence, and `other_txns` are also involved."""
+    """Builds the report entry for an anomalous read: "a transaction ... read key K as V, `problem`".
+
+    `other_txns` are the other transactions involved.
+    """
     txn = int(table.txn[read])
     message = (
         f"a transaction of process {table.operations[txn].process} read key {table.format_key_of(read)} "
@@ -42,7 +45,7 @@ def make_anomalous_read_example(table: TransactionTable, read: int, problem: str
 def make_lost_update_example(
     table: TransactionTable, writes: Sequence[int], read_result: str, action: str
 ) -> AnomalyExample:
-    """Describes two writes whose transactions had both read the same version of the key."""
+    """Builds the report entry for a lost update: two transactions read the same version of a key, and both wrote it."""
     txns = tuple(int(table.txn[write]) for write in writes)
     processes = " and ".join(str(table.operations[txn].process) for txn in txns)
     key = table.format_key_of(writes[0])
@@ -57,13 +60,15 @@ class Findings:
         self.table = table
         self.edges = EdgeList(len(table.operations))
         self.anomalies: dict[str, Anomaly] = {}
-        # Inference also marks each indeterminate transaction as committed if one of its writes was read.
+        # A mask of the committed transactions.
+        # An indeterminate transaction is added later if one of its writes was read.
         self.committed: Ints = table.status == COMMITTED
         # For list-append histories only: the index of each append in the version order, or -1 if it was never read.
         self.append_position: Ints | None = None
-        # Set if the history is unsuitable for inferring dependencies.
+        # Explains why dependencies cannot be inferred, for example because a value was written twice. Otherwise None.
         self.malformed_reason: str | None = None
-        # Set if the history leaves part of the version order open, and the choice may affect the verdict.
+        # A callback that prepares the search for a valid order of the writes.
+        # It is None unless the order of some writes is unknown and could affect the verdict.
         self.build_order_facts: Callable[[], OrderFacts] | None = None
 
     @property
@@ -71,7 +76,10 @@ class Findings:
         return self.append_position is not None
 
     def report_duplicate_write(self, first_write: int, second_write: int, participle: str, noun: str) -> None:
-        """Marks the history as malformed because two writes stored the same value in the same key."""
+        """Marks the history as malformed because one value was written to a key twice.
+
+        `participle` and `noun` are words for the message, such as "appended" and "append".
+        """
         table = self.table
         first_process = table.operations[int(table.txn[first_write])].process
         second_process = table.operations[int(table.txn[second_write])].process

@@ -18,9 +18,9 @@ At the default, plain Python takes about 20 milliseconds, while importing numba 
 
 @contextlib.contextmanager
 def override_compile_threshold(element_count: int) -> Iterator[None]:
-    """Temporarily changes the input size from which the inner loops are compiled with numba instead of interpreted.
+    """Temporarily sets how large an input must be before the inner loops are compiled with numba.
 
-    `element_count` is compared with the total number of elements in the arrays of a call.
+    A call runs as plain Python if its arrays have fewer than `element_count` elements in total.
     """
     _THRESHOLD_STACK.append(element_count)
     try:
@@ -30,9 +30,9 @@ def override_compile_threshold(element_count: int) -> Iterator[None]:
 
 
 def compile_kernels_if_total_input_is_large(total_element_count: int) -> contextlib.AbstractContextManager[None]:
-    """Returns a context in which kernels are compiled even for small arrays, if the total input is large.
+    """Returns a context manager that makes even small calls use numba, if the history as a whole is large.
 
-    If the whole input was large enough for compiled code, numba is already loaded, so the parts may as well use it.
+    For a large history numba is already loaded, so using it for the small calls costs nothing extra.
     """
     if total_element_count >= _THRESHOLD_STACK[-1]:
         return override_compile_threshold(0)

@@ -26,17 +26,16 @@ _MOPS_PER_BUDGET_STEP = 64
 
 
 class ListVersions:
-    """The order in which elements were appended to each key, as shown by the longest read of that key.
+    """Holds the order in which elements were appended to each key. The longest read of a key shows that order.
 
-    The longest reads of all keys are concatenated into shared arrays.
+    The longest reads of all keys are concatenated into shared arrays. An index into these arrays is called a position.
+    Key k has the positions `range(first[k], first[k + 1])`.
 
-    An index into these columns is called a position. Key k has the positions `range(first[k], first[k + 1])`.
-
-    - By position: `key`, `value`, and `writer`, which is the append of that element or -1 if there is none.
-    - By micro-operation: `position` is the inverse of `writer`, or -1. `mismatch` is the offset at which a read differs
-      from the longest read of its key, or -1.
-    - By key: `longest_read`, and `is_consistent`, which means that all reads are prefixes of the longest one, and that
-      the longest one contains no duplicate and no element that was never appended.
+    - Indexed by position: `key`, `value` and `writer`. `writer` is the index of the element's append, or -1.
+    - Indexed by micro-operation: `position` is where an append's element lies, or -1. `mismatch` is the first offset
+      at which a read differs from the longest read of its key, or -1.
+    - Indexed by key: `longest_read` and `is_consistent`. A key is consistent if all its reads are prefixes of the
+      longest one, and each element of that read occurs once and was really appended.
     """
 
     def __init__(self, table: TransactionTable) -> None:
@@ -73,15 +72,15 @@ class ListVersions:
         columns = table.kind, table.key, table.start, table.length, table.elements
         run_kernel(numba_kernels.find_prefix_mismatches, *columns, self.longest_read, self.mismatch)
         self.is_consistent[table.key[self.mismatch >= 0]] = False
-        # Detect duplicate elements: an append records only one position, so the other occurrence does not match it.
+        # Detect duplicate elements. `position` stores one position per append, so a second occurrence differs from it.
         positions = np.flatnonzero(self.writer >= 0)
         duplicates = positions[self.position[self.writer[positions]] != positions]
         self.is_consistent[self.key[duplicates]] = False
-        # The test above skips elements that were never appended, so their keys are also checked read by read.
+        # A key is also inconsistent if a read contains an element that was never appended.
         self.is_consistent[self.key[self.writer < 0]] = False
 
     def look_up_appends(self, keys: Ints, values: Ints) -> Ints:
-        """Returns the append of each value to the corresponding key, or -1 if there is none."""
+        """Returns, for each i, the index of the micro-operation that appended `values[i]` to `keys[i]`, or -1."""
         table = self.table
         appends = np.full(len(keys), -1, np.int64)
         run_kernel(
@@ -94,9 +93,9 @@ class ListVersions:
         return np.flatnonzero((self.table.kind == READ) & self.is_consistent[self.table.key])
 
     def end_positions(self, reads: Ints) -> Ints:
-        """Returns, for each read, the index just after its last element in the concatenated version orders.
+        """Returns, for each read, the index in `self.value` just after the last element that the read returned.
 
-        All reads of the keys concerned must agree on one order (`is_consistent`).
+        The keys of these reads must be consistent (`is_consistent`).
         """
         return self.first[self.table.key[reads]] + self.table.length[reads]
 
@@ -167,7 +166,10 @@ def _report_internal_anomalies(findings: Findings, is_inconsistent: Ints) -> Non
 
 
 def _report_program_order_violations(findings: Findings, is_premature: Ints) -> None:
-    """Reports appends that took effect out of program order (G0), and reads of the transaction's own later appends."""
+    """Reports two anomalies that lie within a single transaction.
+
+    Its appends took effect in the wrong order (G0), or it read an element before it appended that element.
+    """
     table = findings.table
     appends = np.flatnonzero((is_premature == 1) & (table.kind == WRITE) & (table.status[table.txn] != ABORTED))
     findings.add_anomalies("G0", len(appends), (_reordered_append_example(table, int(mop)) for mop in appends))
@@ -179,7 +181,7 @@ def _report_program_order_violations(findings: Findings, is_premature: Ints) -> 
 
 
 def _reordered_append_example(table: TransactionTable, append: int) -> AnomalyExample:
-    """Describes an append that precedes an earlier append of its transaction, which is a ww cycle of length one."""
+    """Builds the report entry for a transaction whose two appends to one list took effect in the wrong order."""
     txn = int(table.txn[append])
     message = (
         f"a transaction of process {table.operations[txn].process} appended {table.format_written_value(append)} "
@@ -189,12 +191,12 @@ def _reordered_append_example(table: TransactionTable, append: int) -> AnomalyEx
 
 
 def _report_lost_updates(findings: Findings, versions: ListVersions, prior_read: Ints) -> None:
-    """Reports lost updates: versions of a key that several committed transactions read and then appended to."""
+    """Reports lost updates, in which two committed transactions read the same list and then both appended to it."""
     table = findings.table
     is_update = (prior_read >= 0) & (table.status[table.txn] == COMMITTED) & versions.is_consistent[table.key]
     updates = np.flatnonzero(is_update)
     # Give each version of each key a distinct number.
-    # A list of n elements has n + 1 versions, counting the empty list, so each key needs one extra number.
+    # A list of n elements has n + 1 versions, counting the empty list. Adding the key's index makes room for that.
     version_read = versions.first[table.key] + table.key + table.length[prior_read]
     updates = updates[np.argsort(version_read[updates], kind="stable")]
     sorted_versions = version_read[updates]
@@ -274,9 +276,9 @@ def _incompatible_order_example(versions: ListVersions, read: int) -> AnomalyExa
 
 
 def _report_aborted_appends(findings: Findings, versions: ListVersions) -> None:
-    """Reports reads of aborted appends (G1a), and committed appends that follow aborted ones (dirty update).
+    """Reports two anomalies: a read saw an aborted append (G1a), or a committed append followed one (dirty update).
 
-    This covers only the keys whose reads agree on one valid order.
+    Keys are skipped if their reads disagree on the order of the elements, or contain invalid elements.
     """
     table = findings.table
     aborted = np.flatnonzero((versions.writer >= 0) & (table.status[table.txn[versions.writer]] == ABORTED))
@@ -320,7 +322,10 @@ def _dirty_update_example(versions: ListVersions, aborted_position: int, committ
 
 
 def _report_intermediate_reads(findings: Findings, versions: ListVersions, is_final: Ints) -> None:
-    """Reports reads that end with an element after which the appending transaction appended another one (G1b)."""
+    """Reports intermediate reads (G1b), which see only a part of another transaction's appends to a list.
+
+    For example, a transaction appends 1 and then 2, and another transaction reads [1].
+    """
     table = findings.table
     reads = versions.consistent_reads()
     reads = reads[table.length[reads] > 0]
@@ -344,11 +349,9 @@ def _intermediate_read_example(table: TransactionTable, read: int, append: int) 
 
 
 def _next_committed_positions(findings: Findings, versions: ListVersions) -> Ints:
-    """Returns, for each element in the version order, the index of the next committed element, or `NEVER`.
+    """Returns, for each index i into `versions.value`, the first index from i on whose element was committed.
 
-    A committed element counts as its own next one.
-
-    The result may belong to a later key, so callers must compare it with the end of their key.
+    The entry is `NEVER` if there is none. It may point into a later key's elements, so callers must check for that.
     """
     is_committed = (versions.writer >= 0) & findings.committed[findings.table.txn[versions.writer]]
     positions = np.where(is_committed, np.arange(len(is_committed)), NEVER)
@@ -384,8 +387,8 @@ def _add_observed_edges(findings: Findings, versions: ListVersions) -> None:
         last_appends = np.where(table.length[reads] > 0, versions.writer[np.maximum(read_ends - 1, 0)], -1)
     _add_read_dependencies(findings, reads, last_appends)
 
-    # An rw edge leads from a read to the first committed append that it lacks.
-    # A read that ends with its own transaction's append needs none, because a ww edge already joins the same pair.
+    # An rw edge leads from a read to the first committed append that the read did not see.
+    # Skip a read whose last element came from its own transaction: a ww edge already links the two transactions.
     overwrites = next_committed[read_ends]
     reads_own_append = (last_appends >= 0) & (table.txn[last_appends] == table.txn[reads])
     has_rw_edge = (overwrites < versions.first[table.key[reads] + 1]) & ~reads_own_append
@@ -394,7 +397,10 @@ def _add_observed_edges(findings: Findings, versions: ListVersions) -> None:
 
 
 def _add_read_dependencies(findings: Findings, reads: Ints, last_appends: Ints) -> None:
-    """Adds a wr edge to each read from the append of its last element (-1 for none), if that append committed."""
+    """Adds the wr edges. Each leads from the transaction that appended a read's last element to the reader.
+
+    `last_appends[i]` is that append for `reads[i]`, or -1 if there is none. Uncommitted appends get no edge.
+    """
     txn = findings.table.txn
     has_edge = (last_appends >= 0) & findings.committed[txn[last_appends]]
     findings.edges.extend(txn[last_appends[has_edge]], txn[reads[has_edge]], numba_kernels.WR, reads[has_edge])
@@ -409,12 +415,12 @@ def _add_edges_of_inconsistent_keys(findings: Findings, versions: ListVersions, 
 
 
 def _add_unread_append_edges(findings: Findings, versions: ListVersions) -> None:
-    """Adds the dependencies of the appends that no read saw.
+    """Adds the dependency edges for the appends that no read saw.
 
-    Such an append comes after the last append to its key that was seen (ww), and after the longest reads (rw).
+    Such an append comes after the last element that was read (ww edge), and after the longest reads (rw edge).
 
-    Strictly, a read has an rw edge only to the first of several unseen appends. But it precedes the others too, through
-    that edge and ww edges, so adding an rw edge to all of them creates no false cycle.
+    Strictly, a read has an rw edge only to the first unseen append, but it is unknown which one that is. So all of them
+    get an rw edge. This creates no false cycle, because the read precedes the others too.
     """
     table = findings.table
     appends = np.flatnonzero(_is_unread_append(findings, versions) & versions.is_consistent[table.key])
@@ -438,7 +444,7 @@ def _add_unread_append_edges(findings: Findings, versions: ListVersions) -> None
 
 
 def _group_by_key(table: TransactionTable, mops: Ints) -> dict[int, list[tuple[int, int]]]:
-    """Groups micro-operations by key, each as (txn, mop)."""
+    """Maps each key to the given micro-operations on it, as (transaction index, micro-operation index) pairs."""
     groups: dict[int, list[tuple[int, int]]] = {}
     for key, txn, mop in zip(table.key[mops].tolist(), table.txn[mops].tolist(), mops.tolist(), strict=True):
         groups.setdefault(key, []).append((txn, mop))
@@ -446,10 +452,10 @@ def _group_by_key(table: TransactionTable, mops: Ints) -> dict[int, list[tuple[i
 
 
 def _add_assumed_edges(findings: Findings, versions: ListVersions, assumed_order: VersionOrder) -> list[WriteOrder]:
-    """Orders the appends that no read saw, using assumptions about the store such as linearizable keys.
+    """Adds ww edges between the appends that no read saw, following `assumed_order`. Returns the ordered pairs.
 
-    Adds the resulting ww edges, and returns those orders. If the assumed order of a key contradicts its reads, the key
-    is reported as cyclic and gets no such edges.
+    `assumed_order` comes from an assumption about the store, for example that each key is linearizable. If it
+    contradicts the reads of a key, that key is reported as cyclic and gets no such edges.
     """
     table = findings.table
     unread_appends: dict[tuple[int, int], int] = {}
@@ -496,7 +502,7 @@ def _merge_with_observed_order(
 
 
 def _has_unordered_appends(findings: Findings, versions: ListVersions) -> bool:
-    """Checks whether some key has unread appends from several transactions, any of which may have been first."""
+    """Checks whether several transactions appended unread elements to one key, so that their order is unknown."""
     table = findings.table
     is_unread = _is_unread_append(findings, versions)
     key_txn_pairs = np.unique(table.key[is_unread].astype(np.int64) << 32 | table.txn[is_unread])

@@ -58,9 +58,10 @@ def find_lost_writes(findings: Findings, meter: BudgetMeter) -> Anomaly | None:
 
 
 def _find_missing_write(operations: list[Op], read: Op, *, of_lists: bool) -> Op | None:
-    """Returns a write that was acknowledged before `read` began, and that neither `read` nor any later read saw.
+    """Returns a lost write: one that was acknowledged before `read` began, and that no read from then on saw.
 
-    For a list this is the first such append. For a register it is the last such write, which overwrote the others.
+    Returns None if there is none. If there are several, this picks the first append of a list, or the last write of a
+    register.
     """
     writes = [op for op in operations if op.f != "read" and op.type == OK and (op.returned or 0) < read.invoked]
     results = [op.result for op in operations if op.f == "read" and op.invoked >= read.invoked]
@@ -70,17 +71,17 @@ def _find_missing_write(operations: list[Op], read: Op, *, of_lists: bool) -> Op
 
 
 def _find_external_reads_and_writes(table: TransactionTable, *, of_lists: bool) -> tuple[Ints, Ints]:
-    """Returns the reads and writes that are external, that is, that involve other transactions.
+    """Returns the indices of the reads and of the writes through which transactions interact with each other.
 
-    A read is external if it committed and precedes its transaction's external writes of the key. Every append is
-    external, but only a transaction's last write of a register is.
+    The writes are all appends to a list, or each transaction's last write of a register. The reads belong to committed
+    transactions, and come before the transaction's first such write of that key.
     """
     txn_key_pairs = table.txn.astype(np.int64) << 32 | table.key
     writes = np.flatnonzero(table.kind == WRITE)
     if not of_lists:
         writes = _last_per_group(txn_key_pairs, writes)
     reads = np.flatnonzero((table.kind != WRITE) & (table.status[table.txn] == COMMITTED))
-    # The lookup returns the index -1 for "not found", which selects the NEVER that is appended here.
+    # For each read, find its transaction's first write of that key. "Not found" is index -1, which selects NEVER.
     first_write_in_txn = np.append(writes, NEVER)[_find_first_occurrences(txn_key_pairs[writes], txn_key_pairs[reads])]
     return reads[first_write_in_txn > reads], writes
 
@@ -93,7 +94,7 @@ def _find_first_occurrences(values: Ints, queries: Ints) -> Ints:
 
 
 def _last_per_group(group: Ints, mops: Ints) -> Ints:
-    """Groups micro-operations by their entry in `group`, and returns the last one of each group."""
+    """Returns the last micro-operation of each group, such as the last one per key. `group[mop]` names the group."""
     reversed_mops = mops[::-1]
     _, first_indices = np.unique(group[reversed_mops], return_index=True)
     last_mops: Ints = reversed_mops[first_indices]
@@ -101,18 +102,19 @@ def _last_per_group(group: Ints, mops: Ints) -> Ints:
 
 
 def _find_lists_with_possible_loss(table: TransactionTable, reads: Ints, appends: Ints) -> Ints:
-    """Returns the keys whose last two reads both lack an append that had returned before they began.
+    """Returns the list keys that may have lost an append. This is a cheap filter before the exact check.
 
-    `find_worst_violation` requires at least that much before it reports a lost write.
+    A key qualifies if an append was acknowledged before the key's last two reads began, and both reads lack it.
+    `find_worst_violation` reports no lost write with less evidence.
     """
     for _ in range(2):
         last_reads = _last_per_group(table.key, reads)
         reads = np.delete(reads, np.searchsorted(reads, last_reads))
-        # Keep the appends that returned before the last read of their key began.
+        # An append can count as lost only if it was acknowledged before the last read of its key began.
         read_invoked = np.full(len(table.keys), -1, np.int64)
         read_invoked[table.key[last_reads]] = table.invoked[table.txn[last_reads]]
         appends = appends[table.returned[table.txn[appends]] <= read_invoked[table.key[appends]]]
-        # Keep only the appends that the read lacks. Each (key, value) is packed into one integer for the comparison.
+        # Drop the appends that the last read saw. To compare quickly, each (key, value) is packed into one integer.
         sizes = table.length[last_reads]
         element_indices = np.repeat(table.start[last_reads] - np.cumsum(sizes) + sizes, sizes) + np.arange(sizes.sum())
         keys = np.concatenate([table.key[appends], np.repeat(table.key[last_reads], sizes)]).astype(np.int64)
@@ -123,9 +125,10 @@ def _find_lists_with_possible_loss(table: TransactionTable, reads: Ints, appends
 
 
 def _find_registers_with_possible_loss(table: TransactionTable, reads: Ints, writes: Ints) -> Ints:
-    """Returns the keys that were read at least twice after all of their `writes` had returned.
+    """Returns the register keys that may have lost a write. This is a cheap filter before the exact check.
 
-    `find_worst_violation` requires at least that much before it reports a lost write.
+    A key qualifies if it was read at least twice after all its writes had returned. `find_worst_violation` reports no
+    lost write with less evidence.
     """
     last_return = np.full(len(table.keys), -1, np.int64)
     np.maximum.at(last_return, table.key[writes], table.returned[table.txn[writes]])
@@ -134,10 +137,13 @@ def _find_registers_with_possible_loss(table: TransactionTable, reads: Ints, wri
 
 
 def _split_by_key(table: TransactionTable, mops: Ints, *, of_lists: bool) -> dict[int, list[Op]]:
-    """Converts micro-operations to single-key operations. The `invoke_index` of each is its transaction."""
+    """Turns the reads and writes inside transactions into standalone operations, grouped by key.
+
+    Each operation's `invoke_index` holds the index of its transaction.
+    """
     operations_by_key: dict[int, list[Op]] = {}
     write_function = "append" if of_lists else "write"
-    # Event indices are scaled, so that each micro-operation of a transaction gets distinct ones.
+    # Multiply the event indices by `scale`, so that each micro-operation of a transaction can have its own index.
     scale = int(np.diff(table.first_mop).max(initial=0)) + 1
     for mop, txn in zip(mops.tolist(), table.txn[mops].tolist(), strict=True):
         function = "read"

@@ -19,21 +19,22 @@ WW = 1
 WR = 2
 RW = 4
 PROCESS = 8
-# An auxiliary edge is no dependency of its own: it forwards one through a helper node (`EdgeList.add_all_pairs`).
+# Marks an edge that leaves a helper node. It only continues the dependency that entered that node.
 AUXILIARY = 16
 REALTIME = 32
 
-# Modes of the path search, which restrict how rw edges may be used. Each path carries one bit of state for that.
-BASE_ONLY = 0  # Paths use only the kinds of edges in `PathRule.base_edges`.
-SINGLE_RW = 1  # Paths may also use one rw edge. The state bit is set once they have.
+# The path search has four modes, which limit the rw (anti-dependency) edges on a path.
+# To enforce the limit, the search keeps one flag per path.
+BASE_ONLY = 0  # A path may use only the edge types in the bit mask `PathRule.base_edges`, such as ww and wr.
+SINGLE_RW = 1  # A path may also use at most one rw edge. Its flag records that it has used one.
 NONADJACENT_RW = 2  # Paths may also use rw edges, but not two in a row. The state bit is set after an rw edge.
-LEADING_RW = 3  # Paths must start with an rw edge. The state bit is set after that first edge.
+LEADING_RW = 3  # A path must start with an rw edge. Its flag records that it has taken that first edge.
 
 # These constants are indices into `SearchBuffers.counters`.
 EDGES_LEFT = 0  # How many more edges the search may examine.
 VISIT_STAMP = 1  # A number that marks the nodes visited by the current search, so that `visited` never needs clearing.
 BEST_START = 2  # Output: the index of the start node from which the shortest path was found.
-BEST_LENGTH = 3  # Output: the length of the shortest path, not counting edges that leave helper nodes.
+BEST_LENGTH = 3  # Output: the number of dependencies on the shortest path that the search found.
 
 _VALUE_MULTIPLIER = 0x1E3779B97F4A7C15
 _KEY_MULTIPLIER = 0x2545F4914F6CDD1D
@@ -135,12 +136,12 @@ def find_prefix_mismatches(
 def build_write_hash_table(
     kind: Column, key: Column, value: Column, txn: Column, status: Column, slots: Column, duplicates: Column
 ) -> int:
-    """Fills `slots`, an open-addressing hash table from (key, value) to the write of that value.
+    """Builds a hash table in `slots` that maps (key, value) to the index of the micro-operation that wrote it.
 
-    If two writes that did not abort have the same key and value, `duplicates` receives the first such pair.
+    If two non-aborted writes have the same key and value, `duplicates` receives the first such pair.
 
-    Aborted writes are inserted in a second pass and never replace an entry. If a client retried a value after an abort,
-    the value therefore belongs to the attempt that may have committed.
+    Aborted writes are inserted last and never replace an entry. So if a client retried a write after an abort, the
+    table points to the retry.
     """
     slot_mask = len(slots) - 1
     for pass_number in range(2):
@@ -162,7 +163,10 @@ def build_write_hash_table(
 def look_up_writes(
     key: Column, value: Column, slots: Column, query_key: Column, query_value: Column, writes: Column
 ) -> int:
-    """Fills `writes` with the write of each queried key and value, or -1 if none. See `build_write_hash_table`."""
+    """Sets `writes[i]` to the index of the micro-operation that wrote `query_value[i]` to `query_key[i]`.
+
+    The index is -1 if there is no such write. `slots` is the hash table from `build_write_hash_table`.
+    """
     slot_mask = len(slots) - 1
     for query in range(len(query_key)):
         hashed = query_value[query] * _VALUE_MULTIPLIER + query_key[query] * _KEY_MULTIPLIER
@@ -174,9 +178,9 @@ def look_up_writes(
 
 
 def check_internal_consistency(mops: MopColumns, position: Column, output: InternalCheckColumns) -> int:
-    """Compares each micro-operation on a list with the earlier ones on the same key in its transaction.
+    """Checks that each list-append transaction agrees with itself, for example that it reads its own appends.
 
-    `position` is the offset of each append in the version order of its key, or -1 if that is unknown.
+    The findings go to `output`. `position` holds the index of each appended element in its list, or -1 if unknown.
     """
     for mop in range(len(mops.txn)):
         output.is_inconsistent[mop] = 0
@@ -198,12 +202,12 @@ def check_internal_consistency(mops: MopColumns, position: Column, output: Inter
                         if position[mop] >= 0 and (position[earlier] < 0 or position[mop] < position[earlier]):
                             output.is_premature[mop] = 1
                     elif is_consistent and last_read < 0:
-                        # A read must end with the elements that its transaction appended since the previous read.
+                        # A read must end with the elements that its own transaction has just appended.
                         offset = mops.length[mop] - append_count
                         is_consistent = offset >= 0 and mops.elements[start + offset] == mops.value[earlier]
                 else:
                     if last_read < 0 and kind == READ and is_consistent:
-                        # The rest of the read must equal the previous read.
+                        # A transaction's repeated read must equal its previous one, plus its own appends.
                         is_consistent = mops.length[mop] == mops.length[earlier] + append_count
                         offset = 0
                         while is_consistent and offset < mops.length[earlier]:
@@ -277,15 +281,14 @@ def find_strongly_connected_components(
 def find_earliest_reachable_completions(
     graph: GraphColumns, order: Column, base_edges: int, earliest: Column, earliest_via_rw: Column
 ) -> int:
-    """Computes, for each transaction, the earliest completion among the transactions reachable from it.
+    """For each transaction, finds the earliest completion among all transactions that it has a dependency path to.
 
-    The result is stored in `earliest`. Only the kinds of edges in the mask `base_edges` are followed.
+    The result is stored in `earliest`. Paths use only the edge types in the bit mask `base_edges`. Those edges must
+    form no cycle, and `order` must list the nodes in reverse topological order.
 
-    Those edges must form no cycle, and `order` must list the nodes in reverse topological order.
-
-    `earliest_via_rw` receives the same minimum for paths that also contain exactly one rw edge. The target of an rw
-    edge may come later in `order`, so this column is correct only if `earliest` was already filled. Callers that need
-    it run this kernel twice.
+    `earliest_via_rw` receives the same result for paths that also have exactly one rw edge. It is correct only if
+    `earliest` was already filled, because an rw edge may point forward in `order`. Callers that need it call this
+    function twice.
     """
     for node in order:
         best = NEVER
@@ -304,7 +307,10 @@ def find_earliest_reachable_completions(
 
 
 def advance_path_automaton(kind: int, state: int, mode: int, base_edges: int) -> int:
-    """Returns the bit that tracks a path's use of rw edges after one more edge, or -1 if that edge is forbidden."""
+    """Checks whether a path may continue with an edge of type `kind`, under the limit that `mode` puts on rw edges.
+
+    `state` is the path's flag (0 or 1) for its use of rw edges. Returns the new flag, or -1 if the edge is forbidden.
+    """
     if kind == AUXILIARY:
         return state
     if kind == RW and mode != BASE_ONLY:

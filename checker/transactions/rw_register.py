@@ -24,10 +24,10 @@ _MOPS_PER_BUDGET_STEP = 8
 
 
 class _RegisterMops:
-    """The micro-operation columns of a table as Python lists, with indexes of the writes.
+    """Holds the reads and writes of register transactions as Python lists, with two lookup tables for the writes.
 
-    `write_by_version` maps each (key, value) to its write. It refers to an aborted write only if no other transaction
-    wrote that value. `final_write` maps (txn, key) to the transaction's last write of that key.
+    `write_by_version` maps (key, value) to the index of the write. It points to an aborted write only if no other
+    transaction wrote that value. `final_write` maps (transaction, key) to the index of the last write of that key.
     """
 
     def __init__(self, table: TransactionTable) -> None:
@@ -87,10 +87,10 @@ def _mark_observed_as_committed(findings: Findings, mops: _RegisterMops) -> None
 def _check_internal_consistency(
     findings: Findings, mops: _RegisterMops
 ) -> tuple[VersionOrder, dict[Version, list[int]]]:
-    """Replays each transaction on its own, and reports reads that contradict its earlier reads or writes (internal).
+    """Reports each read that contradicts an earlier read or write of its own transaction (Elle's "internal" anomaly).
 
-    Returns the version order that follows from program order, and for each version the writes that replaced it in
-    transactions that had read it.
+    Returns two things that the same pass reveals. The first is the order of the values that each transaction read and
+    wrote. The second maps a version to the writes of the transactions that read it and then overwrote it.
     """
     table = findings.table
     committed = findings.committed.tolist()
@@ -125,7 +125,11 @@ def _check_internal_consistency(
 
 
 def _report_anomalous_reads(findings: Findings, mops: _RegisterMops) -> None:
-    """Reports garbage reads, aborted reads (G1a), future reads and intermediate reads (G1b)."""
+    """Reports the reads that returned a value which they should never have seen.
+
+    The value was never written, or was aborted (G1a), or was not its writer's final value (G1b). Or the reader's own
+    transaction wrote it only later.
+    """
     status = findings.table.status
     for read in mops.reads:
         value = mops.value[read]
@@ -154,11 +158,10 @@ def _lost_update_examples(table: TransactionTable, updates: dict[Version, list[i
 def _add_dependency_edges(
     findings: Findings, mops: _RegisterMops, internal_order: VersionOrder, assumed_order: VersionOrder
 ) -> None:
-    """Adds a wr edge for each read, and the ww and rw edges that follow from the known version order.
+    """Adds a wr edge for each read, and the ww and rw edges that follow from the known order of the writes.
 
-    No ww edge is added when a transaction reads a version and then overwrites it. That transaction already has a wr
-    edge from the version's writer. And a consistency model that allows cycles through wr edges does not order those two
-    versions either.
+    Suppose that T2 reads a value of T1 and then overwrites it. This gives a wr edge but no ww edge. The wr edge already
+    orders the two transactions. And a consistency model that allows cycles of wr edges does not order these writes.
     """
     edges = findings.edges
     txn = mops.txn
@@ -178,7 +181,7 @@ def _add_dependency_edges(
     cyclic_keys = report_cyclic_versions(findings, assumed_order)
 
     def find_writers(key: int, values: Iterable[int]) -> list[tuple[int, int]]:
-        """Returns (txn, mop) for the committed writes of these values."""
+        """Returns a (transaction index, micro-operation index) pair for each committed write of these values."""
         writes = committed_writes[key]
         return sorted((txn[writes[value]], writes[value]) for value in values if value in writes)
 
@@ -196,7 +199,7 @@ def _add_dependency_edges(
                 if order is assumed_order:
                     edges.add_all_pairs(find_writers(key, [earlier_value]), later_writers, numba_kernels.WW)
                 edges.add_all_pairs(readers.get((key, earlier_value), ()), later_writers, numba_kernels.RW)
-        # Every write comes after the initial value. Only writes without a known predecessor need an edge to say so.
+        # A read of the initial value precedes every write. Edges to the earliest known writes imply the rest.
         first_writers = [
             (txn[write], write) for value, write in write_by_value.items() if value not in values_with_predecessor
         ]

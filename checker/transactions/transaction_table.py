@@ -301,8 +301,9 @@ def _fill_transaction_columns(table: TransactionTable) -> None:
 
 
 def _split_into_sessions(process: Ints, status: Ints) -> Ints:
-    """Gives a process a new ID after each indeterminate transaction, because that may commit after the process's next
-    one.
+    """Returns a session ID for each transaction. A process starts a new session after each indeterminate transaction.
+
+    The reason is that an indeterminate transaction may commit after the next transaction of its process.
     """
     order = np.argsort(process, kind="stable")
     is_same_process = process[order][1:] == process[order][:-1]
@@ -375,7 +376,10 @@ def _parse_micro_operations(
 def _store_revisions(
     table: TransactionTable, key_codes: dict[Hashable, int], encoder: _Encoder, revisions: list[_ReportedRevision]
 ) -> None:
-    """Fills `table.revisions`. Raises `HistoryError` if one version was reported with two different revisions."""
+    """Records in `table.revisions` the revision number that the store reported for each value, as etcd does.
+
+    Raises `HistoryError` if one value of a key was reported with two different revisions.
+    """
     for txn, key, value, revision in revisions:
         if len(table.length) and isinstance(value, list | tuple):
             value = value[-1] if value else None

@@ -88,7 +88,7 @@ def report_cyclic_versions(findings: Findings, order: VersionOrder) -> set[int]:
     No dependencies can be inferred from the order of those keys.
     """
     cycles = _find_version_cycles(findings.table, order)
-    # The initial version precedes all others, so a version that precedes it closes a cycle too.
+    # The initial value must come first. So a value that is ordered before it also counts as a cycle.
     before_initial = []
     for key, successors in order.items():
         before_initial += [(key, value) for value, later_values in successors.items() if NIL in later_values]

@@ -23,8 +23,8 @@ from .transaction_table import NEVER, TransactionTable
 INITIAL = -1
 """The fictitious transaction that wrote the initial version of every key."""
 
-# Whether these anomalies occur depends on the version order. They are listed from most to least severe.
-# A consistency model that forbids one of them also forbids the more severe ones.
+# These kinds of cycles depend on how the writes to each key are ordered. The most severe kind comes first.
+# A consistency model that forbids one kind of cycle also forbids the more severe kinds.
 G_SINGLE = "G-single"
 G_NONADJACENT = "G-nonadjacent"
 G2_ITEM = "G2-item"
@@ -34,7 +34,10 @@ REALTIME_SUFFIX = "-realtime"
 
 
 class ExternalRead(NamedTuple):
-    """Transaction `reader` read the version of `key` that another transaction, or `INITIAL`, installed."""
+    """Records that the transaction `reader` read the value of `key` that the transaction `writer` wrote.
+
+    `writer` is another transaction, or `INITIAL` for the initial value.
+    """
 
     reader: int
     key: int
@@ -61,10 +64,10 @@ class OrderFacts(NamedTuple):
     write_orders: list[WriteOrder]
 
     def restrict_to(self, txns: Collection[int]) -> OrderFacts:
-        """Returns the known reads, writes and write orders that involve only these transactions.
+        """Returns a copy that keeps only the reads, writes and write orders among the transactions `txns`.
 
-        Leaving out transactions only removes constraints. So if the result has no valid version order, neither does the
-        whole history.
+        Leaving out transactions only removes constraints. So if the writes in the copy have no valid order, the writes
+        in the whole history have none either.
         """
         subset = set(txns)
         return OrderFacts(
@@ -155,13 +158,13 @@ class OrderConstraints:
                 readers.setdefault(self._commit_node[read.writer], []).append(self._begin_node[read.reader])
 
     def _add_write_locks(self) -> None:
-        """Models the first-committer-wins rule of snapshot isolation, so that two writers of a key cannot overlap.
+        """Forbids two transactions that write the same key to overlap, as snapshot isolation requires.
 
-        Each key gets an extra key that acts as a lock. A transaction writes the lock when it begins, and reads it back
-        when it commits.
+        For each key, an artificial second key acts as a lock. A transaction writes the lock when it begins, and must
+        read its own value back when it commits.
         """
         for writers in self.writers.copy():
-            commit_nodes = writers[1:]  # Skip the fictitious transaction that wrote the initial value.
+            commit_nodes = writers[1:]  # `writers[0]` is no real transaction: it stands for the key's initial value.
             self.writers.append([node - 1 for node in commit_nodes])
             self.readers.append({node - 1: [node] for node in commit_nodes})
 
@@ -194,14 +197,13 @@ class OrderConstraints:
                 self.edges.append((chain_end, self._begin_node[txn]))
 
     def _add_realtime_version_edges(self, facts: OrderFacts) -> None:
-        """Adds edges that order the versions of each key by real time.
+        """Adds edges that order the values of each key by real time.
 
-        Version A precedes version B if a transaction that read or wrote A returned before one that read or wrote B
-        began. The other constraints imply these edges, but a search would have to examine all transactions in between
-        to derive them.
+        Suppose that T1 read or wrote the value A, and returned before T2 began. If T2 read or wrote the value B, then A
+        precedes B. The other constraints imply this too, but the search would need many steps to derive it.
 
-        One chain of auxiliary nodes per key covers most pairs. The remaining pairs are versions that were in use at the
-        same time, and get direct edges: either there are few, or they contradict each other immediately.
+        One chain of helper nodes per key covers most pairs of values. Values that were in use at the same time get
+        direct edges instead. Either there are few such pairs, or they contradict each other immediately.
         """
         for spans in _compute_access_spans(facts).values():
             versions = sorted(
@@ -216,7 +218,7 @@ class OrderConstraints:
                 for _, other_writer in versions[index + 1 : earlier_count]:
                     self.edges.append((self._commit_node[other_writer], self._begin_node[writer]))
                     if spans[other_writer][1] > first_return:
-                        break  # Each of the two versions must precede the other, so more edges are pointless.
+                        break  # The edges already form a cycle between these two values, so further edges add nothing.
                 self.time_hints.append(-1)
                 self.edges.append((self._commit_node[writer], chain_base + index + 1))
                 if index:

@@ -51,10 +51,12 @@ def find_transactions_without_valid_order(
 
 
 def _schedule_greedily(facts: OrderFacts, cycle_kind: str, suffix: str, meter: BudgetMeter) -> list[int]:
-    """Tries to find a serial order greedily. Returns the transactions at which it got stuck, or [] on success.
+    """Tries to find a serial order of the transactions greedily.
 
-    An order that satisfies a stricter model, or that also respects real time, is a valid solution too and may be easier
-    to find. So the stricter problems are tried first, and the result is that of the last attempt.
+    Returns [] on success, or else the ones that got stuck.
+
+    Stricter consistency models are tried first, such as one with real-time order. Their solutions are valid too, and
+    may be easier to find. The stuck transactions come from the last attempt.
     """
     cycle_kinds = [G2_ITEM]
     if cycle_kind != G2_ITEM:
@@ -120,7 +122,8 @@ def has_valid_version_order(constraints: OrderConstraints, meter: BudgetMeter) -
         if not undecided:
             return True
         if constraints.needs_serial_order:
-            # In a serial order, a pair of writes that has been ordered never needs to be checked again.
+            # In a serial order, later choices cannot invalidate a pair of writes that is already ordered.
+            # Skip such pairs.
             pairs = undecided
         key, first, second = undecided[0]
         for earlier, later in ((second, first), (first, second)):  # The branch pushed last is tried first.
@@ -161,11 +164,12 @@ class _PartialOrder:
         return clone
 
     def propagate(self, pairs: list[_WriterPair], meter: BudgetMeter) -> list[_WriterPair] | None:
-        """Fixes the order of each pair of writes that has only one possible order, and repeats until nothing changes.
+        """Orders each pair of writes for which only one order avoids a cycle, and repeats until nothing changes.
 
-        Returns the pairs that are still undecided, or None if some pair has no possible order. If the consistency model
-        needs no serial order, a new edge can contradict a pair that was already ordered. Every round then checks all
-        pairs again.
+        Returns the pairs that could still go either way, or None if some pair has a cycle in both orders.
+
+        If the consistency model needs no serial order, a new edge can invalidate a pair that was already ordered. In
+        that case every round checks all pairs again.
         """
         node_count = len(self._descendants)
         while True:
@@ -190,9 +194,10 @@ class _PartialOrder:
                 pairs = undecided
 
     def _can_precede(self, key: int, earlier: int, later: int) -> bool:
-        """Checks whether the write of `key` by `earlier` can come before the write by `later`.
+        """Checks whether the transaction `earlier` can write `key` before the transaction `later` does.
 
-        It cannot if `later` is already ordered before `earlier`, or before a reader of the value that `earlier` wrote.
+        It cannot if `later` is already known to precede `earlier`. Nor can it if `later` precedes a transaction that
+        read the value of `earlier`.
         """
         return not self._descendants[later] & (1 << earlier | self._reader_bits[key].get(earlier, 0))
 

@@ -35,17 +35,17 @@ class ProofStep(NamedTuple):
 
 
 class Refutation:
-    """Proves that a consistency model is violated however the writes to each key are ordered.
+    """A proof that the transactions violate a consistency model, whatever the order of their writes was.
 
-    This is needed when the dependencies that are certain form no forbidden cycle on their own.
+    It is needed when the known dependencies alone contain no forbidden cycle.
 
-    `kind` is the mildest anomaly that the proof needs: every version order has a cycle that is at least that severe.
-    `proof` is empty if the contradiction appears only when the orders of several pairs are assumed at once.
+    Every order of the writes has a cycle that is at least as severe as the anomaly `kind`. `proof` lists the steps of
+    the argument. It is empty if the argument would have to assume the orders of several pairs of writes at once.
     """
 
     def __init__(self, findings: Findings, facts: OrderFacts, consistency_model: str, meter: BudgetMeter) -> None:
         query = consistency.get_version_order_requirements(consistency_model)
-        # A version order is searched for only if the consistency model forbids a kind of cycle that depends on it.
+        # This proof is built only for consistency models whose verdict depends on the order of the writes.
         assert query.cycle_kind is not None
         core = minimize_transactions_without_valid_order(facts, query.cycle_kind, query.suffix, meter)
         self._findings = findings
@@ -63,7 +63,7 @@ class Refutation:
         return f"no order in which {len(self.txns)} transactions can have written {key_names} is without such a cycle"
 
     def describe_proof(self) -> str:
-        """Lists the transactions, and the cycle that each assumed order produces."""
+        """Formats the proof as text: the transactions, then the cycle that each order of their writes creates."""
         names = {txn: f"T{number}" for number, txn in enumerate(self.txns[:_MAX_TRANSACTIONS], 1)}
         lines = ["Let:"]
         lines += [
@@ -97,7 +97,7 @@ def _build_proof(findings: Findings, facts: OrderFacts, consistency_model: str) 
     cycle = _find_forbidden_cycle(findings, facts, consistency_model)
     if cycle:
         return [ProofStep(None, cycle)]
-    # Maps each proven order of two writes to the proof step that rules out the opposite order.
+    # Holds the write orders proved so far. Each maps to its proof: the cycle that the opposite order would create.
     lemmas: dict[WriteOrder, ProofStep] = {}
     pairs = _find_unordered_pairs(facts)
     while pairs:
@@ -129,7 +129,7 @@ def _reverse_order(order: WriteOrder) -> WriteOrder:
 
 
 def _find_unordered_pairs(facts: OrderFacts) -> list[WriteOrder]:
-    """Returns the pairs of writes to the same key whose order is not directly known, each in one of its two orders."""
+    """Returns the pairs of writes to the same key for which `facts` states no order. Each pair is listed once."""
     known_orders = set(facts.write_orders)
     pairs = []
     for (key, first), (other_key, second) in itertools.combinations(facts.writes, 2):
@@ -142,10 +142,9 @@ def _find_unordered_pairs(facts: OrderFacts) -> list[WriteOrder]:
 def _drop_unused_lemmas(
     facts: OrderFacts, lemmas: dict[WriteOrder, ProofStep], final_steps: list[ProofStep]
 ) -> list[ProofStep]:
-    """Shortens a proof to its final steps and the earlier steps (lemmas) that they depend on, directly or indirectly.
+    """Shortens a proof by dropping the intermediate steps (lemmas) that its conclusion does not need.
 
-    `_orders_used_by` may also name lemmas that were proved later. Those are ignored, since a step cannot depend on
-    them.
+    A step can depend only on earlier steps. So any later lemma that `_orders_used_by` returns is ignored.
     """
     steps = [*lemmas.values(), *final_steps]
     index_of_lemma = {order: index for index, order in enumerate(lemmas)}
@@ -160,7 +159,7 @@ def _drop_unused_lemmas(
 
 
 def _orders_used_by(facts: OrderFacts, cycle: Cycle) -> set[WriteOrder]:
-    """Returns the write orders that the ww and rw edges of a cycle may have been derived from."""
+    """Returns the assumptions of the form "write A precedes write B" that this dependency cycle may rely on."""
     orders = set()
     for step in cycle.steps:
         if step.kind in {WW, RW}:
@@ -171,7 +170,10 @@ def _orders_used_by(facts: OrderFacts, cycle: Cycle) -> set[WriteOrder]:
 
 
 def _find_forbidden_cycle(findings: Findings, facts: OrderFacts, consistency_model: str) -> Cycle | None:
-    """Returns the shortest cycle that the model forbids, using only the edges that follow directly from the facts."""
+    """Returns the shortest dependency cycle that the consistency model forbids, or None if there is none.
+
+    The graph is built only from the reads, writes and write orders in `facts`.
+    """
     table = findings.table
     edges = EdgeList(len(table.operations))
     later_writers: dict[tuple[int, int], list[int]] = {}

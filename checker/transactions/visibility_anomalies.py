@@ -49,7 +49,7 @@ _RULES = (
 
 
 class _ObservedRead(NamedTuple):
-    """A read of another transaction's version. `source` wrote it, and is None for the initial version."""
+    """A read of a value that another transaction wrote. `source` is that transaction, or None for the initial value."""
 
     mop: int
     key: int
@@ -143,7 +143,7 @@ class _ReadsFromGraph:
         for read, writer in self._iter_required_writes(rule):
             if read.source is None or self._is_list_append:
                 return self._missed_write_example(read, writer, rule)
-            # The read is legal only if the value that it returned was written after the write that it had to see.
+            # The read had to see the write of `writer`. It returned another value, so that value must be the newer one.
             predecessors.setdefault(read.source, set()).add(writer)
             reasons.setdefault((writer, read.source), read)
         for writer, source in pairwise(_find_cycle(predecessors)):
@@ -152,7 +152,10 @@ class _ReadsFromGraph:
         return None
 
     def _iter_required_writes(self, rule: _VisibilityRule) -> Iterator[tuple[_ObservedRead, int]]:
-        """Yields (read, writer) for each write that a read may have missed although `rule` says it must see it."""
+        """Finds the writes that each read was required to see under `rule`, but did not return.
+
+        Yields (read, writing transaction) pairs.
+        """
         ancestors = self._compute_ancestors() if rule.is_transitive else {}
         for txn, reads in self._meter.iter_with_budget(self._reads_by_txn.items()):
             for index, read in enumerate(reads):
@@ -248,7 +251,7 @@ class _ReadsFromGraph:
 
 
 def _transactions_of_nodes(nodes: list[Any]) -> list[int]:
-    """Returns the distinct transactions whose commit or snapshot is among these nodes of the long-fork graph."""
+    """Converts nodes of the graph in `find_long_fork` to transaction indices, without duplicates."""
     txns = []
     for node in nodes:
         if isinstance(node, int):
